@@ -3,7 +3,8 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
+    "millgrid/v1/spec.proto",
     "millgrid/v1/jobs.proto",
     "millgrid/v1/queues.proto",
     "millgrid/v1/workers.proto",

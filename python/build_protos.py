@@ -38,7 +38,7 @@ def generate(into: Path = PACKAGE) -> None:
         private = Path(folder) / "millgrid/_generated"
         private.mkdir(parents=True)
         for path in protos():
-            text = path.read_text().replace('import "millgrid/v1/', 'import "millgrid/_generated/')
+            text = path.read_text().replace(' "millgrid/v1/', ' "millgrid/_generated/')
             (private / path.name).write_text(text)
         names = [f"millgrid/_generated/{path.name}" for path in protos()]
         out = Path(folder) / "out"
