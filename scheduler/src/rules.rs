@@ -10,6 +10,7 @@
 //!   named by steps, ticks that end so much at most, and braces in names of jobs that stay as written.
 //! - **4**: tokens, roles and revocations.
 //! - **5**: quotas of owners, who may have which secret, and pools.
+//! - **6**: jobs that are removed, and attempts that ask for another one.
 
 use proto::internal::RaiseRules;
 
@@ -18,7 +19,7 @@ use crate::{Outcome, Rejection, State, apply::Step};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 5;
+pub const NEWEST_RULES: u32 = 6;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
