@@ -23,7 +23,7 @@ use tonic::Code;
 use crate::{failure::Failure, terminal};
 
 /// Bytes of one piece; the grid takes no larger ones.
-const PIECE_BYTES: usize = 64 << 10;
+const PIECE_BYTES: usize = proto::limits::INPUT_PIECE_BYTES;
 /// While others have all the room that the grid keeps for input.
 const FULL: Duration = Duration::from_secs(1);
 /// No job takes longer than a century.

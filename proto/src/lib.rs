@@ -7,6 +7,7 @@
 pub mod entry;
 pub mod grant;
 pub mod inside;
+pub mod limits;
 pub mod outputs;
 pub mod parent;
 pub mod ranges;
@@ -14,9 +15,6 @@ pub mod reserved;
 pub mod secrets;
 pub mod sizes;
 pub mod template;
-
-/// Encoded bytes of one job's spec, its script included, that a grid accepts.
-pub const MAX_SPEC_BYTES: usize = 256 << 10;
 
 /// The public API.
 pub mod v1 {

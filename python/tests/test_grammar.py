@@ -12,6 +12,7 @@ import pytest
 from millgrid import InvalidArgument
 from millgrid import _grammar as grammar
 from millgrid._spec import Options, build
+from millgrid._watch import JOBS_IN_A_STREAM
 
 TABLES = Path(__file__).parents[2] / "proto/src"
 VALUES = {"index": "7", "row.a_b": "x y"}
@@ -53,9 +54,20 @@ def test_a_script_of_windows_runs_and_its_author_is_told() -> None:
     assert built(script=b"\xef\xbb\xbf#!/bin/sh\necho '\r\n'\r\n") == b"#!/bin/sh\necho '\r\n'\r\n"
 
 
-def test_the_limit_for_scripts_is_the_grid_s() -> None:
-    said = re.search(r"MAX_SPEC_BYTES: usize = (\d+) << 10;", (TABLES / "lib.rs").read_text())
-    assert said and int(said[1]) << 10 == grammar.MAX_SPEC_BYTES
+def limit(name: str) -> int:
+    """A constant of the grid's own table of limits."""
+    said = re.search(rf"const {name}: \w+ = ([\d_]+)(?: << (\d+))?;", (TABLES / "limits.rs").read_text())
+    assert said, name
+    return int(said[1]) << int(said[2] or 0)
+
+
+def test_the_limits_are_the_grid_s() -> None:
+    assert (grammar.MAX_SPEC_BYTES, grammar.CHUNK_BYTES) == (limit("SPEC_BYTES"), limit("BLOB_BYTES"))
+    assert JOBS_IN_A_STREAM == limit("WATCHED_JOBS")
+    for option, most in {"retries": limit("RETRIES"), "cpus": limit("CPU_MILLI") // 1000}.items():
+        built(script="true", **{option: most})
+        with pytest.raises(InvalidArgument, match=option):
+            built(script="true", **{option: most + 1})
     with pytest.raises(InvalidArgument, match="script: it is too large"):
         built(script="x" * grammar.MAX_SPEC_BYTES)
 

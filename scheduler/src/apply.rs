@@ -153,8 +153,8 @@ impl State {
         Ok(self.requests.answered(request_of(command))?.map(|answer| answer.outcome(true)))
     }
 
-    /// Refuses exactly what [`Step::obey`] would refuse.
-    pub(crate) fn admit(&self, command: &Command) -> Result<(), Rejection> {
+    /// Refuses exactly what applying the command now would refuse.
+    pub fn admit(&self, command: &Command) -> Result<(), Rejection> {
         if self.answered_before(command)?.is_some() {
             return Ok(());
         }

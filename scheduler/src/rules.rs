@@ -14,7 +14,7 @@
 
 use proto::internal::RaiseRules;
 
-use crate::{Outcome, Rejection, State, apply::Step};
+use crate::{Outcome, Rejection, State, apply::Step, limits};
 
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
@@ -43,6 +43,8 @@ pub(crate) const BRACES_RULES: u32 = 3;
 pub const ACCESS_RULES: u32 = 4;
 /// The first version that knows what one owner may have in a queue.
 pub(crate) const QUOTA_RULES: u32 = 5;
+/// The first version with the same bound on retries as clients have.
+const RETRY_RULES: u32 = 6;
 /// The first version that knows pools whose machines come and go.
 pub(crate) const POOL_RULES: u32 = 5;
 /// The first version that knows who may have which secret.
@@ -57,6 +59,10 @@ impl State {
     /// Whether commands may name tasks by ranges with steps.
     pub fn knows_steps(&self) -> bool {
         self.rules >= STEP_RULES
+    }
+
+    pub(crate) fn most_retries(&self) -> u32 {
+        if self.rules >= RETRY_RULES { limits::RETRIES } else { limits::FORMER_RETRIES }
     }
 
     pub(crate) fn bounds_ticks(&self) -> bool {

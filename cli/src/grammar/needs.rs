@@ -7,7 +7,7 @@ use super::{Malformed, numbers, resources};
 /// Enough for a cpu when nothing is said.
 pub const DEFAULT_CPU_MILLI: u64 = 1000;
 /// Values of one constraint.
-const MAX_VALUES: usize = 64;
+const MAX_VALUES: usize = proto::limits::CONSTRAINT_VALUES;
 
 /// `LABEL=V1,V2`, `LABEL!=V1,V2`, `LABEL` (it is there) or `!LABEL` (it isn't).
 pub fn constraint(text: &str) -> Result<Constraint, Malformed> {

@@ -5,7 +5,7 @@ use std::{str::FromStr, time::Duration};
 use super::{Malformed, duration, resources, selector::JobRef};
 
 /// Exit codes that one rule or one dependency names.
-pub const MAX_EXIT_CODES: usize = 64;
+pub const MAX_EXIT_CODES: usize = proto::limits::EXIT_CODES;
 
 /// A number of digits alone: no sign, no blank.
 pub fn whole<T: FromStr>(text: &str) -> Option<T> {

@@ -14,7 +14,7 @@ const CAUSES: [(&str, Cause); 4] = [
     ("time_limit", Cause::TimeLimit),
 ];
 /// A retry is put off by one day at most.
-const LONGEST_BACKOFF: Duration = Duration::from_secs(86_400);
+const LONGEST_BACKOFF: Duration = Duration::from_millis(proto::limits::BACKOFF_MS);
 
 /// Ends that are tried again: the value of one `--retry-on`.
 #[derive(Debug, Clone, PartialEq)]

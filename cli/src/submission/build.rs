@@ -181,7 +181,7 @@ pub fn assemble(
             notes.extend(table.notes);
         }
     }
-    if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::MAX_SPEC_BYTES) {
+    if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::limits::SPEC_BYTES) {
         return Err(script::too_large(&name));
     }
     Ok(Built { spec, chunks, after_last, former, first_rows, notes })

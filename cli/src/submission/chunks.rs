@@ -12,7 +12,7 @@ use tempfile::SpooledTempFile;
 use crate::failure::Failure;
 
 /// Largest piece that the grid stores under one hash.
-pub const CHUNK_BYTES: usize = 256 << 10;
+pub const CHUNK_BYTES: usize = proto::limits::BLOB_BYTES;
 /// What is more than this waits in a temporary file, which has no name and goes with the process.
 const IN_MEMORY_BYTES: usize = 4 << 20;
 

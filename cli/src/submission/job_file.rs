@@ -39,7 +39,7 @@ const SCHEMA: &str = "millgrid/v1";
 /// More than any such file has: scripts of 10,000 jobs.
 const MAX_BYTES: u64 = 64 << 20;
 /// Jobs of one submit.
-const MAX_JOBS: usize = 10_000;
+const MAX_JOBS: usize = proto::limits::JOBS_IN_A_SUBMIT;
 
 /// Options that read a job file.
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -7,7 +7,7 @@ use proto::v1::{Constraint, Resources};
 use crate::{failure::Failure, grammar::needs};
 
 /// Constraints of one job.
-const MAX_CONSTRAINTS: usize = 32;
+const MAX_CONSTRAINTS: usize = proto::limits::CONSTRAINTS;
 
 /// What tasks need beside cpus, memory, gpus and scratch.
 #[derive(Debug, Clone, Default, clap::Args)]

@@ -49,7 +49,7 @@ pub struct Options {
     #[arg(long, env = "MILLGRID_SUBMIT_GRACE", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
     pub grace: Option<std::time::Duration>,
     /// Further attempts after a failed one [default: 0]
-    #[arg(long, env = "MILLGRID_SUBMIT_RETRIES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(..=1000))]
+    #[arg(long, env = "MILLGRID_SUBMIT_RETRIES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(..=i64::from(proto::limits::RETRIES)))]
     pub retries: Option<u32>,
     /// What is tried again, when, and with how much memory.
     #[command(flatten)]

@@ -28,7 +28,7 @@ use super::{
 use crate::failure::Failure;
 
 /// Chunks of one job: 1 GiB.
-const MAX_CHUNKS: usize = 4096;
+const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
 /// Rows of which a plan shows what they become.
 const FIRST: usize = 3;
 

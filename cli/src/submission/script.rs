@@ -57,7 +57,7 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
         return Err(Failure::usage("", format!("the script `{name}` is UTF-16 text, which nothing runs"))
             .hint("save it as UTF-8"));
     }
-    if body.len() > proto::MAX_SPEC_BYTES {
+    if body.len() > proto::limits::SPEC_BYTES {
         return Err(too_large(&name));
     }
     let mut notes = Vec::new();
@@ -79,7 +79,7 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
 
 /// The script, or what it needs beside it, doesn't fit into a job.
 pub fn too_large(name: &str) -> Failure {
-    let most = proto::MAX_SPEC_BYTES >> 10;
+    let most = proto::limits::SPEC_BYTES >> 10;
     Failure::usage("", format!("the script `{name}` is too large: a job has {most} KiB in all"))
         .hint("let tables and programs travel along with `--in`, or install them on the workers")
 }
@@ -87,7 +87,7 @@ pub fn too_large(name: &str) -> Failure {
 /// Just enough to see that it is too much.
 fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
-    source.take(proto::MAX_SPEC_BYTES as u64 + 1).read_to_end(&mut body)?;
+    source.take(proto::limits::SPEC_BYTES as u64 + 1).read_to_end(&mut body)?;
     Ok(body)
 }
 
@@ -129,7 +129,7 @@ mod tests {
     #[test]
     fn what_cannot_run_is_refused() {
         let folder = tempfile::tempdir().unwrap();
-        let large = vec![b'x'; proto::MAX_SPEC_BYTES + 1];
+        let large = vec![b'x'; proto::limits::SPEC_BYTES + 1];
         for (content, expected) in [
             (&b""[..], "empty"),
             (b"\xef\xbb\xbf", "empty"),

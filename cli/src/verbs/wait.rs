@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// Jobs that one watch may name.
-pub const MAX_JOBS: usize = 1000;
+pub const MAX_JOBS: usize = proto::limits::WATCHED_JOBS;
 
 /// Arguments of wait.
 #[derive(Debug, Clone, clap::Args)]

@@ -87,8 +87,8 @@ fn submission(
     mut request: v1::SubmitJobsRequest,
 ) -> Result<SubmitJobs, Refusal> {
     let mut effort = Effort::of_a_request();
-    if request.specs.is_empty() || request.specs.len() > limits::JOBS_PER_SUBMIT {
-        let message = format!("{} jobs in one submit, 1 to {}", request.specs.len(), limits::JOBS_PER_SUBMIT);
+    if request.specs.is_empty() || request.specs.len() > limits::JOBS_IN_A_SUBMIT {
+        let message = format!("{} jobs in one submit, 1 to {}", request.specs.len(), limits::JOBS_IN_A_SUBMIT);
         return Err(invalid("specs", message, "split them into several submits"));
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
@@ -146,8 +146,9 @@ pub(crate) fn upload_blob(
 }
 
 pub(crate) fn cancel(desk: &Desk, asker: &Asker, mut request: v1::CancelJobRequest) -> Result<Command, Refusal> {
-    if request.reason.len() > 1_024 {
-        return Err(invalid("reason", "the reason has more than 1024 bytes", "shorten it"));
+    if request.reason.len() > proto::limits::REASON_BYTES {
+        let message = format!("the reason has more than {} bytes", proto::limits::REASON_BYTES);
+        return Err(invalid("reason", message, "shorten it"));
     }
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let tasks = selected(desk.state(), request.job_id, &request.ranges)?;

@@ -1,5 +1,9 @@
 //! Every bound of a coordinator's soft state, in one place. What bounds the replicated state is in
-//! `scheduler::limits`.
+//! `proto::limits`, as is every bound that clients must know.
+
+pub use proto::limits::{
+    ANSWER_BYTES, BLOB_BYTES, INPUT_PIECE_BYTES, JOBS_IN_A_MESSAGE, JOBS_IN_A_SUBMIT, SPEC_BYTES, WATCHED_JOBS,
+};
 
 /// Entries proposed and not yet applied. More would only make each smaller: what waits joins the next one.
 pub const FLYING_ENTRIES: usize = 8;
@@ -22,14 +26,8 @@ pub const WAITING_BYTES: usize = 64 << 20;
 /// behind it. What a client could send that is larger is refused with the field's name.
 pub const COMMAND_BYTES: usize = ENTRY_BYTES;
 
-/// Encoded bytes of one job's spec, its script included.
-pub const SPEC_BYTES: usize = proto::MAX_SPEC_BYTES;
-
 /// Owners of whom it is said what they have in a queue.
 pub const OWNERS_OF_A_QUEUE: usize = 100;
-
-/// Jobs in one message of a stream.
-pub const JOBS_PER_MESSAGE: usize = 1_000;
 
 /// Bytes of jobs that a stream puts into one command: several fit into an entry.
 pub const STREAM_COMMAND_BYTES: usize = 128 << 10;
@@ -43,20 +41,11 @@ pub const REFUSAL_BYTES: usize = 1 << 10;
 /// Looks at a worker for one request that asks what would become of jobs.
 pub const PLAN_LOOKS: usize = 1_000_000;
 
-/// Bytes of one blob.
-pub const BLOB_BYTES: usize = 256 << 10;
-
-/// Jobs in one atomic submit.
-pub const JOBS_PER_SUBMIT: usize = 10_000;
-
 /// Bytes of all jobs of one submit; above [`PART_BYTES`] they go ahead of it in parts.
 pub const SUBMIT_BYTES: usize = 16 << 20;
 
 /// Bytes of encoded jobs in one part.
 pub const PART_BYTES: usize = 240 << 10;
-
-/// Jobs in one watch.
-pub const WATCHED_JOBS: usize = 1_000;
 
 /// Labels of one watch.
 pub const WATCHED_LABELS: usize = 16;
@@ -87,9 +76,6 @@ pub const NOTES: usize = 1_000_000;
 
 /// Jobs that all watches name, each counted as often as it is named. Of them each caller has a share.
 pub const WATCHED_IN_ALL: usize = 1_000_000;
-
-/// Bytes of one answer: what a task wrote, told with its end.
-pub const ANSWER_BYTES: usize = 64 << 10;
 
 /// Bytes of all answers that the leader holds.
 pub const ANSWERS_BYTES: usize = 64 << 20;
@@ -129,9 +115,6 @@ pub const PLAN_STEPS: usize = 20_000;
 pub const IDLE_COMMANDS: usize = 4;
 pub const IDLE_JOBS: u64 = 1_000;
 pub const IDLE_PLAN_STEPS: usize = 2_000;
-
-/// Bytes of one piece of what a task reads from its standard input.
-pub const INPUT_PIECE_BYTES: usize = 64 << 10;
 
 /// Bytes of all such pieces that wait for their workers.
 pub const INPUTS_BYTES: usize = 32 << 20;

@@ -62,8 +62,8 @@ impl Streams {
             let text = format!("{} is not the next number, {}", message.first_sequence, connection.next);
             return desk.finish(call, Err(invalid("first_sequence", text, "number the jobs one by one")));
         }
-        if message.specs.len() > limits::JOBS_PER_MESSAGE {
-            let text = format!("{} jobs in one message, at most {}", message.specs.len(), limits::JOBS_PER_MESSAGE);
+        if message.specs.len() > limits::JOBS_IN_A_MESSAGE {
+            let text = format!("{} jobs in one message, at most {}", message.specs.len(), limits::JOBS_IN_A_MESSAGE);
             return desk.finish(call, Err(invalid("specs", text, "split them into several messages")));
         }
         let Some(next) = connection.next.checked_add(message.specs.len() as u64) else {

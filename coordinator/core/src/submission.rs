@@ -7,19 +7,15 @@ use prost::Message;
 use proto::internal::Refusal;
 use proto::internal::{Dependency, JobSubmission, dependency::On};
 use proto::ranges::Effort;
-use proto::secrets;
 use proto::v1::{IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray};
+use proto::{limits, secrets};
 
 use crate::{
     calls::Asker,
     core::desk::Desk,
-    limits,
     refusal::{self, invalid},
     rights,
 };
-
-/// The back-off of retries when the spec doesn't say, milliseconds (interfaces, section 2).
-const BACKOFF_MS: (u64, u64) = (1_000, 300_000);
 
 /// What placeholders may name in every job.
 const PLACEHOLDERS: [&str; 3] = ["index", "job", "attempt"];
@@ -110,9 +106,10 @@ pub(crate) fn read(
     spec.alternatives.clone_from(&alternatives);
     duration_ms(spec.grace.as_ref(), "grace")?;
     let retry = spec.retry.clone().unwrap_or_default();
-    let min_backoff_ms = duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?.unwrap_or(BACKOFF_MS.0);
-    let max_backoff_ms =
-        duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?.unwrap_or(BACKOFF_MS.1.max(min_backoff_ms));
+    let min_backoff_ms =
+        duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?.unwrap_or(limits::MIN_BACKOFF_MS);
+    let max_backoff_ms = duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?
+        .unwrap_or(limits::MAX_BACKOFF_MS.max(min_backoff_ms));
     if max_backoff_ms < min_backoff_ms {
         return Err(invalid("retry.max_backoff", "the longest back-off is below the shortest", "swap the two"));
     }
@@ -204,14 +201,13 @@ fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
     if resources.cpu_milli == 0 {
         resources.cpu_milli = 1_000;
     }
-    if resources.cpu_milli > 1_000_000_000 {
+    if resources.cpu_milli > limits::CPU_MILLI {
         return Err(invalid("resources.cpu_milli", "more than 10^6 cpus", "give cpus from 0.001 to 1000000"));
     }
-    // 4096 TiB.
-    if resources.memory_mib > 1 << 32 {
+    if resources.memory_mib > limits::MEMORY_MIB {
         return Err(invalid("resources.memory_mib", "more than 4096T of memory", "give at most 4096T"));
     }
-    if resources.scratch_gib > 1 << 22 {
+    if resources.scratch_gib > limits::SCRATCH_GIB {
         return Err(invalid("resources.scratch_gib", "more than 4096T of scratch", "give at most 4096T"));
     }
     Ok(resources)
@@ -219,18 +215,25 @@ fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
 
 fn check_texts(spec: &JobSpec) -> Result<(), Refusal> {
     let printable = |text: &str| !text.chars().any(char::is_control);
-    if spec.name.len() > 256 || !printable(&spec.name) {
-        return Err(invalid("name", "a name has at most 256 bytes and no control characters", "shorten it"));
+    if spec.name.len() > limits::NAME_BYTES || !printable(&spec.name) {
+        let message = format!("a name has at most {} bytes and no control characters", limits::NAME_BYTES);
+        return Err(invalid("name", message, "shorten it"));
     }
-    if spec.labels.len() > 64 {
-        return Err(invalid("labels", format!("{} labels, 64 at most", spec.labels.len()), "leave some out"));
+    if spec.labels.len() > limits::LABELS {
+        let message = format!("{} labels, {} at most", spec.labels.len(), limits::LABELS);
+        return Err(invalid("labels", message, "leave some out"));
     }
+    let (key_bytes, value_bytes) = (limits::JOB_LABEL_NAME_BYTES, limits::LABEL_BYTES);
     let bad_label = |(key, value): &(&String, &String)| {
-        key.is_empty() || key.len() > 128 || value.len() > 256 || !printable(key) || !printable(value)
+        key.is_empty() || key.len() > key_bytes || value.len() > value_bytes || !printable(key) || !printable(value)
     };
     if let Some((key, _)) = spec.labels.iter().find(bad_label) {
         let message = format!("the label `{key}` is empty, too long or has control characters");
-        return Err(invalid("labels", message, "keys have 1 to 128 bytes, values at most 256"));
+        return Err(invalid(
+            "labels",
+            message,
+            &format!("keys have 1 to {key_bytes} bytes, values at most {value_bytes}"),
+        ));
     }
     let bad_variable = |name: &&String| name.is_empty() || name.contains('=') || name.contains('\0');
     if let Some(name) = spec.env.keys().find(bad_variable) {
@@ -347,7 +350,7 @@ pub(crate) fn duration_ms(duration: Option<&prost_types::Duration>, field: &str)
     let Some(duration) = duration else { return Ok(None) };
     let negative = duration.seconds < 0 || duration.nanos < 0;
     // A thousand years: below what any sum of milliseconds overflows at.
-    if negative || duration.seconds > 31_556_952_000 {
+    if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
         return Err(invalid(field, "a duration that is negative or above a thousand years", "give e.g. `1h30m`"));
     }
     Ok(Some(duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000))
@@ -382,8 +385,8 @@ fn row_count(rows: &Rows) -> Result<u64, Refusal> {
         return Err(invalid("array.rows", message, "give the number of rows of each chunk"));
     }
     // Each grant looks for its row among them.
-    if chunks > scheduler::limits::BLOBS_OF_A_JOB {
-        let message = format!("{chunks} chunks, {} at most", scheduler::limits::BLOBS_OF_A_JOB);
+    if chunks > limits::BLOBS_OF_A_JOB {
+        let message = format!("{chunks} chunks, {} at most", limits::BLOBS_OF_A_JOB);
         return Err(invalid("array.rows", message, "fill each chunk, or split the table into several jobs"));
     }
     Ok(rows.rows_in_chunk.iter().map(|rows| u64::from(*rows)).sum())

@@ -23,7 +23,7 @@ impl State {
         job.alternatives.iter().try_for_each(admit_resources)?;
         admit_constraints(job)?;
         self.admit_licenses(&job.licenses)?;
-        admit_retries(job)?;
+        admit_retries(job, self.most_retries())?;
         let limits = [
             ("time_limit", job.time_limit_ms),
             ("queue_time_limit", job.queue_time_limit_ms),
@@ -108,9 +108,9 @@ pub(super) fn admit_time_limit(field: &'static str, limit_ms: u64) -> Result<(),
     Err(Rejection::invalid(field, format!("{limit_ms} ms is more than a thousand years")))
 }
 
-fn admit_retries(job: &JobSubmission) -> Result<(), Rejection> {
-    if job.retries > limits::RETRIES {
-        let message = format!("{} retries are asked for, {} at most", job.retries, limits::RETRIES);
+fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
+    if job.retries > most {
+        let message = format!("{} retries are asked for, {most} at most", job.retries);
         return Err(Rejection::invalid("retry.retries", message));
     }
     let (low, high) = backoff_of(job);

@@ -25,7 +25,7 @@ use crate::{
 };
 
 /// Labels are short; what a comment says beyond that is left out.
-const LABEL_BYTES: usize = 256;
+const LABEL_BYTES: usize = proto::limits::LABEL_BYTES;
 
 /// A job as it was asked for.
 #[derive(Debug)]

@@ -166,7 +166,7 @@ fn constraints(field: &Field<'_>) -> Result<Vec<Constraint>, Failure> {
 fn set_retry(options: &mut Options, field: &Field<'_>) -> Result<(), Failure> {
     for Entry { key, span, field: value } in field.entries()? {
         match key {
-            "retries" => options.retries = Some(value.whole(0, 1000)?),
+            "retries" => options.retries = Some(value.whole(0, proto::limits::RETRIES)?),
             "backoff" => options.retrying.backoff = Some(value.parsed(retrying::backoff)?),
             "on" => {
                 let rules = value.items()?.iter().map(rules).collect::<Result<Vec<_>, _>>()?;

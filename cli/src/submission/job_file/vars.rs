@@ -57,7 +57,9 @@ impl Vars {
             Some(filled)
         });
         match problem {
-            None if filled.len() > proto::MAX_SPEC_BYTES => Err("with its variables the text is too long".to_owned()),
+            None if filled.len() > proto::limits::SPEC_BYTES => {
+                Err("with its variables the text is too long".to_owned())
+            }
             None => Ok(filled),
             Some(problem) => Err(problem),
         }

@@ -8,12 +8,13 @@ use std::borrow::Cow;
 
 use proto::internal::{Refusal, call_response::Response, command::Command};
 use proto::v1::{CoordinatorMessage, coordinator_message::Message};
-use scheduler::{Pool, State};
+use scheduler::{Code, Pool, State};
 
 use crate::{
     CallId, Output, Settings,
     calls::Calls,
     clock::Clock,
+    limits,
     observer::{Observer, Work},
     proposals::{Proposals, Waiter},
     reads::{Reader, Reads},
@@ -144,7 +145,18 @@ impl Desk {
     }
 
     /// Proposes a command behind those that wait.
+    ///
+    /// A caller's command that is malformed or beyond a limit is refused here and never replicated. Other rejections depend on
+    /// entries that may still be on their way, so the log decides them.
     pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
+        // A command that is too large for an entry is refused for its size, with a better hint.
+        if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_))
+            && let Err(rejection) = self.state.admit(&command)
+            && rejection.code == Code::InvalidArgument
+            && command.encoded_len() <= limits::COMMAND_BYTES
+        {
+            return Err(refusal::rejected(&rejection));
+        }
         self.proposals.push(command, waiter).map_err(|()| refusal::overloaded("writes"))
     }
 

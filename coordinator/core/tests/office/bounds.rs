@@ -56,6 +56,21 @@ impl Office {
 }
 
 #[test]
+fn a_command_beyond_a_limit_is_refused_without_an_entry() {
+    let mut office = led(NEWEST_RULES);
+    let retried = |retries| {
+        let retry = Some(proto::v1::RetryPolicy { retries, ..Default::default() });
+        let spec = Some(JobSpec { retry, ..array(vec![range(0, 9, 1)]) });
+        Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() })
+    };
+    let before = office.index;
+    office.ask(1, retried(proto::limits::RETRIES + 1));
+    assert_eq!((office.refused[0].1.field.as_str(), office.index), ("retry.retries", before));
+    office.ask(2, retried(proto::limits::RETRIES));
+    assert!(office.refused.len() == 1 && office.index > before);
+}
+
+#[test]
 fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
     let mut office = submitted(NEWEST_RULES, vec![range(0, 9, 1)]);
     let long = || "x".repeat(3 << 20);

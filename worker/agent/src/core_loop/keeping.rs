@@ -14,7 +14,7 @@ use crate::{
 };
 
 /// A longer standard output is in the log alone.
-const ANSWER_BYTES: u64 = 64 << 10;
+const ANSWER_BYTES: u64 = proto::limits::ANSWER_BYTES as u64;
 
 impl Agent {
     pub(super) fn logs_safe(&mut self, key: Key) {

@@ -1,6 +1,9 @@
-//! Every bound of the rules, in one place: each is checked before a command is proposed and when it is applied.
+//! Every bound on what can be asked of a grid and on its replicated state. Clients, coordinators, workers and the rules all
+//! read them here; `python/tests/test_grammar.py` compares the Python package's copies.
+//!
+//! A bound that the rules check can change only with a new version of the rules: old entries must mean what they meant.
 
-use proto::ranges;
+use crate::ranges;
 
 /// Jobs in one submit.
 pub const JOBS_IN_A_SUBMIT: usize = 10_000;
@@ -11,15 +14,17 @@ pub const JOBS: u64 = 20_000_000;
 pub const TASKS_IN_A_JOB: u64 = ranges::MAX_ARRAY_TASKS;
 /// Tasks that have not ended, of all jobs.
 pub const UNENDED_TASKS: u64 = 400_000_000;
-/// Bytes of one encoded spec. An entry holds 1 MiB, and other commands wait with it.
-pub const SPEC_BYTES: usize = 512 << 10;
+/// Bytes of one encoded spec, its script included. An entry holds 1 MiB, and other commands wait with it.
+pub const SPEC_BYTES: usize = 256 << 10;
 /// Bytes of all specs together, 8 GiB.
 pub const SPECS_BYTES: u64 = 8 << 30;
 /// Bytes of names: of jobs, owners, queues, workers, pools.
 pub const NAME_BYTES: usize = 256;
 /// Labels of one job or worker.
 pub const LABELS: usize = 64;
-/// Bytes of one label's name or value.
+/// Bytes of the name of a job's label.
+pub const JOB_LABEL_NAME_BYTES: usize = 128;
+/// Bytes of a label's value, and of the name of a worker's label.
 pub const LABEL_BYTES: usize = 256;
 /// Bytes of a request id.
 pub const REQUEST_ID_BYTES: usize = 256;
@@ -37,6 +42,12 @@ pub const STREAM_UNANSWERED: u64 = 8_192;
 pub const STREAM_REFUSALS: usize = 256;
 /// Bytes of each text of such a refusal, about.
 pub const REFUSAL_BYTES: usize = 300;
+/// Jobs that one watch may name.
+pub const WATCHED_JOBS: usize = 1_000;
+/// Bytes of a task's standard output that are told with its end; a longer output is in the log alone.
+pub const ANSWER_BYTES: usize = 64 << 10;
+/// Bytes of one piece of what a task reads from its standard input.
+pub const INPUT_PIECE_BYTES: usize = 64 << 10;
 /// Jobs that one job may wait for.
 pub const DEPENDENCIES: usize = 1_000;
 /// Blobs that one job may refer to: 1 GiB of rows.
@@ -50,7 +61,9 @@ pub const UNUSED_BLOB_MS: u64 = 3_600_000;
 /// Lowest and highest priority.
 pub const PRIORITY: std::ops::RangeInclusive<i32> = -1_000..=1_000;
 /// Highest number of retries that may be asked for.
-pub const RETRIES: u32 = 10_000;
+pub const RETRIES: u32 = 1_000;
+/// The same bound in entries of rules before version 6.
+pub const FORMER_RETRIES: u32 = 10_000;
 /// Attempts of a task that the infrastructure may lose before the task fails (interfaces, section 2).
 pub const INFRASTRUCTURE_ATTEMPTS: u16 = 10;
 /// Rules of retry of one job.
@@ -178,5 +191,5 @@ pub const MARKS: usize = 16;
 pub const LIST_SCAN: usize = 20_000;
 /// Jobs in a row that are too old for a list, after which it ends.
 pub const OLDER_JOBS: usize = 1_000;
-/// Of what proves the logs of an attempt, as workers make it (storage/src/proof.rs).
+/// Bytes of the proof of an attempt's logs (storage/logs/src/proof.rs).
 pub const LOG_PROOF_BYTES: usize = 12;
