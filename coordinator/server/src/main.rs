@@ -16,9 +16,10 @@ use coordinator::{
     tls,
 };
 use replication::DataDirectory;
+use sd_notify::NotifyState;
 use tokio::{
     signal::unix::{SignalKind, signal},
-    time::timeout,
+    time::{sleep, timeout},
 };
 use tracing::{error, info, warn};
 
@@ -140,6 +141,7 @@ async fn serve(config: Config) -> Exit {
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());
     tokio::spawn(Arc::clone(&member).keep_founding());
+    tokio::spawn(notify_systemd());
     tokio::spawn(backups::keep(Arc::clone(&member)));
     tokio::select! {
         exit = ending.wait() => exit,
@@ -152,6 +154,17 @@ async fn serve(config: Config) -> Exit {
             }
             Exit::Stopped
         }
+    }
+}
+
+/// Tells systemd that the listeners are open, then feeds its watchdog for as long as the network's threads run. The core's
+/// thread has a watchdog of its own.
+async fn notify_systemd() {
+    // Without systemd nothing is sent. A message that is lost leads to a restart, which is all that could be done about it.
+    let _ = sd_notify::notify(&[NotifyState::Ready]);
+    while let Some(limit) = sd_notify::watchdog_enabled() {
+        sleep(limit / 4).await;
+        let _ = sd_notify::notify(&[NotifyState::Watchdog]);
     }
 }
 

@@ -15,6 +15,7 @@ use std::{
 
 use anyhow::Context;
 use bytes::Bytes;
+use sd_notify::NotifyState;
 use tokio::{
     runtime::Handle,
     sync::mpsc,
@@ -211,6 +212,8 @@ pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
             _ = disks.tick() => agent.look_at_disks(),
             _ = machine.tick() => {
+                // Under systemd an agent whose loop stands still is restarted; its tasks go on. Elsewhere nothing is sent.
+                let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.step(Input::Staging { staging: agent.works.lasting() });
             }
