@@ -3,6 +3,7 @@
 mod demo;
 mod fuzz;
 mod install;
+mod package;
 mod process;
 mod python;
 mod test;
@@ -54,6 +55,18 @@ enum Command {
         #[arg(long, default_value = "dist")]
         into: PathBuf,
     },
+    /// Build a release: a tarball and a Debian package, with a bill of materials and checksums
+    Package {
+        /// Where to put it
+        #[arg(long, default_value = "dist")]
+        into: PathBuf,
+    },
+    /// Play a day of a grid on an emulated AWS: pools, spot notices, a lost zone, a lost disk, an upgrade, a restore. Needs root
+    Day {
+        /// Tasks in all, each with an input and an output on S3
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
+        tasks: u32,
+    },
     /// Build, and put the three binaries on the PATH
     Install {
         /// They go to PREFIX/bin
@@ -86,25 +99,25 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Bench { name: Some(name), output } if name == "pools" => {
             anyhow::ensure!(output == "table", "`bench pools` prints a table alone");
             let traces = workspace.root.join("bench/traces");
-            let mut compare =
-                workspace.cargo(["run", "--release", "--locked", "--quiet", "--package", "forecast", "--"]);
+            let mut compare = workspace.built("forecast", &interrupt)?;
             compare.arg("compare").arg(traces);
             process::replace(compare)
         }
         Command::Bench { name, output } => {
             workspace.build_binaries(&interrupt)?;
-            let mut bench = workspace.cargo(["run", "--release", "--locked", "--quiet", "--package", "bench", "--"]);
+            let mut bench = workspace.built("bench", &interrupt)?;
             bench.args(name).args(["-o", &output]);
             process::replace(bench)
         }
         Command::Simulate { arguments } => {
-            let mut simulate =
-                workspace.cargo(["run", "--release", "--locked", "--quiet", "--package", "simulation", "--"]);
+            let mut simulate = workspace.built("simulation", &interrupt)?;
             simulate.args(arguments);
             process::replace(simulate)
         }
         Command::Fuzz(options) => fuzz::run(&workspace, &interrupt, &options),
         Command::Wheel { into } => wheel::run(&workspace, &interrupt, &into),
+        Command::Package { into } => package::run(&workspace, &interrupt, &into),
+        Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
         Command::Install { prefix } => install::run(&workspace, &interrupt, &prefix),
     }
 }

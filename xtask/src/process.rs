@@ -126,6 +126,15 @@ pub fn capture(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<C
     Ok(Captured { code, stdout: read(&mut stdout)?, stderr: read(&mut stderr)? })
 }
 
+/// The standard output of a program that must succeed; the error has its standard error.
+pub fn output(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<String> {
+    let captured = capture(command, interrupt)?;
+    if captured.code != Some(0) {
+        bail!("`{}` failed: {}", command.get_program().display(), captured.stderr.trim());
+    }
+    Ok(captured.stdout)
+}
+
 /// How a program ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {

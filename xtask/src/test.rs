@@ -1,19 +1,28 @@
-//! `cargo xtask test`: everything CI runs, in one order, with one count at the end.
+//! `cargo xtask test`: everything CI runs, with one count at the end.
 
 mod infrastructure;
 pub mod leftovers;
 mod python;
+mod release;
 mod steps;
 
 use std::{
     fs,
+    path::PathBuf,
     process::ExitCode,
+    thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail};
 
-use crate::{process::Interrupt, workspace::Workspace};
+use self::steps::{COMPUTING, FIRST, Step, Surroundings, WAITING};
+use crate::{package, process::Interrupt, workspace::Workspace};
+
+/// The steps that start the built programs.
+const NEED_PROGRAMS: [&str; 5] = ["units", "e2e", "python", "simulation", "release"];
+/// As `nice` counts.
+const LOWEST_PRIORITY: i32 = 19;
 
 /// What to run.
 #[derive(clap::Args)]
@@ -43,35 +52,62 @@ impl Tally {
 
 /// Runs the steps; the last line is `N passed, N failed`.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
-    for name in &options.only {
-        if !steps::STEPS.iter().any(|step| step.name == name) {
-            let names: Vec<&str> = steps::STEPS.iter().map(|step| step.name).collect();
-            bail!("there is no step `{name}`; there are: {}", names.join(", "));
-        }
+    let names: Vec<&str> = [FIRST, WAITING, COMPUTING].into_iter().flatten().map(|step| step.name).collect();
+    if let Some(name) = options.only.iter().find(|name| !names.contains(&name.as_str())) {
+        bail!("there is no step `{name}`; there are: {}", names.join(", "));
     }
-    let logs = workspace.target.join("xtask");
-    fs::create_dir_all(&logs).with_context(|| format!("can't make {}", logs.display()))?;
-    let context = steps::Surroundings { workspace, interrupt, logs: &logs, filter: options.filter.as_deref() };
-    let mut total = Tally::default();
+    let chosen = |name: &str| options.only.is_empty() || options.only.iter().any(|only| only == name);
+    if !chosen("build") && NEED_PROGRAMS.into_iter().any(chosen) {
+        workspace.build(package::programs().chain(["simulation"]), interrupt)?;
+    }
+    let logs = logs(workspace)?;
+    let surroundings = Surroundings { workspace, interrupt, logs: &logs, filter: options.filter.as_deref() };
+    let run = |steps: &[Step]| in_turn(&surroundings, steps.iter().filter(|step| chosen(step.name)));
     let start = Instant::now();
-    for step in &steps::STEPS {
-        if !options.only.is_empty() && !options.only.iter().any(|name| name == step.name) {
-            continue;
-        }
-        println!("== {:<10} {}", step.name, step.about);
-        let begun = Instant::now();
-        // A step that can't even run is a failure like any other: the rest still tells something.
-        let tally = (step.run)(&context).unwrap_or_else(|error| {
-            println!("   error: {error:#}");
-            Tally { passed: 0, failed: 1 }
+    let mut total = run(FIRST)?;
+    let (waiting, computing) = thread::scope(|scope| {
+        let computing = scope.spawn(|| {
+            // On Linux this holds for the calling thread and what it starts.
+            rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
+            run(COMPUTING)
         });
-        interrupt.check()?;
-        total.add(&tally);
-        println!("   {} passed, {} failed in {}", tally.passed, tally.failed, seconds(begun.elapsed()));
-    }
+        (run(WAITING), computing.join().expect("steps don't panic"))
+    });
+    total.add(&waiting?);
+    total.add(&computing?);
     println!("all steps in {}", seconds(start.elapsed()));
     println!("{} passed, {} failed", total.passed, total.failed);
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
+}
+
+/// `cargo xtask day`: the test that is too long for every change (`terraform/day/`).
+pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
+    workspace.build(package::programs(), interrupt)?;
+    infrastructure::day(&Surroundings { workspace, interrupt, logs: &logs(workspace)?, filter: None }, tasks)
+}
+
+fn in_turn<'s>(surroundings: &Surroundings, steps: impl Iterator<Item = &'s Step>) -> anyhow::Result<Tally> {
+    let mut total = Tally::default();
+    for Step { name, about, run } in steps {
+        println!("== {name:<10} {about}");
+        let begun = Instant::now();
+        // A step that can't even run is a failure like any other: the rest still tells something.
+        let tally = run(surroundings).unwrap_or_else(|error| {
+            println!("   error: {error:#}");
+            Tally { passed: 0, failed: 1 }
+        });
+        surroundings.interrupt.check()?;
+        total.add(&tally);
+        println!("   {name:<10} {} passed, {} failed in {}", tally.passed, tally.failed, seconds(begun.elapsed()));
+    }
+    Ok(total)
+}
+
+/// The folder for what the steps print.
+fn logs(workspace: &Workspace) -> anyhow::Result<PathBuf> {
+    let logs = workspace.target.join("xtask");
+    fs::create_dir_all(&logs).with_context(|| format!("can't make {}", logs.display()))?;
+    Ok(logs)
 }
 
 fn seconds(time: Duration) -> String {

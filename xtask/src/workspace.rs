@@ -31,8 +31,6 @@ pub struct Package {
     pub name: String,
     /// What it depends on directly.
     pub dependencies: Vec<Dependency>,
-    /// Whether it has a program of its own name.
-    pub has_program: bool,
 }
 
 /// A direct dependency.
@@ -107,19 +105,25 @@ impl Workspace {
 
     /// Builds the programs of the product and nothing else.
     pub fn build_binaries(&self, interrupt: &Interrupt) -> anyhow::Result<()> {
+        self.build(BINARIES, interrupt)
+    }
+
+    /// Builds one program; the command that starts it.
+    pub fn built(&self, name: &str, interrupt: &Interrupt) -> anyhow::Result<Command> {
+        self.build([name], interrupt)?;
+        Ok(Command::new(self.program(name)))
+    }
+
+    /// Builds the programs of these names.
+    pub fn build<'a>(&self, programs: impl IntoIterator<Item = &'a str>, interrupt: &Interrupt) -> anyhow::Result<()> {
         // Programs selected by name have the features of the whole workspace, as in `test`. With other features, what
         // they share with the rest would be compiled twice.
-        let mut build = self.cargo(["build", "--release", "--locked"]);
-        build.args(BINARIES.iter().flat_map(|name| ["--bin", name]));
+        let mut build = self.cargo(["build", "--release", "--locked", "--workspace"]);
+        build.args(programs.into_iter().flat_map(|name| ["--bin", name]));
         if !process::run_cargo(&mut build, interrupt)? {
             bail!("the build failed");
         }
         Ok(())
-    }
-
-    /// Whether a member has a program of its own name.
-    pub fn has_program(&self, name: &str) -> bool {
-        self.packages.iter().any(|package| package.name == name && package.has_program)
     }
 }
 
@@ -139,8 +143,6 @@ fn package(value: &Value) -> Package {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default();
     let name = text(&value["name"]);
-    let is_program = |target: &Value| list(&target["kind"]).contains(&"bin".into());
-    let has_program = list(&value["targets"]).iter().any(|target| is_program(target) && target["name"] == *name);
     let dependencies = list(&value["dependencies"])
         .iter()
         .map(|dependency| Dependency {
@@ -154,5 +156,5 @@ fn package(value: &Value) -> Package {
             features: list(&dependency["features"]).iter().map(text).collect(),
         })
         .collect();
-    Package { name, dependencies, has_program }
+    Package { name, dependencies }
 }

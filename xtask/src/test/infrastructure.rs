@@ -3,7 +3,7 @@
 use std::{
     env, fs,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, ExitCode},
     thread,
 };
 
@@ -17,6 +17,10 @@ use crate::{
     process::{self, Ended},
     python::{Environment, on_path},
 };
+
+/// Where all that is installed lies, below the target folder.
+const HOME: &str = "xtask/infrastructure";
+const BINDINGS_FOLDER: &str = "bindings-25.7.0";
 
 /// Bindings of the AWS provider, which its schema is read from.
 const BINDINGS: &str = "npm pack --silent @cdktn/provider-aws@25.7.0
@@ -40,12 +44,12 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         }
     }
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
-    let home = workspace.target.join("xtask/infrastructure");
+    let home = workspace.target.join(HOME);
     let environment = Environment::open(&home.join("python"), interrupt)?;
     let sources = workspace.root.join("terraform/offline");
     // Each waits for another server.
     let (installed, bindings, debian) = thread::scope(|scope| {
-        let bindings = scope.spawn(|| made(surroundings, &home.join("bindings-25.7.0"), BINDINGS));
+        let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS));
         let debian = scope.spawn(|| made(surroundings, &home.join("debian"), DEBIAN));
         (install(surroundings, &environment, &sources), bindings.join(), debian.join())
     });
@@ -73,6 +77,23 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         Err(error) => println!("   no image is made, since packer can't be had: {error:#}"),
     }
     counted(surroundings, tests)
+}
+
+/// Installs what the emulated day needs, and gives this process over to it.
+pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> {
+    let workspace = surroundings.workspace;
+    let (home, sources) = (workspace.target.join(HOME), workspace.root.join("terraform/offline"));
+    let environment = Environment::open(&home.join("python"), surroundings.interrupt)?;
+    if install(surroundings, &environment, &sources)?.failed > 0 {
+        bail!("the emulator can't be installed");
+    }
+    let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS)?;
+    let mut day = environment.command([]);
+    day.arg(workspace.root.join("terraform/day")).args(["--tasks", &tasks.to_string()]);
+    day.arg("--programs").arg(workspace.target.join("release")).arg("--logs").arg(surroundings.logs.join("day"));
+    day.arg("--bindings").arg(bindings.join("package/lib"));
+    day.env("PYTHONPATH", sources).env("PYTHONPYCACHEPREFIX", home.join("bytecode"));
+    process::replace(day)
 }
 
 /// The tests' packages. Three hundred megabytes take pip minutes, and uv seconds.
@@ -112,11 +133,7 @@ fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Res
         fs::remove_dir_all(&begun).with_context(|| format!("can't remove {}", begun.display()))?;
     }
     fs::create_dir_all(&begun).with_context(|| format!("can't make {}", begun.display()))?;
-    let mut fill = Command::new("sh");
-    let captured = process::capture(fill.args(["-euc", script]).current_dir(&begun), surroundings.interrupt)?;
-    if captured.code != Some(0) {
-        bail!("{}", captured.stderr.trim());
-    }
+    process::output(Command::new("sh").args(["-euc", script]).current_dir(&begun), surroundings.interrupt)?;
     fs::rename(&begun, folder).with_context(|| format!("can't make {}", folder.display()))?;
     Ok(folder.to_owned())
 }

@@ -21,7 +21,6 @@ use crate::{
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let workspace = surroundings.workspace;
     let package = workspace.root.join("python");
-    workspace.build_binaries(surroundings.interrupt)?;
     let environment = Environment::open(&workspace.target.join("xtask/python"), surroundings.interrupt)?;
     let mut needs = environment.pip(["install"]);
     needs.arg(format!("{}[test]", package.display()));

@@ -1,8 +1,8 @@
 //! The steps of `cargo xtask test`.
 
-use std::{path::Path, process::Command, thread, time::Duration};
+use std::{env, path::Path, process::Command, thread, time::Duration};
 
-use super::{Tally, infrastructure, leftovers, python};
+use super::{Tally, infrastructure, leftovers, python, release};
 use crate::{
     process::{self, Ended, Interrupt},
     tidy,
@@ -31,21 +31,31 @@ pub struct Step {
     pub run: fn(&Surroundings) -> anyhow::Result<Tally>,
 }
 
-/// In the order of how soon they tell something.
-pub const STEPS: [Step; 9] = [
+/// The steps that need the machine for themselves, in the order of how soon they tell something.
+pub const FIRST: &[Step] = &[
     Step { name: "tidy", about: "layers, purity, length, leftovers", run: tidy },
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },
-    Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
-    Step { name: "build", about: "the programs", run: build },
+    Step { name: "build", about: "the programs and their tests", run: build },
     Step { name: "units", about: "the tests of every crate", run: units },
+];
+
+/// The steps that mostly wait for processes and timers.
+pub const WAITING: &[Step] = &[
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
     Step { name: "python", about: "the Python package: types, and its tests against real processes", run: python::run },
     Step { name: "infrastructure", about: "Terraform and Packer, without AWS", run: infrastructure::run },
+];
+
+/// The steps that only compute. They run beside [`WAITING`], with the processor time that is left. Clippy is last because it
+/// holds cargo's lock, which `e2e` needs for a moment at its start.
+pub const COMPUTING: &[Step] = &[
     Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation },
+    Step { name: "release", about: "a release, packed and unpacked", run: release::run },
+    Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
 ];
 
 /// No command may hang a build for ever. The longest, which compiles everything, takes half of this on two idle cores.
-const LIMIT: Duration = Duration::from_secs(40 * 60);
+const LIMIT: Duration = Duration::from_secs(60 * 60);
 
 /// More of a failed step's output than this is only in its file.
 const MOST_LINES: usize = 400;
@@ -86,43 +96,34 @@ fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    plain(
-        surroundings,
-        "build",
-        surroundings.workspace.cargo(["build", "--release", "--workspace", "--locked", "--bins"]),
-    )
+    let mut build = with_tests(surroundings.workspace, "build");
+    build.args(["--bins", "--tests"]);
+    plain(surroundings, "build", build)
 }
 
-/// Crates whose own tests take the optimiser minutes and the machine seconds: those are compiled without it.
-const UNOPTIMISED: [&str; 2] = ["coordinator", "worker-agent"];
+/// Cargo, for a verb that compiles tests. With the features of single packages, half of all crates would be compiled again.
+fn with_tests(workspace: &Workspace, verb: &str) -> Command {
+    let mut cargo = workspace.cargo([verb, "--release", "--workspace", "--locked"]);
+    if env::var_os("RUSTC_WRAPPER").is_none() {
+        cargo.env("RUSTC_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"));
+    }
+    cargo
+}
 
 fn units(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut inside = surroundings.workspace.cargo(["test", "--release", "--workspace", "--locked", "--lib", "--bins"]);
-    for package in UNOPTIMISED {
-        inside.args(["--config", &format!("profile.release.package.{package}.opt-level=0")]);
+    let mut units = with_tests(surroundings.workspace, "test");
+    units.args(["--tests", "--exclude", "e2e", "--no-fail-fast", "--"]).args(surroundings.filter);
+    // One change, one verdict: random tests start from one seed unless the caller names another.
+    if env::var_os("PROPTEST_RNG_SEED").is_none() {
+        units.env("PROPTEST_RNG_SEED", "20261122");
     }
-    let outside = surroundings.workspace.cargo(["test", "--release", "--workspace", "--locked", "--test", "*"]);
-    let mut total = Tally::default();
-    for (name, mut units) in [("units", inside), ("units-outside", outside)] {
-        units.args(["--exclude", "e2e", "--no-fail-fast"]);
-        // One change, one verdict: random tests start from one seed unless the caller names another.
-        if std::env::var_os("PROPTEST_RNG_SEED").is_none() {
-            units.env("PROPTEST_RNG_SEED", "20261122");
-        }
-        if let Some(filter) = surroundings.filter {
-            units.args(["--", filter]);
-        }
-        total.add(&tests(surroundings, name, units)?);
-    }
-    Ok(total)
+    tests(surroundings, "units", units)
 }
 
 fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
-    // By the names of its tests, with the features of the whole workspace: those of its package alone would have half of
-    // all crates compiled again.
-    let mut e2e = surroundings.workspace.cargo(["test", "--release", "--locked", "--workspace", "--no-fail-fast"]);
-    e2e.args(["--test", "grid", "--test", "attacks", "--"]).args(surroundings.filter);
+    let mut e2e = with_tests(surroundings.workspace, "test");
+    e2e.args(["--no-fail-fast", "--test", "grid", "--test", "attacks", "--"]).args(surroundings.filter);
     // Tests wait more than they work, but a grid is nine processes: more at once would measure the machine.
     e2e.args(["--test-threads", "4"]).env("TMPDIR", root.path());
     let tally = tests(surroundings, "e2e", e2e);
@@ -141,10 +142,6 @@ fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn simulation(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    if !surroundings.workspace.has_program("simulation") {
-        println!("   there is no program `simulation` yet");
-        return Ok(Tally::default());
-    }
     let program = surroundings.workspace.program("simulation");
     let run = |arguments: &[&str]| -> anyhow::Result<(Option<i32>, String)> {
         let mut command = Command::new(&program);

@@ -141,8 +141,8 @@ mod tests {
             optional: false,
             features: features.iter().map(|&feature| feature.to_owned()).collect(),
         }];
-        let with = Package { name: package.to_owned(), dependencies, has_program: false };
-        let plain = |name: &str| Package { name: name.to_owned(), dependencies: Vec::new(), has_program: false };
+        let with = Package { name: package.to_owned(), dependencies };
+        let plain = |name: &str| Package { name: name.to_owned(), dependencies: Vec::new() };
         let found = check(&[with, plain("proto"), plain("scheduler"), plain("client")]);
         found.into_iter().map(|broken| broken.problem).collect()
     }

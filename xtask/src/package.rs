@@ -1,0 +1,145 @@
+//! `cargo xtask package`: a release for this machine's architecture, as a folder, a tarball and a Debian package, with a bill
+//! of materials and checksums.
+
+mod bill;
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::{Command, ExitCode},
+};
+
+use anyhow::{Context, bail, ensure};
+
+use crate::{
+    process::{self, Interrupt},
+    python::on_path,
+    workspace::{BINARIES, Workspace},
+};
+
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The architecture as Debian and `packer/` name it.
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+/// Amazon Linux 2023 and RHEL 9 have glibc 2.34; Debian 12 and Ubuntu 22.04 have newer ones.
+const PORTABLE_GLIBC_MINOR: u32 = 34;
+/// Where each shell looks for completions, below a prefix.
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "share/bash-completion/completions/millgrid"),
+    ("fish", "share/fish/vendor_completions.d/millgrid.fish"),
+    ("zsh", "share/zsh/vendor-completions/_millgrid"),
+];
+
+/// What [`make`] has written.
+pub struct Release {
+    /// The name of its folder, which is laid out as a prefix: `bin/`, `share/`.
+    pub name: String,
+    /// Its files beside the folder, all of which `SHA256SUMS` names.
+    pub files: Vec<String>,
+    /// The programs need glibc 2.N.
+    glibc_minor: u32,
+}
+
+/// Builds the programs and packs them.
+pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
+    workspace.build(programs(), interrupt)?;
+    let Release { name, files, glibc_minor } = make(workspace, interrupt, &env::current_dir()?.join(into))?;
+    [name].iter().chain(&files).for_each(|file| println!("{}", into.join(file).display()));
+    ensure!(
+        glibc_minor <= PORTABLE_GLIBC_MINOR,
+        "these programs need glibc 2.{glibc_minor}, and Amazon Linux 2023 has 2.{PORTABLE_GLIBC_MINOR}; build a portable \
+         release on Debian 12 or Ubuntu 22.04"
+    );
+    Ok(ExitCode::SUCCESS)
+}
+
+/// The programs of a release.
+pub fn programs() -> impl Iterator<Item = &'static str> {
+    BINARIES.into_iter().chain(["millgrid-machine"])
+}
+
+/// Packs programs that are built already. `into` is an absolute path; a release of the same name in it is replaced.
+pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<Release> {
+    let name = format!("millgrid-{VERSION}-{ARCHITECTURE}");
+    let prefix = into.join(&name);
+    if prefix.exists() {
+        fs::remove_dir_all(&prefix).with_context(|| format!("can't replace {}", prefix.display()))?;
+    }
+    lay_out(workspace, interrupt, &prefix)?;
+    let call = |program: &str, arguments: &[&str]| {
+        process::output(Command::new(program).args(arguments).current_dir(into), interrupt)
+    };
+    // The builder's umask must not keep users from the programs.
+    call("chmod", &["-R", "u=rwX,go=rX", &name])?;
+    let mut versions = Command::new("readelf");
+    versions.arg("--version-info").args(programs()).current_dir(prefix.join("bin"));
+    let glibc_minor = newest_glibc(&process::output(&mut versions, interrupt)?)?;
+
+    let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
+    call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
+    fs::write(into.join(&bill), format!("{:#}\n", bill::of_materials(workspace)?))?;
+    let mut files = vec![tarball, bill];
+    if on_path("dpkg-deb").is_some() {
+        let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{ARCHITECTURE}.deb"));
+        fs::write(place(folder.path(), "DEBIAN/control")?, control(glibc_minor))?;
+        let root = folder.path().to_str().context("the name of the folder isn't UTF-8")?;
+        call("cp", &["-a", &name, &format!("{root}/usr")])?;
+        call("chmod", &["-R", "u=rwX,go=rX", root])?;
+        call("dpkg-deb", &["--root-owner-group", "-Zgzip", "-z6", "--build", root, &package])?;
+        files.push(package);
+    } else {
+        eprintln!("note: no Debian package is made, since `dpkg-deb` isn't installed");
+    }
+    let names: Vec<&str> = files.iter().map(String::as_str).collect();
+    fs::write(into.join("SHA256SUMS"), call("sha256sum", &names)?)?;
+    Ok(Release { name, files, glibc_minor })
+}
+
+fn lay_out(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyhow::Result<()> {
+    let programs = programs().map(|name| (workspace.program(name), format!("bin/{name}")));
+    let texts = ["LICENSE", "README.md", "CHANGELOG.md", "SECURITY.md"];
+    let texts = texts.map(|name| (workspace.root.join(name), format!("share/doc/millgrid/{name}")));
+    for (from, to) in programs.chain(texts) {
+        fs::copy(&from, place(prefix, &to)?).with_context(|| format!("can't copy {}", from.display()))?;
+    }
+    let millgrid = || Command::new(prefix.join("bin/millgrid"));
+    for (shell, file) in COMPLETIONS {
+        fs::write(place(prefix, file)?, process::output(millgrid().args(["completions", shell]), interrupt)?)?;
+    }
+    process::output(millgrid().arg("man").arg(prefix.join("share/man/man1")), interrupt).map(drop)
+}
+
+/// The path of a file below `root`; its folder is made.
+fn place(root: &Path, file: &str) -> anyhow::Result<PathBuf> {
+    let path = root.join(file);
+    let folder = path.parent().unwrap_or(root);
+    fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;
+    Ok(path)
+}
+
+/// The highest N of the symbol versions `GLIBC_2.N` that `readelf` lists.
+fn newest_glibc(listing: &str) -> anyhow::Result<u32> {
+    let minor = |rest: &str| rest.split(|letter: char| !letter.is_ascii_digit()).next()?.parse().ok();
+    match listing.split("GLIBC_2.").skip(1).filter_map(minor).max() {
+        Some(minor) => Ok(minor),
+        None => bail!("the programs aren't linked with glibc; build the release on a system that has it"),
+    }
+}
+
+fn control(glibc_minor: u32) -> String {
+    format!(
+        "Package: millgrid\nVersion: {VERSION}\nArchitecture: {ARCHITECTURE}\nMaintainer: The Millgrid authors\n\
+         Section: science\nPriority: optional\nDepends: libc6 (>= 2.{glibc_minor}), libgcc-s1, ca-certificates\n\
+         Description: replicated batch grid\n The command line, the coordinator, the worker, and their helper for EC2.\n"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn versions_of_glibc_are_compared_as_numbers() {
+        assert_eq!(newest_glibc("2 (GLIBC_2.2.5) Name: GLIBC_2.34 Name: GLIBC_2.9 GCC_4.2.0").ok(), Some(34));
+        assert!(newest_glibc("No version information found in this file.").is_err());
+    }
+}

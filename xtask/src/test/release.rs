@@ -1,0 +1,35 @@
+//! A release is packed, and unpacked as its users would.
+
+use std::{fs, process::Command};
+
+use anyhow::ensure;
+
+use super::{Tally, steps::Surroundings};
+use crate::{package, process};
+
+/// One check for the sums, and one for each archive: its programs run, and it has their manual.
+pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let Surroundings { workspace, interrupt, .. } = surroundings;
+    let folder = tempfile::tempdir_in(surroundings.logs)?;
+    let release = package::make(workspace, interrupt, folder.path())?;
+    let call = |program: &str, arguments: &[&str]| {
+        process::output(Command::new(program).args(arguments).current_dir(&folder), interrupt)
+    };
+    call("sha256sum", &["--check", "SHA256SUMS"])?;
+    fs::remove_dir_all(folder.path().join(&release.name))?;
+    let mut passed = 1;
+    for file in &release.files {
+        let prefix = folder.path().join(match file.rsplit('.').next() {
+            Some("gz") => call("tar", &["-xzf", file]).map(|_| release.name.as_str())?,
+            Some("deb") => call("dpkg-deb", &["--extract", file, "."]).map(|_| "usr")?,
+            _ => continue,
+        });
+        for program in package::programs() {
+            let said = process::output(Command::new(prefix.join("bin").join(program)).arg("--version"), interrupt)?;
+            ensure!(said.contains(env!("CARGO_PKG_VERSION")), "`{program}` of {file} is of another release: {said}");
+        }
+        ensure!(prefix.join("share/man/man1/millgrid.1").is_file(), "{file} has no manual");
+        passed += 1;
+    }
+    Ok(Tally { passed, failed: 0 })
+}
