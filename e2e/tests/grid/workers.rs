@@ -211,6 +211,15 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
 }
 
 #[test]
+fn a_worker_that_has_published_outputs_lets_its_machine_go_at_once() {
+    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
+    let id = grid.submit_shell(&["--out", "result=s3://dev/done/"], "echo made; echo 1 > result");
+    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.dev("spot", &["worker-1", "--notice", "1h"]).ok();
+    until("it says that nothing is left", SOON, || grid.state().join("worker-1/spot-notice.done").exists());
+}
+
+#[test]
 fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_counts() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let (gate, file) = (grid.file("later-gate"), grid.file("later").display().to_string());

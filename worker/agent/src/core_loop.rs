@@ -98,6 +98,7 @@ struct Agent {
     records: BTreeMap<Key, Record>,
     /// Discarded ones whose logs are still on their way.
     lingering: BTreeMap<Key, PathBuf>,
+    /// Publications that are under way on the threads for staging.
     publishing: BTreeMap<Key, AbortHandle>,
     launcher: Launcher,
     /// None: tasks run as the worker.
@@ -247,7 +248,12 @@ impl Agent {
 
     fn event(&mut self, event: Event) {
         match event {
-            Event::Input(input) => self.step(input),
+            Event::Input(input) => {
+                if let Input::PublishEnded { key, .. } = &input {
+                    self.publishing.remove(key);
+                }
+                self.step(input);
+            }
             Event::Prepared(key, result) => {
                 if result.is_err() {
                     self.look_at_disks();
@@ -409,7 +415,7 @@ impl Agent {
             return;
         }
         let logs = !self.lingering.is_empty() || !self.leftovers.is_empty();
-        if self.records.is_empty() && self.publishing.is_empty() && !logs {
+        if self.records.is_empty() && !self.core.is_publishing() && !logs {
             self.done = Some(true);
             spot::say_done(&self.config.state_dir);
         }

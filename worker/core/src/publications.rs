@@ -51,6 +51,11 @@ impl Publications {
 }
 
 impl Core {
+    /// Whether outputs are being published, or the grid has yet to acknowledge that they are.
+    pub fn is_publishing(&self) -> bool {
+        !self.publications.all.is_empty()
+    }
+
     pub(crate) fn publish(&mut self, publish: Publish) {
         let (Some(key), Some(manifest)) = (publish.attempt.map(Key::from), publish.manifest) else { return };
         if self.publications.all.contains_key(&key) {
