@@ -24,13 +24,15 @@ struct Cluster {
     id: Option<String>,
     /// For every endpoint, or there is no file for it.
     remembered: bool,
+    /// Taken when it is called.
+    on_other_release: Option<fn(&str)>,
 }
 
 impl Belonging {
     pub(crate) fn new(settings: &Settings) -> Self {
         let known = Known::of(settings);
         let (id, remembered) = known.as_ref().map_or((None, true), Known::cluster);
-        Self { cluster: Mutex::new(Cluster { id, remembered }), known }
+        Self { cluster: Mutex::new(Cluster { id, remembered, on_other_release: settings.on_other_release }), known }
     }
 
     /// Asks a coordinator who it is. False: it has no cluster yet, and is to be asked again.
@@ -59,6 +61,9 @@ impl Belonging {
             && let Some(Err(error)) = self.known.as_ref().map(|known| known.remember(&member.cluster_id))
         {
             tracing::debug!(%error, "the cluster can't be remembered");
+        }
+        if let Some(tell) = cluster.on_other_release.take_if(|_| member.version != env!("CARGO_PKG_VERSION")) {
+            tell(&member.version);
         }
         cluster.id = Some(member.cluster_id);
         Ok(true)

@@ -87,6 +87,7 @@ calls! { Jobs, JobServiceClient:
     write retry = retry_job(RetryJobRequest) -> Job, "New attempts for ended tasks.";
     write hold = hold_job(HoldJobRequest) -> Job, "Keeps what is queued from being started.";
     write release = release_job(ReleaseJobRequest) -> Job, "Undoes a hold.";
+    write remove = remove_job(RemoveJobRequest) -> RemoveJobResponse, "Removes a job that has ended.";
     write set = set_job(SetJobRequest) -> Job, "Changes limits and priority, also while it runs.";
     read history = get_history(GetHistoryRequest) -> History, "How long ended jobs stay at hand, and what has moved.";
     write set_history = set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay at hand.";

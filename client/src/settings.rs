@@ -25,6 +25,8 @@ pub struct Settings {
     /// The file in which it is remembered which cluster is behind an endpoint, so that another one is refused also in
     /// the next process; none by default: within one client all endpoints are of one cluster anyway.
     pub known_clusters: Option<PathBuf>,
+    /// Called with the release of the first coordinator that answers with another one than this client's; once at most.
+    pub on_other_release: Option<fn(&str)>,
 }
 
 impl Settings {
@@ -38,6 +40,7 @@ impl Settings {
             task_token: String::new(),
             timeout: DEFAULT_TIMEOUT,
             known_clusters: None,
+            on_other_release: None,
         }
     }
 

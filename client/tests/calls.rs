@@ -50,6 +50,19 @@ async fn a_refusal_is_final_and_keeps_its_details() {
 }
 
 #[tokio::test]
+async fn another_release_is_told_once_however_many_coordinators_have_it() {
+    static TOLD: std::sync::Mutex<Vec<String>> = std::sync::Mutex::new(Vec::new());
+    let authority = Authority::new();
+    let (one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);
+    one.say([Next::Unavailable]);
+    two.say([Next::Unavailable]);
+    let mut settings = settings(&authority, &[&one, &two]);
+    settings.on_other_release = Some(|release| TOLD.lock().unwrap().push(release.to_owned()));
+    Grid::connect(settings).unwrap().jobs().submit(submit()).await.unwrap();
+    assert_eq!(*TOLD.lock().unwrap(), ["0.0.1"]);
+}
+
+#[tokio::test]
 async fn a_dead_coordinator_costs_no_time() {
     let authority = Authority::new();
     let (mut one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);

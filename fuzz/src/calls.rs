@@ -127,6 +127,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         }),
         Request::CancelJob(v1::CancelJobRequest { job_id: 1, ranges: selection.clone(), ..Default::default() }),
         Request::RetryJob(v1::RetryJobRequest { job_id: 1, ranges: selection, ..Default::default() }),
+        Request::RemoveJob(v1::RemoveJobRequest { job_id: 1, ..Default::default() }),
         Request::ExplainJob(v1::ExplainJobRequest { job_id: 1, index: Some(3) }),
         Request::ReadLogs(v1::ReadLogsRequest { job_id: 1, index: 0, follow: true, ..Default::default() }),
         Request::WatchJobs(v1::WatchJobsRequest { job_ids: vec![1], tasks: true, ..Default::default() }),

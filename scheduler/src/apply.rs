@@ -14,6 +14,7 @@ mod pools;
 mod publications;
 mod quarantine;
 mod queues;
+mod remove;
 mod reports;
 mod reservations;
 mod retry;
@@ -34,7 +35,8 @@ use crate::{
     Event, Outcome, Rejection, State,
     job::Moment,
     rules::{
-        ACCESS_RULES, HISTORY_RULES, LOG_TIME_RULES, MACHINE_RULES, OLDEST_RULES, POOL_RULES, QUOTA_RULES, SECRET_RULES,
+        ACCESS_RULES, HISTORY_RULES, LOG_TIME_RULES, MACHINE_RULES, OLDEST_RULES, POOL_RULES, QUOTA_RULES,
+        REMOVAL_RULES, SECRET_RULES,
     },
 };
 
@@ -100,6 +102,7 @@ commands! {
     RetryTasks (request)    since OLDEST_RULES:  admit_retry,        retry;
     SetHold (request)       since OLDEST_RULES:  admit_hold,         hold;
     SetJob (request)        since OLDEST_RULES:  admit_set_job,      set_job;
+    RemoveJob (request)     since REMOVAL_RULES: admit_remove,       remove;
 
     OpenSession             since OLDEST_RULES:  admit_session,      open_session;
     ExpireSession           since OLDEST_RULES:  admit_expiry,       expire_session;

@@ -69,7 +69,8 @@ struct Census {
 impl State {
     /// Checks every invariant, in time proportional to the state: for tests, simulations and doubts.
     pub fn check(&self) -> Result<(), Violation> {
-        let mut census = Census::default();
+        let newest = self.removed_newest().map(|(owner, job)| (owner.clone(), *job)).collect();
+        let mut census = Census { newest, ..Census::default() };
         for (id, job) in self.jobs.iter() {
             self.check_job(id, job, &mut census)?;
         }
@@ -195,7 +196,8 @@ impl State {
         if !job.ended() {
             census.open_by_owner.insert((job.terms.owner.clone(), id));
         }
-        census.newest.insert(job.terms.owner.clone(), id);
+        let newest = census.newest.entry(job.terms.owner.clone()).or_default();
+        *newest = id.max(*newest);
         for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {
             *census.blob_uses.entry(*hash).or_default() += 1;
         }
@@ -266,7 +268,7 @@ impl State {
         let part = history.part;
         let good = part.is_none_or(|part| ended(part.job) && part.first_segment as usize <= count);
         holds("what is being written has ended", good, || format!("{part:?}"))?;
-        for (first, _, gone) in self.jobs.gone_runs() {
+        for (first, _, gone) in self.jobs.gone_runs().filter(|(.., gone)| !gone.is_removed()) {
             let last = gone.first_segment + gone.segments - 1;
             holds("jobs leave when their segments are settled", last <= history.settled, || {
                 format!("job {first}: {gone:?}")

@@ -82,6 +82,9 @@ pub(crate) enum Next {
 }
 
 impl Cut {
+    /// The place of a job that is removed.
+    pub const NOWHERE: Self = Self { first_segment: 0, segments: 0 };
+
     pub fn last_segment(&self) -> u32 {
         self.first_segment + self.segments - 1
     }

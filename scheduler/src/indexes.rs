@@ -33,7 +33,7 @@ pub(crate) struct Indexes {
     pub orphans: OrdSet<(u64, u32)>,
     /// Jobs that have not ended, by owner; all of one priority.
     pub open: OrdMap<Arc<str>, Line>,
-    /// Newest job of each owner.
+    /// Newest job of each owner. Entries of removed jobs can't be derived, and are in the header of a snapshot.
     pub newest: OrdMap<Arc<str>, u64>,
     /// Worker's name to the session that lives.
     pub workers: OrdMap<Arc<str>, u64>,
@@ -240,7 +240,8 @@ impl Indexes {
     pub fn add_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes += job.text.spec().len() as u64;
         self.owners.add(&job.terms.owner, one_job(job));
-        self.newest.insert(job.terms.owner.clone(), id);
+        let newest = self.newest.entry(job.terms.owner.clone()).or_default();
+        *newest = id.max(*newest);
         for edge in job.after() {
             self.dependents.insert((edge.job, id));
             if edge.is_by_task() {

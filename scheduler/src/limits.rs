@@ -176,6 +176,8 @@ pub const UNSETTLED_SEGMENTS: u32 = 64;
 pub const MARKS: usize = 16;
 /// Jobs, or tasks, that one page of a list looks at before it ends, whether it is full or not.
 pub const LIST_SCAN: usize = 20_000;
+/// Dependencies that are followed to find the jobs that were skipped because of one.
+pub const DEPENDENTS_LOOKED_AT: usize = 1_000;
 /// Jobs in a row that are too old for a list, after which it ends.
 pub const OLDER_JOBS: usize = 1_000;
 /// Of what proves the logs of an attempt, as workers make it (storage/src/proof.rs).

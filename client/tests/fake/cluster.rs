@@ -11,7 +11,8 @@ pub struct Fake {
 impl ClusterService for Fake {
     async fn get_member(&self, _: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
         let members = vec![Member::default(); 3];
-        Ok(Response::new(Member { cluster_id: self.cluster_id.to_owned(), members, ..Member::default() }))
+        let version = "0.0.1".to_owned();
+        Ok(Response::new(Member { cluster_id: self.cluster_id.to_owned(), members, version, ..Member::default() }))
     }
 
     async fn get_cluster_status(&self, _: Request<GetClusterStatusRequest>) -> Result<Response<ClusterStatus>, Status> {

@@ -109,6 +109,7 @@ impl JobService for Fake {
         cancel_job(CancelJobRequest) -> CancelJobResponse,
         retry_job(RetryJobRequest) -> Job,
         hold_job(HoldJobRequest) -> Job,
+        remove_job(RemoveJobRequest) -> RemoveJobResponse,
         release_job(ReleaseJobRequest) -> Job,
         set_job(SetJobRequest) -> Job,
         explain_job(ExplainJobRequest) -> Explanation,

@@ -76,6 +76,7 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
         (_, Kind::CancelTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::RetryTasks(asked)) => format!("job {}", asked.job_id),
         (_, Kind::SetHold(asked)) => format!("job {}", asked.job_id),
+        (_, Kind::RemoveJob(asked)) => format!("job {}", asked.job_id),
         (_, Kind::SetJob(asked)) => format!("job {}", asked.job_id),
         _ => String::new(),
     }

@@ -3,8 +3,8 @@
 use bytes::Bytes;
 use prost::Message;
 use proto::internal::{
-    Caller, CancelTasks, JobSubmissions, PutBlob, Refusal, Request, RetryTasks, SetHold, SubmitJobs, command::Command,
-    dependency::On,
+    Caller, CancelTasks, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RetryTasks, SetHold, SubmitJobs,
+    command::Command, dependency::On,
 };
 use proto::ranges::{Effort, Unselected};
 use proto::v1::{self, IndexRange};
@@ -222,6 +222,18 @@ fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto:
 pub(crate) fn set_hold(asker: &Asker, request_id: String, job_id: u64, hold: bool) -> Command {
     let content = v1::HoldJobRequest { request_id: hold.to_string(), job_id };
     Command::SetHold(SetHold { request: Some(stamp_as(asker, request_id, &content)), job_id, hold })
+}
+
+pub(crate) fn remove(desk: &mut Desk, asker: &Asker, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
+    let (state, job_id) = (desk.state(), asked.job_id);
+    // A job whose submit is still on its way has no owner yet, so the caller's rights to it were not checked.
+    if state.whose(job_id).is_none() && state.gone(job_id).is_none() && !state.was_removed(job_id) {
+        return Err(refusal::job_not_found(job_id));
+    }
+    // Without a word of its own, the content would equal that of a cancel or a retry.
+    let content = v1::RemoveJobRequest { request_id: "remove".to_owned(), job_id };
+    let request = Some(stamp_as(asker, asked.request_id, &content));
+    desk.propose(Command::RemoveJob(RemoveJob { request, job_id }), Waiter::Removal(asker.call))
 }
 
 /// Those tasks of an array that a selection names.

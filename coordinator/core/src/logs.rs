@@ -230,6 +230,9 @@ impl Logs {
         loop {
             // The job may have ended and left since the read began.
             let Some(read) = self.reads.get(&call) else { return };
+            if desk.state().was_removed(read.job) {
+                return desk.finish(call, Err(refusal::job_not_found(read.job)));
+            }
             if !history.has_or_fetches(desk, call, [read.job], Detail::Tasks) {
                 return;
             }
@@ -294,7 +297,7 @@ impl Logs {
             match state.logs(job, ordinal, attempt).filter(|location| location.ended) {
                 Some(location) => self.refer_to_store(desk, call, location),
                 // It has left: what there is to know of it is fetched first.
-                None if desk.state().gone(job).is_some() => {}
+                None if desk.state().gone(job).is_some() || desk.state().was_removed(job) => {}
                 // Its end is on the way: the event of it stirs this read again.
                 None => {
                     self.stirred.remove(&call);

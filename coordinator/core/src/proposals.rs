@@ -22,6 +22,8 @@ pub(crate) enum Waiter {
     Write(CallId),
     /// Answered with all jobs of a submit, as a list.
     Jobs(CallId),
+    /// Answered without the job, which is gone by then.
+    Removal(CallId),
     /// Answered with the index of the mark.
     Mark(CallId),
     /// A worker's stream asked for a new session.

@@ -299,6 +299,10 @@ impl Watches {
                 desk.finish(call, Err(refusal::not_read()));
                 continue;
             }
+            if let Some(job) = removed_untold(watcher, desk.state()) {
+                desk.finish(call, Err(refusal::job_not_found(job)));
+                continue;
+            }
             if std::mem::take(&mut watcher.anew) {
                 let bytes = send_reset(desk, history, call, &watcher.wanted, index);
                 watcher.untaken.sent(bytes, now_ms);
@@ -355,6 +359,13 @@ impl Watches {
         }
         desk.begin(Work::Upkeep);
     }
+}
+
+/// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
+fn removed_untold(watcher: &Watcher, state: &State) -> Option<u64> {
+    let Wanted::Jobs(all) = &watcher.wanted else { return None };
+    let untold = if watcher.anew { all } else { &watcher.changed_jobs };
+    untold.iter().copied().find(|job| state.was_removed(*job))
 }
 
 /// Tells a watch that what it knew is void, and how its jobs stand; about how many bytes that takes.

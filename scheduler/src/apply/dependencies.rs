@@ -14,7 +14,7 @@ impl State {
         if edge.met {
             return Bearing::Met;
         }
-        match (self.jobs.get(edge.job), self.jobs.gone(edge.job)) {
+        match (self.jobs.get(edge.job), self.jobs.remains(edge.job)) {
             (Some(job), _) => edge.bearing(job.state(), job.exit_code()),
             (None, Some(gone)) => edge.bearing(gone.state, gone.end_code()),
             (None, None) => Bearing::Open,
@@ -24,7 +24,7 @@ impl State {
     /// How a job stands, or ended before it left.
     pub(super) fn state_of_job(&self, id: u64) -> JobState {
         let here = self.jobs.get(id).map(Job::state);
-        here.or_else(|| Some(self.jobs.gone(id)?.state)).unwrap_or(JobState::Unspecified)
+        here.or_else(|| Some(self.jobs.remains(id)?.state)).unwrap_or(JobState::Unspecified)
     }
 
     /// What the twins of a task mean for it; for how many from it on that holds, and which job is to blame.

@@ -83,7 +83,12 @@ impl State {
             if self.bearing(edge) == Bearing::Impossible {
                 let (word, other) = (edge.word(), edge.job);
                 let message = format!("job {id} waits for {word} of job {other}, which {}", state_word(state));
-                return Err(Rejection::conflict("DEPENDENCY", message).hint(format!("retry job {other} first")));
+                let hint = if self.was_removed(other) {
+                    format!("job {other} was removed: submit this one again")
+                } else {
+                    format!("retry job {other} first")
+                };
+                return Err(Rejection::conflict("DEPENDENCY", message).hint(hint));
             }
         }
         Ok(())

@@ -8,7 +8,9 @@ use proto::{
 use super::Pool;
 use crate::{
     State,
+    ask::Ask,
     job::Asked,
+    pools::TYPE_LABEL,
     shape::{Resource, Shape},
 };
 
@@ -73,6 +75,28 @@ impl State {
             reasons: self.reasons_of_workers(0, &ask, pools),
             infeasible: feasible(&ask.shapes, pools).err().unwrap_or_default(),
             estimated_start_time: if waits { self.start_of_turn(&job.queue, turn) } else { None },
+            task_hour_cost_nanos: self.task_hour_cost_nanos(&ask),
         }
+    }
+
+    /// What a task would be charged for an hour on the dearest worker that it fits, or without one on the dearest machine
+    /// that a pool could start.
+    fn task_hour_cost_nanos(&self, ask: &Ask) -> Option<u64> {
+        let cost = |machine: &Shape, micros: &u64| {
+            let share = ask.shapes.iter().find(|shape| shape.fits(machine))?.millionths_of(machine);
+            Some(micros.saturating_mul(share) / 1_000)
+        };
+        let workers = self.sessions.values().map(|session| &session.about).filter(|about| ask.unmet(about).is_none());
+        let present = workers.filter_map(|about| {
+            let prices = &self.pools.get(&*about.pool)?.prices;
+            cost(&about.capacity, prices.get(about.labels.get(TYPE_LABEL)?.as_str())?)
+        });
+        let startable = self.pools.values().filter(|pool| pool.max > 0).flat_map(|pool| {
+            // The type of a group is unknown until one of its machines has joined.
+            let highest = pool.prices.values().max();
+            let groups = pool.groups.iter();
+            groups.filter_map(move |group| cost(&group.machine?, pool.prices.get(&group.instance_type).or(highest)?))
+        });
+        present.max().or_else(|| startable.max())
     }
 }

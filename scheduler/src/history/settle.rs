@@ -44,7 +44,8 @@ impl Step<'_> {
         Outcome::Count(count)
     }
 
-    fn leave(&mut self, id: u64, cut: Cut) {
+    /// Takes an ended job out of the state and its indexes.
+    pub(crate) fn leave(&mut self, id: u64, cut: Cut) {
         let State { jobs, indexes, blobs, .. } = &mut *self.state;
         let job = jobs.get(id).expect("what was written and not voided is there");
         let state = job.state();

@@ -18,11 +18,13 @@ pub(crate) struct Jobs {
     len: u64,
     /// Derived: how many have not left.
     here: u64,
+    /// Derived: how many were removed.
+    removed: u64,
     /// Numbers that no job ever had, ascending: the first, and how many.
     unused: Vec<(u64, u64)>,
 }
 
-/// What is left of a job that is in the history.
+/// What is left of a job that is in the history, or was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone {
     /// How it ended.
@@ -31,11 +33,15 @@ pub struct Gone {
     pub exit_code: Option<i32>,
     /// The segment that its record is in.
     pub first_segment: u32,
-    /// How many segments, that one included, hold it.
+    /// How many segments, that one included, hold it; 0 when it was removed.
     pub segments: u32,
 }
 
 impl Gone {
+    pub(crate) fn is_removed(&self) -> bool {
+        self.segments == 0
+    }
+
     /// The exit code that those who wait for it look at.
     pub(crate) fn end_code(&self) -> Option<i32> {
         if self.state == JobState::Succeeded { Some(0) } else { self.exit_code }
@@ -63,6 +69,16 @@ impl Shard {
         let behind = self.gone.partition_point(|run| usize::from(run.first) <= position);
         let run = self.gone.get(behind.checked_sub(1)?)?;
         (position < usize::from(run.first + run.count)).then_some(run.gone)
+    }
+
+    /// Takes a position out of its run, which it must be in.
+    fn split_run(&mut self, position: usize) {
+        let position = position as u16;
+        let at = self.gone.partition_point(|run| run.first <= position) - 1;
+        let run = self.gone[at];
+        let before = Run { count: position - run.first, ..run };
+        let behind = Run { first: position + 1, count: run.count - before.count - 1, ..run };
+        self.gone.splice(at..=at, [before, behind].into_iter().filter(|run| run.count > 0));
     }
 
     fn note_gone(&mut self, position: usize, gone: Gone) {
@@ -94,7 +110,7 @@ impl Jobs {
     /// One job alone, under its number.
     pub fn alone(id: u64, job: Arc<Job>) -> Self {
         let base = (id.saturating_sub(1) / SHARD as u64) as usize;
-        let mut jobs = Self { shards: vec![Arc::default()], base, len: id, here: 1, unused: Vec::new() };
+        let mut jobs = Self { shards: vec![Arc::default()], base, len: id, here: 1, ..Self::default() };
         jobs.put_back(id, job);
         jobs
     }
@@ -104,9 +120,9 @@ impl Jobs {
         self.len
     }
 
-    /// How many have left.
+    /// How many are in the history.
     pub fn left(&self) -> u64 {
-        self.len - self.here - self.unused.iter().map(|(_, count)| count).sum::<u64>()
+        self.len - self.here - self.removed - self.unused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
     /// How many have not left.
@@ -126,8 +142,13 @@ impl Jobs {
         shard.jobs.get_mut(position)?.as_mut().map(Arc::make_mut)
     }
 
-    /// What is left of one that has left.
+    /// What is left of a job that is in the history.
     pub fn gone(&self, id: u64) -> Option<Gone> {
+        self.remains(id).filter(|gone| !gone.is_removed())
+    }
+
+    /// What is left of a job that is in the history, or was removed.
+    pub fn remains(&self, id: u64) -> Option<Gone> {
         let (shard, position) = self.place_of(id)?;
         self.shards.get(shard)?.gone(position)
     }
@@ -147,6 +168,7 @@ impl Jobs {
             let shard = self.next_shard();
             shard.jobs.push(None);
             shard.note_gone(position, gone);
+            self.removed += u64::from(gone.is_removed());
             self.len += 1;
         }
     }
@@ -195,7 +217,17 @@ impl Jobs {
         let job = shard.jobs.get_mut(position)?.take()?;
         shard.note_gone(position, gone);
         self.here -= 1;
+        self.removed += u64::from(gone.is_removed());
         Some(job)
+    }
+
+    /// Forgets where in the history a job is, so that nobody finds it there.
+    pub fn remove_from_history(&mut self, id: u64) {
+        let (Some(gone), Some((shard, position))) = (self.gone(id), self.place_of(id)) else { return };
+        let shard = Arc::make_mut(&mut self.shards[shard]);
+        shard.split_run(position);
+        shard.note_gone(position, Gone { first_segment: 0, segments: 0, ..gone });
+        self.removed += 1;
     }
 
     /// Puts a job that has left back in its place, to be looked at.
@@ -259,6 +291,18 @@ mod tests {
             (jobs.gone(1), jobs.gone(1_500), jobs.gone(1_501), jobs.gone(0)),
             (Some(gone(1)), Some(gone(1)), None, None)
         );
+    }
+
+    #[test]
+    fn a_removal_splits_a_run_and_joins_its_removed_neighbours() {
+        let mut jobs = Jobs::default();
+        jobs.push_gone(600, gone(1));
+        for id in [1, 511, 513, 512, 600] {
+            jobs.remove_from_history(id);
+        }
+        let runs: Vec<_> = jobs.gone_runs().map(|(first, count, gone)| (first, count, gone.is_removed())).collect();
+        assert_eq!(runs, [(1, 1, true), (2, 509, false), (511, 3, true), (514, 86, false), (600, 1, true)]);
+        assert_eq!((jobs.left(), jobs.gone(512)), (595, None));
     }
 
     #[test]

@@ -128,6 +128,7 @@ impl Reader {
             return Err(Malformed("what it says of access doesn't go with these rules"));
         }
         state.access = header.access.map(Access::read).transpose()?.unwrap_or_default();
+        state.indexes.newest = header.removed_newest.into_iter().collect();
         (state.index, state.time_ms, state.wall_ms) = (header.index, header.time_ms, header.wall_ms);
         state.chain = hash_of(&header.digest)?;
         for mark in header.marks {

@@ -86,6 +86,7 @@ impl State {
             licenses: self.licenses.by_name.iter().map(license).collect(),
             history: (self.rules >= HISTORY_RULES).then(|| self.history.header()),
             access: (self.rules >= ACCESS_RULES).then(|| self.access.header()),
+            removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
             pools: self.pools.iter().map(pools::write).collect(),
             machines: self.next_machine - 1,
         }

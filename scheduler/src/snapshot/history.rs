@@ -128,7 +128,8 @@ impl Reader {
             let known = last_segment.is_some_and(|end| end as usize <= self.state.history.segments.len() + 1);
             let gone =
                 Gone { state, exit_code: run.exit_code, first_segment: run.first_segment, segments: run.segments };
-            let possible = gone == NOBODY || (ended.contains(&state) && run.first_segment > 0 && known);
+            let placed = if run.first_segment == 0 { gone.is_removed() } else { known };
+            let possible = gone == NOBODY || (ended.contains(&state) && placed);
             if !possible || run.first < behind || run.count == 0 {
                 return Err(Malformed("jobs that can't have left"));
             }

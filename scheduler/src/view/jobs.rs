@@ -84,7 +84,24 @@ impl State {
             || self.jobs.get(job).is_some_and(|job| job.after().iter().any(Edge::is_by_task))
     }
 
-    /// The newest job of an owner.
+    /// Jobs of the same owner that depend on this one, directly or not, and have skipped tasks; ascending. At most
+    /// [`limits::DEPENDENTS_LOOKED_AT`] edges are followed.
+    pub fn skipped_dependents(&self, id: u64) -> Vec<u64> {
+        let owner = self.jobs.get(id).map(|job| &job.terms.owner);
+        let is_skipped = |job: &Job| job.counts.skipped > 0 && Some(&job.terms.owner) == owner;
+        let (mut found, mut next, mut looks) = (BTreeSet::new(), vec![id], limits::DEPENDENTS_LOOKED_AT);
+        while let Some(of) = next.pop() {
+            for (_, other) in self.indexes.dependents.range((of, 0)..=(of, u64::MAX)).take(looks) {
+                looks -= 1;
+                if self.jobs.get(*other).is_some_and(is_skipped) && found.insert(*other) {
+                    next.push(*other);
+                }
+            }
+        }
+        found.into_iter().collect()
+    }
+
+    /// The newest job of an owner, which may have been removed.
     pub fn newest_job_of(&self, owner: &str) -> Option<u64> {
         self.indexes.newest.get(owner).copied()
     }
@@ -197,6 +214,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         failures: Vec::new(),
         grid_failures: job.failures().map_or(0, Failures::by_the_grid),
         duplicate: false,
+        skipped_dependents: Vec::new(),
         cost_nanos: job.extra.as_deref().map(|extra| extra.cost_nanos).filter(|nanos| *nanos > 0),
         publishing: u64::from(counts.publishing),
         parent: None,

@@ -158,6 +158,7 @@ impl World {
                 resources: (line.get("cpu").is_some() || line.get("mem").is_some()).then(|| resources(line, 0)),
             }),
             "hold" | "release" => C::SetHold(SetHold { request: request(), job_id, hold: line.verb() == "hold" }),
+            "remove" => C::RemoveJob(proto::internal::RemoveJob { request: request(), job_id }),
             "join" => C::OpenSession(OpenSession {
                 worker: line.get("worker").unwrap_or_default().to_owned(),
                 pool: line.get("pool").unwrap_or("local").to_owned(),

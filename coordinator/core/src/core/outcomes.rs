@@ -37,7 +37,7 @@ impl Core {
             Waiter::Renewal { call, session, nonce } => {
                 self.sessions.silence_cleared(&mut self.desk, call, session, nonce);
             }
-            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Mark(call) => match outcome {
+            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
                 Ok(outcome) => self.answer_write(call, waiter, outcome),
                 // Its parts got lost with a change of leader: the client sends all of it again.
                 Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
@@ -58,12 +58,19 @@ impl Core {
                 let jobs = (first..first + u64::from(count)).filter_map(job_of);
                 let mut jobs: Vec<v1::Job> = jobs.map(|job| v1::Job { duplicate, ..job }).collect();
                 if matches!(waiter, Waiter::Jobs(_)) {
-                    Some(Response::SubmitJobs(v1::SubmitJobsResponse { jobs }))
+                    // Callers find their jobs by position, so a list without the removed ones would mislead them.
+                    (jobs.len() == count as usize).then_some(Response::SubmitJobs(v1::SubmitJobsResponse { jobs }))
                 } else {
                     jobs.pop().map(Response::Job)
                 }
             }
-            Outcome::Job(job) => job_of(job).map(Response::Job),
+            Outcome::Job(_) if matches!(waiter, Waiter::Removal(_)) => {
+                Some(Response::RemoveJob(v1::RemoveJobResponse {}))
+            }
+            Outcome::Job(id) => {
+                let skipped_dependents = self.desk.state.skipped_dependents(id);
+                job_of(id).map(|job| Response::Job(v1::Job { skipped_dependents, ..job }))
+            }
             Outcome::Blob(hash) => {
                 let hash = Bytes::copy_from_slice(&hash);
                 Some(Response::UploadBlob(v1::UploadBlobResponse { hash }))
@@ -110,7 +117,11 @@ impl Core {
             Some(response) => self.desk.reply(call, response),
             // What was repeated long after is not in the state any more.
             None => {
-                let refused = refusal::not_found("", "what this request made is gone", "list what there is");
+                let refused = refusal::not_found(
+                    "",
+                    "what this request made is gone",
+                    "to make it again, use another request id",
+                );
                 self.desk.finish(call, Err(refused));
             }
         }
@@ -124,7 +135,7 @@ impl Core {
             Waiter::Reclaim(session) => self.sessions.reclaim_lost(session),
             Waiter::Plan => self.planning.dropped(self.desk.now_ms),
             Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms, true),
-            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Mark(call)
+            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
             | Waiter::OpenSession(call)
             | Waiter::Resume(call)
             // The worker comes back and is told from where to send again.

@@ -149,6 +149,7 @@ calls! {
     HoldJob(asked)        CLIENTS Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);
     ReleaseJob(asked)     CLIENTS Write Need::change(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, false);
     SetJob(asked)         CLIENTS Write Need::change(asked.job_id) => operations::set_job(&asker, asked);
+    RemoveJob(asked)      CLIENTS Write Need::change(asked.job_id) => jobs::remove(desk, &asker, asked);
 
     GetQueue(asked)       CLIENTS Read Need::AnyRole => queries::get_queue(desk, &asker, &asked);
     ListQueues(_)         CLIENTS Read Need::AnyRole => queries::list_queues(desk);

@@ -3,8 +3,8 @@
 use coordinator_core::{CallId, Input};
 use proto::internal::call_request::Request;
 use proto::v1::{
-    AttemptKey, Cause, Ended, HoldJobRequest, JobSpec, ReleaseJobRequest, SubmitJobRequest, TaskState,
-    WatchJobsRequest, WatchJobsResponse,
+    AttemptKey, Cause, Ended, HoldJobRequest, JobSpec, ReleaseJobRequest, RemoveJobRequest, SubmitJobRequest,
+    TaskState, WatchJobsRequest, WatchJobsResponse,
 };
 
 use crate::office::Office;
@@ -97,6 +97,27 @@ fn news_wait_for_company_and_ends_do_not() {
     office.now_ms += 20;
     office.step(Input::Tick);
     assert_eq!(jobs(&office.told(WATCH))[2..], [[2]]);
+}
+
+#[test]
+fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
+    let (mut office, job_id) = (office(), 1);
+    submit(&mut office, 2, &[]);
+    office.ask(WATCH, Request::WatchJobs(WatchJobsRequest { job_ids: vec![job_id], ..WatchJobsRequest::default() }));
+    // The reader takes nothing, so these changes use up its room.
+    for call in (100..140).step_by(2) {
+        office.ask(call, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
+        office.ask(call + 1, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
+    }
+    let (key, ended) = end(job_id);
+    office.report_end(1, key, ended);
+    for call in [3, 4] {
+        office.ask(call, Request::RemoveJob(RemoveJobRequest { job_id, request_id: "once".to_owned() }));
+    }
+    assert_eq!(office.refused, []);
+    office.step(Input::Taken { call: CallId(WATCH), count: 16 });
+    let refused: Vec<_> = office.refused.iter().map(|(call, why)| (call.0, why.message.as_str())).collect();
+    assert_eq!(refused, [(WATCH, "job 1 doesn't exist")]);
 }
 
 #[test]

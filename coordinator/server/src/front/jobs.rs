@@ -20,6 +20,7 @@ service! {
     cancel_job(CancelJobRequest) as CancelJob -> CancelJob(CancelJobResponse);
     retry_job(RetryJobRequest) as RetryJob -> Job(Job);
     hold_job(HoldJobRequest) as HoldJob -> Job(Job);
+    remove_job(RemoveJobRequest) as RemoveJob -> RemoveJob(RemoveJobResponse);
     release_job(ReleaseJobRequest) as ReleaseJob -> Job(Job);
     set_job(SetJobRequest) as SetJob -> Job(Job);
     explain_job(ExplainJobRequest) as ExplainJob -> Explanation(Explanation);

@@ -1,0 +1,59 @@
+//! Removal of jobs that have ended. Only their outcome stays, which a dependent job needs when it is retried.
+
+use std::sync::Arc;
+
+use proto::internal::RemoveJob;
+
+use super::Step;
+use crate::{Outcome, Rejection, State, history::Cut};
+
+impl State {
+    /// Whether a job of this number existed and was removed.
+    pub fn was_removed(&self, job: u64) -> bool {
+        self.jobs.remains(job).is_some_and(|gone| gone.is_removed())
+    }
+
+    /// Owners whose newest job was removed. `last` goes on meaning that job, so that a repeated `job rm last` hits no other.
+    pub(crate) fn removed_newest(&self) -> impl Iterator<Item = (&Arc<str>, &u64)> {
+        self.indexes.newest.iter().filter(|(_, job)| self.was_removed(**job))
+    }
+
+    pub(crate) fn admit_remove(&self, remove: &RemoveJob) -> Result<(), Rejection> {
+        let id = remove.job_id;
+        if !self.has_ended("job_id", id)? {
+            return Err(Rejection::conflict("JOB_NOT_ENDED", format!("job {id} has not ended and can't be removed"))
+                .hint(format!("wait for it, or end it with `millgrid cancel {id}`")));
+        }
+        let edges = (id, 0)..=(id, u64::MAX);
+        // A retry of such a job would take the missing tasks for succeeded ones.
+        if let Some((_, other)) = self.indexes.twins.range(edges.clone()).next() {
+            return Err(Rejection::conflict("JOB_NEEDED", format!("job {other} depends on job {id} task by task"))
+                .hint(format!("remove both with `millgrid job rm {id} {other}`, once they have ended")));
+        }
+        // A dependent may still have to stage this job's outputs.
+        match self.indexes.dependents.range(edges).rev().find(|(_, other)| !self.job_has_ended(*other)) {
+            None => Ok(()),
+            Some((_, other)) => {
+                Err(Rejection::conflict("JOB_NEEDED", format!("job {other} depends on job {id} and has not ended"))
+                    .hint(format!("wait for it, or end it with `millgrid cancel {other}`")))
+            }
+        }
+    }
+}
+
+impl Step<'_> {
+    pub fn remove(&mut self, remove: &RemoveJob) -> Outcome {
+        let id = remove.job_id;
+        let State { rules, jobs, history, .. } = &mut *self.state;
+        match jobs.get(id) {
+            Some(job) => {
+                history.void(id);
+                history.set_free(*rules, id, job, false);
+                self.leave(id, Cut::NOWHERE);
+                self.state.indexes.drop_unused_terms();
+            }
+            None => jobs.remove_from_history(id),
+        }
+        Outcome::Job(id)
+    }
+}
