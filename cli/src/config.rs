@@ -1,6 +1,7 @@
 //! Which grid to talk to: flag, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order.
 
 pub mod contexts;
+pub mod origins;
 pub mod project;
 
 use std::{
@@ -22,9 +23,12 @@ use crate::{
 pub const DEV_CONTEXT: &str = "dev";
 
 /// A configuration file.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
+    /// Where it was read from.
+    #[serde(skip)]
+    path: PathBuf,
     current: Option<String>,
     #[serde(default)]
     context: BTreeMap<String, Context>,
@@ -79,6 +83,8 @@ pub struct Config {
     pub context: String,
     /// Why it isn't known which grid is meant: the project's file would choose it, and isn't trusted.
     doubt: Option<project::Doubt>,
+    /// The files that are followed, the stronger one first.
+    files: Vec<File>,
 }
 
 /// `~/.config/millgrid/config.toml`; none without a home.
@@ -89,11 +95,16 @@ pub fn user_file() -> Option<PathBuf> {
 
 /// Reads the files and joins them with what was given.
 pub fn load(globals: &Globals) -> Result<Config, Failure> {
-    let own = user_file().map(|path| read(&path)).transpose()?;
-    let (project, doubt) = project(globals)?;
-    let files: Vec<File> = project.into_iter().chain(own).collect();
+    let (files, doubt) = files(globals)?;
     let in_dev = env::var("MILLGRID_DEV").is_ok_and(|value| value == "1");
     Ok(Config { doubt, ..resolve(globals, &files, in_dev)? })
+}
+
+/// The files that are followed, the stronger one first.
+fn files(globals: &Globals) -> Result<(Vec<File>, Option<project::Doubt>), Failure> {
+    let own = user_file().map(|path| read(&path)).transpose()?;
+    let (project, doubt) = project(globals)?;
+    Ok((project.into_iter().chain(own).collect(), doubt))
 }
 
 /// The project's file, if it is there and may be followed; or why it may not, if it would choose the grid.
@@ -137,6 +148,7 @@ fn read(path: &Path) -> Result<File, Failure> {
 
 /// The file with its paths, which are relative to it, as seen from here.
 fn beside(mut file: File, path: &Path) -> File {
+    file.path = path.to_owned();
     let folder = path.parent().unwrap_or(Path::new(""));
     for context in file.context.values_mut() {
         for path in [&mut context.ca, &mut context.cert, &mut context.key].into_iter().flatten() {
@@ -157,13 +169,10 @@ fn parse(text: &str, name: &str) -> Result<File, Failure> {
 }
 
 fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Failure> {
-    let chosen = given(&globals.context).cloned().or_else(|| files.iter().find_map(|file| file.current.clone()));
-    // A task finds its worker's socket in its environment, which says less than a context that it names.
-    let endpoint = given(&globals.endpoint).filter(|url| !is_socket(url) || given(&globals.context).is_none());
-    // A project may say which queue of a grid is meant, and its user where that grid is.
-    let find = |name: &str| files.iter().filter_map(|file| file.context.get(name)).cloned().reduce(Context::over);
+    let chosen = chosen(globals, files);
+    let endpoint = given_endpoint(globals);
     let name = chosen.as_deref().unwrap_or(DEV_CONTEXT);
-    let context = match find(name) {
+    let context = match find(files, name) {
         Some(context) => context,
         None if chosen.is_some() && endpoint.is_none() => {
             let known: Vec<&str> = files.iter().flat_map(|file| file.context.keys()).map(String::as_str).collect();
@@ -194,7 +203,24 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
         default_dev,
         context: name.to_owned(),
         doubt: None,
+        files: files.to_vec(),
     })
+}
+
+/// The name of the context that is asked for, if one is.
+fn chosen(globals: &Globals, files: &[File]) -> Option<String> {
+    given(&globals.context).cloned().or_else(|| files.iter().find_map(|file| file.current.clone()))
+}
+
+/// A context, joined from all files: a project may say which queue of a grid is meant, and its user where that grid is.
+fn find(files: &[File], name: &str) -> Option<Context> {
+    files.iter().filter_map(|file| file.context.get(name)).cloned().reduce(Context::over)
+}
+
+/// The endpoints that override any context. A task finds its worker's socket in its environment, which doesn't override a
+/// context that the task names.
+fn given_endpoint(globals: &Globals) -> Option<&String> {
+    given(&globals.endpoint).filter(|url| !is_socket(url) || given(&globals.context).is_none())
 }
 
 /// Whether an endpoint is a worker's socket, for its tasks.

@@ -160,16 +160,6 @@ enum Command {
     S3Server(s3_server::ServerArgs),
 }
 
-/// The S3 endpoint of the grid in the default state.
-pub struct Endpoint {
-    /// e.g. `http://127.0.0.1:9070`
-    pub url: String,
-    /// Any would do; this is the one that it was started with.
-    pub region: &'static str,
-    /// Who may use it.
-    pub credentials: dev_s3::Credentials,
-}
-
 /// Whether the grid that is meant where none is named was stopped, and not started again.
 pub fn default_is_stopped() -> bool {
     let record = State::existing(None).and_then(|state| state.started());
@@ -177,10 +167,16 @@ pub fn default_is_stopped() -> bool {
 }
 
 /// Where the context `dev` keeps its objects, when such a grid was started.
-pub fn s3_endpoint() -> Option<Endpoint> {
+pub fn s3_access() -> Option<storage::Access> {
     let state = State::existing(None).ok()?;
     let record = state.started().ok()?;
-    Some(Endpoint { url: record.s3_url(), region: settings::REGION, credentials: state.s3_credentials().ok()? })
+    let dev_s3::Credentials { access_key, secret_key } = state.s3_credentials().ok()?;
+    Some(storage::Access {
+        endpoint: Some(record.s3_url()),
+        region: Some(settings::REGION.to_owned()),
+        credentials: Some((access_key, secret_key)),
+        ..storage::Access::default()
+    })
 }
 
 /// Runs the command; the result is the process's exit code. What failed has been reported on stderr.

@@ -6,7 +6,7 @@ use clap::{
 };
 
 /// Verbs that nobody shall come to by a slip of the fingers: what they remove doesn't come back.
-const DESTRUCTIVE: [&str; 5] = ["reset", "delete", "kill", "lose", "remove"];
+const DESTRUCTIVE: [&str; 6] = ["reset", "delete", "kill", "lose", "remove", "rm"];
 
 /// The message, and the hint (which may be empty).
 pub fn of(error: &clap::Error) -> (String, String) {
@@ -32,6 +32,18 @@ pub fn of(error: &clap::Error) -> (String, String) {
 
 /// The same, with the verb's own help as the last way out.
 pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -> (String, String) {
+    let (path, at) = verb_of(command, arguments);
+    if matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
+        let known: Vec<&str> = at.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
+        return (format!("`{path}` needs a verb"), format!("there are: {}", known.join(", ")));
+    }
+    let (message, hint) = of(error);
+    let hint = if hint.is_empty() { format!("see `{path} --help`") } else { hint };
+    (message, hint)
+}
+
+/// The verb that a command line names, e.g. `millgrid job rm`, and its definition.
+pub fn verb_of<'c>(command: &'c Command, arguments: &[String]) -> (String, &'c Command) {
     let mut verbs = vec![command.get_name().to_owned()];
     let mut at = command;
     for word in arguments.iter().skip(1).take_while(|word| *word != "--") {
@@ -40,14 +52,7 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
             at = found;
         }
     }
-    let path = verbs.join(" ");
-    if matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
-        let known: Vec<&str> = at.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
-        return (format!("`{path}` needs a verb"), format!("there are: {}", known.join(", ")));
-    }
-    let (message, hint) = of(error);
-    let hint = if hint.is_empty() { format!("see `{path} --help`") } else { hint };
-    (message, hint)
+    (verbs.join(" "), at)
 }
 
 /// The nearest word, the last of those that clap found, unless it removes something.

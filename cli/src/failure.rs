@@ -5,7 +5,7 @@ use std::{fmt, io, path::Path};
 use serde::Serialize;
 use tonic::Code;
 
-use crate::terminal;
+use crate::terminal::{self, tell};
 
 /// A failed verb.
 #[derive(Debug)]
@@ -159,33 +159,49 @@ impl Failure {
         }
     }
 
-    /// Writes it to stderr, as `error:` and `hint:` or as JSON.
-    pub fn report(&self, json: bool) {
+    /// Writes it to stderr, as `error:` and `hint:` or as JSON. `verb` is what was called, e.g. `millgrid job rm`.
+    pub fn report(&self, json: bool, verb: &str) {
         if let Self::BrokenPipe = self {
             return;
         }
+        let hint = self.way_out(verb);
         if json {
             let body = Body {
                 code: self.code_name(),
                 reason: some(self.reason()),
                 message: self.to_string(),
-                hint: some(self.hint_text()),
+                hint: Some(&hint),
                 request_id: some(self.request_id()),
             };
             match serde_json::to_string(&Report { error: body }) {
-                Ok(text) => eprintln!("{text}"),
-                Err(error) => eprintln!("error: {self} ({error})"),
+                Ok(text) => tell!("{text}"),
+                Err(error) => tell!("error: {self} ({error})"),
             }
             return;
         }
-        eprintln!("error: {}", terminal::one_line(&self.to_string()));
+        tell!("error: {}", terminal::one_line(&self.to_string()));
         if let Self::Said(said) = self {
-            said.excerpt.iter().for_each(|line| eprintln!("{}", terminal::one_line(line)));
+            said.excerpt.iter().for_each(|line| tell!("{}", terminal::one_line(line)));
         }
-        let hint = self.hint_text();
-        if !hint.is_empty() {
-            eprintln!("hint: {}", terminal::one_line(hint));
+        tell!("hint: {}", terminal::one_line(&hint));
+    }
+
+    /// Its own hint, or else the one for its kind: no error is reported without a next step.
+    fn way_out(&self, verb: &str) -> String {
+        match self.exit_code() {
+            _ if !self.hint_text().is_empty() => self.hint_text().to_owned(),
+            2 | 3 => format!("see `{verb} --help`"),
+            4 => "`millgrid whoami` shows what you may do".to_owned(),
+            5 | 124 => "try again, or with a longer `--timeout`; `millgrid doctor` looks for the cause".to_owned(),
+            6 => "`millgrid show`, or the `show` of a queue, pool or worker, says how it stands now".to_owned(),
+            7 => "ask for less; `millgrid worker ls` and `millgrid pool ls` show what there is".to_owned(),
+            _ => "`-v` says more, and `millgrid support-bundle` collects what a report needs".to_owned(),
         }
+    }
+
+    /// Whether it concerns one thing that was asked for (not found, denied, conflict, infeasible), and not the call as such.
+    pub fn is_refusal(&self) -> bool {
+        matches!(self.exit_code(), 3 | 4 | 6 | 7)
     }
 
     fn code_name(&self) -> String {

@@ -53,6 +53,9 @@ pub struct Globals {
     /// Say nothing on stderr but errors
     #[arg(short, long, global = true, env = "MILLGRID_QUIET", hide_env = true, value_parser = clap::builder::FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
     pub quiet: bool,
+    /// Names of the options that stood on the command line; the others that are set came from the environment.
+    #[arg(skip)]
+    pub flags: Vec<String>,
 }
 
 /// A value of the environment that is set but empty counts as none.

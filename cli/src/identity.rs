@@ -164,6 +164,7 @@ pub fn issue_cert(ca_dir: &Path, role: Role, name: &str, hosts: &[String], out_d
 /// # Errors
 ///
 /// As [`issue_cert`].
+#[cfg_attr(not(target_os = "linux"), allow(dead_code))]
 pub fn issue_user(ca_dir: &Path, name: &str, out_dir: &Path) -> Result<Files, Problem> {
     issue(ca_dir, Role::Client, name, &[], Some(&Grant::default()), out_dir)
 }

@@ -4,8 +4,13 @@
 //! stderr, and ends with an exit code or a [`failure::Failure`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
+// These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 mod config;
+mod destination;
+// All that needs Linux is behind this module.
+#[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
 mod diagnosis;
 mod failure;
@@ -25,13 +30,16 @@ mod scope;
 mod slurm;
 mod submission;
 mod tail;
+mod targets;
 mod terminal;
+#[cfg(test)]
+mod tests;
 mod verbs;
 mod view;
 
 use std::{io::IsTerminal, process::ExitCode};
 
-use clap::{CommandFactory, FromArgMatches, error::ErrorKind};
+use clap::{CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use tracing_subscriber::EnvFilter;
 
 use crate::{
@@ -39,8 +47,8 @@ use crate::{
     globals::{Format, Globals},
     scope::Scope,
     verbs::{
-        cancel, cluster, completions, context, cp, doctor, explain, job, license, login, logs, ls, pool, queue, retry,
-        role, run, schema, secret, show, submit, token, version, wait, worker,
+        cancel, cluster, completions, context, cp, doctor, explain, job, license, login, logs, ls, man, pool, queue,
+        retry, role, run, schema, secret, show, submit, support, token, version, wait, worker,
     },
 };
 
@@ -86,7 +94,7 @@ enum Verb {
     Cancel(cancel::Args),
     /// Give ended tasks new attempts
     Retry(retry::Args),
-    /// Hold, release, change, outputs, export
+    /// Hold, release, change, remove; outputs, fetch, export
     Job(job::Args),
     /// Queues
     Queue(queue::Args),
@@ -112,6 +120,8 @@ enum Verb {
     Secret(secret::Args),
     /// Which grid is meant
     Context(context::Args),
+    /// Where each setting comes from
+    Config(verbs::config::Args),
     /// A whole grid on this machine
     Dev(Box<dev::Args>),
     /// The commands of Slurm, for tools that know them
@@ -120,6 +130,11 @@ enum Verb {
     Cp(cp::Args),
     /// Look at all that lies between this machine and a working grid
     Doctor,
+    /// Print what a report of a problem needs, as JSON, without secrets or the contents of jobs
+    #[command(before_help = "Examples:\n  millgrid support-bundle > bundle.json")]
+    SupportBundle,
+    /// Write the manual pages into a folder
+    Man(man::Args),
     /// Print what has a shell complete commands and options
     Completions(completions::Args),
     /// Print what a job file may say, as a JSON Schema
@@ -134,10 +149,16 @@ fn main() -> ExitCode {
         return code;
     }
     let command = Cli::command();
-    let parsed = command.clone().try_get_matches_from(&arguments).and_then(|matches| Cli::from_arg_matches(&matches));
+    let parsed = command.clone().try_get_matches_from(&arguments).and_then(|matches| {
+        let mut cli = Cli::from_arg_matches(&matches)?;
+        let flags = matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine));
+        cli.globals.flags = flags.map(ToString::to_string).collect();
+        Ok(cli)
+    });
+    let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
     let mut cli = match parsed {
         Ok(cli) => cli,
-        Err(error) => return misunderstood(&error, &command, &arguments),
+        Err(error) => return misunderstood(&error, &command, &words),
     };
     if let Verb::Ls(args) = &cli.verb {
         cli.globals.quiet |= args.quiet;
@@ -157,7 +178,7 @@ fn main() -> ExitCode {
     match ended {
         Ok(code) => ExitCode::from(code),
         Err((failure, json)) => {
-            failure.report(json);
+            failure.report(json, &diagnosis::verb_of(&command, &words).0);
             ExitCode::from(failure.exit_code())
         }
     }
@@ -172,17 +193,18 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Dev(args) => return start_dev(*args, is_json(asked)).await.map_err(|failure| (failure, is_json(asked))),
         // Nor does this, which says what is followed.
         Verb::Context(args) => {
-            return context::run(&args, globals.quiet).map_err(|failure| (failure, is_json(asked)));
+            return context::run(args, &globals).map_err(|failure| (failure, is_json(asked)));
         }
         Verb::Completions(args) => {
-            return completions::run(&args, &mut Cli::command()).map_err(|failure| (failure, is_json(asked)));
+            return completions::run(&args, &mut Cli::command()).await.map_err(|failure| (failure, is_json(asked)));
         }
         Verb::Schema(args) => return schema::run(&args).map_err(|failure| (failure, is_json(asked))),
+        Verb::Man(args) => return man::run(&args, Cli::command()).map_err(|failure| (failure, is_json(asked))),
         other => other,
     };
     let scope = Scope::new(globals).map_err(|failure| (failure, is_json(asked)))?;
     let json = is_json(scope.config.output);
-    if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Version) {
+    if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Config(_) | Verb::Version) {
         scope.renew().await;
     }
     let done = match verb {
@@ -210,7 +232,9 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Slurm(args) => slurm::install::run(&args, &scope),
         Verb::Cp(args) => cp::run(args, &scope).await,
         Verb::Doctor => doctor::run(&scope).await,
-        Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) => {
+        Verb::Config(args) => verbs::config::run(&args, &scope),
+        Verb::SupportBundle => support::run(&scope).await,
+        Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
             unreachable!("they were dealt with above")
         }
         Verb::Version => version::run(scope.output),
@@ -230,16 +254,15 @@ fn is_json(format: Option<Format>) -> bool {
 }
 
 /// Help goes to stdout; a mistake becomes one line and a hint.
-fn misunderstood(error: &clap::Error, command: &clap::Command, arguments: &[std::ffi::OsString]) -> ExitCode {
+fn misunderstood(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
         // Nobody reading is no error.
         let _ = error.print();
         return ExitCode::SUCCESS;
     }
-    let words: Vec<String> = arguments.iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    let (message, hint) = diagnosis::with_help(error, command, &words);
+    let (message, hint) = diagnosis::with_help(error, command, words);
     let failure = Failure::usage("", message).hint(hint);
-    failure.report(diagnosis::asks_for_json(&words));
+    failure.report(diagnosis::asks_for_json(words), command.get_name());
     ExitCode::from(failure.exit_code())
 }
 
@@ -256,6 +279,8 @@ fn log(globals: &Globals) {
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)
+        // A failure to write to stderr would be reported there, with a panic.
+        .log_internal_errors(false)
         .with_ansi(colour)
         .with_level(globals.verbose > 0)
         .with_target(false)

@@ -10,7 +10,10 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use fetch::Service;
 use serde::Deserialize;
 
-use crate::{failure::Failure, terminal};
+use crate::{
+    failure::Failure,
+    terminal::{self, tell},
+};
 
 mod code;
 mod device;
@@ -47,7 +50,7 @@ impl Browser {
 /// Has somebody sign in as a user of `client_id`, and returns an id token with this nonce. What they have to do is written
 /// to stderr; they have a few minutes.
 pub async fn id_token(issuer: &str, client_id: &str, nonce: &str, browser: Browser) -> Result<String, Failure> {
-    sign_in(issuer, client_id, nonce, browser, &|line| eprintln!("{}", terminal::one_line(line))).await
+    sign_in(issuer, client_id, nonce, browser, &|line| tell!("{}", terminal::one_line(line))).await
 }
 
 type Tell<'a> = &'a (dyn Fn(&str) + Sync);

@@ -9,7 +9,6 @@ use aws_sdk_s3::{
     types::{CompletedMultipartUpload, CompletedPart},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use storage::Access;
 
 use crate::failure::Failure;
 
@@ -68,16 +67,8 @@ impl Store {
     /// used.
     pub async fn connect(dev: bool) -> Self {
         let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
-        let access = match if dev && !own { crate::dev::s3_endpoint() } else { None } {
-            None => Access::default(),
-            Some(crate::dev::Endpoint { url, region, credentials }) => Access {
-                endpoint: Some(url),
-                region: Some(region.to_owned()),
-                credentials: Some((credentials.access_key, credentials.secret_key)),
-                ..Access::default()
-            },
-        };
-        Self { client: storage::connect(access).await }
+        let access = if dev && !own { crate::dev::s3_access() } else { None };
+        Self { client: storage::connect(access.unwrap_or_default()).await }
     }
 
     /// Copies a file up.
@@ -129,8 +120,8 @@ impl Store {
         stream::iter(parts).buffered(PARALLEL).try_collect().await
     }
 
-    /// Copies an object down. The file appears whole, under its name, or not at all.
-    pub async fn get(&self, from: &Location, file: &Path) -> Result<(), Failure> {
+    /// Copies an object down, and returns its ETag. The file appears whole, under its name, or not at all.
+    pub async fn get(&self, from: &Location, file: &Path) -> Result<Option<String>, Failure> {
         let got = self.client.get_object().bucket(&from.bucket).key(&from.key).send().await;
         let mut got = got.map_err(|error| failure(&error, "read", from))?;
         let folder = file.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -146,7 +137,7 @@ impl Store {
             partial.write_all(&piece).map_err(|error| unwritable(&error))?;
         }
         partial.persist(file).map_err(|error| unwritable(&error.error))?;
-        Ok(())
+        Ok(got.e_tag)
     }
 
     /// A small object, whole.

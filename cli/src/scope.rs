@@ -46,7 +46,8 @@ impl Scope {
 
     /// The grid. A given `--timeout` ends everything; else each call has the default, and streams have none.
     pub fn grid(&self) -> Result<client::Grid, Failure> {
-        let settings = self.config.settings()?;
+        let mut settings = self.config.settings()?;
+        settings.on_other_release = (!self.globals.quiet).then_some(tell_release);
         self.look_at_certificate(&settings)?;
         // Waiting for it would be in vain: it starts at its user's word alone.
         if self.config.default_dev && crate::dev::default_is_stopped() {
@@ -111,6 +112,19 @@ impl Scope {
     /// A remark on stderr, unless `--quiet`.
     pub fn note(&self, text: &str) {
         crate::terminal::note(self.globals.quiet, text);
+    }
+}
+
+/// Says that the grid runs another release, once a day for each pair of releases.
+fn tell_release(theirs: &str) {
+    let ours = env!("CARGO_PKG_VERSION");
+    // The remark's name becomes a file's, so the grid must not choose it.
+    let pair = blake3::hash(format!("{ours} {theirs}").as_bytes()).to_hex();
+    if memory::is_due(&format!("release-{pair:.16}")) {
+        let text = format!(
+            "this is millgrid {ours}, and the grid runs {theirs}; if a verb or an option is refused, use that release"
+        );
+        crate::terminal::note(false, &text);
     }
 }
 

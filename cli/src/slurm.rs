@@ -4,6 +4,7 @@
 //! without a meaning here are named on stderr.
 
 mod accounting;
+mod accounts;
 mod batch;
 mod cancel;
 mod columns;
@@ -24,7 +25,12 @@ use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use clap::{Args, FromArgMatches};
 
-use crate::{failure::Failure, globals::Globals, scope::Scope, terminal};
+use crate::{
+    failure::Failure,
+    globals::Globals,
+    scope::Scope,
+    terminal::{self, tell},
+};
 
 /// The commands, by name.
 pub const NAMES: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol"];
@@ -35,13 +41,11 @@ const VERSION: &str = concat!("slurm-wlm 22.05.8 (as millgrid ", env!("CARGO_PKG
 /// Runs the command of Slurm that this program was called as; `None` under its own name.
 pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
     let program = Path::new(arguments.first()?).file_name()?.to_str()?;
-    let name = NAMES.into_iter().find(|name| *name == program)?;
+    let name = NAMES.into_iter().chain(accounts::NAMES).find(|name| *name == program)?;
     let words = arguments[1..].iter().map(|word| word.to_str().map(str::to_owned)).collect::<Option<Vec<_>>>();
     let ended = match words {
-        Some(words) if words == ["--version"] || words == ["-V"] => {
-            println!("{VERSION}");
-            return Some(ExitCode::SUCCESS);
-        }
+        Some(words) if words == ["--version"] || words == ["-V"] => crate::output::line(VERSION).map(|()| 0),
+        Some(words) if accounts::NAMES.contains(&name) => accounts::run(name, &words),
         Some(words) => run(name, words),
         None => Err(Failure::usage("", "an argument is not UTF-8 text")),
     };
@@ -49,10 +53,10 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
         Ok(code) => ExitCode::from(code),
         Err(Failure::BrokenPipe) => ExitCode::SUCCESS,
         Err(failure) => {
-            eprintln!("{name}: error: {}", terminal::one_line(&failure.to_string()));
+            tell!("{name}: error: {}", terminal::one_line(&failure.to_string()));
             let hint = failure.hint_text();
             if !hint.is_empty() {
-                eprintln!("{name}: {}", terminal::one_line(hint));
+                tell!("{name}: {}", terminal::one_line(hint));
             }
             ExitCode::FAILURE
         }

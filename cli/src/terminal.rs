@@ -5,6 +5,14 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
+/// Writes a line to stderr. Unlike `eprintln!` it doesn't panic when the reader has closed the pipe.
+macro_rules! tell {
+    ($($format:tt)*) => {{
+        let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($format)*) + "\n").as_bytes());
+    }};
+}
+pub(crate) use tell;
+
 /// Whether a character moves the cursor, rings, hides or reorders text.
 fn is_control(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -83,7 +91,7 @@ impl Sink {
 /// A remark for people on stderr, unless they asked for quiet.
 pub fn note(quiet: bool, text: &str) {
     if !quiet {
-        eprintln!("{}", one_line(text));
+        tell!("{}", one_line(text));
     }
 }
 

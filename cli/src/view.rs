@@ -7,6 +7,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
+pub mod config;
 pub mod explanation;
 pub mod finding;
 pub mod forecast;
@@ -40,6 +41,16 @@ pub trait Row: Serialize {
 /// None for what the API leaves empty.
 pub fn text(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_owned())
+}
+
+/// `1 job`, `2 jobs`.
+pub fn counted(count: u64, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
+/// An amount in the currency of the pools' prices; small ones keep their digits.
+pub fn money(amount: f64) -> String {
+    if amount < 0.01 { format!("{amount:.4}") } else { format!("{amount:.2}") }
 }
 
 /// `a=1,b=2`.

@@ -42,6 +42,33 @@ pub fn write(path: &Path, name: &str, context: &Written, current: bool) -> Resul
     })
 }
 
+/// The names of the contexts in one file.
+pub fn names(path: &Path) -> Result<Vec<String>, Failure> {
+    Ok(super::read(path)?.context.into_keys().collect())
+}
+
+/// Writes a new context with these keys.
+///
+/// # Errors
+/// As [`write`].
+pub fn add(path: &Path, name: &str, keys: Table) -> Result<(), Failure> {
+    change(path, |document| {
+        document.entry("context").or_insert_with(implicit).as_table_like_mut()?.insert(name, Item::Table(keys));
+        Some(())
+    })
+}
+
+/// Has a context used from now on.
+///
+/// # Errors
+/// As [`write`].
+pub fn set_current(path: &Path, name: &str) -> Result<(), Failure> {
+    change(path, |document| {
+        put(document.as_table_mut(), "current", value(name));
+        Some(())
+    })
+}
+
 /// Sets a value, and keeps the comments in front of it and behind it.
 fn put(table: &mut dyn TableLike, key: &str, mut item: Item) {
     let place = table.entry(key).or_insert(Item::None);

@@ -1,7 +1,10 @@
 //! The context `dev` in the user's configuration, which is used when no other is chosen.
 
 use super::{failure::Failure, record::Record, state::State};
-use crate::config::{self, DEV_CONTEXT, contexts};
+use crate::{
+    config::{self, DEV_CONTEXT, contexts},
+    terminal::tell,
+};
 
 /// Writes `[context.dev]`. A file that can't be changed is its user's to mend: the grid is there all the same.
 pub fn write(state: &State, record: &Record) {
@@ -15,7 +18,7 @@ pub fn write(state: &State, record: &Record) {
     if let Some(path) = config::user_file()
         && let Err(failure) = contexts::write(&path, DEV_CONTEXT, &context, false)
     {
-        eprintln!("warning: {failure}: [context.dev] stays as it is");
+        tell!("warning: {failure}: [context.dev] stays as it is");
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     state::State,
     stop, tree,
 };
+use crate::terminal::tell;
 
 const POLL: Duration = Duration::from_millis(5);
 /// How long a process that was killed or stopped may take to be so.
@@ -188,6 +189,6 @@ fn done(target: &Target, left: Vec<ProcessId>, what: &str) -> Result<(), Failure
         let pids: Vec<String> = left.iter().map(|id| id.pid.to_string()).collect();
         return Err(Failure::Alive(format!("{} of {} (not {what})", pids.join(", "), target.member.name)));
     }
-    eprintln!("{} {what}", target.member.name);
+    tell!("{} {what}", target.member.name);
     Ok(())
 }

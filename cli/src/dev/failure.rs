@@ -1,6 +1,6 @@
 use std::{io, path::PathBuf};
 
-use crate::identity;
+use crate::{identity, terminal::tell};
 
 /// What a `dev` command ends with when it didn't do what was asked.
 #[derive(Debug, thiserror::Error)]
@@ -112,9 +112,9 @@ impl Failure {
             let error = serde_json::json!({
                 "code": self.code(), "reason": "DEV", "message": message, "hint": null, "request_id": null,
             });
-            eprintln!("{}", serde_json::json!({ "error": error }));
+            tell!("{}", serde_json::json!({ "error": error }));
         } else {
-            eprintln!("error: {message}");
+            tell!("error: {message}");
         }
     }
 }

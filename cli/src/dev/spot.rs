@@ -14,7 +14,7 @@ use super::{
     record::{Kind, Record},
     state::State,
 };
-use crate::grammar::duration;
+use crate::{grammar::duration, terminal::tell};
 
 /// Longest notice: far above the two minutes of EC2.
 const MOST: Duration = Duration::from_secs(24 * 3600);
@@ -52,7 +52,7 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), Failure> 
     let (path, new) = (path(&disk), disk.join("spot-notice.json.new"));
     let text = serde_json::to_vec(&action).map_err(|error| Failure::file("write", &path)(error.into()))?;
     fs::write(&new, text).and_then(|()| fs::rename(&new, &path)).map_err(Failure::file("write", path))?;
-    eprintln!("{name} is gone in {}", humantime::format_duration(notice));
+    tell!("{name} is gone in {}", humantime::format_duration(notice));
     Ok(())
 }
 

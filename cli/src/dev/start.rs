@@ -25,6 +25,7 @@ use super::{
 };
 use crate::{
     identity::{self, Role},
+    terminal::tell,
     view::worker::memory,
 };
 
@@ -302,7 +303,7 @@ async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
             () = signals.any() => return,
             _ = ticks.tick() => processes.retain_mut(|process| match process.ended() {
                 Some(status) => {
-                    eprintln!(" {} (pid {}) ended: {status}", process.name, process.id.pid);
+                    tell!(" {} (pid {}) ended: {status}", process.name, process.id.pid);
                     false
                 }
                 None => true,

@@ -9,7 +9,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, grammar::slurm, output, scope::Scope};
+use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
 
 const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -78,7 +78,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     // There is one cluster, and its history is all that there is.
     given.pass(&["allclusters", "allusers", "cluster", "clusters", "duplicates", "local", "truncate", "verbose"]);
     if let Some(remark) = given.remark() {
-        eprintln!("sacct: {remark}");
+        tell!("sacct: {remark}");
     }
     let filter = Filter {
         ended_since: start.unwrap_or(today),

@@ -28,6 +28,7 @@ use crate::{
         build::{self, Built, Words},
         sbatch, send,
     },
+    terminal::tell,
     verbs::wait,
 };
 
@@ -59,7 +60,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let parsable = parsable | given.flag("parsable");
     let asked = Asked::new(&mut given, &script.name, Streams::Files)?;
     if let Some(remark) = given.remark().filter(|_| !quiet) {
-        eprintln!("sbatch: {remark}");
+        tell!("sbatch: {remark}");
     }
     let built = build(asked, script, scope)?;
     let grid = scope.grid()?;
@@ -144,6 +145,6 @@ async fn test(spec: JobSpec, grid: &client::Grid) -> Result<u8, Failure> {
         return Err(Failure::infeasible(format!("allocation failure: {}", plan.infeasible)));
     }
     let (fits, free) = (plan.workers_that_fit, plan.workers_free_now);
-    eprintln!("sbatch: Job could start on {fits} of {} workers, and on {free} of them now", plan.workers);
+    tell!("sbatch: Job could start on {fits} of {} workers, and on {free} of them now", plan.workers);
     Ok(0)
 }

@@ -16,6 +16,7 @@ use crate::{
         slurm,
     },
     scope::Scope,
+    terminal::tell,
 };
 
 const SYNTAX: Syntax = Syntax {
@@ -90,11 +91,11 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
             // As there: whoever ends what isn't there has what he wants.
             Err(error) if error.code() == Code::NotFound => {
                 if !quiet {
-                    eprintln!("scancel: {}", crate::terminal::one_line(&error.to_string()));
+                    tell!("scancel: {}", crate::terminal::one_line(&error.to_string()));
                 }
             }
             Err(error) if error.code() == Code::PermissionDenied => {
-                eprintln!(
+                tell!(
                     "scancel: error: Kill job error on job id {job_id}: {}",
                     crate::terminal::one_line(&error.to_string())
                 );

@@ -15,6 +15,7 @@ use crate::{
     output,
     scope::Scope,
     submission::build::proto_duration,
+    terminal::tell,
 };
 
 const SYNTAX: Syntax = Syntax {
@@ -29,7 +30,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let one_line = given.flag("oneliner");
     given.pass(&["all", "details", "hide", "local", "quiet", "verbose"]);
     if let Some(remark) = given.remark() {
-        eprintln!("scontrol: {remark}");
+        tell!("scontrol: {remark}");
     }
     let mut words = given.words.into_iter();
     let verb = words.next().unwrap_or_default().to_ascii_lowercase();
@@ -66,7 +67,7 @@ async fn change(verb: &str, jobs: &[String], scope: &Scope) -> Result<u8, Failur
         }
         match change_one(verb, &selector, scope).await {
             Err(Failure::Grid(error)) if error.code() == Code::NotFound => {
-                eprintln!("Invalid job id specified for job {text}");
+                tell!("Invalid job id specified for job {text}");
                 code = 1;
             }
             done => done?,

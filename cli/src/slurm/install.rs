@@ -25,22 +25,26 @@ enum Verb {
         /// A folder of your PATH; it is made if it isn't there
         #[arg(value_name = "DIR")]
         directory: PathBuf,
+        /// Also sacctmgr and sshare, which list nothing: Snakemake calls them when it has a `slurm_account`
+        #[arg(long)]
+        accounts: bool,
     },
 }
 
 /// Makes the links.
 pub fn run(args: &Args, scope: &Scope) -> Result<u8, Failure> {
-    let Verb::Install { directory } = &args.verb;
+    let Verb::Install { directory, accounts } = &args.verb;
+    let names = NAMES.into_iter().chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
     let program =
         std::env::current_exe().map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
     fs::create_dir_all(directory).map_err(|error| Failure::file("make the folder", directory, &error))?;
     // All or none: what somebody else put there stays.
-    let strange = NAMES.into_iter().map(|name| directory.join(name)).find(|path| !is_free(path, &program));
+    let strange = names.clone().map(|name| directory.join(name)).find(|path| !is_free(path, &program));
     if let Some(path) = strange {
         return Err(Failure::conflict(format!("`{}` is there already, and not ours", path.display()))
             .hint("choose another folder, or remove it"));
     }
-    for name in NAMES {
+    for name in names {
         link(&program, &directory.join(name))?;
         output::line(&directory.join(name).display().to_string())?;
     }

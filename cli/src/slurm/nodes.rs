@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::v1::{Queue, Worker, WorkerState};
 
 use super::{layout::Letters, words::Syntax};
-use crate::{failure::Failure, scope::Scope};
+use crate::{failure::Failure, scope::Scope, terminal::tell};
 
 const SYNTAX: Syntax = Syntax {
     program: "sinfo",
@@ -44,7 +44,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let nodes = given.take("nodes");
     given.pass(&["all", "exact", "hide", "local", "long", "noconvert", "verbose"]);
     if let Some(remark) = given.remark() {
-        eprintln!("sinfo: {remark}");
+        tell!("sinfo: {remark}");
     }
     let among =
         |list: &Option<String>, word: &str| list.as_ref().is_none_or(|list| list.split(',').any(|one| one == word));

@@ -11,7 +11,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, grammar::slurm, output, scope::Scope};
+use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
 
 const SYNTAX: Syntax = Syntax {
     program: "squeue",
@@ -72,7 +72,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     // All that one may see is shown, and always as of now.
     given.pass(&["all", "local", "hide", "noconvert", "only-job-state", "verbose"]);
     if let Some(remark) = given.remark() {
-        eprintln!("squeue: {remark}");
+        tell!("squeue: {remark}");
     }
     let now = Timestamp::now();
     let filter = Filter {

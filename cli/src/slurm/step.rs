@@ -9,7 +9,7 @@ use super::{
     pattern,
     words::{Given, Syntax},
 };
-use crate::{failure::Failure, scope::Scope, verbs::run};
+use crate::{failure::Failure, scope::Scope, terminal::tell, verbs::run};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
@@ -97,7 +97,7 @@ pub fn inside(words: Vec<String>) -> Result<Ran, Failure> {
     let step = Step::new(&mut given)?;
     given.pass(&DIVISION);
     if let Some(remark) = given.remark() {
-        eprintln!("srun: {remark}");
+        tell!("srun: {remark}");
     }
     processes::run(&step).map(Ran::Ended)
 }
@@ -196,7 +196,7 @@ pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let asked = Asked::new(&mut given, &name, Streams::Mirrored)?;
     given.pass(&["unbuffered", "quiet", "verbose", "cpu-bind"]);
     if let Some(remark) = given.remark() {
-        eprintln!("srun: {remark}");
+        tell!("srun: {remark}");
     }
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes.unwrap_or(1) {

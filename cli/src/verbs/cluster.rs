@@ -83,6 +83,8 @@ enum Verb {
     /// Copies of the grid's state on S3, from which a new grid can begin
     #[command(subcommand)]
     Backup(Backups),
+    /// Save the grid's state on S3 now: the same as `cluster backup now`
+    Snapshot,
     /// Show, or set, how long ended jobs stay at hand before they move to the history
     #[command(long_about = HISTORY, before_help = "Example:
   millgrid cluster history --keep 30d --keep-jobs 5000000")]
@@ -186,7 +188,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             .await
         }
         Verb::Remove { name } => change(name, Change::Remove, "is no member any more", scope).await,
-        Verb::Backup(Backups::Now) => {
+        Verb::Backup(Backups::Now) | Verb::Snapshot => {
             let made = scope.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
             let backup = Backup::from(&made);
             scope.output.one(&backup, &made.url, || made.url.clone())?;

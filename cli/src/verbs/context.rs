@@ -1,11 +1,29 @@
 //! `millgrid context`
 
-use std::path::Path;
+use std::{
+    fs,
+    path::{self, Path, PathBuf},
+};
 
-use crate::{config, failure::Failure, terminal};
+use toml_edit::{Array, Table, value};
+use tonic::transport::Uri;
+
+use crate::{
+    config::{self, contexts, origins},
+    failure::Failure,
+    globals::{Globals, given},
+    grammar::words::nearest,
+    output::Output,
+    terminal,
+};
 
 /// Arguments of context.
 #[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid context add lab --endpoint https://lab.example.com:7070 --ca ca.pem --cert ann.pem --key ann.key
+  millgrid context use lab
+  millgrid context ls
+  millgrid context rm lab")]
 pub struct Args {
     #[command(subcommand)]
     verb: Verb,
@@ -13,18 +31,109 @@ pub struct Args {
 
 #[derive(Debug, Clone, clap::Subcommand)]
 enum Verb {
+    /// List the grids of your configuration
+    Ls,
+    /// Use one of them from now on
+    Use {
+        /// Name of the context
+        name: String,
+    },
+    /// Write down the grid that --endpoint, --ca, --cert and --key name, or their variables
+    Add {
+        /// Name of the new context
+        name: String,
+        /// The queue to submit to there
+        #[arg(long)]
+        queue: Option<String>,
+    },
+    /// Take a context out of your configuration; its certificates stay
+    Rm {
+        /// Name of the context
+        name: String,
+    },
     /// Follow the .millgrid.toml of the current directory, as it is now, though it names a grid or is another user's
     Trust,
 }
 
-/// Says which configuration is followed. Needs none itself.
-pub fn run(args: &Args, quiet: bool) -> Result<u8, Failure> {
+/// Shows and changes which configuration is followed. No grid is asked.
+pub fn run(args: Args, globals: &Globals) -> Result<u8, Failure> {
+    let note = |text: &str| terminal::note(globals.quiet, text);
     match args.verb {
+        Verb::Ls => {
+            let listed = origins::contexts(globals)?;
+            Output::new(globals.output).rows(&listed)?;
+            if listed.is_empty() {
+                note("no contexts; `millgrid login`, `millgrid context add` and `millgrid dev` make one");
+            }
+        }
+        Verb::Use { name } => {
+            contexts::set_current(&file_with(&name)?, &name)?;
+            note(&format!("the context `{name}` is used from now on"));
+            let holds = origins::contexts(globals)?.iter().any(|one| one.current && one.name == name);
+            if !holds || given(&globals.endpoint).is_some() {
+                note("a variable or the project's file overrides it here: see `millgrid config explain`");
+            }
+        }
+        Verb::Add { name, queue } => {
+            add(&name, queue, globals)?;
+            note(&format!("the context `{name}` was added; next: millgrid context use {name}"));
+        }
+        Verb::Rm { name } => {
+            contexts::remove(&file_with(&name)?, &name)?;
+            note(&format!("the context `{name}` was removed"));
+        }
         Verb::Trust => {
-            let path = Path::new(config::project::FILE);
-            config::trust(path)?;
-            terminal::note(quiet, "`.millgrid.toml` of this folder is followed, until it names another grid");
-            Ok(0)
+            config::trust(Path::new(config::project::FILE))?;
+            note("`.millgrid.toml` of this folder is followed, until it names another grid");
         }
     }
+    Ok(0)
+}
+
+fn own_file() -> Result<PathBuf, Failure> {
+    config::user_file().ok_or_else(|| Failure::usage("", "there is no home to keep contexts in").hint("set HOME"))
+}
+
+/// The user's own file, if it has this context. One of a project would be missing in every other folder.
+fn file_with(name: &str) -> Result<PathBuf, Failure> {
+    let file = own_file()?;
+    let known = contexts::names(&file)?;
+    if known.iter().any(|known| known == name) {
+        return Ok(file);
+    }
+    let near = nearest(name, known.iter().map(String::as_str)).map(|near| format!("did you mean `{near}`?"));
+    Err(Failure::not_found(format!("there is no context `{name}` in `{}`", file.display()))
+        .hint(near.unwrap_or_else(|| "list them with `millgrid context ls`".to_owned())))
+}
+
+fn add(name: &str, queue: Option<String>, globals: &Globals) -> Result<(), Failure> {
+    let is_plain =
+        name.starts_with(char::is_alphanumeric) && name.chars().all(|it| it.is_alphanumeric() || "-_.@".contains(it));
+    if !is_plain || name == config::DEV_CONTEXT {
+        return Err(Failure::usage("", format!("`{name}` can't be a context's name"))
+            .hint("use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`"));
+    }
+    let file = own_file()?;
+    if contexts::names(&file)?.iter().any(|known| known == name) {
+        return Err(Failure::conflict(format!("there is a context `{name}` already"))
+            .hint(format!("choose another name, or remove it with `millgrid context rm {name}`")));
+    }
+    let wrong = |message: String| Failure::usage("endpoint", message).hint("write `--endpoint https://HOST:7070`");
+    let urls =
+        given(&globals.endpoint).ok_or_else(|| wrong("a context needs one".to_owned()))?.split(',').map(str::trim);
+    let is_https = |url: &&str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
+    if let Some(url) = urls.clone().find(|url| !is_https(url)) {
+        return Err(wrong(format!("`{url}` is no https URL")));
+    }
+    let mut keys = Table::new();
+    keys["endpoints"] = value(urls.collect::<Array>());
+    for (option, path) in [("ca", &globals.ca), ("cert", &globals.cert), ("key", &globals.key)] {
+        let Some(path) = given(path) else { continue };
+        // Links are kept: whatever renews a certificate may point them elsewhere.
+        let absolute = fs::metadata(path).and_then(|_| path::absolute(path));
+        let absolute = absolute.map_err(|error| Failure::file(&format!("read --{option}"), path, &error))?;
+        keys[option] = value(absolute.display().to_string());
+    }
+    keys.extend(queue.map(|queue| ("queue", queue)));
+    contexts::add(&file, name, keys)
 }

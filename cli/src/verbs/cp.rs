@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use crate::{
+    destination,
     failure::Failure,
     s3::{Location, Store},
     scope::Scope,
@@ -82,14 +83,10 @@ async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> 
     }
     for object in &objects {
         let below = object.key.strip_prefix(&from.key).unwrap_or(&object.key);
-        // A key may hold anything; on this machine it must stay below the folder that was asked for.
         if below.is_empty() || below.ends_with('/') {
             continue;
         }
-        if below.starts_with('/') || below.split('/').any(|component| component == "..") {
-            return Err(Failure::local(format!("the key `{}` would leave the folder", object.key)));
-        }
-        store.get(object, &to.join(below)).await?;
+        store.get(object, &destination::below(to, below)?).await?;
     }
     scope.note(&format!("{} objects -> {}", objects.len(), to.display()));
     Ok(0)

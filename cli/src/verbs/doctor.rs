@@ -32,6 +32,14 @@ const BACKUP: Duration = Duration::from_secs(3_600);
 
 /// Looks at everything between this machine and a working grid, and says what to do. Ends with 1 if something is wrong.
 pub async fn run(scope: &Scope) -> Result<u8, Failure> {
+    let findings = findings(scope).await?;
+    let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
+    scope.output.rows(&findings)?;
+    Ok(u8::from(is_wrong))
+}
+
+/// All that was looked at.
+pub async fn findings(scope: &Scope) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     match scope.config.settings() {
         Ok(settings) => {
@@ -48,9 +56,7 @@ pub async fn run(scope: &Scope) -> Result<u8, Failure> {
         }
         Err(failure) => findings.push(Finding::wrong("configuration", failure.to_string(), failure.hint_text())),
     }
-    let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
-    scope.output.rows(&findings)?;
-    Ok(u8::from(is_wrong))
+    Ok(findings)
 }
 
 fn certificate(settings: &client::Settings) -> Finding {

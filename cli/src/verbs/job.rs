@@ -1,8 +1,11 @@
 //! `millgrid job`
 
+mod fetch;
 mod set;
 
-use proto::v1::{HoldJobRequest, ListOutputsRequest, OutputObject, ReleaseJobRequest, StoredManifest};
+use proto::v1::{
+    HoldJobRequest, ListOutputsRequest, OutputObject, ReleaseJobRequest, RemoveJobRequest, StoredManifest,
+};
 use serde::Serialize;
 
 use crate::{
@@ -13,6 +16,7 @@ use crate::{
     s3::{Location, Store},
     scope::{self, Scope},
     submission::job_file::export,
+    targets::{ENDED, Targets, UNENDED},
     view::{self, Row},
 };
 
@@ -21,6 +25,8 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid job hold 42
   millgrid job release 42
+  millgrid job rm -s failed,cancelled -l team=old --yes
+  millgrid job fetch 42 --to results
   millgrid job set 42 --time 2h       # from now on, for what runs too
   millgrid job reprioritize 42 --priority 10
   millgrid job outputs 42 -o jsonl
@@ -33,9 +39,13 @@ pub struct Args {
 #[derive(Debug, Clone, clap::Subcommand)]
 enum Verb {
     /// Start nothing more of a job
-    Hold(Jobs),
+    Hold(Targets),
     /// Undo a hold
-    Release(Jobs),
+    Release(Targets),
+    /// Remove jobs that have ended, for good; their objects on S3 stay
+    Rm(Targets),
+    /// Download the outputs of a job; those of an array into a folder for each index
+    Fetch(fetch::Args),
     /// Change limits and priority of jobs, also while they run
     Set(set::Set),
     /// Change the priority of jobs
@@ -68,6 +78,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         Verb::Export(job) => write_file(&job.selector, &grid).await,
         Verb::Hold(jobs) => change(jobs, true, &grid, scope).await,
         Verb::Release(jobs) => change(jobs, false, &grid, scope).await,
+        Verb::Rm(jobs) => remove(jobs, &grid, scope).await,
+        Verb::Fetch(args) => fetch::run(args, &grid, scope).await,
         Verb::Set(args) => set::set(args, &grid, scope).await,
         Verb::Reprioritize(args) => set::reprioritize(args, &grid, scope).await,
     }
@@ -80,11 +92,9 @@ async fn write_file(selector: &Selector, grid: &client::Grid) -> Result<u8, Fail
     Ok(0)
 }
 
-async fn change(jobs: Jobs, hold: bool, grid: &client::Grid, scope: &Scope) -> Result<u8, Failure> {
+async fn change(jobs: Targets, hold: bool, grid: &client::Grid, scope: &Scope) -> Result<u8, Failure> {
     whole_jobs(&jobs.selectors, "held and released")?;
-    let mut changed = Vec::new();
-    for selector in &jobs.selectors {
-        let job_id = scope::job_id(grid, selector.job).await?;
+    let set = async |job_id, _| {
         let request_id = String::new();
         let job = if hold {
             grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?
@@ -94,10 +104,26 @@ async fn change(jobs: Jobs, hold: bool, grid: &client::Grid, scope: &Scope) -> R
         if scope.output.asked().is_none() {
             scope.note(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
         }
-        changed.push(view::job::Job::from(&job));
-    }
-    rows(&changed, scope)?;
-    Ok(0)
+        Ok(job)
+    };
+    jobs.choose(if hold { "hold" } else { "release" }, UNENDED, grid, scope).await?.change(scope, set).await
+}
+
+async fn remove(jobs: Targets, grid: &client::Grid, scope: &Scope) -> Result<u8, Failure> {
+    whole_jobs(&jobs.selectors, "removed")?;
+    let mut chosen = jobs.choose("remove", ENDED, grid, scope).await?;
+    // Dependents have the higher numbers, and may have to go first.
+    chosen.jobs.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+    chosen.jobs.dedup();
+    let remove = async |job_id, _| {
+        let job = scope::job(grid, job_id).await?;
+        grid.jobs().remove(RemoveJobRequest { request_id: String::new(), job_id }).await?;
+        if scope.output.asked().is_none() {
+            scope.note(&format!("job {job_id} was removed"));
+        }
+        Ok(job)
+    };
+    chosen.change(scope, remove).await
 }
 
 fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
@@ -107,15 +133,6 @@ fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
             let hint = format!("only whole jobs are {what}");
             Err(Failure::usage("", format!("`{part}` names tasks")).hint(hint))
         }
-    }
-}
-
-/// The jobs, for programs that asked for them.
-fn rows(jobs: &[view::job::Job], scope: &Scope) -> Result<(), Failure> {
-    match (scope.output.asked(), jobs) {
-        (None, _) => Ok(()),
-        (Some(Format::Json), [only]) => scope.output.row(only, String::new),
-        (Some(_), many) => scope.output.rows(many),
     }
 }
 
@@ -169,16 +186,7 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, scope: &Scope) -> Result<u8, F
     let mut rows = Vec::new();
     for selector in &jobs.selectors {
         let job_id = scope::job_id(grid, selector.job).await?;
-        let request = ListOutputsRequest { job_id, ranges: selector.tasks.clone(), ..ListOutputsRequest::default() };
-        let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
-        if !stored.is_empty() {
-            let store = Store::connect(scope.config.dev).await;
-            for manifest in &stored {
-                objects.extend(read_manifest(&store, manifest).await?);
-            }
-            // In the order of the array; those of one task stay as they were found.
-            objects.sort_by_key(|object| object.index);
-        }
+        let objects = published(job_id, selector, grid, scope).await?;
         rows.extend(objects.into_iter().map(|object| Object::new(job_id, object)));
     }
     if rows.is_empty() && matches!(scope.output.format(), Format::Table | Format::Wide) {
@@ -187,6 +195,26 @@ async fn outputs(jobs: Jobs, grid: &client::Grid, scope: &Scope) -> Result<u8, F
     }
     scope.output.rows(&rows)?;
     Ok(0)
+}
+
+/// The objects that the selected tasks published.
+async fn published(
+    job_id: u64,
+    selector: &Selector,
+    grid: &client::Grid,
+    scope: &Scope,
+) -> Result<Vec<OutputObject>, Failure> {
+    let request = ListOutputsRequest { job_id, ranges: selector.tasks.clone(), ..ListOutputsRequest::default() };
+    let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
+    if !stored.is_empty() {
+        let store = Store::connect(scope.config.dev).await;
+        for manifest in &stored {
+            objects.extend(read_manifest(&store, manifest).await?);
+        }
+        // In the order of the array; those of one task stay as they were found.
+        objects.sort_by_key(|object| object.index);
+    }
+    Ok(objects)
 }
 
 /// The objects of a task that published so many that their list is on S3.

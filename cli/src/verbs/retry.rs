@@ -1,27 +1,32 @@
 //! `millgrid retry`
 
-use proto::v1::{Resources, RetryJobRequest};
+use std::collections::BTreeSet;
+
+use proto::v1::{IndexRange, Job, JobState, ListTasksRequest, Resources, RetryJobRequest, TaskState};
 
 use crate::{
     failure::Failure,
-    globals::Format,
-    grammar::{resources, selector::Selector},
+    grammar::resources,
     scope::{self, Scope},
-    view::job::Job,
+    targets::Targets,
+    view::counted,
 };
 
 /// Arguments of retry.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid retry 42 --failed          # new attempts of what failed
-  millgrid retry 42.7 --mem 16G")]
+  millgrid retry 42.7 --mem 16G
+  millgrid retry -l team=ml --failed --yes")]
 pub struct Args {
-    /// Jobs or tasks: 42, 42.7, 42.0-9, last
-    #[arg(required = true, value_name = "JOB")]
-    selectors: Vec<Selector>,
+    #[command(flatten)]
+    targets: Targets,
     /// Only tasks that failed
     #[arg(long)]
     failed: bool,
+    /// Only tasks that were skipped; they wait for their dependencies again
+    #[arg(long, conflicts_with = "failed")]
+    skipped: bool,
     /// Cpus of one task from now on
     #[arg(long, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true)]
     cpus: Option<u64>,
@@ -46,26 +51,62 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         gpus: args.gpus.unwrap_or_default(),
         scratch_gib: args.scratch.unwrap_or_default(),
     });
-    let mut rows = Vec::new();
-    for selector in &args.selectors {
-        let request = RetryJobRequest {
-            request_id: String::new(),
-            job_id: scope::job_id(&grid, selector.job).await?,
-            ranges: selector.tasks.clone(),
-            failed_only: args.failed,
-            resources,
-        };
-        let job = grid.jobs().retry(request).await?;
+    let state = if args.skipped { JobState::Skipped } else { JobState::Failed };
+    let mut chosen = args.targets.choose("retry", &[state], &grid, scope).await?;
+    // A skipped job can be retried only after what it depends on, which has a lower number.
+    chosen.jobs.sort_by_key(|(id, _)| *id);
+    let mut skipped = BTreeSet::new();
+    let retry = async |job_id, ranges| {
+        let request =
+            RetryJobRequest { request_id: String::new(), job_id, ranges, failed_only: args.failed, resources };
+        let job = if args.skipped { retry_skipped(request, &grid).await? } else { grid.jobs().retry(request).await? };
         if scope.output.asked().is_none() {
-            let queued = job.tasks.unwrap_or_default().queued;
-            scope.note(&format!("job {}: {queued} of {} tasks queued", job.id, job.task_count));
+            scope.note(&summary(&job));
         }
-        rows.push(Job::from(&job));
+        skipped.remove(&job_id);
+        skipped.extend(job.skipped_dependents.iter().copied());
+        Ok(job)
+    };
+    let code = chosen.change(scope, retry).await?;
+    if !skipped.is_empty() {
+        let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
+        let (jobs, numbers) = (counted(numbers.len() as u64, "dependent job"), numbers.join(" "));
+        scope.note(&format!("tasks of {jobs} stay skipped; to run them too: millgrid retry {numbers} --skipped"));
     }
-    match (scope.output.asked(), rows.as_slice()) {
-        (None, _) => {}
-        (Some(Format::Json), [only]) => scope.output.row(only, String::new)?,
-        (Some(_), many) => scope.output.rows(many)?,
+    Ok(code)
+}
+
+/// What is going to run, and what never ran to its end and isn't going to.
+fn summary(job: &Job) -> String {
+    let tasks = job.tasks.unwrap_or_default();
+    let others = [(tasks.waiting, "waiting"), (tasks.skipped, "still skipped"), (tasks.cancelled, "still cancelled")];
+    let others = others.iter().filter(|(count, _)| *count > 0).map(|(count, state)| format!(", {count} {state}"));
+    format!("job {}: {} of {} tasks queued{}", job.id, tasks.queued, job.task_count, others.collect::<String>())
+}
+
+/// Retries the skipped ones among the tasks of a request, page by page.
+async fn retry_skipped(request: RetryJobRequest, grid: &client::Grid) -> Result<Job, Failure> {
+    let job_id = request.job_id;
+    let job = scope::job(grid, job_id).await?;
+    if job.tasks.unwrap_or_default().skipped == job.task_count {
+        return Ok(grid.jobs().retry(request).await?);
     }
-    Ok(0)
+    let (ranges, states) = (request.ranges.clone(), vec![TaskState::Skipped.into()]);
+    let (mut list, mut retried) = (ListTasksRequest { job_id, ranges, states, ..ListTasksRequest::default() }, None);
+    loop {
+        let page = grid.jobs().list_tasks(list.clone()).await?;
+        let runs = page.tasks.chunk_by(|one, next| one.index.checked_add(1) == Some(next.index));
+        let ranges: Vec<_> =
+            runs.map(|run| IndexRange { first: run[0].index, last: run[run.len() - 1].index, step: 1 }).collect();
+        // No ranges would mean all tasks.
+        if !ranges.is_empty() {
+            retried = Some(grid.jobs().retry(RetryJobRequest { ranges, ..request.clone() }).await?);
+        }
+        if page.next_page_token.is_empty() {
+            let hint = format!("see its tasks with `millgrid show {job_id} --tasks`");
+            return retried
+                .ok_or_else(|| Failure::conflict(format!("no such task of job {job_id} was skipped")).hint(hint));
+        }
+        list.page_token = page.next_page_token;
+    }
 }

@@ -22,6 +22,7 @@ use crate::{
         options::Options,
         send, stdin,
     },
+    terminal::tell,
     view,
 };
 
@@ -152,7 +153,7 @@ pub fn finish(job: &Job, scope: &Scope) -> Result<u8, Failure> {
         }
         _ => {
             if let Some(why) = wait::why(job) {
-                eprintln!("error: {}", crate::terminal::one_line(&why));
+                tell!("error: {}", crate::terminal::one_line(&why));
             }
         }
     }

@@ -1,11 +1,11 @@
 //! What `submit --plan` found out.
 
-use proto::v1::plan_jobs_response::JobPlan;
+use proto::v1::{JobSpec, plan_jobs_response::JobPlan};
 use serde::Serialize;
 
 use super::{
     explanation::Reason,
-    times::{Moment, from_now, moment},
+    times::{Moment, from_now, moment, seconds},
 };
 use crate::submission::preview::FirstTask;
 
@@ -24,6 +24,10 @@ pub struct Plan {
     /// Whether it waits for other jobs first.
     waits: bool,
     estimated_start_time: Moment,
+    /// Of all tasks together, if each runs for an hour.
+    cost_per_hour: Option<f64>,
+    /// Of all tasks together, if each runs once, to its time limit.
+    estimated_cost: Option<f64>,
     first_tasks: Vec<FirstTask>,
     #[serde(skip)]
     script: bool,
@@ -31,10 +35,12 @@ pub struct Plan {
 
 impl Plan {
     /// A job that would wait for others or not, with what its first tasks would be.
-    pub fn new(plan: &JobPlan, name: &str, waits: bool, script: bool, first_tasks: Vec<FirstTask>) -> Self {
+    pub fn new(plan: &JobPlan, spec: &JobSpec, waits: bool, first_tasks: Vec<FirstTask>) -> Self {
+        let cost_per_hour = plan.task_hour_cost_nanos.map(|nanos| nanos as f64 * plan.task_count as f64 / 1e9);
+        let limit = seconds(spec.time_limit.as_ref()).filter(|seconds| *seconds > 0.0);
         Self {
             schema: "millgrid/v1",
-            name: name.to_owned(),
+            name: spec.name.clone(),
             task_count: plan.task_count,
             tasks_startable_now: plan.tasks_startable_now,
             workers: plan.workers,
@@ -44,8 +50,10 @@ impl Plan {
             infeasible: super::text(&plan.infeasible),
             waits,
             estimated_start_time: moment(plan.estimated_start_time).filter(|_| !waits),
+            cost_per_hour,
+            estimated_cost: cost_per_hour.zip(limit).map(|(cost, seconds)| cost * seconds / 3600.0),
             first_tasks,
-            script,
+            script: !spec.script.is_empty(),
         }
     }
 
@@ -65,6 +73,10 @@ impl Plan {
         lines.extend(self.reasons.iter().flat_map(Reason::lines));
         if self.estimated_start_time.is_some() {
             lines.push(format!("  the first may start in about {}", from_now(self.estimated_start_time)));
+        }
+        if let Some(cost) = self.estimated_cost.or(self.cost_per_hour) {
+            let span = if self.estimated_cost.is_some() { "to its time limit" } else { "for an hour" };
+            lines.push(format!("  cost: about {} if each task runs {span}", super::money(cost)));
         }
         lines.extend(self.first_tasks.iter().flat_map(|task| task.lines(self.script)));
         lines.join("\n")

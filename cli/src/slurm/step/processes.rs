@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::{SIGNAL, Step, process};
-use crate::{failure::Failure, grammar::slurm};
+use crate::{failure::Failure, grammar::slurm, terminal::tell};
 
 /// Runs the step to its end. Its exit code is the highest of its processes'.
 pub fn run(step: &Step) -> Result<u8, Failure> {
@@ -116,12 +116,12 @@ fn exit_code(rank: u32, status: ExitStatus) -> u8 {
     match (status.code(), status.signal()) {
         (Some(0), _) => 0,
         (Some(code), _) => {
-            eprintln!("srun: error: {node}: task {rank}: Exited with exit code {code}");
+            tell!("srun: error: {node}: task {rank}: Exited with exit code {code}");
             (code & 0xff) as u8
         }
         (None, signal) => {
             let signal = signal.unwrap_or(0);
-            eprintln!("srun: error: {node}: task {rank}: Ended by signal {signal}");
+            tell!("srun: error: {node}: task {rank}: Ended by signal {signal}");
             128u8.saturating_add(u8::try_from(signal).unwrap_or(0))
         }
     }
@@ -129,7 +129,7 @@ fn exit_code(rank: u32, status: ExitStatus) -> u8 {
 
 /// Says why, and exits as Slurm's does.
 fn not_started(step: &Step, error: &io::Error) -> u8 {
-    eprintln!("srun: error: execve(): {}: {error}", step.command[0]);
+    tell!("srun: error: execve(): {}: {error}", step.command[0]);
     error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 

@@ -4,21 +4,19 @@ use std::time::Duration;
 
 use proto::v1::SetJobRequest;
 
-use super::rows;
 use crate::{
     failure::Failure,
-    grammar::{numbers, selector::Selector},
-    scope::{self, Scope},
+    grammar::numbers,
+    scope::Scope,
     submission::build::proto_duration,
-    view::job::Job,
+    targets::{Targets, UNENDED},
 };
 
 /// Arguments of set.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Set {
-    /// Jobs: 42, last
-    #[arg(required = true, value_name = "JOB")]
-    selectors: Vec<Selector>,
+    #[command(flatten)]
+    targets: Targets,
     /// Time limit of each attempt from its start, those that run too; none: without
     #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
     time: Option<Duration>,
@@ -42,9 +40,8 @@ pub struct Set {
 /// Arguments of reprioritize.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Reprioritize {
-    /// Jobs: 42, last
-    #[arg(required = true, value_name = "JOB")]
-    selectors: Vec<Selector>,
+    #[command(flatten)]
+    targets: Targets,
     /// Higher goes first, -1000 to 1000
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
     priority: i32,
@@ -72,33 +69,25 @@ pub async fn set(set: Set, grid: &client::Grid, scope: &Scope) -> Result<u8, Fai
         return Err(Failure::usage("", "nothing of the job is to be changed")
             .hint("name what, e.g. `--time 2h`; see `millgrid job set --help`"));
     }
-    change(&set.selectors, request, grid, scope).await
+    change(&set.targets, request, grid, scope).await
 }
 
 /// Changes the priority alone.
 pub async fn reprioritize(args: Reprioritize, grid: &client::Grid, scope: &Scope) -> Result<u8, Failure> {
     let request = SetJobRequest { priority: Some(args.priority), ..SetJobRequest::default() };
-    change(&args.selectors, request, grid, scope).await
+    change(&args.targets, request, grid, scope).await
 }
 
-async fn change(
-    selectors: &[Selector],
-    request: SetJobRequest,
-    grid: &client::Grid,
-    scope: &Scope,
-) -> Result<u8, Failure> {
-    super::whole_jobs(selectors, "changed")?;
-    let mut changed = Vec::new();
-    for selector in selectors {
-        let job_id = scope::job_id(grid, selector.job).await?;
+async fn change(targets: &Targets, request: SetJobRequest, grid: &client::Grid, scope: &Scope) -> Result<u8, Failure> {
+    super::whole_jobs(&targets.selectors, "changed")?;
+    let set = async |job_id, _| {
         let job = grid.jobs().set(SetJobRequest { job_id, ..request.clone() }).await?;
         if scope.output.asked().is_none() {
             scope.note(&format!("job {job_id} was changed"));
         }
-        changed.push(Job::from(&job));
-    }
-    rows(&changed, scope)?;
-    Ok(0)
+        Ok(job)
+    };
+    targets.choose("change", UNENDED, grid, scope).await?.change(scope, set).await
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub async fn show(
         }
         let waits = !spec.after.is_empty() || edges.iter().any(|edge| edge.to as usize == *position);
         let first = preview::first_tasks(spec, &built.first_rows);
-        plans.push(Plan::new(plan, &spec.name, waits, !spec.script.is_empty(), first));
+        plans.push(Plan::new(plan, spec, waits, first));
     }
     match plans.as_slice() {
         [plan] => scope.output.one(plan, "", || plan.screen(false))?,

@@ -1,0 +1,43 @@
+//! Where a download goes whose name somebody else chose.
+
+use std::path::{Component, Path, PathBuf};
+
+use crate::failure::Failure;
+
+/// The file of this relative name below a folder.
+///
+/// # Errors
+/// When the name is empty or absolute, has `..` in it, or leads through a link that is in the folder now. A link in the
+/// place of the file itself is harmless: a download replaces it.
+pub fn below(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
+    let refused = || {
+        Failure::local(format!("`{name}` would leave the folder `{}`", folder.display()))
+            .hint("choose an empty folder, or copy that object alone with `millgrid cp`")
+    };
+    let mut file = folder.to_owned();
+    for component in Path::new(name).components() {
+        match component {
+            Component::CurDir => {}
+            Component::Normal(part) if file == folder || !file.is_symlink() => file.push(part),
+            _ => return Err(refused()),
+        }
+    }
+    if file == folder { Err(refused()) } else { Ok(file) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_name_leads_out_of_the_folder() {
+        let folder = tempfile::tempdir().unwrap();
+        std::os::unix::fs::symlink("/", folder.path().join("link")).unwrap();
+        for name in ["", ".", "..", "../x", "a/../../x", "/etc/x", "//x", "link/x", "./link/a/x"] {
+            assert!(below(folder.path(), name).is_err(), "{name:?}");
+        }
+        for (name, file) in [("x", "x"), ("./a//b", "a/b"), ("..x", "..x"), ("link", "link")] {
+            assert_eq!(below(folder.path(), name).unwrap(), folder.path().join(file));
+        }
+    }
+}

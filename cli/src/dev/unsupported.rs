@@ -1,0 +1,30 @@
+//! `millgrid dev` on other systems than Linux, where workers can't run. It takes the place of `dev.rs`, and has all that the
+//! rest of the program may use of that.
+
+/// Whatever follows `dev`.
+#[derive(Debug, Clone, clap::Args)]
+pub struct Args {
+    #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    _words: Vec<String>,
+    /// Whether errors are JSON.
+    #[arg(skip)]
+    pub json: bool,
+}
+
+/// No local grid was ever started.
+pub fn default_is_stopped() -> bool {
+    false
+}
+
+/// There is no local S3 endpoint.
+pub fn s3_access() -> Option<storage::Access> {
+    None
+}
+
+/// Says why it doesn't work here; the result is the exit code.
+pub async fn run(args: Args) -> anyhow::Result<i32> {
+    let failure = crate::failure::Failure::local("`millgrid dev` needs Linux")
+        .hint("run it in a virtual machine, or use another grid with `millgrid login`");
+    failure.report(args.json, "millgrid dev");
+    Ok(failure.exit_code().into())
+}
