@@ -6,7 +6,7 @@ use std::{
     ops::Deref,
     os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
-    process::Command,
+    process::{Command, Stdio},
     sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak},
     thread,
     time::Duration,
@@ -171,6 +171,20 @@ impl Grid {
         let mut command = bare_millgrid(&self.folder().join("home"));
         command.current_dir(self.work());
         command
+    }
+
+    /// Runs a script in bash, with the environment of [`Grid::command`], and `millgrid` and `~/bin` on its PATH.
+    pub fn shell(&self, script: &str) -> Output {
+        let (millgrid, mut shell) = (self.command::<&str>([]), Command::new("bash"));
+        for (name, value) in millgrid.get_envs() {
+            match value {
+                Some(value) => shell.env(name, value),
+                None => shell.env_remove(name),
+            };
+        }
+        let programs = Path::new(millgrid.get_program()).parent().unwrap();
+        shell.args(["-c", &format!("PATH=$1:~/bin:$PATH\n{script}"), "bash"]).arg(programs).current_dir(self.work());
+        Running::start(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())).output()
     }
 
     /// Runs `millgrid` to its end.

@@ -77,6 +77,17 @@ const VERBS: &[(i32, &[&str], &[&str])] = &[
     (3, &["999999"], &["job", "hold", "999999"]),
     (3, &["999999"], &["job", "release", "999999"]),
     (3, &["999999"], &["job", "outputs", "999999"]),
+    (3, &["999999"], &["job", "rm", "999999"]),
+    (3, &["999999"], &["job", "fetch", "999999", "--to", "x"]),
+    (2, &["1.7"], &["job", "rm", "1.7"]),
+    (2, &["job"], &["job", "rm", "--all", "--yes"]),
+    (2, &["queue"], &["cancel", "--queue", "", "--yes"]),
+    (2, &["label"], &["cancel", "1", "-l", "a=b"]),
+    (2, &["label"], &["cancel", "-l", "a=b", "-l", "a=c"]),
+    (3, &["nowhere"], &["context", "use", "nowhere"]),
+    (2, &["https"], &["context", "add", "lab", "--endpoint", "lab:7070"]),
+    (2, &["--ca"], &["context", "add", "lab", "--ca", "no-such-file"]),
+    (2, &["../lab"], &["context", "add", "../lab"]),
     (2, &["x"], &["show", "x"]),
     (2, &["0"], &["show", "0"]),
     (2, &["1.9-3"], &["cancel", "1.9-3"]),
@@ -101,7 +112,7 @@ fn every_bad_input_gets_its_error_and_changes_nothing() {
         let output = grid.millgrid(&arguments);
         let silent = output.stdout.is_empty();
         let missing = words.iter().any(|word| !output.stderr.to_lowercase().contains(word));
-        if output.code != *code || missing || !silent {
+        if output.code != *code || missing || !silent || !output.stderr.contains("\nhint: ") {
             let line = arguments.join(" ");
             wrong.push(format!("{line}\n    expected {code} {words:?}, got {}: {}", output.code, output.stderr.trim()));
         }
