@@ -47,6 +47,8 @@ pub(crate) const QUOTA_RULES: u32 = 5;
 const RETRY_RULES: u32 = 6;
 /// The first version that knows pools whose machines come and go.
 pub(crate) const POOL_RULES: u32 = 5;
+/// The first version in which jobs can be removed.
+pub(crate) const REMOVAL_RULES: u32 = 6;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 
