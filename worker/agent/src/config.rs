@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
 use client::JoinToken;
 
-use crate::{certificate::Certificate, files, joining, machine, pythons, room, users::TaskUsers};
+use crate::{certificate::Certificate, files, joining, machine, pythons, room, sandbox, users::TaskUsers};
 
 /// What is wrong with a configuration.
 #[derive(Debug, thiserror::Error)]
@@ -104,6 +104,26 @@ pub struct Keys {
     /// users by default
     #[arg(long)]
     task_users: Option<String>,
+    /// Whether tasks that have users of their own run in a sandbox; `auto`, where the machine allows it, by default.
+    #[arg(long)]
+    sandbox: Option<sandbox::Mode>,
+    /// The network of sandboxed tasks; `no-metadata` by default.
+    #[arg(long)]
+    sandbox_network: Option<sandbox::Network>,
+    /// Paths that sandboxed tasks may write to besides their own, e.g. shared file systems and devices.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "listed")]
+    sandbox_writable: Option<Vec<String>>,
+    /// Paths below `/tmp`, `/var/tmp` or `/dev/shm` that sandboxed tasks may read.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "listed")]
+    sandbox_readable: Option<Vec<String>>,
+    /// Processes and threads that a sandboxed task may have; 8192 by default.
+    #[arg(long)]
+    task_processes: Option<u32>,
+    /// The size of its log at which a sandboxed task is killed; 8G by default.
+    #[arg(long)]
+    task_log_size: Option<String>,
     /// Directory with a file for each secret that tasks may have as `file:NAME`; `/etc/millgrid/secrets` by default.
     #[arg(long)]
     secrets_dir: Option<PathBuf>,
@@ -124,6 +144,11 @@ pub struct Keys {
 
 /// Where the files of secrets are when nothing is said.
 const SECRETS: &str = "/etc/millgrid/secrets";
+
+/// A quarter of the process ids that the smallest machines have.
+const TASK_PROCESSES: u32 = 8_192;
+/// The kernel's `PID_MAX_LIMIT`.
+const MAX_TASK_PROCESSES: u32 = 1 << 22;
 
 /// What says who a worker is that has no certificate yet.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -169,6 +194,8 @@ pub struct Config {
     pub scratch: PathBuf,
     /// As whom tasks run.
     pub task_users: TaskUsers,
+    /// What is around them.
+    pub sandbox: sandbox::Wanted,
     /// Where the files of secrets are.
     pub secrets_dir: PathBuf,
     /// What tasks may use in all.
@@ -184,6 +211,27 @@ pub struct Config {
 }
 
 impl Keys {
+    fn check_sandbox(&self) -> Result<sandbox::Wanted, Problem> {
+        let wanted = sandbox::Wanted {
+            mode: self.sandbox.unwrap_or_default(),
+            network: self.sandbox_network,
+            writable: shared_paths("sandbox_writable", &self.sandbox_writable)?,
+            readable: shared_paths("sandbox_readable", &self.sandbox_readable)?,
+            processes: self.task_processes.unwrap_or(TASK_PROCESSES),
+            log_mib: mib("task_log_size", self.task_log_size.as_deref().unwrap_or("8G"))?,
+        };
+        let (key, problem) = if !(1..=MAX_TASK_PROCESSES).contains(&wanted.processes) {
+            ("task_processes", format!("{} is not between 1 and {MAX_TASK_PROCESSES}", wanted.processes))
+        } else if wanted.log_mib == 0 {
+            ("task_log_size", "it must be `1M` or more".to_owned())
+        } else if wanted.mode == sandbox::Mode::Off && wanted.is_required() {
+            ("sandbox_network", "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned())
+        } else {
+            return Ok(wanted);
+        };
+        Err(Problem::Value { key, problem })
+    }
+
     /// Where something else stands in place of a certificate, gets one by it.
     fn come_in(&mut self) -> Result<Option<Arc<joining::Grounds>>, Problem> {
         let text = match (&self.token, &self.token_file) {
@@ -239,6 +287,7 @@ impl Config {
     }
 
     fn check(written: Keys) -> Result<Self, Problem> {
+        let sandbox = written.check_sandbox()?;
         let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
         if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
             let problem = format!("`{odd}` is no https URL; write e.g. `https://127.0.0.1:7070`");
@@ -250,6 +299,11 @@ impl Config {
             .map_err(|problem| Problem::Value { key: "task_users", problem })?;
         if task_users != TaskUsers::Worker {
             check_ways(&state_dir, &scratch)?;
+        } else if sandbox.is_required() {
+            let key = if sandbox.mode == sandbox::Mode::Required { "sandbox" } else { "sandbox_network" };
+            let problem =
+                "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
+            return Err(Problem::Value { key, problem: problem.to_owned() });
         }
         let cpus = written.cpus.unwrap_or_else(machine::cpus);
         if !(0.001..=1e6).contains(&cpus) {
@@ -288,6 +342,7 @@ impl Config {
             state_dir,
             scratch,
             task_users,
+            sandbox,
             secrets_dir: written.secrets_dir.unwrap_or_else(|| SECRETS.into()),
             capacity: Capacity {
                 cpu_milli: (cpus * 1000.0).round() as u64,
@@ -365,6 +420,18 @@ fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem> {
     std::fs::create_dir_all(&path)
         .and_then(|()| std::fs::canonicalize(&path))
         .map_err(|error| Problem::Value { key, problem: format!("can't make `{}`: {error}", path.display()) })
+}
+
+/// Paths of the machine that are mounted into sandboxes, by their own names.
+fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<PathBuf>, Problem> {
+    let check = |path: &String| match std::fs::canonicalize(path) {
+        _ if !path.starts_with('/') => Err(format!("`{path}` is no absolute path")),
+        Ok(found) if found == Path::new("/") || found == Path::new("/dev") || found.starts_with("/proc") => {
+            Err(format!("a sandbox has its own `{path}`; name single folders or devices, or set `sandbox` to `off`"))
+        }
+        found => found.map_err(|error| format!("can't find `{path}`: {error}; make or mount it first")),
+    };
+    written.iter().flatten().map(|path| check(path).map_err(|problem| Problem::Value { key, problem })).collect()
 }
 
 /// Tasks that are other users must come to their directories.
@@ -490,6 +557,15 @@ mod tests {
             ("memory = '8GG'", "memory"),
             ("memory = '1 6G'", "memory"),
             ("cpus = 0", "cpus"),
+            ("sandbox = 'yes'", "required"),
+            ("sandbox = 'required'", "task_users"),
+            ("sandbox_network = 'none'", "task_users"),
+            ("sandbox = 'off'\nsandbox_network = 'none'", "`off`"),
+            ("sandbox_writable = ['/']", "sandbox_writable"),
+            ("sandbox_writable = ['.']", "absolute"),
+            ("sandbox_readable = ['/no/such']", "sandbox_readable"),
+            ("task_processes = 0", "task_processes"),
+            ("task_log_size = '1K'", "task_log_size"),
             ("gpus = 'many'", "gpus"),
             ("cpus = -1.0", "cpus"),
         ] {

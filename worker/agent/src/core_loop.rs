@@ -38,6 +38,7 @@ use crate::{
     machine,
     prepare::Ready,
     record::Record,
+    sandbox,
     spools::Spools,
     spot,
     stage::{
@@ -101,6 +102,8 @@ struct Agent {
     launcher: Launcher,
     /// None: tasks run as the worker.
     users: Option<Users>,
+    /// None: tasks run without.
+    sandbox: Option<protocol::Sandbox>,
     /// Fork servers that this keeper knows.
     servers_told: BTreeSet<Bytes>,
     spools: Spools,
@@ -128,7 +131,7 @@ struct Agent {
 }
 
 /// Runs the agent until it can't go on. What moves data or waits for S3 runs on `staging`.
-pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
+pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     let tasks = config.state_dir.join("tasks");
     std::fs::create_dir_all(&tasks)?;
     let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
@@ -138,6 +141,8 @@ pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
         Users::open(&config).context("can't give tasks users of their own; `task_users = \"none\"` does without")?;
     // Scripts and inputs may hold secrets of their submitters.
     files::keep_private(&config.state_dir, users.is_some()).context("can't keep the state directory from others")?;
+    let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
+        .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
@@ -181,6 +186,7 @@ pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
         grid,
         launcher: Launcher::new(&config, secrets),
         users,
+        sandbox,
         servers_told: BTreeSet::new(),
         spools: Spools::new(tasks.clone()),
         sweeper: Sweeper::start(tasks)?,

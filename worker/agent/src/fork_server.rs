@@ -14,12 +14,12 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1::{JobSpec, LocalFile, Resources};
 use worker_core::Failure;
-use worker_keeper::protocol::SetForkServer;
+use worker_keeper::protocol::{Sandbox, SetForkServer};
 
 use crate::{blobs::Blobs, files, room};
 
 /// Below the state directory: a folder for each server, with its files and what it writes.
-const FOLDER: &str = "servers";
+pub const FOLDER: &str = "servers";
 const LOG: &str = "server.log";
 /// Variables that are a task's or a job's alone, also where the job sets them.
 const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
@@ -117,7 +117,7 @@ impl ForkServer {
     }
 
     /// What the keeper is told.
-    pub fn definition(&self, state_dir: &Path) -> SetForkServer {
+    pub fn definition(&self, state_dir: &Path, sandbox: Option<&Sandbox>) -> SetForkServer {
         let folder = self.folder(state_dir);
         SetForkServer {
             id: self.id.clone(),
@@ -125,7 +125,7 @@ impl ForkServer {
             env: self.env.clone(),
             log_path: folder.join(LOG).to_string_lossy().into_owned(),
             directory: folder.to_string_lossy().into_owned(),
-            room: room::around(self.user),
+            room: room::around(self.user, sandbox),
         }
     }
 

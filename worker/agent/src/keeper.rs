@@ -40,15 +40,15 @@ pub struct Keeper {
 
 impl Keeper {
     /// Connects to the keeper of a state directory, and starts one when there is none. `with_rooms`: one that can give tasks
-    /// other users; one that can't would run them as root, and is ended.
-    pub async fn find(state_dir: &Path, with_rooms: bool) -> (Self, Welcome) {
+    /// other users; one that can't would run them as root, and is ended. `with_sandboxes`: likewise.
+    pub async fn find(state_dir: &Path, with_rooms: bool, with_sandboxes: bool) -> (Self, Welcome) {
         let mut started: Option<tokio::time::Instant> = None;
         loop {
             match Self::connect(state_dir).await {
-                Ok((mut keeper, welcome)) if with_rooms && !welcome.rooms => {
-                    tracing::warn!(
-                        "ends the keeper of an earlier release, with its tasks: it knows no users but its own"
-                    );
+                Ok((mut keeper, welcome))
+                    if (with_rooms && !welcome.rooms) || (with_sandboxes && !welcome.sandboxes) =>
+                {
+                    tracing::warn!("ends the keeper of an earlier release, with its tasks: it can't isolate them");
                     keeper.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
                     let _ = timeout(END, keeper.end()).await;
                 }

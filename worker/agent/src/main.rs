@@ -20,6 +20,7 @@ mod prepare;
 mod pythons;
 mod record;
 mod room;
+mod sandbox;
 mod spools;
 mod spot;
 mod stage;

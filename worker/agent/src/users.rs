@@ -101,6 +101,11 @@ impl Users {
         Ok(users)
     }
 
+    /// The users that tasks can have.
+    pub fn range(&self) -> Range {
+        self.owners.range
+    }
+
     /// What is around a task of this owner, whose directory this is; `is_forked`: a fork server may make its process.
     pub fn room(&mut self, owner: &str, is_forked: bool, directory: &Path) -> io::Result<Room> {
         if !is_forked {
@@ -186,9 +191,11 @@ mod tests {
     use super::*;
 
     const FIRST: u32 = 2_000_998_000;
+    /// Tests run at the same time, and see the files of one another.
+    const OTHERS: u32 = FIRST + 100;
 
-    fn users(state: &Path) -> Users {
-        let range = Range { first: FIRST, last: FIRST + 3 };
+    fn users(state: &Path, first: u32) -> Users {
+        let range = Range { first, last: first + 3 };
         Users::of(range, state, &state.join("scratch")).unwrap()
     }
 
@@ -199,15 +206,15 @@ mod tests {
     #[test]
     fn each_task_has_another_user_and_each_owner_the_same() {
         let state = tempfile::tempdir().unwrap();
-        let mut all = users(state.path());
+        let mut all = users(state.path(), OTHERS);
         let ada = user(&mut all, "ada", true).unwrap();
         let bob = user(&mut all, "bob", true).unwrap();
         for _ in 0..5 {
             let (one, other) = (user(&mut all, "ada", false).unwrap(), user(&mut all, "ada", false).unwrap());
-            assert_eq!(BTreeSet::from([ada, bob, one, other]), (FIRST..FIRST + 4).collect());
+            assert_eq!(BTreeSet::from([ada, bob, one, other]), (OTHERS..OTHERS + 4).collect());
         }
         // The next agent knows them.
-        let mut next = users(state.path());
+        let mut next = users(state.path(), OTHERS);
         assert_eq!((user(&mut next, "bob", true).unwrap(), user(&mut next, "ada", true).unwrap()), (bob, ada));
         assert!(![ada, bob].contains(&user(&mut next, "ada", false).unwrap()));
     }
@@ -225,7 +232,7 @@ mod tests {
         chown(&task, None, Some(FIRST + 1)).unwrap();
         use std::os::unix::process::CommandExt;
         let mut process = std::process::Command::new("sleep").arg("60").uid(FIRST + 2).spawn().unwrap();
-        let mut all = users(state.path());
+        let mut all = users(state.path(), FIRST);
         for _ in 0..3 {
             assert_eq!(user(&mut all, "ada", false).unwrap(), FIRST + 3);
         }

@@ -1,187 +1,177 @@
-//! Memory and cpu limits by cgroup v2, where this process may use it.
+//! Limits on memory, cpu time and processes by cgroups: version 2 for all tasks, version 1 for those in a sandbox.
 //!
-//! Used only when the keeper's own cgroup holds nobody but this worker (as under systemd with `Delegate=yes`)
-//! and can be written: then its processes move into a leaf, as the rule of no inner processes wants it
-//! (cgroup-v2.rst), and the tasks get leaves beside it. Those are reused: making one costs more than a process.
+//! A cgroup costs more to make than a process, so it is used again. The exception is that of a sandboxed task with a limit
+//! on its memory, whose peak must be its own.
+
+mod group;
+mod hierarchy;
 
 use std::{
-    fs::{self, File, OpenOptions},
-    io::{self, Write},
-    os::fd::{AsRawFd, RawFd},
-    path::{Path, PathBuf},
-    sync::{Arc, Mutex, MutexGuard},
+    io, mem,
+    os::fd::RawFd,
+    sync::{
+        Arc, Mutex, MutexGuard,
+        atomic::{AtomicBool, AtomicU64, Ordering::Relaxed},
+    },
 };
 
-/// Where the worker's own processes go.
-const OWN: &str = "millgrid-worker";
-/// Length of the accounting period of cpu.max, microseconds (the kernel's default).
-const PERIOD_US: u64 = 100_000;
-/// Cpu below a tenth of a period's hundredth is refused by the kernel (1 ms).
-const MIN_QUOTA_US: u64 = 1_000;
+use group::Group;
+pub(crate) use hierarchy::Hierarchy;
+
+use crate::protocol::Spawn;
+
+/// What a task may use; 0: no limit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Limits {
+    memory_mib: u64,
+    cpu_milli: u64,
+    /// With threads. Every sandbox has this limit, and nothing else does.
+    processes: u32,
+}
 
 /// The cgroups of one keeper.
+#[derive(Debug)]
 pub(crate) struct Cgroups {
-    root: PathBuf,
-    memory: bool,
-    cpu: bool,
-    slots: Mutex<Slots>,
+    hierarchy: Hierarchy,
+    made: AtomicU64,
+    unused: Mutex<Unused>,
 }
 
-#[derive(Default)]
-struct Slots {
-    free: Vec<PathBuf>,
-    made: u32,
+/// Processes may still be dying in either kind.
+#[derive(Debug, Default)]
+struct Unused {
+    reusable: Vec<Group>,
+    spent: Vec<Group>,
 }
 
-/// A cgroup that holds one task.
+/// The cgroup of one task, or of the tasks that follow one another in a process. Given back when it is dropped.
+#[derive(Debug)]
 pub(crate) struct Slot {
     cgroups: Arc<Cgroups>,
-    path: PathBuf,
-    procs: File,
-    oom_kills: u64,
+    group: Group,
+    /// The kernel's counts before the present task.
+    oom_kills: AtomicU64,
+    refused_forks: AtomicU64,
+    /// No earlier task has a part in its peak.
+    is_new: AtomicBool,
+    was_killed: AtomicBool,
+}
+
+/// What a cgroup knows of a task that has ended.
+#[derive(Debug, Default)]
+pub(crate) struct Account {
+    pub out_of_memory: bool,
+    /// The limit on processes, if the task has run into it.
+    pub process_limit: Option<u32>,
+    /// Of all its processes together; 0: unknown.
+    pub peak_kib: u64,
+}
+
+impl Limits {
+    pub fn of(spawn: &Spawn) -> Limits {
+        let processes = spawn.sandbox().map_or(0, |sandbox| sandbox.max_processes);
+        Limits { memory_mib: spawn.memory_mib, cpu_milli: spawn.cpu_milli, processes }
+    }
+
+    fn need_new_group(&self) -> bool {
+        self.processes > 0 && self.memory_mib > 0
+    }
 }
 
 impl Cgroups {
     /// `None` where limits can't be set this way.
     pub fn find() -> Option<Arc<Cgroups>> {
-        let mount = mount(&fs::read_to_string("/proc/self/mountinfo").ok()?)?;
-        let own = fs::read_to_string("/proc/self/cgroup").ok()?;
-        let own = own.lines().find_map(|line| line.strip_prefix("0::/"))?;
-        Cgroups::at(mount.join(own)).ok().flatten()
+        let hierarchy = Hierarchy::find()?;
+        hierarchy.delegate().ok()?;
+        Some(Arc::new(Cgroups { hierarchy, made: AtomicU64::new(0), unused: Mutex::default() }))
     }
 
-    fn at(root: PathBuf) -> io::Result<Option<Arc<Cgroups>>> {
-        let offered = fs::read_to_string(root.join("cgroup.controllers"))?;
-        let has = |controller| offered.split_whitespace().any(|offered| offered == controller);
-        let (memory, cpu) = (has("memory"), has("cpu"));
-        let inhabitants = fs::read_to_string(root.join("cgroup.procs"))?;
-        if !memory || !inhabitants.lines().all(is_of_this_worker) {
+    /// An empty cgroup with these limits; `None` when the task gets none.
+    pub fn slot(self: &Arc<Self>, limits: Limits) -> io::Result<Option<Arc<Slot>>> {
+        if limits == Limits::default() || (self.hierarchy.version() == 1 && limits.processes == 0) {
             return Ok(None);
         }
-        fs::create_dir_all(root.join(OWN))?;
-        for pid in inhabitants.lines() {
-            fs::write(root.join(OWN).join("cgroup.procs"), pid)?;
-        }
-        fs::write(root.join("cgroup.subtree_control"), if cpu { "+memory +cpu" } else { "+memory" })?;
-        Ok(Some(Arc::new(Cgroups { root, memory, cpu, slots: Mutex::default() })))
-    }
-
-    /// A cgroup with these limits; 0: none. `None` when there is nothing to limit.
-    pub fn slot(self: &Arc<Self>, memory_mib: u64, cpu_milli: u64) -> io::Result<Option<Slot>> {
-        let limits = (self.memory && memory_mib > 0) || (self.cpu && cpu_milli > 0);
-        if !limits {
-            return Ok(None);
-        }
-        let path = match self.free_slot() {
-            Some(path) => path,
-            None => self.make_slot()?,
+        let is_new = limits.need_new_group();
+        let mut group = match (!is_new).then(|| self.reusable()).flatten() {
+            Some(group) => group,
+            None => Group::make(&self.hierarchy, &hierarchy::name(self.made.fetch_add(1, Relaxed)), is_new)?,
         };
-        let max = if memory_mib > 0 { (memory_mib << 20).to_string() } else { "max".into() };
-        fs::write(path.join("memory.max"), max)?;
-        if self.cpu {
-            let quota = (cpu_milli.saturating_mul(PERIOD_US) / 1_000).max(MIN_QUOTA_US);
-            let max = if cpu_milli > 0 { format!("{quota} {PERIOD_US}") } else { format!("max {PERIOD_US}") };
-            fs::write(path.join("cpu.max"), max)?;
-        }
-        let procs = OpenOptions::new().write(true).open(path.join("cgroup.procs"))?;
-        let oom_kills = oom_kills(&path)?;
-        Ok(Some(Slot { cgroups: self.clone(), path, procs, oom_kills }))
+        group.set(limits)?;
+        Ok(Some(Arc::new(Slot {
+            cgroups: Arc::clone(self),
+            oom_kills: group.oom_kills().into(),
+            refused_forks: group.refused_forks().into(),
+            is_new: is_new.into(),
+            was_killed: false.into(),
+            group,
+        })))
     }
 
-    fn free_slot(&self) -> Option<PathBuf> {
-        let mut slots = self.slots();
-        // What a task left behind may still be dying.
-        let empty = slots.free.iter().position(|path| {
-            fs::read_to_string(path.join("cgroup.events")).is_ok_and(|events| field(&events, "populated") == Some(0))
-        })?;
-        Some(slots.free.swap_remove(empty))
+    /// Removes the empty cgroups that won't be used again, those of dead keepers too.
+    pub fn remove_spent(&self) {
+        self.hierarchy.sweep();
+        let mut spent = mem::take(&mut self.unused().spent);
+        spent.retain(|group| !group.is_empty());
+        self.unused().spent.append(&mut spent);
     }
 
-    fn make_slot(&self) -> io::Result<PathBuf> {
-        let number = {
-            let mut slots = self.slots();
-            slots.made += 1;
-            slots.made
-        };
-        let path = self.root.join(format!("millgrid-slot-{number}"));
-        fs::create_dir_all(&path)?;
-        // All of a task dies when one process of it was out of memory; and it doesn't escape into swap.
-        fs::write(path.join("memory.oom.group"), "1")?;
-        match fs::write(path.join("memory.swap.max"), "0") {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(path),
-        }
+    fn reusable(&self) -> Option<Group> {
+        let reusable = &mut self.unused().reusable;
+        reusable.iter().rposition(Group::is_empty).map(|at| reusable.swap_remove(at))
     }
 
-    fn slots(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().expect("a panic ends the process")
+    fn unused(&self) -> MutexGuard<'_, Unused> {
+        self.unused.lock().expect("a panic ends the process")
     }
 }
 
 impl Slot {
-    /// The file into which a new process writes itself.
-    pub fn entrance(&self) -> RawFd {
-        self.procs.as_raw_fd()
+    pub fn limits(&self) -> Limits {
+        self.group.limits
     }
 
-    /// Moves a process into it.
+    /// The files into which a new process writes `0` to move itself here.
+    pub fn entrances(&self) -> Vec<RawFd> {
+        self.group.entrances()
+    }
+
+    /// Moves a process here.
     pub fn admit(&self, pid: i32) -> io::Result<()> {
-        (&self.procs).write_all(pid.to_string().as_bytes())
+        self.group.admit(pid)
     }
 
-    /// Kills what is left in it and gives it back; whether the kernel killed for want of memory.
-    pub fn release_and_was_out_of_memory(self) -> bool {
-        // Absent before Linux 5.14; the process group has been killed already.
-        let _ = fs::write(self.path.join("cgroup.kill"), "1");
-        let killed = oom_kills(&self.path).is_ok_and(|kills| kills > self.oom_kills);
-        self.cgroups.slots().free.push(self.path);
-        killed
+    /// Whether the kernel has killed a process of the present task for want of memory.
+    pub fn is_out_of_memory(&self) -> bool {
+        self.group.oom_kills() > self.oom_kills.load(Relaxed)
+    }
+
+    /// Kills the processes that are left in it.
+    pub fn kill(&self) {
+        if !self.group.is_empty() {
+            self.was_killed.store(true, Relaxed);
+            self.group.kill();
+        }
+    }
+
+    /// Closes the account of a task that has ended.
+    pub fn account(&self) -> Account {
+        let has_grown = |before: &AtomicU64, now| before.swap(now, Relaxed) < now;
+        let was_refused = has_grown(&self.refused_forks, self.group.refused_forks());
+        Account {
+            out_of_memory: has_grown(&self.oom_kills, self.group.oom_kills()),
+            process_limit: Some(self.limits().processes).filter(|limit| was_refused && *limit > 0),
+            peak_kib: if self.is_new.swap(false, Relaxed) { self.group.peak_kib().unwrap_or(0) } else { 0 },
+        }
     }
 }
 
-/// The agent and the keeper are one binary.
-fn is_of_this_worker(pid: &str) -> bool {
-    let program = |process: &str| fs::read_link(format!("/proc/{process}/exe"));
-    matches!((program(pid), program("self")), (Ok(theirs), Ok(ours)) if theirs == ours)
-}
-
-fn oom_kills(path: &Path) -> io::Result<u64> {
-    Ok(field(&fs::read_to_string(path.join("memory.events"))?, "oom_kill").unwrap_or(0))
-}
-
-/// From a flat keyed file.
-fn field(text: &str, name: &str) -> Option<u64> {
-    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.trim().parse().ok())
-}
-
-/// Where the unified hierarchy is mounted, from proc_pid_mountinfo(5).
-fn mount(mountinfo: &str) -> Option<PathBuf> {
-    mountinfo.lines().find_map(|line| {
-        let (left, right) = line.split_once(" - ")?;
-        (right.split(' ').next()? == "cgroup2").then(|| left.split(' ').nth(4).map(PathBuf::from))?
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn the_unified_hierarchy_is_found_among_the_others() {
-        let mountinfo = "32 25 0:27 / /sys/fs/cgroup rw - tmpfs tmpfs rw\n\
-                         33 32 0:28 / /sys/fs/cgroup/cpu rw,relatime shared:9 - cgroup cgroup rw,cpu\n\
-                         41 32 0:36 / /sys/fs/cgroup/unified rw,relatime shared:17 - cgroup2 cgroup2 rw\n";
-        assert_eq!(mount(mountinfo), Some(PathBuf::from("/sys/fs/cgroup/unified")));
-        assert_eq!(mount("33 32 0:28 / /sys/fs/cgroup rw - cgroup cgroup rw\n"), None);
-    }
-
-    #[test]
-    fn events_are_read_by_their_whole_name() {
-        let events = "low 0\nhigh 3\nmax 7\noom 2\noom_kill 4\noom_group_kill 1\n";
-        assert_eq!(field(events, "oom_kill"), Some(4));
-        assert_eq!(field(events, "oom"), Some(2));
-        assert_eq!(field(events, "kill"), None);
+impl Drop for Slot {
+    fn drop(&mut self) {
+        let group = mem::take(&mut self.group);
+        if !group.limits.need_new_group() && !self.was_killed.load(Relaxed) {
+            self.cgroups.unused().reusable.push(group);
+        } else if !group.is_empty() {
+            self.cgroups.unused().spent.push(group);
+        }
     }
 }

@@ -16,6 +16,7 @@ const MAX_TOLD: usize = 1_024;
 
 /// The children of the thread that this process began with: the keeper's makes none itself, so they are those that came to
 /// the process when they lost their parents.
+#[derive(Debug)]
 pub(crate) struct Orphans {
     file: Option<File>,
     text: Vec<u8>,
@@ -25,6 +26,11 @@ impl Orphans {
     pub fn new() -> Orphans {
         let own = std::process::id();
         Orphans { file: File::open(format!("/proc/self/task/{own}/children")).ok(), text: vec![0; 4_096] }
+    }
+
+    /// The children of another process, by its open file `children`.
+    pub fn listed_in(file: File) -> Orphans {
+        Orphans { file: Some(file), text: vec![0; 4_096] }
     }
 
     /// Those that there are now, ended ones included. None where the system doesn't say whose they are
@@ -45,7 +51,7 @@ impl Orphans {
 }
 
 /// All that descends from these now, parents before their children, up to a bound.
-fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
+pub(crate) fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
     let mut next = 0;
     while let Some(parent) = found.get(next).copied().filter(|_| found.len() < MAX_TOLD) {
         found.extend(children(parent));
@@ -54,11 +60,11 @@ fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
     found
 }
 
-/// Asks a process that leads a group to end, and all that belongs to its task.
-pub(crate) fn tell(leader: i32, mark: Option<Mark>, signal: i32) {
+/// Asks a process that leads a group to end, and all that belongs to its task. `adopted` are its orphans in a sandbox.
+pub(crate) fn tell(leader: i32, mark: Option<Mark>, adopted: Vec<i32>, signal: i32) {
     let left = children(std::process::id() as i32).into_iter();
     let orphans = left.filter(|pid| *pid != leader && mark.is_some() && Mark::of(*pid) == mark);
-    let all = with_descendants(std::iter::once(leader).chain(orphans).collect());
+    let all = with_descendants(std::iter::once(leader).chain(orphans).chain(adopted).collect());
     // The group first: a script whose program ends before it hears of it would start the next one.
     process::signal_group(leader, signal);
     for pid in all {
@@ -75,6 +81,22 @@ pub(crate) fn kill(orphan: i32) {
         process::signal(pid, libc::SIGKILL);
         left.extend(children(pid));
     }
+}
+
+/// The id that a process has in its own pid namespace.
+pub(crate) fn inner_pid(pid: i32) -> Option<i32> {
+    let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+    let status = String::from_utf8_lossy(&status);
+    status.lines().find_map(|line| line.strip_prefix("NSpid:"))?.split_whitespace().last()?.parse().ok()
+}
+
+/// The cpu time of these processes, of their descendants, and of all that they have reaped.
+pub(crate) fn cpu_ms(pids: Vec<i32>) -> u64 {
+    let ticks = |pid: i32| -> Option<u64> {
+        let stat = fs::read_to_string(format!("/proc/{pid}/stat")).ok()?;
+        (14..=17).map(|number| field(&stat, number)?.parse::<u64>().ok()).sum()
+    };
+    with_descendants(pids).into_iter().filter_map(ticks).sum::<u64>() * 1_000 / rustix::param::clock_ticks_per_second()
 }
 
 fn group(pid: i32) -> Option<i32> {

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{family, process};
+use crate::{cgroup::Hierarchy, family, process};
 
 /// How long the guardian waits for what it killed: a process may hang in the kernel.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -78,6 +78,7 @@ fn watch(keeper: i32) -> ! {
         status
     };
     end_orphans();
+    Hierarchy::find().iter().for_each(Hierarchy::sweep);
     std::process::exit(if libc::WIFEXITED(status) { libc::WEXITSTATUS(status) } else { 128 + libc::WTERMSIG(status) })
 }
 

@@ -25,7 +25,7 @@ use crate::{
     Failure,
     cgroup::Cgroups,
     clock::{boottime_ms, now},
-    descriptors,
+    descriptors, disk,
     frames::Frames,
     guardian, memory,
     protocol::FromAgent,
@@ -59,17 +59,16 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     detach()?;
     guardian::part().map_err(Failure::system("start the keeper beside its guardian"))?;
     descriptors::raise_limit();
-    let cgroups = Cgroups::find();
-    let shared = Arc::new(Shared::new(Table::new())?);
+    let shared = Arc::new(Shared::new(Table::new(), Cgroups::find())?);
     signals::install(shared.wake_fd());
     let listener = socket::listen(directory).map_err(file(directory, "keeper.sock"))?;
     listener.set_nonblocking(true).map_err(file(directory, "keeper.sock"))?;
 
     let spawners = thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_SPAWNERS);
     for _ in 0..spawners {
-        let (shared, cgroups) = (shared.clone(), cgroups.clone());
+        let shared = shared.clone();
         let stack = Stack::new().map_err(Failure::system("map a stack"))?;
-        start("spawner", move || spawner::run(&shared, cgroups.as_ref(), stack))?;
+        start("spawner", move || spawner::run(&shared, stack))?;
     }
     let reaped = shared.clone();
     start("reaper", move || reaper::run(&reaped))?;
@@ -80,6 +79,8 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     start("fork-servers", move || servers::run(&served, stack))?;
     let watched = shared.clone();
     start("memory", move || memory::run(&watched))?;
+    let watched = shared.clone();
+    start("disk", move || disk::run(&watched))?;
 
     // Last, as the sign that the keeper is there.
     write_pid(directory)?;

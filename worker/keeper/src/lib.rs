@@ -10,15 +10,16 @@
 //! bytes, [`Client`] is a blocking agent's end.
 //!
 //! Inside: the main thread owns the socket and the timers, a few threads spawn, one reaps and ends what tasks leave, one
-//! stores what they write, one watches memory if a task asked for that, one looks after fork servers, which make processes
-//! faster than loading a program can. They share one [`table`] under one lock, which is never held over a system call
-//! that waits. What is decided, and when, is in
+//! stores what they write, one watches memory and one disks, one looks after fork servers, which make processes faster than
+//! loading a program can, and each sandbox has one. They share one [`table`] under one lock, which is never held over a
+//! system call that waits. What is decided, and when, is in
 //! [`worker_core::keeper`].
 
 mod cgroup;
 mod client;
 mod clock;
 mod descriptors;
+mod disk;
 mod failure;
 mod family;
 pub mod frames;
@@ -30,8 +31,10 @@ mod marks;
 mod memory;
 mod prepare;
 mod process;
+mod quarters;
 mod reaper;
 mod room;
+mod sandbox;
 mod servers;
 mod shared;
 mod signals;
@@ -52,4 +55,5 @@ pub use client::Client;
 pub use clock::boottime_ms;
 pub use failure::Failure;
 pub use keeper::run;
+pub use sandbox::{Support, TEMPORARY, probe};
 pub use socket::connect;

@@ -1,4 +1,6 @@
 //! Memory limits where the machine has no cgroup for them: a thread that looks a few times a second.
+//!
+//! It also ends the rest of a task of which a cgroup has killed one process, since version 1 kills no more than that.
 
 use std::{collections::HashMap, fs, thread, time::Duration};
 
@@ -7,7 +9,7 @@ use crate::{
     family::{self, Stat},
     marks::Mark,
     shared::Shared,
-    table::Watched,
+    table::{Watch, Watched},
 };
 
 /// Between two looks. What a task can allocate in that time, it may have above its limit.
@@ -19,14 +21,20 @@ pub(crate) fn run(shared: &Shared) -> ! {
         let watched = {
             let mut table = shared.lock();
             loop {
-                let watched = table.watched();
+                let watched = table.watched(Watch::Memory);
                 if !watched.is_empty() {
                     break watched;
                 }
                 table = shared.to_watch.wait(table).expect("a panic ends the process");
             }
         };
-        let members = members(&watched);
+        let (limited, watched): (Vec<_>, Vec<_>) = watched.into_iter().partition(|task| task.quarters.slot.is_some());
+        for task in limited {
+            if task.quarters.slot.is_some_and(|slot| slot.is_out_of_memory()) {
+                shared.lock().out_of_memory(task.main, task.key, now());
+            }
+        }
+        let members = if watched.is_empty() { Vec::new() } else { members(&watched) };
         for (Watched { main, key, limit_mib, .. }, members) in watched.into_iter().zip(members) {
             let limit_kib = limit_mib.saturating_mul(1024);
             // Resident pages are cheap to read but count shared ones several times; so look again at what is above.
@@ -46,6 +54,9 @@ fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
     let mut members = vec![Vec::new(); watched.len()];
     let mut owners: HashMap<i32, Option<usize>> =
         watched.iter().enumerate().map(|(number, task)| (task.main, Some(number))).collect();
+    for (number, task) in watched.iter().enumerate() {
+        owners.extend(task.orphans().into_iter().map(|pid| (pid, Some(number))));
+    }
     for (pid, stat) in &all {
         // Its task's main process, or one that lost its parents and came to the keeper.
         let Some(top) = ancestor(&all, *pid, |pid| {

@@ -18,8 +18,6 @@ pub(crate) struct Prepared {
     pub arguments: Strings,
     pub environment: Strings,
     pub directory: CString,
-    pub stdout: CString,
-    pub stderr: CString,
     pub room: Room,
 }
 
@@ -29,6 +27,10 @@ pub(crate) struct Strings {
     pointers: Vec<*const c_char>,
     owned: Vec<CString>,
 }
+
+// SAFETY: the pointers lead only into `owned`, which moves with them.
+#[allow(unsafe_code)]
+unsafe impl Send for Strings {}
 
 impl Strings {
     fn new(owned: Vec<CString>) -> Strings {
@@ -54,14 +56,15 @@ impl Prepared {
         let Some(program) = spawn.argv.first().filter(|program| !program.is_empty()) else {
             return Err((End::CommandNotFound, "the command is empty".into()));
         };
+        if spawn.room.as_ref().is_some_and(|room| room.sandbox.is_some() && room.user == 0) {
+            return Err((End::NotStarted, "a sandbox needs a user other than root".into()));
+        }
         Ok(Prepared {
             programs: programs(program, &spawn.env)?,
             arguments: Strings::new(strings(&spawn.argv, "an argument")?),
             environment: Strings::new(strings(&spawn.env, "an environment variable")?),
             directory: string(spawn.directory.as_bytes(), "the directory")?,
-            stdout: string(spawn.stdout_path.as_bytes(), "the path of stdout")?,
-            stderr: string(spawn.stderr_path.as_bytes(), "the path of stderr")?,
-            room: Room::of(spawn.room),
+            room: Room::of(spawn.room.as_ref()),
         })
     }
 

@@ -3,7 +3,8 @@
 //! What loses its parents below the keeper comes to the keeper's main thread, which makes no processes itself: an
 //! *orphan*. Its [`Mark`] says whose it is. It is left alone while its task's main process lives; then it is killed with all
 //! below it, until nothing more comes, or has the grace of a task that was asked to end. So is a *stray*, which a task had
-//! made as a child of the keeper's, beside itself (`CLONE_PARENT`).
+//! made as a child of the keeper's, beside itself (`CLONE_PARENT`). In a sandbox orphans go to its init instead, and the same
+//! rules hold for them.
 
 use std::{
     collections::HashMap,
@@ -15,6 +16,7 @@ use crate::{
     family::{self, Orphans},
     marks::Mark,
     process,
+    sandbox::Tenant,
     shared::Shared,
     signals,
     table::Leaving,
@@ -144,9 +146,9 @@ impl<'a> Reaper<'a> {
         }
         let now_ms = boottime_ms();
         let mut left = Vec::new();
-        for (task, until_ms) in std::mem::take(&mut self.leaving) {
+        for (mut task, mut until_ms) in std::mem::take(&mut self.leaving) {
+            let mut alone = self.clear_sandbox(&mut task, &mut until_ms, now_ms);
             let own = |orphan: &&Orphan| orphan.mark.is_some() && orphan.mark == task.mark();
-            let (mut alone, mut until_ms) = (true, until_ms);
             for orphan in self.known.values().filter(own) {
                 alone = false;
                 until_ms = until_ms.or(orphan.killed.then_some(now_ms + PATIENCE_MS));
@@ -160,6 +162,28 @@ impl<'a> Reaper<'a> {
         if !left.is_empty() {
             self.shared.tell(left);
         }
+    }
+
+    /// Kills what a task has left in its sandbox, unless that has a grace; whether nothing is left.
+    fn clear_sandbox(&self, task: &mut Leaving, until_ms: &mut Option<u64>, now_ms: u64) -> bool {
+        let Some(cell) = task.cell() else { return true };
+        let mut left = cell.orphans(task.mark());
+        if cell.tenant() == Tenant::Server && task.mark() != self.unmarked {
+            // Without `CAP_SYS_RESOURCE` the keeper can't mark the process of another user.
+            left.extend(cell.orphans(self.unmarked));
+        }
+        if left.is_empty() || self.shared.lock().has_grace(&task.key) {
+            return left.is_empty();
+        }
+        // The keeper doesn't reap these, so their cpu time is read while they live.
+        let cpu_ms = if until_ms.is_none() { family::cpu_ms(left.clone()) } else { 0 };
+        match cell.tenant() {
+            Tenant::Task => cell.kill(),
+            Tenant::Server => left.into_iter().for_each(family::kill),
+        }
+        task.used.cpu_ms += cpu_ms;
+        until_ms.get_or_insert(now_ms + PATIENCE_MS);
+        false
     }
 
     /// Takes note of strays, now and then: of children that nobody knew at one look, and nobody knows at the next.
@@ -229,7 +253,7 @@ mod tests {
 
     #[test]
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
-        let shared = Shared::new(Table::new()).unwrap();
+        let shared = Shared::new(Table::new(), None).unwrap();
         let (mut child, pid, mark) = marked(&shared);
         let newest = shared.lock().begin_making();
         let mut reaper = Reaper::new(&shared);
@@ -246,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
-        let shared = Shared::new(Table::new()).unwrap();
+        let shared = Shared::new(Table::new(), None).unwrap();
         let mut making = shared.lock().begin_making();
         let (mut child, pid, _) = marked(&shared);
         let mut reaper = Reaper::new(&shared);

@@ -19,12 +19,28 @@ const MASK: libc::mode_t = 0o022;
 pub(crate) struct Room {
     /// None: the keeper's own.
     user: Option<u32>,
+    is_sandboxed: bool,
+}
+
+impl protocol::Spawn {
+    /// The sandbox of its room.
+    pub(crate) fn sandbox(&self) -> Option<&protocol::Sandbox> {
+        self.room.as_ref()?.sandbox.as_ref()
+    }
 }
 
 impl Room {
     /// What the agent has said; nothing: all as the keeper has it.
-    pub fn of(room: Option<protocol::Room>) -> Room {
-        Room { user: room.map(|room| room.user).filter(|user| *user != 0) }
+    pub fn of(room: Option<&protocol::Room>) -> Room {
+        Room {
+            user: room.map(|room| room.user).filter(|user| *user != 0),
+            is_sandboxed: room.is_some_and(|room| room.sandbox.is_some()),
+        }
+    }
+
+    /// The keeper's process id as its children in this room see it: a parent outside their pid namespace is 0.
+    pub fn keeper(&self) -> i32 {
+        if self.is_sandboxed { 0 } else { std::process::id() as i32 }
     }
 
     /// Whether its processes are those of another user, who can't reach into the keeper.
@@ -48,6 +64,14 @@ impl Room {
     /// its parent dies with no more.
     pub unsafe fn enter(&self) -> bool {
         let Some(user) = self.user.map(c_long::from) else { return true };
+        if self.is_sandboxed {
+            // SAFETY: a null-terminated path, and a buffer of the length given. When the machine runs out of memory, the
+            // kernel kills tasks before the worker; a task may run without that.
+            unsafe {
+                let score = libc::open(c"/proc/self/oom_score_adj".as_ptr(), libc::O_WRONLY | libc::O_CLOEXEC);
+                libc::write(score, b"1000".as_ptr().cast(), 4);
+            }
+        }
         // SAFETY: plain numbers, and no groups at a null pointer.
         let entered = unsafe {
             libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) == 0

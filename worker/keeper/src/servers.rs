@@ -26,7 +26,7 @@ use std::{
         fd::{AsFd, OwnedFd},
         unix::net::UnixStream,
     },
-    sync::LazyLock,
+    sync::{Arc, LazyLock},
     thread,
     time::{Duration, Instant},
 };
@@ -38,6 +38,8 @@ use crate::{
     marks::Mark,
     process::{self, Reaped},
     protocol::{SetForkServer, Spawn},
+    quarters::Quarters,
+    sandbox::Cell,
     shared::Shared,
 };
 
@@ -120,6 +122,7 @@ enum State {
 struct Process {
     pid: i32,
     reaped: bool,
+    quarters: Quarters,
 }
 
 /// A spare that will say its id on this stream.
@@ -166,9 +169,12 @@ fn max_spares() -> usize {
 impl Servers {
     /// Takes note of a server; nothing is started before it is wanted.
     pub fn set(&mut self, definition: SetForkServer, now_ms: u64) {
-        if self.all.contains_key(&definition.id) || definition.argv.is_empty() {
+        // An agent that was restarted with another configuration names the same server with another room.
+        let stays = |known: &Server| known.definition.room == definition.room || matches!(known.state, State::Starting);
+        if self.all.get(&definition.id).is_some_and(stays) || definition.argv.is_empty() {
             return;
         }
+        self.all.remove(&definition.id);
         if self.all.len() >= MAX_SERVERS {
             let oldest = self.all.iter().min_by_key(|(_, server)| server.used_ms).map(|(id, _)| id.clone());
             oldest.map(|id| self.all.remove(&id));
@@ -335,19 +341,32 @@ impl Servers {
         self.all.get(id).map(|server| server.definition.clone())
     }
 
+    /// The files to which servers in sandboxes write.
+    pub fn sandboxed_logs(&self) -> Vec<String> {
+        let definitions = self.all.values().map(|server| &server.definition);
+        let sandboxed = definitions.filter(|server| server.room.as_ref().is_some_and(|room| room.sandbox.is_some()));
+        sandboxed.map(|server| server.log_path.clone()).collect()
+    }
+
+    /// The sandbox of a server that runs.
+    pub fn cell(&self, id: &Bytes) -> Option<Arc<Cell>> {
+        let State::Up { process, .. } = &self.all.get(id)?.state else { return None };
+        process.quarters.cell.clone()
+    }
+
     /// Its program was started, or could not be.
-    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream)>, now_ms: u64) {
+    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters)>, now_ms: u64) {
         match (started, self.all.get_mut(id)) {
-            (Ok((pid, control)), Some(server)) => {
+            (Ok((pid, control, quarters)), Some(server)) => {
                 self.pids.insert(pid, id.clone());
-                let process = Process { pid, reaped: false };
+                let process = Process { pid, reaped: false, quarters };
                 server.state =
                     State::Up { process, control, coming: None, spares: Vec::new(), wanted_ms: now_ms, warm: false };
             }
             // Forgotten meanwhile.
-            (Ok((pid, _)), None) => {
+            (Ok((pid, _, quarters)), None) => {
                 self.pids.insert(pid, Bytes::new());
-                drop(Process { pid, reaped: false });
+                drop(Process { pid, reaped: false, quarters });
             }
             (Err(_), Some(server)) => server.fail(now_ms),
             (Err(_), None) => {}
@@ -379,7 +398,7 @@ impl Servers {
     /// What was said on such a stream; none: nothing that can be believed.
     pub fn came(&mut self, id: &Bytes, born: Option<Born>, mark: Option<Mark>, now_ms: u64) {
         let Some(server) = self.all.get_mut(id) else { return };
-        let State::Up { coming, spares, warm, .. } = &mut server.state else { return };
+        let State::Up { process, coming, spares, warm, .. } = &mut server.state else { return };
         let Some(Coming { stream, .. }) = coming.take() else { return };
         match born {
             Some(Born { pid, .. }) if self.strangers.contains(&pid) => {
@@ -388,7 +407,7 @@ impl Servers {
             Some(born) if born.is_child && !self.pids.contains_key(&born.pid) => {
                 mark.map(|mark| mark.put_on(born.pid));
                 self.pids.insert(born.pid, id.clone());
-                spares.push(Spare::new(born.pid, mark, id.clone(), stream, now_ms));
+                spares.push(Spare::new(born.pid, mark, id.clone(), process.quarters.cell.clone(), stream, now_ms));
                 *warm = true;
             }
             Some(_) | None => server.fail(now_ms),

@@ -1,6 +1,7 @@
 //! The table, its lock, and how the keeper's threads wake one another.
 
 use std::{
+    io,
     os::fd::{AsFd, OwnedFd},
     sync::{
         Arc, Condvar, Mutex, MutexGuard,
@@ -16,8 +17,12 @@ use rustix::{
 
 use crate::{
     Failure,
+    cgroup::{Cgroups, Limits, Slot},
     clock::now,
     marks::{Mark, Marks},
+    protocol::Spawn,
+    quarters::Quarters,
+    sandbox::{Cells, Tenant},
     servers::Lent,
     streams::Streams,
     table::{Leaving, Left, Table},
@@ -31,6 +36,10 @@ pub(crate) struct Shared {
     /// Ready when the pipe of a task that reads has room again.
     pub rooms: Arc<OwnedFd>,
     marks: Option<Marks>,
+    /// Sandboxes that wait for tasks.
+    pub cells: Cells,
+    /// None where the keeper may make none.
+    pub cgroups: Option<Arc<Cgroups>>,
     /// A spawning thread has something to do.
     pub ordered: Condvar,
     /// A process was entered, or there is none to enter: the reaping thread may look again.
@@ -55,7 +64,7 @@ pub(crate) struct Shared {
 const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
 
 impl Shared {
-    pub fn new(table: Table) -> Result<Shared, Failure> {
+    pub fn new(table: Table, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, Failure> {
         let event =
             || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Failure::system("make an eventfd"));
         let (wake, servers) = (event()?, event()?);
@@ -66,6 +75,8 @@ impl Shared {
             streams: Streams::new()?,
             rooms: Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC).map_err(Failure::system("make an epoll set"))?),
             marks: Marks::new(),
+            cells: Cells::default(),
+            cgroups,
             ordered: Condvar::new(),
             entered: Condvar::new(),
             forked: Condvar::new(),
@@ -98,9 +109,21 @@ impl Shared {
         self.marks.as_ref().map(Marks::next)
     }
 
+    /// An empty sandbox and an empty cgroup, as far as the order asks for them.
+    pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Quarters> {
+        let cell = spawn.sandbox().map(|sandbox| self.cells.take(sandbox, tenant)).transpose()?;
+        Ok(Quarters { cell, slot: self.slot(Limits::of(spawn))? })
+    }
+
+    /// An empty cgroup with these limits, where they are enforced by one.
+    pub fn slot(&self, limits: Limits) -> io::Result<Option<Arc<Slot>>> {
+        let slot = self.cgroups.as_ref().map_or(Ok(None), |cgroups| cgroups.slot(limits));
+        slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
+    }
+
     /// Tells of the ends of tasks of which nothing is left, and has those made that waited for them.
     pub fn tell(&self, tasks: Vec<Leaving>) {
-        let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams)).collect();
+        let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
         let mut table = self.lock();
         let now = now();
         left.into_iter().for_each(|left| table.ended(left, now));

@@ -2,7 +2,7 @@
 //!
 //! Not posix_spawn itself, because the new process must ask to die with the keeper (`PR_SET_PDEATHSIG`) and bear its
 //! task's [`Mark`] before its program runs, and must say which step failed. The signal of the parent's death follows the
-//! *thread* that made the process, so that thread must live as long as the keeper.
+//! *thread* that made the process, so that thread must outlive it.
 #![allow(unsafe_code)]
 
 use std::{
@@ -63,21 +63,21 @@ pub(crate) struct Spawned {
 
 /// Makes a process and returns when its program is loaded, or could not be.
 ///
-/// It reads from `inlet`, else nothing, and writes to `outlets`, standard output and standard error, else to the files
-/// that were prepared; `control` becomes its descriptor [`crate::servers::CONTROL`]. Without a mark it is the parent of
+/// It reads from `inlet`, else nothing, writes to `outlets`, standard output and standard error, and moves itself into
+/// `cgroups`; `control` becomes its descriptor [`crate::servers::CONTROL`]. Without a mark it is the parent of
 /// whatever loses its own below it. Fails when there is no process at all. All signals must be blocked in the calling
-/// thread, which must never end.
+/// thread, which must outlive the process.
 pub(crate) fn spawn(
     prepared: &Prepared,
     inlet: Option<c_int>,
-    outlets: Option<[c_int; 2]>,
+    outlets: [c_int; 2],
     mark: Option<Mark>,
-    cgroup: Option<c_int>,
+    cgroups: &[c_int],
     control: Option<c_int>,
     stack: &mut Stack,
 ) -> io::Result<Spawned> {
-    let (parent, files) = (std::process::id() as i32, descriptors::limit());
-    let mut birth = Birth { prepared, inlet, outlets, mark, cgroup, control, parent, files, failed: None };
+    let (parent, files) = (prepared.room.keeper(), descriptors::limit());
+    let mut birth = Birth { prepared, inlet, outlets, mark, cgroups, control, parent, files, failed: None };
     // SAFETY: the new process runs `be_born` on a stack of its own, in our memory, while this thread waits: so
     // `birth` outlives its use. `be_born` makes only system calls and touches nothing but `birth` and
     // its stack. CLONE_SIGHAND is absent: what it does to signals is its own.
@@ -106,9 +106,9 @@ pub(crate) fn spawn(
 struct Birth<'a> {
     prepared: &'a Prepared,
     inlet: Option<c_int>,
-    outlets: Option<[c_int; 2]>,
+    outlets: [c_int; 2],
     mark: Option<Mark>,
-    cgroup: Option<c_int>,
+    cgroups: &'a [c_int],
     control: Option<c_int>,
     parent: i32,
     files: Option<&'a libc::rlimit>,
@@ -165,9 +165,7 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
         if !marked {
             return (Step::Mark, errno());
         }
-        if let Some(file) = birth.cgroup
-            && libc::write(file, b"0".as_ptr().cast(), 1) != 1
-        {
+        if birth.cgroups.iter().any(|file| libc::write(*file, b"0".as_ptr().cast(), 1) != 1) {
             return (Step::Cgroup, errno());
         }
         if let Some(inlet) = birth.inlet
@@ -175,10 +173,10 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
         {
             return (Step::Stdin, errno());
         }
-        if !write_to(birth.outlets.map(|[stdout, _]| stdout), &prepared.stdout, libc::STDOUT_FILENO) {
+        if libc::dup2(birth.outlets[0], libc::STDOUT_FILENO) < 0 {
             return (Step::Stdout, errno());
         }
-        if !write_to(birth.outlets.map(|[_, stderr]| stderr), &prepared.stderr, libc::STDERR_FILENO) {
+        if libc::dup2(birth.outlets[1], libc::STDERR_FILENO) < 0 {
             return (Step::Stderr, errno());
         }
         if let Some(control) = birth.control
@@ -215,16 +213,6 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
 unsafe fn bind_to(parent: c_int) -> bool {
     // SAFETY: plain numbers.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) == 0 && libc::getppid() == parent }
-}
-
-/// Has the program write to a descriptor, else to the end of a file.
-unsafe fn write_to(outlet: Option<c_int>, path: &CStr, onto: c_int) -> bool {
-    let flags = libc::O_WRONLY | libc::O_CREAT | libc::O_APPEND | libc::O_CLOEXEC;
-    // SAFETY: a valid path and plain numbers.
-    unsafe {
-        let file = outlet.unwrap_or_else(|| libc::open(path.as_ptr(), flags, 0o644));
-        file >= 0 && libc::dup2(file, onto) >= 0
-    }
 }
 
 /// Gives the program a descriptor under this number.

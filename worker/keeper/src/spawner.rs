@@ -1,31 +1,32 @@
 //! A spawning thread: takes orders, makes processes. A few of them, since each sleeps while a program is loaded.
 
-use std::sync::Arc;
+use std::{io, sync::Arc};
 
 use worker_core::End;
 
 use crate::{
-    cgroup::{Cgroups, Slot},
+    cgroup::Limits,
     clock::now,
     input::Input,
     prepare::Prepared,
     process,
     protocol::Spawn,
-    servers::{self, Lent},
+    sandbox::Tenant,
+    servers::{self, Lent, Spare},
     shared::Shared,
     signals,
-    spawn::{Spawned, Stack, spawn},
+    spawn::{Spawned, Stack},
     streams::Written,
     table::{Made, Order},
 };
 
 /// Works for as long as the keeper lives: the processes made here die with this very thread.
-pub(crate) fn run(shared: &Shared, cgroups: Option<&Arc<Cgroups>>, mut stack: Stack) -> ! {
+pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
     signals::block_all();
     loop {
         let order = next(shared);
         let number = order.number;
-        make(shared, cgroups, &mut stack, order);
+        make(shared, &mut stack, order);
         shared.lock().end_making(number);
         shared.entered.notify_all();
         shared.wake_soon();
@@ -45,16 +46,12 @@ fn next(shared: &Shared) -> Order {
     }
 }
 
-fn make(shared: &Shared, cgroups: Option<&Arc<Cgroups>>, stack: &mut Stack, order: Order) {
-    let Order { key, spawn: wanted, .. } = order;
+fn make(shared: &Shared, stack: &mut Stack, order: Order) {
+    let Order { key, spawn: mut wanted, .. } = order;
     let not_made = |end, detail| shared.lock().decide(|core| core.not_made(key, end, detail, now()));
     let prepared = match Prepared::new(&wanted) {
         Ok(prepared) => prepared,
         Err((end, detail)) => return not_made(end, detail),
-    };
-    let slot = match cgroups.map(|cgroups| cgroups.slot(wanted.memory_mib, wanted.cpu_milli)).transpose() {
-        Ok(slot) => slot.flatten(),
-        Err(failure) => return not_made(End::NotStarted, format!("cannot limit the process: {failure}")),
     };
     let written = match shared.streams.open(&wanted, &prepared.room) {
         Ok(written) => written,
@@ -68,24 +65,25 @@ fn make(shared: &Shared, cgroups: Option<&Arc<Cgroups>>, stack: &mut Stack, orde
             return not_made(End::NotStarted, format!("cannot make a pipe: {failure}"));
         }
     };
-    let forked = fork(shared, &wanted, &written, slot.as_ref());
+    let forked = fork(shared, &wanted, &written);
     let mark = forked.as_ref().map_or_else(|| shared.next_mark(), Lent::mark);
     let spawned = match &forked {
-        Some(lent) => Ok(Spawned { pid: lent.pid(), failure: None }),
-        None => {
+        Some(lent) => Ok((Spawned { pid: lent.pid(), failure: None }, lent.quarters().clone())),
+        None => shared.quarters(&wanted, Tenant::Task).and_then(|quarters| {
             let inlet = input.as_ref().and_then(Input::descriptor);
-            spawn(&prepared, inlet, Some(written.descriptors()), mark, slot.as_ref().map(Slot::entrance), None, stack)
-        }
+            Ok((quarters.spawn(prepared, inlet, written.descriptors(), mark, None, stack)?, quarters))
+        }),
     };
     match spawned {
         Err(failure) => {
             shared.streams.close(written);
             not_made(End::NotStarted, format!("cannot make a process: {failure}"));
         }
-        Ok(spawned) => {
+        Ok((spawned, quarters)) => {
             input.iter_mut().for_each(Input::hand_over);
             let mut table = shared.lock();
-            let made = Made { slot, input, written, mark, memory_mib: wanted.memory_mib };
+            let disk = wanted.disk.take().map(Arc::new);
+            let made = Made { quarters, disk, verdict: None, input, written, mark, memory_mib: wanted.memory_mib };
             table.made(key, spawned, made, now());
             if let Some(lent) = forked.filter(|lent| shared.listen_to(lent).is_ok()) {
                 table.servers.lend(lent);
@@ -98,9 +96,9 @@ fn make(shared: &Shared, cgroups: Option<&Arc<Cgroups>>, stack: &mut Stack, orde
 }
 
 /// The process from the fork server that the order names, if it has one.
-fn fork(shared: &Shared, wanted: &Spawn, written: &Written, slot: Option<&Slot>) -> Option<Lent> {
-    let spare = servers::spare(shared, wanted)?;
-    let admitted = slot.map_or(Ok(()), |slot| slot.admit(spare.pid));
+fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<Lent> {
+    let mut spare = servers::spare(shared, wanted)?;
+    let admitted = limit(shared, &mut spare, Limits::of(wanted));
     // One that somebody killed would be taken for a task that was.
     let spare = if process::has_ended(spare.pid) || admitted.is_err() {
         spare
@@ -114,4 +112,13 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written, slot: Option<&Slot>)
     process::signal_group(spare.pid, libc::SIGKILL);
     shared.lock().servers.given_up(&spare);
     None
+}
+
+/// Moves a spare into a cgroup with these limits, unless it has one from its last task.
+fn limit(shared: &Shared, spare: &mut Spare, limits: Limits) -> io::Result<()> {
+    if spare.quarters.slot.as_ref().is_some_and(|slot| slot.limits() == limits) {
+        return Ok(());
+    }
+    spare.quarters.slot = shared.slot(limits)?;
+    spare.quarters.slot.as_ref().map_or(Ok(()), |slot| slot.admit(spare.pid))
 }

@@ -7,7 +7,10 @@
 mod ends;
 mod feeding;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::{
+    collections::{BTreeSet, HashMap, HashSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use prost::Message;
@@ -17,15 +20,15 @@ use worker_core::{
 };
 
 use crate::{
-    cgroup::Slot,
     family, frames,
     input::Input,
     marks::Mark,
     process,
     protocol::{
-        Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Welcome, Withdraw,
+        Disk, Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Welcome, Withdraw,
         from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
     },
+    quarters::Quarters,
     servers::{Born, Servers},
     spawn::Spawned,
     streams::Written,
@@ -59,7 +62,10 @@ struct Main {
 
 /// What belongs to a running process.
 pub(crate) struct Made {
-    pub slot: Option<Slot>,
+    pub quarters: Quarters,
+    pub disk: Option<Arc<Disk>>,
+    /// Why the keeper has killed it, for its owner.
+    pub verdict: Option<String>,
     /// As long as the agent has more for it.
     pub input: Option<Input>,
     pub written: Written,
@@ -69,12 +75,29 @@ pub(crate) struct Made {
     pub memory_mib: u64,
 }
 
-/// A task with a limit on its memory that the system doesn't know of.
+/// The limits that threads of the keeper look after.
+#[derive(Clone, Copy)]
+pub(crate) enum Watch {
+    Memory,
+    Disk,
+}
+
+/// A running task with such a limit.
 pub(crate) struct Watched {
     pub main: i32,
     pub mark: Option<Mark>,
     pub key: Key,
+    /// Of its memory.
     pub limit_mib: u64,
+    pub disk: Option<Arc<Disk>>,
+    pub quarters: Quarters,
+}
+
+impl Watched {
+    /// Its processes that the init of its sandbox has adopted.
+    pub fn orphans(&self) -> Vec<i32> {
+        self.quarters.orphans(self.mark)
+    }
 }
 
 /// See the module.
@@ -130,6 +153,7 @@ impl Table {
             processes,
             follows: true,
             rooms: true,
+            sandboxes: true,
         }));
         self.feed_on();
     }
@@ -245,14 +269,19 @@ impl Table {
         self.servers.came(server, born, mark, now_ms);
     }
 
-    /// Those whose memory has to be watched.
-    pub fn watched(&self) -> Vec<Watched> {
-        let limited = self.pids.iter().filter(|(_, main)| main.made.memory_mib > 0 && main.made.slot.is_none());
+    /// The tasks that have this kind of limit.
+    pub fn watched(&self, watch: Watch) -> Vec<Watched> {
+        let limited = self.pids.iter().filter(|(_, main)| match watch {
+            Watch::Memory => main.made.memory_mib > 0,
+            Watch::Disk => main.made.disk.is_some(),
+        });
         let watched = |(pid, Main { key, made, .. }): (&i32, &Main)| Watched {
             main: *pid,
             mark: made.mark,
             key: *key,
             limit_mib: made.memory_mib,
+            disk: made.disk.clone(),
+            quarters: made.quarters.clone(),
         };
         limited.map(watched).collect()
     }
@@ -261,6 +290,14 @@ impl Table {
     pub fn out_of_memory(&mut self, pid: i32, key: Key, now: Now) {
         if self.pids.get(&pid).is_some_and(|main| main.key == key) {
             self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));
+        }
+    }
+
+    /// Kills a task for a reason that its end will give, if `pid` is still its process.
+    pub fn over_limit(&mut self, pid: i32, key: Key, reason: String, now: Now) {
+        if let Some(main) = self.pids.get_mut(&pid).filter(|main| main.key == key && !process::has_ended(pid)) {
+            main.made.verdict.get_or_insert(reason);
+            self.decide(|core| core.end(key, End::Signal, Signal::Kill, now));
         }
     }
 
@@ -301,9 +338,17 @@ impl Table {
                     self.core.ended_before(key);
                 }
             }
-            Signal::Ask => family::tell(pid, self.pids.get(&pid).and_then(|main| main.made.mark), libc::SIGTERM),
+            Signal::Ask => {
+                let made = self.pids.get(&pid).map(|main| &main.made);
+                let adopted = made.map(|made| made.quarters.orphans(made.mark)).unwrap_or_default();
+                family::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
+            }
             // When it has ended, the reaping thread kills what it leaves.
-            Signal::Kill => process::signal_group(pid, libc::SIGKILL),
+            Signal::Kill => {
+                process::signal_group(pid, libc::SIGKILL);
+                // The process may have joined the group of one of its children.
+                process::signal(pid, libc::SIGKILL);
+            }
         }
     }
 

@@ -7,6 +7,7 @@ mod family;
 mod fork_servers;
 mod grid;
 mod rooms;
+mod sandboxes;
 mod streams;
 
 use std::{

@@ -15,8 +15,9 @@ impl Agent {
     pub(super) fn find_keeper(&self) {
         let (events, state_dir, with_rooms) =
             (self.events.clone(), self.config.state_dir.clone(), self.users.is_some());
+        let with_sandboxes = self.sandbox.is_some();
         tokio::spawn(async move {
-            let (keeper, welcome) = Keeper::find(&state_dir, with_rooms).await;
+            let (keeper, welcome) = Keeper::find(&state_dir, with_rooms, with_sandboxes).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
         });
     }

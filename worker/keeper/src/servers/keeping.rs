@@ -1,8 +1,12 @@
 //! The thread that starts servers and has them make spares.
 
 use std::{
+    fs::File,
     io,
-    os::{fd::AsRawFd, unix::net::UnixStream},
+    os::{
+        fd::AsRawFd,
+        unix::{fs::OpenOptionsExt, net::UnixStream},
+    },
     time::Duration,
 };
 
@@ -16,9 +20,11 @@ use crate::{
     clock::boottime_ms,
     prepare::Prepared,
     protocol::{SetForkServer, Spawn},
+    quarters::Quarters,
+    sandbox::Tenant,
     shared::Shared,
     signals,
-    spawn::{self, Stack},
+    spawn::Stack,
 };
 
 /// Works for as long as the keeper lives: servers die with this very thread.
@@ -34,7 +40,7 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
                         (table.servers.definition(&id), table.begin_making())
                     };
                     let started = definition.ok_or_else(|| io::ErrorKind::NotFound.into());
-                    let started = started.and_then(|definition| start(definition, &mut stack));
+                    let started = started.and_then(|definition| start(shared, definition, &mut stack));
                     let mut table = shared.lock();
                     table.servers.started(&id, started, boottime_ms());
                     table.end_making(number);
@@ -50,7 +56,8 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
         };
         let ready = wait(shared, &coming, due);
         for (id, stream) in ready.into_iter().filter_map(|number| coming.get(number)) {
-            let born = Born::hear(stream);
+            let cell = shared.lock().servers.cell(id);
+            let born = Born::hear(stream, cell.as_deref());
             shared.lock().came(id, born, shared.next_mark(), boottime_ms());
         }
         shared.forked.notify_all();
@@ -76,14 +83,15 @@ fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>
     ready
 }
 
-/// Starts a server's program; its process, and our end of its socket.
-fn start(definition: SetForkServer, stack: &mut Stack) -> io::Result<(i32, UnixStream)> {
+/// Starts a server's program; its process, our end of its socket, and where it lives.
+fn start(shared: &Shared, definition: SetForkServer, stack: &mut Stack) -> io::Result<(i32, UnixStream, Quarters)> {
     let SetForkServer { argv, mut env, directory, log_path, room, .. } = definition;
     env.push(format!("{VARIABLE}={}", super::CONTROL).into());
-    let (stdout_path, stderr_path) = (log_path.clone(), log_path);
-    let spawn = Spawn { argv, env, directory, stdout_path, stderr_path, room, ..Spawn::default() };
+    let log = File::options().append(true).create(true).mode(0o644).open(log_path)?;
+    let spawn = Spawn { argv, env, directory, room, ..Spawn::default() };
     let prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
     let (ours, theirs) = UnixStream::pair()?;
-    let spawned = spawn::spawn(&prepared, None, None, None, None, Some(theirs.as_raw_fd()), stack)?;
-    Ok((spawned.pid, ours))
+    let quarters = shared.quarters(&spawn, Tenant::Server)?;
+    let spawned = quarters.spawn(prepared, None, [log.as_raw_fd(); 2], None, Some(theirs.as_raw_fd()), stack)?;
+    Ok((spawned.pid, ours, quarters))
 }

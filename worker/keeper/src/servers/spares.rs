@@ -6,6 +6,7 @@ use std::{
         fd::{AsFd, BorrowedFd},
         unix::net::UnixStream,
     },
+    sync::Arc,
     time::Duration,
 };
 
@@ -20,9 +21,12 @@ use rustix::{
 use worker_core::End;
 
 use crate::{
+    family,
     marks::Mark,
     process::{self, Reaped},
     protocol::Spawn,
+    quarters::Quarters,
+    sandbox::Cell,
     spawn::{Step, explain},
 };
 
@@ -34,7 +38,7 @@ const PATIENCE_FOR_READER: Duration = Duration::from_secs(5);
 pub(crate) struct Born {
     /// The system's: who has written it.
     pub pid: i32,
-    /// The system's: it is a child of the thread that starts servers.
+    /// The system's: it is a child of the thread that started its server.
     pub is_child: bool,
 }
 
@@ -45,6 +49,8 @@ pub(crate) struct Spare {
     /// What its descendants have in common.
     mark: Option<Mark>,
     server: Bytes,
+    /// The sandbox of its server, and the cgroup of its last task.
+    pub quarters: Quarters,
     /// Of the tasks that it had; empty: none yet, or none that may be followed by another.
     pub group: Bytes,
     stream: UnixStream,
@@ -89,8 +95,8 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
 
 impl Born {
     /// Reads what a new process says: its id, and nothing else. On the thread that starts servers; never waits. None where
-    /// the system's word is another.
-    pub fn hear(stream: impl AsFd) -> Option<Self> {
+    /// the system's word is another. `cell` is the sandbox of its server.
+    pub fn hear(stream: impl AsFd, cell: Option<&Cell>) -> Option<Self> {
         let mut said = [0; 5];
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -102,14 +108,34 @@ impl Born {
             _ => None,
         })?;
         let [one, two, three, four, _] = said;
-        let agrees = length == 4 && i32::from_le_bytes([one, two, three, four]) == writer;
-        agrees.then(|| Self { pid: writer, is_child: process::is_child_of_this_thread(writer) })
+        let is_child = move || process::is_child_of_this_thread(writer);
+        let (own_id, is_child) = match cell {
+            Some(cell) => (family::inner_pid(writer)?, cell.run(move |_| is_child())),
+            None => (writer, is_child()),
+        };
+        (length == 4 && i32::from_le_bytes([one, two, three, four]) == own_id).then_some(Self { pid: writer, is_child })
     }
 }
 
 impl Spare {
-    pub fn new(pid: i32, mark: Option<Mark>, server: Bytes, stream: UnixStream, since_ms: u64) -> Self {
-        Self { pid, mark, server, group: Bytes::new(), stream, since_ms, spent_ms: 0 }
+    pub fn new(
+        pid: i32,
+        mark: Option<Mark>,
+        server: Bytes,
+        cell: Option<Arc<Cell>>,
+        stream: UnixStream,
+        since_ms: u64,
+    ) -> Self {
+        Self {
+            pid,
+            mark,
+            server,
+            quarters: Quarters { cell, slot: None },
+            group: Bytes::new(),
+            stream,
+            since_ms,
+            spent_ms: 0,
+        }
     }
 
     /// Whether it had no task yet.
@@ -144,6 +170,10 @@ impl Lent {
     /// That of its process, and so of its task.
     pub fn mark(&self) -> Option<Mark> {
         self.spare.mark
+    }
+
+    pub fn quarters(&self) -> &Quarters {
+        &self.spare.quarters
     }
 
     pub fn server(&self) -> &Bytes {

@@ -10,9 +10,11 @@ use worker_core::{
 
 use super::{Made, Main, Table};
 use crate::{
-    cgroup::Slot,
+    cgroup::{Account, Slot},
     marks::Mark,
     process::{self, Reaped},
+    quarters::Quarters,
+    sandbox::{Cell, Cells},
     servers::Word,
     streams::{Lost, Streams},
 };
@@ -24,6 +26,8 @@ pub(crate) struct Leaving {
     pub used: Reaped,
     failure: Option<(End, String)>,
     made: Made,
+    /// Its process lives on, as a spare.
+    has_returned: bool,
 }
 
 /// One of which nothing is left.
@@ -31,7 +35,8 @@ pub(crate) struct Left {
     key: Key,
     used: Reaped,
     failure: Option<(End, String)>,
-    out_of_memory: bool,
+    account: Account,
+    verdict: Option<String>,
     lost: Option<Lost>,
 }
 
@@ -41,12 +46,24 @@ impl Leaving {
         self.made.mark
     }
 
-    /// Closes its pipes and gives its cgroup back. Not under the table's lock: it writes to the disk.
-    pub fn settle(self, streams: &Streams) -> Left {
-        let Leaving { key, used, failure, made, .. } = self;
-        let out_of_memory = made.slot.is_some_and(Slot::release_and_was_out_of_memory);
+    /// Its sandbox.
+    pub fn cell(&self) -> Option<&Cell> {
+        self.made.quarters.cell.as_deref()
+    }
+
+    /// Closes its pipes and gives its cgroup and its sandbox back. Not under the table's lock: it writes to the disk.
+    pub fn settle(self, streams: &Streams, cells: &Cells) -> Left {
+        let Leaving { key, used, failure, made, has_returned } = self;
+        let Quarters { cell, slot } = made.quarters;
+        if !has_returned && let Some(slot) = &slot {
+            slot.kill();
+        }
+        let account = slot.as_deref().map(Slot::account).unwrap_or_default();
+        if let Some(cell) = cell {
+            cells.give_back(cell);
+        }
         let lost = streams.close(made.written);
-        Left { key, used, failure, out_of_memory, lost }
+        Left { key, used, failure, account, verdict: made.verdict, lost }
     }
 }
 
@@ -81,14 +98,13 @@ impl Table {
     /// behind, that is its end, and its process is a spare again.
     pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let word = self.servers.hear(pid);
-        if let Some(Main { key, failure, made }) = self.pids.get_mut(&pid)
+        // A process that was signalled may still die of that, so it takes no other task.
+        if let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid)
             && self.core.signal(key).is_none()
         {
             match word {
-                // Limits by cgroup are for all that a process ever touched. And one that was signalled may still end of
-                // that.
-                Word::Over(used) if made.slot.is_none() && self.servers.take_back(pid, used, now_ms) => {
-                    return self.leave(pid, used);
+                Word::Over(used) if self.servers.take_back(pid, used, now_ms) => {
+                    return self.leave(pid, used).map(|task| Leaving { has_returned: true, ..task });
                 }
                 Word::Unable(end, detail) => *failure = Some((end, detail)),
                 Word::Over(_) | Word::Nothing => {}
@@ -113,27 +129,30 @@ impl Table {
         let Main { key, failure, made } = self.pids.remove(&pid)?;
         made.mark.map(|mark| self.marks.remove(&mark));
         self.core.leave(&key);
-        Some(Leaving { key, used, failure, made })
+        Some(Leaving { key, used, failure, made, has_returned: false })
     }
 
     /// Nothing is left of it: tells the agent.
     pub fn ended(&mut self, left: Left, now: Now) {
-        let Left { key, used, failure, out_of_memory, lost } = left;
+        let Left { key, used, failure, account, verdict, lost } = left;
         if let Some((end, detail)) = failure {
             return self.decide(|core| core.not_made(key, end, detail, now));
         }
         let end = match used.signal {
-            _ if out_of_memory => End::OutOfMemory,
+            _ if account.out_of_memory => End::OutOfMemory,
             0 => End::ExitCode,
             _ => End::Signal,
         };
+        let crowded = account.process_limit.map(|limit| {
+            format!("it reached its limit of {limit} processes and threads, the worker's `task_processes`")
+        });
         let exit = Exit {
             end,
             exit_code: used.exit_code,
             signal: used.signal,
             cpu_ms: used.cpu_ms,
-            max_memory_kib: used.max_memory_kib,
-            detail: lost.map_or(String::new(), explain),
+            max_memory_kib: used.max_memory_kib.max(account.peak_kib),
+            detail: verdict.or(lost.map(explain)).or(crowded).unwrap_or_default(),
             lost_bytes: lost.map_or(0, |lost| lost.bytes),
             ..Exit::default()
         };

@@ -20,7 +20,7 @@ const OTHER: u32 = 2_000_999_002;
 const HOSTILE: u32 = 2_000_999_003;
 
 /// A keeper whose directory others can read; none where this isn't root, which is said.
-fn start() -> Option<Keeper> {
+pub fn start() -> Option<Keeper> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("SKIPPED: only root can give a process another user");
         return None;
@@ -31,7 +31,7 @@ fn start() -> Option<Keeper> {
 }
 
 fn room(user: u32) -> Option<Room> {
-    Some(Room { user })
+    Some(Room { user, sandbox: None })
 }
 
 #[test]
@@ -77,9 +77,8 @@ fn a_process_of_another_user_ends_with_its_keeper() {
     until("it is gone", || !exists(pid));
 }
 
-#[test]
-fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
-    let Some(mut keeper) = start() else { return };
+/// Defines the fork server `server` in this room.
+pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
     // Where these lie may be closed to others.
     let runner = keeper.directory().join("runner");
     fs::create_dir(&runner).unwrap();
@@ -93,9 +92,15 @@ fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
         env: vec![PATH.into(), format!("RUNNER={}", runner.display()).into()],
         directory: "/".into(),
         log_path: keeper.directory().join("server.log").to_str().unwrap().into(),
-        room: room(USER),
+        room,
     };
     keeper.send([Message::SetForkServer(definition)]);
+}
+
+#[test]
+fn what_a_fork_server_makes_has_its_user_and_becomes_no_task_of_another() {
+    let Some(mut keeper) = start() else { return };
+    serve(&mut keeper, room(USER));
     let mut run = |job, user| {
         let mut order = Spawn { room: room(user), ..spawn(&keeper, job, &["id", "-u"]) };
         order.env.push(format!("BODY={FORKED}; print(os.getuid())").into());

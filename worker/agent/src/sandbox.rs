@@ -1,0 +1,157 @@
+//! The sandbox of this worker's tasks: what the configuration asks for, and what the machine allows (`docs/sandbox.md`).
+
+use std::{
+    collections::BTreeMap,
+    io,
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+use worker_keeper::{Support, TEMPORARY, protocol};
+
+use crate::{
+    config::Config,
+    fork_server, inside, room,
+    sweeper::{STDERR, STDOUT},
+    users::{HOMES, Range},
+};
+
+/// Sockets there lead to services that act for any user, and a read-only mount doesn't close a socket.
+const SERVICES: [&str; 2] = ["/run/dbus", "/run/user"];
+
+/// Whether tasks run in a sandbox.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+pub enum Mode {
+    /// Where the machine allows it.
+    #[default]
+    Auto,
+    /// The worker doesn't start without.
+    Required,
+    /// Never.
+    Off,
+}
+
+/// The network of a sandbox.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Network {
+    /// The machine's, without the addresses that hand out its credentials.
+    NoMetadata,
+    /// The machine's.
+    Shared,
+    /// A loopback interface of its own, and nothing else.
+    None,
+}
+
+/// What the configuration says about the sandbox.
+#[derive(Debug, Clone)]
+pub struct Wanted {
+    /// Whether there is one.
+    pub mode: Mode,
+    /// Absent: without the metadata addresses, where the machine allows it.
+    pub network: Option<Network>,
+    /// Paths of the machine that stay writable; canonical.
+    pub writable: Vec<PathBuf>,
+    /// Paths that stay visible although they are in a folder that is private; canonical.
+    pub readable: Vec<PathBuf>,
+    /// Processes and threads of one task.
+    pub processes: u32,
+    /// Standard output and standard error of one task together.
+    pub log_mib: u64,
+}
+
+impl Wanted {
+    /// Whether the worker must not start without. A restriction that the operator has named is never dropped.
+    pub fn is_required(&self) -> bool {
+        self.mode == Mode::Required || self.network.is_some_and(|network| network != Network::Shared)
+    }
+
+    /// The limits on the disk for the task with these directories.
+    pub fn disk(&self, directory: &Path, scratch: &Path, scratch_gib: u64) -> protocol::Disk {
+        protocol::Disk {
+            directory: text(directory),
+            scratch: text(scratch),
+            scratch_mib: scratch_gib.saturating_mul(1024),
+            logs: [STDOUT, STDERR].map(|name| text(directory.join(name))).into(),
+            log_mib: self.log_mib,
+        }
+    }
+}
+
+/// Tries the sandbox for tasks with these users, and adds what holds to the worker's labels. None: tasks run without.
+/// Fails when the configuration requires more than the machine allows.
+pub fn open(config: &mut Config, users: Option<Range>) -> io::Result<Option<protocol::Sandbox>> {
+    config.labels.insert("sandbox".to_owned(), "off".to_owned());
+    let Some(users) = users.filter(|_| config.sandbox.mode != Mode::Off) else { return Ok(None) };
+    let mut sandbox = describe(config, users);
+    let support = match worker_keeper::probe(&sandbox) {
+        Err(error) | Ok(Support { firewall: Err(error), .. }) if config.sandbox.is_required() => return Err(error),
+        Err(error) => {
+            tracing::warn!("tasks run without a sandbox: {error}");
+            return Ok(None);
+        }
+        Ok(support) => support,
+    };
+    if let Err(error) = &support.firewall {
+        tracing::warn!("tasks can reach the instance's metadata: {error}");
+        sandbox.set_network(protocol::Network::Shared);
+    }
+    let holds = labels(&sandbox, &support);
+    tracing::info!(?holds, "each task runs in a sandbox");
+    config.labels.extend(holds);
+    Ok(Some(sandbox))
+}
+
+fn describe(config: &Config, users: Range) -> protocol::Sandbox {
+    let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
+    let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
+    let readable = [state(inside::FOLDER), state(fork_server::FOLDER)];
+    let hidden = [&config.state_dir, &config.secrets_dir].into_iter().flat_map(std::fs::canonicalize);
+    let network = match wanted.network {
+        None | Some(Network::NoMetadata) => protocol::Network::NoMetadata,
+        Some(Network::Shared) => protocol::Network::Shared,
+        Some(Network::None) => protocol::Network::None,
+    };
+    protocol::Sandbox {
+        writable: writable.iter().chain(&wanted.writable).map(text).collect(),
+        readable: readable.iter().chain(&wanted.readable).chain(&programs()).map(text).collect(),
+        hidden: hidden.map(text).chain(SERVICES.map(text)).collect(),
+        network: network.into(),
+        first_user: users.first,
+        last_user: users.last,
+        max_processes: wanted.processes,
+    }
+}
+
+/// The programs that tasks are promised and that a private `/tmp` would hide: those of the `PATH` that they inherit, with a
+/// Python environment around them, and the `millgrid` beside this program.
+fn programs() -> Vec<PathBuf> {
+    let with_environment = |folder: PathBuf| match folder.parent() {
+        Some(parent) if parent.join("pyvenv.cfg").exists() => parent.to_owned(),
+        _ => folder,
+    };
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let client = std::env::current_exe().map(|own| own.with_file_name("millgrid"));
+    let all = std::env::split_paths(&path).map(with_environment).chain(client).flat_map(std::fs::canonicalize);
+    let is_hidden =
+        |place: &Path| TEMPORARY.iter().any(|private| place.parent().is_some_and(|above| above.starts_with(private)));
+    all.filter(|place| is_hidden(place) && room::closed_above(place).is_none()).collect()
+}
+
+fn labels(sandbox: &protocol::Sandbox, support: &Support) -> BTreeMap<String, String> {
+    let network = match sandbox.network() {
+        protocol::Network::NoMetadata => "no-metadata",
+        protocol::Network::Shared => "shared",
+        protocol::Network::None => "none",
+    };
+    let limits = support.cgroups.map_or("watched".to_owned(), |version| format!("cgroup{version}"));
+    let landlock = if support.landlock { "on" } else { "off" };
+    [("sandbox", "on"), ("sandbox_network", network), ("sandbox_limits", &limits), ("sandbox_landlock", landlock)]
+        .map(|(name, value)| (name.to_owned(), value.to_owned()))
+        .into()
+}
+
+fn text(path: impl AsRef<Path>) -> String {
+    path.as_ref().to_string_lossy().into_owned()
+}

@@ -1,0 +1,43 @@
+//! Where the processes of a task or a fork server live: a sandbox and a cgroup, either of which may be absent.
+
+use std::{io, os::fd::RawFd, sync::Arc};
+
+use crate::{
+    cgroup::Slot,
+    marks::Mark,
+    prepare::Prepared,
+    sandbox::Cell,
+    spawn::{Spawned, Stack, spawn},
+};
+
+/// Keeps both in place for as long as any copy of it lives.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Quarters {
+    pub cell: Option<Arc<Cell>>,
+    pub slot: Option<Arc<Slot>>,
+}
+
+impl Quarters {
+    /// Makes a process here; see [`spawn`].
+    pub fn spawn(
+        &self,
+        prepared: Prepared,
+        inlet: Option<RawFd>,
+        outlets: [RawFd; 2],
+        mark: Option<Mark>,
+        control: Option<RawFd>,
+        stack: &mut Stack,
+    ) -> io::Result<Spawned> {
+        let cgroups = self.slot.as_deref().map(Slot::entrances).unwrap_or_default();
+        let make = move |stack: &mut Stack| spawn(&prepared, inlet, outlets, mark, &cgroups, control, stack);
+        match &self.cell {
+            Some(cell) => cell.run(make),
+            None => make(stack),
+        }
+    }
+
+    /// See [`Cell::orphans`]; none without a sandbox.
+    pub fn orphans(&self, mark: Option<Mark>) -> Vec<i32> {
+        self.cell.as_ref().map(|cell| cell.orphans(mark)).unwrap_or_default()
+    }
+}

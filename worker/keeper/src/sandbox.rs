@@ -1,0 +1,117 @@
+//! Sandboxes of tasks and fork servers (`docs/sandbox.md`).
+//!
+//! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Cell`],
+//! and holds one task after the other for as long as none leaves anything in it.
+
+mod cell;
+mod firewall;
+mod init;
+mod landlock;
+mod mounts;
+mod seccomp;
+mod traces;
+
+use std::{
+    fmt::Display,
+    io,
+    sync::{Arc, Mutex, MutexGuard, Weak},
+    time::{Duration, Instant},
+};
+
+pub(crate) use cell::{Cell, Tenant};
+use firewall::Firewall;
+pub use mounts::TEMPORARY;
+
+use crate::{
+    cgroup::Hierarchy,
+    protocol::{Network, Sandbox},
+};
+
+/// A cell that no task has needed for so long is removed.
+const IDLE: Duration = Duration::from_secs(5);
+
+/// The parts of a sandbox that depend on the machine.
+#[derive(Debug)]
+pub struct Support {
+    /// Whether the kernel has Landlock, in version 2 or later.
+    pub landlock: bool,
+    /// The version of the cgroups that enforce limits; none: the keeper only watches memory.
+    pub cgroups: Option<u8>,
+    /// Why the metadata addresses can't be closed, if that was asked for.
+    pub firewall: io::Result<()>,
+}
+
+/// Builds this sandbox and removes it again, to find out what holds on this machine. Fails when it can't be built.
+pub fn probe(sandbox: &Sandbox) -> io::Result<Support> {
+    Cell::build(sandbox, Tenant::Task, None)?.reap();
+    Ok(Support {
+        landlock: landlock::version().is_some(),
+        cgroups: Hierarchy::find().map(|hierarchy| hierarchy.version()),
+        firewall: Cells::default().firewall(sandbox).map(drop),
+    })
+}
+
+/// The cells that wait for a task.
+#[derive(Default)]
+pub(crate) struct Cells {
+    idle: Mutex<Vec<(Arc<Cell>, Instant)>>,
+    /// Shared by the cells that need it, and removed with the last of them.
+    firewall: Mutex<Weak<Firewall>>,
+}
+
+impl Cells {
+    /// An empty cell. All signals must be blocked in the calling thread.
+    pub fn take(&self, sandbox: &Sandbox, tenant: Tenant) -> io::Result<Arc<Cell>> {
+        while tenant == Tenant::Task
+            && let Some((cell, _)) = self.idle().pop()
+        {
+            if cell.sandbox() == sandbox && !cell.has_ended() {
+                return Ok(cell);
+            }
+        }
+        Cell::build(sandbox, tenant, self.firewall(sandbox)?).map(Arc::new)
+    }
+
+    /// Keeps the cell of a task that has ended, unless the next task could find something in it.
+    pub fn give_back(&self, cell: Arc<Cell>) {
+        if cell.tenant() == Tenant::Task && cell.is_clean() {
+            self.idle().push((cell, Instant::now()));
+        }
+    }
+
+    /// Removes the cells that have waited too long.
+    pub fn expire(&self) {
+        self.idle().retain(|(_, since)| since.elapsed() < IDLE);
+    }
+
+    fn firewall(&self, sandbox: &Sandbox) -> io::Result<Option<Arc<Firewall>>> {
+        if sandbox.network() != Network::NoMetadata {
+            return Ok(None);
+        }
+        let users = sandbox.first_user..=sandbox.last_user;
+        let mut known = self.firewall.lock().expect("a panic ends the process");
+        let firewall = match known.upgrade().filter(|firewall| firewall.users == users) {
+            Some(firewall) => firewall,
+            None => Arc::new(Firewall::install(users).map_err(during("add a table to nftables"))?),
+        };
+        *known = Arc::downgrade(&firewall);
+        Ok(Some(firewall))
+    }
+
+    fn idle(&self) -> MutexGuard<'_, Vec<(Arc<Cell>, Instant)>> {
+        self.idle.lock().expect("a panic ends the process")
+    }
+}
+
+/// The result of a raw system call.
+fn checked(result: impl Into<i64>) -> io::Result<i32> {
+    match result.into() {
+        ..0 => Err(io::Error::last_os_error()),
+        result => Ok(result as i32),
+    }
+}
+
+/// Names the step that has failed.
+fn during(step: impl Display) -> impl FnOnce(io::Error) -> io::Error {
+    move |error| io::Error::new(error.kind(), format!("can't {step}: {error}"))
+}

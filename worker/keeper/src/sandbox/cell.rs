@@ -1,0 +1,152 @@
+//! One sandbox: a thread of the keeper that has confined itself, and the init of its pid namespace.
+//!
+//! Linux keeps namespaces, seccomp filters, Landlock rules and capabilities per thread. A process that this thread makes
+//! inherits them all at no cost, is a child of the keeper like any other task, and is not pid 1, so signals work as usual.
+#![allow(unsafe_code)]
+
+use std::{
+    io, mem,
+    os::{fd::AsRawFd, raw::c_long, unix::net::UnixDatagram},
+    sync::{Arc, mpsc},
+    thread,
+};
+
+use super::{checked, during, firewall::Firewall, init::Init, landlock, mounts, seccomp, traces::Traces};
+use crate::{
+    marks::Mark,
+    protocol::{Network, Sandbox},
+    spawn::Stack,
+};
+
+/// Bytes of the thread's stack.
+const STACK_LEN: usize = 256 << 10;
+
+/// What a cell is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tenant {
+    /// One task at a time: every process in the cell is that task's.
+    Task,
+    /// A fork server, with all the tasks that it makes.
+    Server,
+}
+
+type Work = Box<dyn FnOnce(&mut Stack) + Send>;
+
+/// See the module. Dropping it kills all processes in it, and the kernel removes the rest.
+#[derive(Debug)]
+pub(crate) struct Cell {
+    sandbox: Sandbox,
+    tenant: Tenant,
+    init: Init,
+    traces: Traces,
+    work: mpsc::Sender<Work>,
+}
+
+impl Cell {
+    /// Builds a cell, which keeps the firewall in place until its last process is gone.
+    pub(super) fn build(sandbox: &Sandbox, tenant: Tenant, firewall: Option<Arc<Firewall>>) -> io::Result<Cell> {
+        let (work, orders) = mpsc::channel::<Work>();
+        let (tell, built) = mpsc::sync_channel(1);
+        let (wanted, mut stack) = (sandbox.clone(), Stack::new()?);
+        thread::Builder::new().name("sandbox".into()).stack_size(STACK_LEN).spawn(move || {
+            let confined = confine(&wanted, tenant);
+            let end = confined.as_ref().ok().map(|(init, _)| init.end());
+            let _ = tell.send(confined);
+            orders.into_iter().for_each(|work| work(&mut stack));
+            if let Some(end) = end {
+                end.wait();
+            }
+            drop(firewall);
+        })?;
+        let (init, traces) = built.recv().map_err(io::Error::other)??;
+        Ok(Cell { sandbox: sandbox.clone(), tenant, init, traces, work })
+    }
+
+    /// Runs a function on the cell's thread, so that the process which it makes is born inside.
+    pub fn run<T: Send + 'static>(&self, work: impl FnOnce(&mut Stack) -> T + Send + 'static) -> T {
+        let (tell, done) = mpsc::sync_channel(1);
+        let _ = self.work.send(Box::new(move |stack| drop(tell.send(work(stack)))));
+        done.recv().expect("the thread lives as long as its cell")
+    }
+
+    pub fn sandbox(&self) -> &Sandbox {
+        &self.sandbox
+    }
+
+    pub fn tenant(&self) -> Tenant {
+        self.tenant
+    }
+
+    /// The processes of the task with this mark that have lost their parents. In a cell they go to its init, not to the
+    /// keeper.
+    pub fn orphans(&self, mark: Option<Mark>) -> Vec<i32> {
+        let mut orphans = self.init.children();
+        if self.tenant == Tenant::Server {
+            orphans.retain(|pid| Mark::of(*pid) == mark);
+        }
+        orphans
+    }
+
+    /// Kills all processes in the cell at once, however fast they fork. The cell is of no further use.
+    pub fn kill(&self) {
+        self.init.kill();
+    }
+
+    /// Whether its init has ended, and with it every other process.
+    pub(super) fn has_ended(&self) -> bool {
+        self.init.has_ended()
+    }
+
+    /// Whether the cell is as it was built.
+    pub(super) fn is_clean(&self) -> bool {
+        !self.init.was_killed() && self.init.children().is_empty() && self.traces.are_absent()
+    }
+
+    /// Removes the cell, in a process that has no reaping thread.
+    pub(super) fn reap(self) {
+        self.init.reap();
+    }
+}
+
+/// Confines the calling thread for good.
+fn confine(sandbox: &Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
+    let is_offline = sandbox.network() == Network::None;
+    let namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
+    // SAFETY: plain numbers. The table of descriptors stays shared with the other threads.
+    checked(unsafe { libc::unshare(namespaces | if is_offline { libc::CLONE_NEWNET } else { 0 }) })
+        .map_err(during("make namespaces"))?;
+    if is_offline {
+        raise_loopback().map_err(during("bring up the loopback interface"))?;
+    }
+    let temporary = mounts::arrange(sandbox)?;
+    let init = Init::start().map_err(during("start an init with a /proc of its own"))?;
+    let traces = Traces::open(temporary).map_err(during("list the objects of IPC"))?;
+    bound_capabilities().map_err(during("drop capabilities"))?;
+    let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
+    landlock::restrict(writable).map_err(during("apply Landlock"))?;
+    seccomp::install(tenant == Tenant::Server).map_err(during("install the seccomp filter"))?;
+    Ok((init, traces))
+}
+
+/// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.
+fn bound_capabilities() -> io::Result<()> {
+    let none: c_long = 0;
+    // SAFETY: plain numbers.
+    let control = |option, value: c_long| checked(unsafe { libc::prctl(option, value, none, none, none) });
+    for capability in (0..).take_while(|capability| control(libc::PR_CAPBSET_READ, *capability).is_ok()) {
+        control(libc::PR_CAPBSET_DROP, capability)?;
+    }
+    control(libc::PR_CAP_AMBIENT, libc::PR_CAP_AMBIENT_CLEAR_ALL.into())?;
+    control(libc::PR_SET_NO_NEW_PRIVS, 1).map(drop)
+}
+
+fn raise_loopback() -> io::Result<()> {
+    let socket = UnixDatagram::unbound()?;
+    // SAFETY: zeroes are a valid ifreq, and it outlives the call.
+    unsafe {
+        let mut request: libc::ifreq = mem::zeroed();
+        request.ifr_name[..2].copy_from_slice(&[b'l' as libc::c_char, b'o' as libc::c_char]);
+        request.ifr_ifru.ifru_flags = libc::IFF_UP as libc::c_short;
+        checked(libc::ioctl(socket.as_raw_fd(), libc::SIOCSIFFLAGS as _, &request)).map(drop)
+    }
+}

@@ -1,0 +1,172 @@
+//! The files of a sandbox: the machine's tree read-only, with private temporary folders and a minimal `/dev` on top.
+#![allow(unsafe_code)]
+
+use std::{
+    ffi::{CStr, CString},
+    fs::{self, DirBuilder, File},
+    io,
+    os::{
+        fd::{AsRawFd, FromRawFd},
+        raw::{c_int, c_ulong},
+        unix::{
+            ffi::OsStrExt,
+            fs::{DirBuilderExt, symlink},
+        },
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::Mode;
+
+use super::{checked, during};
+use crate::protocol::Sandbox;
+
+/// The folders that are empty and private in each sandbox. They share one tmpfs.
+pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
+/// Where the POSIX message queues of the sandbox are listed.
+pub(super) const QUEUES: &str = "/dev/mqueue";
+
+/// The entries of the machine's `/dev` that a sandbox has too, with the permissions that they have there.
+const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
+/// Likewise, by the beginning of their names: GPUs, other accelerators and RDMA.
+const ACCELERATORS: [&str; 8] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg", "accel", "neuron", "infiniband"];
+const LINKS: [(&str, &str); 5] = [
+    ("/dev/fd", "/proc/self/fd"),
+    ("/dev/stdin", "/proc/self/fd/0"),
+    ("/dev/stdout", "/proc/self/fd/1"),
+    ("/dev/stderr", "/proc/self/fd/2"),
+    ("/dev/ptmx", "pts/ptmx"),
+];
+
+// From linux/mount.h.
+const READ_ONLY: u64 = 1;
+const NO_SETUID: u64 = 2;
+const NO_DEVICES: u64 = 4;
+const OPEN_TREE_CLONE: c_int = 1;
+const MOVE_MOUNT_F_EMPTY_PATH: c_int = 4;
+const MOVE_MOUNT_T_SYMLINKS: c_int = 0x10;
+
+/// What is mounted at a path.
+enum Layer {
+    /// A detached copy of a mount.
+    Tree(File),
+    /// An empty folder that can't be listed.
+    Cover,
+}
+
+/// Arranges the mounts of the calling thread's new namespace; returns the root of the tmpfs of [`TEMPORARY`].
+pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
+    // The thread has had a mask of its own since it left the machine's namespace.
+    rustix::process::umask(Mode::empty());
+    // Nothing that is mounted here reaches the machine, while the machine's automounts still arrive.
+    mount(c"none", "/", libc::MS_REC | libc::MS_SLAVE, c"")?;
+    let of_machine = layers(sandbox)?;
+    restrict(&File::open("/")?, READ_ONLY | NO_SETUID | NO_DEVICES).map_err(during("make the root read-only"))?;
+    make_dev()?;
+    let temporary = make_temporary()?;
+    for (path, layer) in of_machine {
+        match layer {
+            Layer::Tree(tree) => attach(&tree, &path).map_err(during(format!("mount `{}`", path.display())))?,
+            Layer::Cover if path.is_dir() => mount(c"tmpfs", &path, libc::MS_NOSUID, c"mode=711,size=4k")?,
+            Layer::Cover => {}
+        }
+    }
+    Ok(temporary)
+}
+
+/// Copies what the sandbox takes from the machine before any of it is covered; parents come before their children.
+fn layers(sandbox: &Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
+    let mut shown: Vec<(PathBuf, u64)> = sandbox.readable.iter().map(|path| (path.into(), READ_ONLY)).collect();
+    shown.extend(sandbox.writable.iter().map(|path| (path.into(), 0)));
+    for entry in fs::read_dir("/dev")?.flatten() {
+        let name = entry.file_name().to_string_lossy().into_owned();
+        if DEVICES.contains(&&*name) || ACCELERATORS.iter().any(|start| name.starts_with(start)) {
+            // A device can be written to on a read-only mount, but its node can't be changed.
+            shown.push((entry.path(), READ_ONLY));
+        }
+    }
+    let mut layers: Vec<_> = sandbox.hidden.iter().map(|path| (PathBuf::from(path), Layer::Cover)).collect();
+    for (path, access) in shown {
+        match copy(&path, access | NO_SETUID | if path.starts_with("/dev") { 0 } else { NO_DEVICES }) {
+            Ok(tree) => layers.push((path, Layer::Tree(tree))),
+            // A path that was removed must not fail the tasks that don't need it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(during(format!("share `{}`", path.display()))(error)),
+        }
+    }
+    layers.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(layers)
+}
+
+fn make_dev() -> io::Result<()> {
+    let flags = libc::MS_NOSUID | libc::MS_NOEXEC;
+    mount(c"tmpfs", "/dev", flags, c"mode=755,size=64k")?;
+    ["/dev/pts", "/dev/shm", QUEUES].iter().try_for_each(|path| DirBuilder::new().mode(0o755).create(path))?;
+    mount(c"devpts", "/dev/pts", flags, c"newinstance,ptmxmode=666,mode=600,max=64")?;
+    mount(c"mqueue", QUEUES, flags, c"")?;
+    LINKS.iter().try_for_each(|(link, target)| symlink(target, link))
+}
+
+fn make_temporary() -> io::Result<File> {
+    mount(c"tmpfs", "/tmp", libc::MS_NOSUID | libc::MS_NODEV, c"mode=755")?;
+    let root = File::open("/tmp")?;
+    // `/tmp` itself comes last, since it covers the root of the tmpfs.
+    for (number, path) in TEMPORARY.iter().map(Path::new).enumerate().rev() {
+        if path.is_dir() && !path.is_symlink() {
+            let folder = PathBuf::from(format!("/tmp/{number}"));
+            DirBuilder::new().mode(0o1777).create(&folder)?;
+            attach(&copy(&folder, NO_SETUID)?, path)?;
+        }
+    }
+    Ok(root)
+}
+
+fn mount(kind: &CStr, path: impl AsRef<Path>, flags: c_ulong, options: &CStr) -> io::Result<()> {
+    let target = text(path.as_ref())?;
+    // SAFETY: null-terminated strings.
+    let result = unsafe { libc::mount(kind.as_ptr(), target.as_ptr(), kind.as_ptr(), flags, options.as_ptr().cast()) };
+    checked(result).map(drop).map_err(during(format!("mount `{}`", path.as_ref().display())))
+}
+
+/// A detached copy of the mounts at and below a path, with these restrictions.
+fn copy(path: &Path, attributes: u64) -> io::Result<File> {
+    let (path, flags) = (text(path)?, OPEN_TREE_CLONE | libc::O_CLOEXEC | libc::AT_RECURSIVE);
+    // SAFETY: a null-terminated string; the result is a new descriptor.
+    let tree = unsafe {
+        File::from_raw_fd(checked(libc::syscall(libc::SYS_open_tree, libc::AT_FDCWD, path.as_ptr(), flags))?)
+    };
+    restrict(&tree, attributes)?;
+    Ok(tree)
+}
+
+fn restrict(tree: &File, attributes: u64) -> io::Result<()> {
+    let (change, flags) = ([attributes, 0, 0, 0], libc::AT_EMPTY_PATH | libc::AT_RECURSIVE);
+    // SAFETY: `change` has the layout of `struct mount_attr`, and its size is passed.
+    checked(unsafe {
+        libc::syscall(libc::SYS_mount_setattr, tree.as_raw_fd(), c"".as_ptr(), flags, &change, size_of_val(&change))
+    })
+    .map(drop)
+}
+
+/// Mounts a copy. The mount point is made if it lies below one of the sandbox's own empty folders.
+fn attach(tree: &File, path: &Path) -> io::Result<()> {
+    if !path.exists() {
+        let make = |folder: &Path| DirBuilder::new().recursive(true).mode(0o711).create(folder);
+        if tree.metadata()?.is_dir() {
+            make(path)?;
+        } else {
+            path.parent().map_or(Ok(()), make)?;
+            File::create_new(path)?;
+        }
+    }
+    let (path, flags) = (text(path)?, MOVE_MOUNT_F_EMPTY_PATH | MOVE_MOUNT_T_SYMLINKS);
+    // SAFETY: an open descriptor and null-terminated strings.
+    checked(unsafe {
+        libc::syscall(libc::SYS_move_mount, tree.as_raw_fd(), c"".as_ptr(), libc::AT_FDCWD, path.as_ptr(), flags)
+    })
+    .map(drop)
+}
+
+fn text(path: &Path) -> io::Result<CString> {
+    Ok(CString::new(path.as_os_str().as_bytes())?)
+}

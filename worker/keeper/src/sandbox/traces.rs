@@ -1,0 +1,38 @@
+//! What a task can leave in a sandbox besides processes: temporary files, and objects of System V and POSIX IPC.
+
+use std::{fs::File, io, os::unix::fs::FileExt};
+
+use rustix::fs::fstatvfs;
+
+use super::mounts::QUEUES;
+
+/// Each stays bound to the IPC namespace in which it was opened.
+const TABLES: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
+
+/// Descriptors through which any thread can look at these places.
+#[derive(Debug)]
+pub(super) struct Traces {
+    temporary: File,
+    queues: File,
+    tables: Vec<File>,
+    when_new: [u64; 3],
+}
+
+impl Traces {
+    /// To be called in the new sandbox. `temporary` is on the file system of its temporary folders.
+    pub fn open(temporary: File) -> io::Result<Traces> {
+        let tables = TABLES.iter().map(File::open).collect::<io::Result<_>>()?;
+        let traces = Traces { temporary, queues: File::open(QUEUES)?, tables, when_new: [0; 3] };
+        Ok(Traces { when_new: traces.measure()?, ..traces })
+    }
+
+    pub fn are_absent(&self) -> bool {
+        self.measure().is_ok_and(|now| now == self.when_new)
+    }
+
+    /// Free inodes, the size of the folder of queues and the length of the tables: each changes with the first object.
+    fn measure(&self) -> io::Result<[u64; 3]> {
+        let listed: io::Result<usize> = self.tables.iter().map(|table| table.read_at(&mut [0; 512], 0)).sum();
+        Ok([fstatvfs(&self.temporary)?.f_ffree, self.queues.metadata()?.len(), listed? as u64])
+    }
+}

@@ -1,0 +1,113 @@
+//! Processes in sandboxes behave as they do outside, and find nothing of those before them.
+
+use std::fs;
+
+use worker_keeper::protocol::{End, Exited, Network, Room, Sandbox, Spawn, Stop, from_agent::Message};
+
+use super::{
+    fork_servers::FORKED,
+    grid::{Keeper, key, spawn, stdout, until},
+    rooms::{serve, start},
+};
+
+/// Each test has a user that nobody else on this machine has, counted from this one.
+const USER: u32 = 2_000_999_100;
+
+fn room(keeper: &Keeper, user: u32) -> Option<Room> {
+    let writable = vec![keeper.directory().to_str().unwrap().into()];
+    let sandbox = Sandbox { writable, network: Network::None.into(), max_processes: 64, ..Sandbox::default() };
+    Some(Room { user, sandbox: Some(sandbox) })
+}
+
+fn shell(keeper: &Keeper, job: u64, user: u32, script: &str) -> Spawn {
+    Spawn { room: room(keeper, user), grace_ms: 60_000, ..spawn(keeper, job, &["sh", "-c", script]) }
+}
+
+fn run(keeper: &mut Keeper, job: u64, user: u32, script: &str) -> (Exited, String) {
+    keeper.send([Message::Spawn(shell(keeper, job, user, script))]);
+    (keeper.exited(key(job)), stdout(keeper, job))
+}
+
+fn sleepers(user: u32) -> usize {
+    let all =
+        fs::read_dir("/proc").unwrap().flatten().flat_map(|entry| fs::read_to_string(entry.path().join("status")));
+    all.filter(|status| status.starts_with("Name:\tsleep") && status.contains(&format!("Uid:\t{user}"))).count()
+}
+
+#[test]
+fn a_process_has_no_privileges_and_what_programs_expect() {
+    let Some(mut keeper) = start() else { return };
+    let script = "set -e; grep -c '^Cap[PEBA].*0000000000000000' /proc/self/status; ls /proc/self/fd > /dev/stdout; \
+                  head -c 1 /dev/urandom > /dev/null; python3 -c 'import multiprocessing as m, os; os.openpty(); \
+                  os.mkdir(\"/tmp/a\"); os.mkdir(\"/tmp/b\"); os.rename(\"/tmp/a\", \"/tmp/b/a\"); m.Pool(1).map(abs, [1])'";
+    let (exited, told) = run(&mut keeper, 1, USER, script);
+    assert_eq!((exited.end(), exited.exit_code, &*told), (End::ExitCode, 0, "4\n0\n1\n2\n3\n"), "{exited:?}");
+    assert_eq!(run(&mut keeper, 2, 0, "true").0.end(), End::NotStarted, "root gets no sandbox");
+}
+
+#[test]
+fn signals_and_grace_are_as_outside() {
+    let Some(mut keeper) = start() else { return };
+    let (exited, _) = run(&mut keeper, 1, USER + 1, "kill -USR1 $$; sleep 100");
+    assert_eq!((exited.end(), exited.signal), (End::Signal, libc::SIGUSR1));
+    let orphan = "(setsid sh -c 'trap \"sleep 0.2; echo saved; exit\" TERM; sleep 100 & wait' &); exec sleep 100";
+    let deaf = "trap '' TERM; (setsid sleep 100 &); exec sleep 100";
+    for (job, script, grace_ms, signal, told) in
+        [(2, orphan, 60_000, libc::SIGTERM, "saved\n"), (3, deaf, 50, libc::SIGKILL, "")]
+    {
+        keeper.send([Message::Spawn(Spawn { grace_ms, ..shell(&keeper, job, USER + 1, script) })]);
+        until("both sleep", || sleepers(USER + 1) == 2);
+        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: false })]);
+        assert_eq!(keeper.exited(key(job)).signal, signal);
+        assert_eq!((&*stdout(&keeper, job), sleepers(USER + 1)), (told, 0));
+    }
+}
+
+#[test]
+fn the_cpu_time_of_an_orphan_counts() {
+    let Some(mut keeper) = start() else { return };
+    let busy = "import time\nwhile time.process_time() < 0.2: pass\nprint(flush=True); time.sleep(100)";
+    let (exited, _) = run(&mut keeper, 1, USER + 2, &format!("(setsid python3 -c '{busy}' &) | head -n 1"));
+    assert!(exited.cpu_ms >= 150, "{exited:?}");
+}
+
+#[test]
+fn a_sandbox_is_used_again_only_if_nothing_is_left_in_it() {
+    let Some(mut keeper) = start() else { return };
+    let files = ["touch /tmp/a", "mkdir /var/tmp/a", "ln -s b /dev/shm/a", "touch /dev/mqueue/a"];
+    let others = ["ipcmk -M 1", "ipcmk -S 1", "ipcmk -Q", "(setsid sh -c 'echo; exec sleep 100' &) | head -n 1"];
+    let dirty = files.into_iter().chain(others).map(|script| (script, true));
+    for (job, (script, is_new)) in (1..).step_by(2).zip(dirty.chain([("touch /tmp/a; rm /tmp/a", false)])) {
+        assert_eq!(run(&mut keeper, job, USER + 3, script).0.exit_code, 0, "{script}");
+        // The first process behind a new init has this id.
+        assert_eq!(run(&mut keeper, job + 1, USER + 3, "echo $$").1 == "2\n", is_new, "{script}");
+    }
+}
+
+#[test]
+fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
+    let Some(mut keeper) = start() else { return };
+    let around = room(&keeper, USER + 4);
+    serve(&mut keeper, around);
+    let mut jobs = 1..10_000;
+    let mut forked = |body: &str| loop {
+        let job = jobs.next().expect("the server makes processes");
+        let mut order = shell(&keeper, job, USER + 4, "true");
+        (order.fork_server, order.group, order.memory_mib) = ("server".into(), "group".into(), 64);
+        order.env.extend([format!("BODY={FORKED}; {body}").into(), "AGAIN=1".into()]);
+        keeper.send([Message::Spawn(order)]);
+        let (exited, told) = (keeper.exited(key(job)), stdout(&keeper, job));
+        if told.starts_with("forked") {
+            break (exited.end(), told);
+        }
+    };
+    let first = forked("print(os.getpid(), os.getppid())");
+    assert!(first.1.ends_with(" 0\n"), "its parent is outside the sandbox: {first:?}");
+    assert_eq!(forked("print(os.getpid(), os.getppid())"), first);
+    assert_eq!(forked("import time; x = b'x' * (200 << 20); time.sleep(100)").0, End::OutOfMemory);
+    let left = forked("import subprocess; subprocess.Popen(['sleep', '100'], start_new_session=True)");
+    assert_eq!((left.0, sleepers(USER + 4)), (End::ExitCode, 0));
+    let log = fs::File::options().write(true).open(keeper.directory().join("server.log")).unwrap();
+    log.set_len(17 << 20).unwrap();
+    until("the server's long log is emptied", || log.metadata().unwrap().len() == 0);
+}
