@@ -15,6 +15,8 @@ const PEERS: u16 = 7170;
 const STATE: &str = "/var/lib/millgrid-worker";
 /// The usual name of the grid's authority among the files.
 const CA: &str = "ca.pem";
+/// With this among the files, tasks may ask for the instance's metadata; `millgrid-metadata.service` looks for it too.
+const TASKS_USE_ROLE: &str = "tasks-use-role";
 
 /// What goes into `/etc/millgrid`, for this machine. Whatever was told stays as it is.
 pub fn complete(told: &UserData, facts: &Facts) -> Table {
@@ -37,6 +39,17 @@ pub fn complete(told: &UserData, facts: &Facts) -> Table {
         }
         Role::Worker => {
             add("state_dir", told.scratch.as_ref().map_or_else(|| STATE.to_owned(), |scratch| path(&scratch.mount)));
+            if told.files.contains_key(TASKS_USE_ROLE) {
+                add("sandbox_network", "shared".to_owned());
+            }
+            for efs in &told.efs {
+                match config.entry("sandbox_writable").or_insert(Value::Array(Vec::new())) {
+                    Value::Array(paths) => paths.push(Value::String(path(&efs.mount))),
+                    // Terraform writes a list as one text with commas.
+                    Value::String(paths) => *paths = format!("{paths},{}", path(&efs.mount)),
+                    _ => {}
+                }
+            }
             let labels = config.entry("labels").or_insert_with(|| Value::Table(Table::new()));
             // Another kind of value is for the worker to refuse.
             if let Value::Table(labels) = labels {
@@ -74,6 +87,16 @@ mod tests {
             "role = \"worker\"\nfiles = { \"ca.pem\" = \"x\" }\nscratch = { mount = \"/scratch\" }\n[config]\nidentity = \"aws\"",
             "identity = \"aws\"\nca = \"/etc/millgrid/ca.pem\"\nstate_dir = \"/scratch\"\n\
              labels = { zone = \"eu-central-1a\", instance_type = \"c7g.4xlarge\", lifecycle = \"spot\" }",
+        );
+    }
+
+    #[test]
+    fn the_sandbox_leaves_tasks_their_shared_files_and_the_role_that_they_were_given() {
+        check(
+            "role = 'worker'\nfiles = { tasks-use-role = '' }\nefs = [{ file_system = 'fs-0123456789abcdef0', mount = '/shared' }]\n\
+             [config]\nsandbox_writable = ['/data']",
+            "state_dir = '/var/lib/millgrid-worker'\nsandbox_network = 'shared'\nsandbox_writable = ['/data', '/shared']\n\
+             labels = { zone = 'eu-central-1a', instance_type = 'c7g.4xlarge', lifecycle = 'spot' }",
         );
     }
 
