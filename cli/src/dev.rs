@@ -68,8 +68,8 @@ struct StartArgs {
     /// busy
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1024..=62000))]
     port_base: Option<u16>,
-    /// Run each task as a user of its own, as workers that root starts do: it sees neither your files nor other tasks'. Needs
-    /// root
+    /// Run each task in a sandbox, as workers that root starts do: a user of its own, a read-only root, a private /tmp,
+    /// limits. Needs root
     #[arg(long)]
     sandbox: bool,
     /// Return once there is a leader and all workers have joined; `dev down` stops the grid

@@ -274,7 +274,10 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
         lines.push(format!("   pools      up to {most} come and go with the work: `millgrid pool ls`"));
     }
     if record.sandbox {
-        lines.push("   sandbox    each task is a user of its own, and sees none of your files".to_owned());
+        lines.push(
+            "   sandbox    each task is a user of its own; `millgrid worker show worker-1` says what else holds"
+                .to_owned(),
+        );
     }
     if !named.is_empty() {
         lines.push(format!(" use:  eval \"$(millgrid dev env{named})\""));

@@ -67,6 +67,15 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
         // One that was paused hears it only now.
         process.signal(Signal::CONT);
     }
+    if record.sandbox {
+        // The guardian of a keeper removes the cgroups of its tasks, if it is given the time.
+        let all = tree::of_workers(&workers);
+        let keepers = workers.iter().filter_map(|worker| tree::keeper(&worker.disk));
+        workers.iter().filter_map(|worker| worker.agent.clone()).chain(keepers).for_each(|id| {
+            id.signal(Signal::KILL);
+        });
+        gone(all, GRACE).await;
+    }
     let (left_of_workers, stubborn) =
         tokio::join!(tree::kill_all(|| tree::of_workers(&workers), PATIENCE), gone(others, GRACE));
     let left = tree::kill_all(|| stubborn.clone(), PATIENCE).await;

@@ -181,7 +181,8 @@ pub async fn for_job(grid: &client::Grid, id: u64, mut changed: impl FnMut(&Job)
 /// One line on why a job didn't succeed; none where the task has said all by its exit code.
 pub fn why(job: &Job) -> Option<String> {
     let outcome = Outcome::of_job(job);
-    let own_code = job.task_count == 1 && job.cause() == proto::v1::Cause::ExitCode;
+    let has_detail = job.failures.iter().any(|failure| !failure.detail.is_empty());
+    let own_code = job.task_count == 1 && job.cause() == proto::v1::Cause::ExitCode && !has_detail;
     if outcome == Outcome::Succeeded || own_code {
         return None;
     }

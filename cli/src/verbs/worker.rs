@@ -104,6 +104,10 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     };
     match (scope.output.asked(), rows.as_slice()) {
         (None, _) if changed => {}
+        (None, shown) => {
+            scope.output.rows(shown)?;
+            shown.iter().filter_map(Worker::sandbox).try_for_each(|said| crate::output::line(&said))?;
+        }
         (Some(Format::Json), [only]) => scope.output.row(only, String::new)?,
         (_, many) => scope.output.rows(many)?,
     }

@@ -62,6 +62,16 @@ impl From<&v1::Worker> for Worker {
     }
 }
 
+impl Worker {
+    /// A line on what holds in the sandbox of its tasks, if they have one.
+    pub fn sandbox(&self) -> Option<String> {
+        let part = |(name, value): (&String, &String)| Some(format!("{} {value}", name.strip_prefix("sandbox_")?));
+        let parts: Vec<String> = self.labels.iter().filter_map(part).collect();
+        (self.labels.get("sandbox")? == "on")
+            .then(|| format!("{} runs tasks in a sandbox: {}", self.name, parts.join(", ")))
+    }
+}
+
 /// `2` or `0.5`.
 pub fn cpus(milli: u64) -> String {
     if milli.is_multiple_of(1000) { (milli / 1000).to_string() } else { format!("{}", milli as f64 / 1000.0) }
