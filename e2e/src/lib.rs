@@ -28,6 +28,7 @@ pub use grid::{Grid, Options, Test};
 pub use machine::Machine;
 pub use network::Network;
 pub use output::{Output, Running};
+pub use permission::skip;
 pub use processes::processes_of;
 pub use programs::{Environment, bare, bare_millgrid};
 pub use transcript::{Block, blocks, matches};

@@ -2,6 +2,7 @@
 
 use std::{
     fs::{self, File},
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
@@ -12,6 +13,10 @@ use crate::{grid::Grid, output::Running, permission::skip, processes::kill_proce
 
 /// Processes that were killed are gone by then.
 const GONE: Duration = Duration::from_secs(5);
+/// A worker has joined by then.
+const JOINED: Duration = Duration::from_secs(30);
+/// Tasks see the files of the test.
+const AS_WORKER: &str = "task_users = 'none'\n";
 
 /// A worker that `millgrid dev` knows nothing of. It ends with its value, its keeper and tasks too.
 pub struct Machine {
@@ -26,7 +31,7 @@ impl Machine {
     /// its configuration.
     #[track_caller]
     pub fn start(grid: &Grid, name: &str, extra: &str) -> Self {
-        let mut machine = Self::prepare(grid, name, extra);
+        let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
         machine.start_agent();
         machine
     }
@@ -35,17 +40,36 @@ impl Machine {
     /// failure.
     #[track_caller]
     pub fn start_with_disk(grid: &Grid, name: &str, extra: &str, mib: u64) -> Option<Self> {
-        let mut machine = Self::prepare(grid, name, extra);
+        let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
+        machine.mount_disk(mib)?;
+        machine.start_agent();
+        Some(machine)
+    }
+
+    /// Starts one that requires the sandbox, beside a [`Grid::start_sandboxed`], and waits until it has joined. It has the
+    /// label `machine=NAME` and perhaps a small disk, as above.
+    #[track_caller]
+    pub fn start_sandboxed(grid: &Grid, name: &str, extra: &str, disk_mib: Option<u64>) -> Option<Self> {
+        let mut machine =
+            Self::prepare(grid, name, &format!("sandbox = 'required'\nlabels.machine = '{name}'\n{extra}"));
+        fs::set_permissions(&machine.folder, fs::Permissions::from_mode(0o711)).unwrap();
+        disk_mib.map_or(Some(()), |mib| machine.mount_disk(mib))?;
+        machine.start_agent();
+        until("the worker joins", JOINED, || grid.millgrid(["worker", "show", name]).code == 0);
+        Some(machine)
+    }
+
+    #[track_caller]
+    fn mount_disk(&mut self, mib: u64) -> Option<()> {
         let size = format!("size={mib}m");
         let mut mount = Command::new("mount");
-        let output = mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(machine.state()).output().unwrap();
+        let output = mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(self.state()).output().unwrap();
         if !output.status.success() {
             skip("a disk of its own (root)", String::from_utf8_lossy(&output.stderr).trim());
             return None;
         }
-        machine.mounted = true;
-        machine.start_agent();
-        Some(machine)
+        self.mounted = true;
+        Some(())
     }
 
     /// Starts one with nothing but a token, in a folder of its own below `parent`.
@@ -91,7 +115,7 @@ impl Machine {
         let (at, state) = (authority.display(), folder.join("state"));
         let config = format!(
             "endpoints = {endpoints:?}\nca = '{at}/ca.pem'\ncert = '{at}/{name}.pem'\nkey = '{at}/{name}.key'\n\
-             state_dir = {state:?}\ncpus = 2\nmemory = '1G'\ntask_users = 'none'\n{extra}\n"
+             state_dir = {state:?}\ncpus = 2\nmemory = '1G'\n{extra}\n"
         );
         fs::write(folder.join("worker.toml"), config).unwrap();
         fs::create_dir(state).unwrap();
@@ -112,6 +136,16 @@ impl Machine {
     /// Its worker's state directory.
     pub fn state(&self) -> PathBuf {
         self.folder.join("state")
+    }
+
+    /// The process of its agent.
+    pub fn agent_pid(&self) -> u32 {
+        self.agent.as_ref().unwrap().id()
+    }
+
+    /// The process of its keeper.
+    pub fn keeper_pid(&self) -> u32 {
+        fs::read_to_string(self.state().join("keeper.pid")).unwrap().trim().parse().unwrap()
     }
 
     /// What its worker wrote on stderr.

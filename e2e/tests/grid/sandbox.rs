@@ -1,8 +1,16 @@
-//! `millgrid dev --sandbox`: each task is a user of its own, and reaches nothing but what is its own.
+//! `millgrid dev --sandbox`: each task has a user and a sandbox of its own, and reaches nothing else.
 
-use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Command};
+mod escapes;
+mod limits;
 
-use e2e::{Grid, Options, Running, Test, bare_millgrid, text, until};
+use std::{
+    fs,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use e2e::{Grid, Options, Running, Test, bare_millgrid, processes_of, text, until};
 
 use crate::SOON;
 
@@ -22,21 +30,30 @@ fn succeeds(grid: &Test, id: u64) -> String {
     log
 }
 
-/// A task that waits until its folder has the file `go`, and that folder; it says its user and its process.
+/// Starts a task that runs `first`, prints its user and waits until its working directory has the file `go`. Returns its job,
+/// and its directory below the worker's `state`.
 #[track_caller]
-fn start_waiting(grid: &Test) -> (u64, PathBuf) {
-    let script = "id -u; echo $$; echo mine > secret; until [ -e go ]; do sleep 0.05; done";
-    let id = grid.submit_shell(&["--cpus", "0.5"], script);
-    until("it waits", SOON, || logs(grid, id).lines().count() == 2);
-    (id, grid.state().join(format!("worker-1/tasks/{id}.0.1")))
+fn start_waiting(grid: &Test, options: &[&str], first: &str, state: &Path) -> (u64, PathBuf) {
+    let script = format!("set -e; {first}; echo mine > secret; id -u; until [ -e go ]; do sleep 0.05; done");
+    let id = grid.submit_shell(&[&["--cpus", "0.5"], options].concat(), &script);
+    until("it waits", SOON, || logs(grid, id).ends_with('\n'));
+    (id, state.join(format!("tasks/{id}.0.1")))
+}
+
+/// The process of such a task, as the machine numbers it.
+fn pid_in(directory: &Path) -> String {
+    let leads_group = |pid: &&str| {
+        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| stat.split(' ').nth(4) == Some(*pid))
+    };
+    processes_of(directory).iter().filter_map(|line| line.split(' ').next()).find(leads_group).unwrap().to_owned()
 }
 
 #[test]
 fn a_task_reaches_neither_its_worker_nor_another_task() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
-    let (other, directory) = start_waiting(&grid);
+    let (other, directory) = start_waiting(&grid, &[], ":", &grid.state().join("worker-1"));
     let told = logs(&grid, other);
-    let (other_user, pid) = told.trim().split_once('\n').unwrap();
+    let (other_user, pid) = (told.trim(), pid_in(&directory));
     let process = |name: &str| grid.process(name)["pid"].as_u64().unwrap();
     let (agent, keeper) = (process("worker-1"), process("worker-1-keeper"));
     let (state, other_task) = (grid.state().display(), directory.display());
@@ -100,12 +117,10 @@ fn staging_and_calls_of_its_own_work_as_elsewhere() {
         succeeds(&grid, id);
         assert_eq!(grid.get(&format!("out/{id}/copy")).as_deref(), Some("one two\n"));
     }
-    // Where it was built may be closed to others.
-    let program = grid.file("millgrid");
-    fs::copy(grid.bare_command().get_program(), &program).unwrap();
-    fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
-    let call = format!("{} run --cpus 0.5 -- echo inner", program.display());
-    assert!(succeeds(&grid, grid.submit_shell(&["--cpus", "0.5"], &call)).contains("inner\n"));
+    // Where it was built may be closed to others, and the test's own folder is hidden by the private `/tmp`.
+    grid.put("in/millgrid", fs::read(grid.bare_command().get_program()).unwrap());
+    let call = "install millgrid client; ./client run --cpus 0.5 -- echo inner";
+    assert!(succeeds(&grid, grid.submit_shell(&["--in", "s3://dev/in/millgrid"], call)).contains("inner\n"));
 }
 
 #[test]
