@@ -25,7 +25,7 @@ pub struct Measurement {
 
 /// All of them.
 pub const MEASUREMENTS: [Measurement; 10] = [
-    Measurement { bars: &[spawn::RATIO], measure: spawn::measure },
+    Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
     Measurement { bars: &submits::BARS, measure: submits::measure },
     Measurement { bars: &latency::BARS, measure: latency::measure },

@@ -9,6 +9,8 @@ use crate::figure::{Bar, Figure};
 
 /// What this measures.
 pub const RATIO: Bar = Bar::at_least("spawn_ratio", "tasks/s", 0.6, 0.85);
+/// The same tasks under `dev --sandbox`, against those without. It needs root.
+pub const SANDBOXED: Bar = Bar::at_least("spawn_ratio_sandboxed", "tasks/s", 0.8, 0.9);
 
 /// Tasks, and processes of the bare loop.
 const TASKS: u32 = 10_000;
@@ -23,10 +25,12 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     ensure!(compiled.context("can't run cc")?.success(), "cc failed");
 
     let before = bare(&program)?;
-    let grid = grid()?;
+    let options = || Options { workers: 2, cpus: 1, ..Options::default() };
+    let grid = rate(&Grid::start(options()));
     let after = bare(&program)?;
     eprintln!("  bare {before:.0}/s, grid {grid:.0}/s, bare again {after:.0}/s");
-    Ok(vec![RATIO.against(&[grid], (before + after) / 2.0)])
+    let sandboxed = Grid::start_sandboxed(options()).filter(|grid| has_sandbox(grid)).map(|grid| rate(&grid));
+    Ok(vec![RATIO.against(&[grid], (before + after) / 2.0), SANDBOXED.against(sandboxed.as_slice(), grid)])
 }
 
 /// Processes a second.
@@ -38,10 +42,14 @@ fn bare(program: &Path) -> anyhow::Result<f64> {
 }
 
 /// Tasks a second, from the start of `submit` to the end of `wait`.
-fn grid() -> anyhow::Result<f64> {
-    let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
+fn rate(grid: &Grid) -> f64 {
     let array = format!("0-{}", TASKS - 1);
     let start = Instant::now();
     grid.millgrid(["submit", "--wait", "--array", &array, "--", "/bin/true"]).ok();
-    Ok(f64::from(TASKS) / start.elapsed().as_secs_f64())
+    f64::from(TASKS) / start.elapsed().as_secs_f64()
+}
+
+/// Whether the machine allows more than a user for each task.
+fn has_sandbox(grid: &Grid) -> bool {
+    grid.millgrid(["worker", "show", "worker-1", "-o", "json"]).ok().json()["labels"]["sandbox"] == "on"
 }
