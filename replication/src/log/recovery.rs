@@ -51,7 +51,9 @@ pub(super) fn open<V: Volume>(
             }
         }
         if until.is_none() {
-            clean = offset == bytes.len();
+            // A head alone lacks the state that a segment begins with: what was appended to it couldn't be read once the
+            // segments before it are gone.
+            clean = offset == bytes.len() && offset > format::HEADER_BYTES;
             if !clean && was_synced(header.number, &bytes, offset, expected) {
                 return Err(corrupt(offset, "a record is damaged that had been synced"));
             }

@@ -118,6 +118,7 @@ conformance! {
     every_flip_in_an_older_segment_is_refused
     what_was_cut_does_not_come_back
     a_segment_torn_while_it_was_made_is_made_again
+    a_segment_that_lost_all_but_its_head_is_not_continued
     a_missing_segment_is_refused
     another_members_log_is_refused
     a_commit_index_beyond_the_log_is_refused
@@ -381,6 +382,18 @@ fn a_segment_torn_while_it_was_made_is_made_again<D: Disk>() {
         assert_eq!(open(&disk, SMALL).1.entries.len(), 30);
         disk.remove(second);
     }
+}
+
+fn a_segment_that_lost_all_but_its_head_is_not_continued<D: Disk>() {
+    let disk = create::<D>();
+    fill(&disk, SMALL, &[write(1, 1, 1, 1..=2), write(2, 1, 1, 3..=30)]);
+    let second = "segment-0000000000000002.log";
+    disk.set(second, &disk.bytes(second)[..super::format::HEADER_BYTES]);
+    fill(&disk, LARGE, &[write(2, 2, 1, 3..=3)]);
+    let (mut log, _) = open(&disk, LARGE);
+    log.compact(&Compaction { snapshot: snapshot(2, 1), base_index: 2, base_term: 1 }).unwrap();
+    disk.keep(log.into_volume());
+    assert_eq!(terms(&open(&disk, LARGE).1), [(3, 1)]);
 }
 
 fn a_missing_segment_is_refused<D: Disk>() {
