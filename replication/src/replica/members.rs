@@ -200,6 +200,10 @@ impl Replica {
         let stay: Vec<u64> = voters.iter().copied().filter(|voter| *voter != id).collect();
         let answer = stay.iter().filter(|voter| self.is_active(**voter)).count();
         if answer <= stay.len() / 2 {
+            // A leader that was elected a moment ago may not have heard of everybody yet.
+            if self.ticks - self.members.leads_since < self.patience() {
+                return Err(Unchanged::Busy);
+            }
             return Err(Unchanged::NoMajority { name: name.to_owned() });
         }
         if self.change_members(&change(0, [(REMOVED, id)])) { Ok(()) } else { Err(Unchanged::Busy) }

@@ -1,7 +1,7 @@
 //! The group in two halves while a lost disk is replaced, and the lost one comes back. Each half has one of the members that
 //! stay, and one of the two disks that have the third member's name: if both count, both halves elect a leader and go on.
 
-use replication::{Configuration, Crash, Standing};
+use replication::{Configuration, Crash, Input, Proposal, Standing};
 
 use crate::{member::Plant, world::World};
 
@@ -10,7 +10,7 @@ const NEWCOMER: u64 = 4;
 
 /// The network parts when the newcomer has the log and no vote.
 pub fn part_before_the_change(plant: Plant) {
-    let (mut world, leader, follower) = without_one(plant);
+    let (mut world, leader, follower) = without_one(1, plant);
     run_until(&mut world, leader, |members| members.learners.contains(&NEWCOMER));
     while !world.member(NEWCOMER).has_joined() {
         world.run(1);
@@ -21,7 +21,7 @@ pub fn part_before_the_change(plant: Plant) {
 /// The network parts at the one moment at which the leader knows of the change and its follower does not, and the leader has
 /// to read from its disk who the members are.
 pub fn part_amid_the_change(plant: Plant) {
-    let (mut world, leader, follower) = without_one(plant);
+    let (mut world, leader, follower) = without_one(1, plant);
     run_until(&mut world, leader, |members| !members.voters_outgoing.is_empty());
     assert!(members(&mut world, follower).voters_outgoing.is_empty(), "it knows before the leader can tell it");
     world.member(leader).running.as_mut().expect("it leads").snapshot();
@@ -32,16 +32,39 @@ pub fn part_amid_the_change(plant: Plant) {
 
 /// The network parts when the newcomer votes and the lost disk does not.
 pub fn part_after_the_change(plant: Plant) {
-    let (mut world, leader, follower) = without_one(plant);
+    let (mut world, leader, follower) = without_one(1, plant);
     for member in [leader, follower] {
         run_until(&mut world, member, |members| members.removed.contains(&LOST));
     }
     part(&mut world, [leader, NEWCOMER], [follower, LOST]);
 }
 
+/// The leader's disk is lost and the others lose power, as soon as the leader has ended the change or, with `marked`, has
+/// committed one entry more. `cluster status` commits such an entry before it shows the grid as whole.
+pub fn lose_the_leader_after_the_change(seed: u64, marked: bool) {
+    const MARK: u64 = 999_999;
+    let (mut world, leader, follower) = without_one(seed, Plant::None);
+    run_until(&mut world, leader, |members| members.removed.contains(&LOST));
+    if marked {
+        // One of the two is enough: the other learns of it in the election.
+        world.cut.insert((leader, if seed.is_multiple_of(2) { follower } else { NEWCOMER }));
+        let mark = Proposal { id: MARK, data: MARK.to_le_bytes().to_vec().into() };
+        world.member(leader).running.as_mut().expect("it leads").step(Input::Propose(mark));
+        let committed = (0..1_000).any(|_| {
+            world.run(1);
+            world.acked.contains_key(&MARK)
+        });
+        assert!(committed, "seed {seed}");
+    }
+    world.ids().into_iter().for_each(|id| world.crash(id, Crash::Power { seed }));
+    world.replace(leader, false);
+    world.next_value = MARK + 1;
+    world.heal_and_check();
+}
+
 /// A group whose third disk nobody reaches, and an empty one that asks for its place; who leads, and who follows.
-fn without_one(plant: Plant) -> (World, u64, u64) {
-    let begun = (1..).map(|seed| World::new(seed, plant)).find_map(|mut world| {
+fn without_one(seed: u64, plant: Plant) -> (World, u64, u64) {
+    let begun = (seed..).map(|seed| World::new(seed, plant)).find_map(|mut world| {
         world.faults = false;
         world.run(3_000);
         (!leads(&mut world, LOST)).then_some(world)

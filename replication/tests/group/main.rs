@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod anew;
 mod halves;
 mod member;
 mod planted;
@@ -16,6 +17,11 @@ use self::{
 
 const SECONDS: u64 = 30;
 
+/// Twenty, or as many as `MILLGRID_TEST_SEEDS` says.
+fn seeds() -> std::ops::Range<u64> {
+    0..std::env::var("MILLGRID_TEST_SEEDS").map_or(20, |count| count.parse().unwrap())
+}
+
 fn run(seed: u64, plant: Plant) -> Figures {
     let mut world = World::new(seed, plant);
     world.run(SECONDS * 1_000);
@@ -26,7 +32,7 @@ fn run(seed: u64, plant: Plant) -> Figures {
 #[test]
 fn what_was_acknowledged_survives_whatever_happens() {
     let mut total = Figures::default();
-    for seed in 0..20 {
+    for seed in seeds() {
         let figures = catch_unwind(AssertUnwindSafe(|| run(seed, Plant::None)))
             .unwrap_or_else(|panic| panic!("seed {seed}: {}", reason(&*panic)));
         total.acked += figures.acked;
@@ -44,14 +50,20 @@ fn what_was_acknowledged_survives_whatever_happens() {
 }
 
 #[test]
-fn a_group_that_begins_anew_with_one_disk_keeps_what_that_had() {
-    for seed in 1_000..1_020 {
-        let mut world = World::new(seed, Plant::None);
-        world.run(SECONDS * 300);
-        world.begin_anew();
-        world.run(SECONDS * 500);
-        world.heal_and_check();
-    }
+fn a_group_that_begins_anew_keeps_what_its_disk_had_though_the_lost_members_return() {
+    let arrived: u64 = seeds().map(|seed| anew::lost_members_return(1_000 + seed, Plant::None)).sum();
+    assert!(arrived > 1_000, "only {arrived} messages of former groups arrived");
+}
+
+#[test]
+fn a_group_that_begins_anew_under_an_old_id_is_found() {
+    assert!((1_000..1_020).any(|seed| is_found(|| _ = anew::lost_members_return(seed, Plant::IdKept))));
+}
+
+#[test]
+fn one_entry_after_a_replacement_the_leaders_disk_may_be_lost() {
+    seeds().for_each(|seed| halves::lose_the_leader_after_the_change(seed, true));
+    assert!(is_found(|| halves::lose_the_leader_after_the_change(0, false)), "the entry is needed");
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub enum Plant {
     GhostCounts,
     /// A member that starts while members change forgets those who voted before.
     JointForgotten,
+    /// The disk with which a group begins anew keeps the id that it had.
+    IdKept,
 }
 
 pub enum Work {
@@ -42,6 +44,8 @@ pub struct Member {
     disk: Option<(MemoryVolume, MemoryVolume)>,
     /// Another disk has its name by now.
     pub is_ghost: bool,
+    /// It has applied its own removal, and never starts again.
+    pub is_condemned: bool,
     starts: u64,
 }
 
@@ -108,12 +112,12 @@ impl Member {
     pub fn new(id: u64, count: u64) -> Member {
         let log = Log::create(MemoryVolume::new(), &owner(id), &members(count)).unwrap();
         let disk = Some((log, MemoryVolume::new()));
-        Member { id, name: format!("c{id}"), running: None, disk, is_ghost: false, starts: 0 }
+        Member { id, name: format!("c{id}"), running: None, disk, is_ghost: false, is_condemned: false, starts: 0 }
     }
 
     /// One with an empty disk, under a name that others may know.
     pub fn empty(id: u64, name: &str) -> Member {
-        Member { id, name: name.to_owned(), running: None, disk: None, is_ghost: false, starts: 0 }
+        Member { id, name: name.to_owned(), running: None, disk: None, is_ghost: false, is_condemned: false, starts: 0 }
     }
 
     /// The first one of another group, which begins with a state and awaits others under these names.
@@ -195,6 +199,7 @@ impl Member {
 
     pub fn crash(&mut self, crash: Crash) {
         let Some(running) = self.running.take() else { return };
+        self.is_condemned = running.replica.configuration().removed.contains(&self.id);
         let (mut log, mut snapshots) = (running.log.into_volume(), running.snapshots.into_volume());
         log.crash(crash);
         snapshots.crash(crash);

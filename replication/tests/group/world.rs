@@ -12,6 +12,8 @@ const MEMBERS: u64 = 3;
 const ASK: u64 = 100;
 /// In virtual milliseconds.
 const TICK: u64 = 50;
+/// Values from here on are proposed to what is left of a group that began anew.
+pub const FORMER_VALUES: u64 = 1 << 32;
 const APPEND_RESPONSE: u32 = 4;
 
 /// SplitMix64.
@@ -67,13 +69,17 @@ pub struct World {
     pub cut: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<u64, u64>,
     committed: BTreeMap<u64, (u64, Bytes)>,
-    acked: BTreeMap<u64, u64>,
+    pub acked: BTreeMap<u64, u64>,
     highest_acked: u64,
     dropped: BTreeSet<u64>,
     /// Context -> the highest index that was acknowledged when it was asked, and by whom it was.
     reads: BTreeMap<u64, (u64, u64)>,
     pub next_value: u64,
+    /// The first value that was proposed after the last change of members was committed.
+    after_change: u64,
     next_id: u64,
+    /// Messages to disks that aren't in this world, with the name that their sender knows them by.
+    pub strays: Vec<(String, PeerMessage)>,
     pub figures: Figures,
 }
 
@@ -95,7 +101,9 @@ impl World {
             dropped: BTreeSet::new(),
             reads: BTreeMap::new(),
             next_value: 1,
+            after_change: 0,
             next_id: MEMBERS + 1,
+            strays: Vec::new(),
             figures: Figures::default(),
         };
         for id in 1..=MEMBERS {
@@ -161,7 +169,9 @@ impl World {
 
     /// All disks are lost for good but one, wherever the group is at that moment. Another group begins with what that one has,
     /// and awaits others under the names of the lost. Whatever this disk had counts as promised from now on.
-    pub fn begin_anew(&mut self) {
+    ///
+    /// Returns the lost members, running again as a world of their own: they were only believed to be gone.
+    pub fn begin_anew(&mut self) -> World {
         let seed = self.dice.next();
         self.ids().into_iter().for_each(|id| self.crash(id, Crash::Power { seed }));
         let survivor = self.members.iter().position(|member| !member.is_ghost && member.has_joined()).unwrap();
@@ -170,20 +180,30 @@ impl World {
         let lost = self.members.iter().filter(|member| !member.is_ghost).map(|member| member.name.clone());
         let awaited: Vec<(u64, String)> = (self.next_id..).step_by(2).zip(lost).collect();
         let newcomers = awaited.iter().map(|(id, name)| Member::empty(id + 1, name));
-        let first = self.next_id + 100;
+        let first = if self.plant == Plant::IdKept { survivor.id } else { self.next_id + 100 };
+        let members = std::mem::take(&mut self.members);
+        let (now, next_value) = (self.now, self.next_value + FORMER_VALUES);
+        let mut former = World { members, now, next_value, faults: false, ..World::new(self.seed, Plant::None) };
+        for id in former.ids() {
+            if former.member(id).has_joined() {
+                former.start(id);
+            }
+        }
         self.members = newcomers.chain([Member::anew(first, &survivor.name, &awaited, &state)]).collect();
-        self.next_id = first + 1;
+        self.next_id += 101;
+        self.strays.clear();
         (self.wires, self.cut, self.reads) = Default::default();
         (self.leaders, self.committed, self.dropped) = Default::default();
         (self.acked, self.highest_acked) = (state.values, state.applied);
         self.start(first);
+        former
     }
 
     pub fn member(&mut self, id: u64) -> &mut Member {
         self.members.iter_mut().find(|member| member.id == id).expect("it has not been forgotten")
     }
 
-    fn ids(&self) -> Vec<u64> {
+    pub fn ids(&self) -> Vec<u64> {
         self.members.iter().map(|member| member.id).collect()
     }
 
@@ -260,13 +280,18 @@ impl World {
     pub fn start(&mut self, id: u64) {
         let (seed, plant, now) = (self.seed, self.plant, self.now);
         let member = self.member(id);
+        if member.is_condemned {
+            return;
+        }
         member.start(seed, plant);
         member.running.as_mut().unwrap().last_tick = now;
     }
 
     fn misfortune(&mut self) {
         let id = self.any();
-        if self.dice.one_in(6_000) && !self.member(id).is_ghost && self.is_whole() {
+        // As for `cluster status`, a replacement is over once an entry behind it is committed.
+        let is_over = self.acked.last_key_value().is_some_and(|(value, _)| *value >= self.after_change);
+        if self.dice.one_in(6_000) && is_over && !self.member(id).is_ghost && self.is_whole() {
             let comes_back = self.dice.one_in(3);
             return self.replace(id, comes_back);
         }
@@ -447,6 +472,9 @@ impl World {
 
     fn check(&mut self, id: u64, outputs: &Outputs) {
         for committed in &outputs.committed {
+            if committed.members.is_some() && !self.committed.contains_key(&committed.index) {
+                self.after_change = self.next_value;
+            }
             let entry = (committed.term, committed.data.clone());
             let known = self.committed.entry(committed.index).or_insert_with(|| entry.clone());
             assert_eq!(*known, entry, "committed entry {} changed", committed.index);
@@ -470,9 +498,13 @@ impl World {
 
     fn send(&mut self, from: u64, parcels: Vec<Parcel>) {
         for parcel in parcels {
-            let to = match &parcel {
-                Parcel::Message(message) | Parcel::Snapshot(message, _) => message.to,
-            };
+            let (Parcel::Message(message) | Parcel::Snapshot(message, _)) = &parcel;
+            let to = message.to;
+            if self.members.iter().all(|member| member.id != to) {
+                let known = &self.member(from).running.as_ref().unwrap().replica.configuration().members;
+                let name = known.iter().find(|member| member.id == to).map(|member| member.name.clone());
+                self.strays.extend(name.map(|name| (name, message.clone())));
+            }
             let slow = self.faults && self.dice.one_in(100);
             let delay = 1 + self.dice.below(if slow { 300 } else { 5 });
             let now = self.now;

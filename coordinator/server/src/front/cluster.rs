@@ -11,6 +11,7 @@ use proto::internal::{
     GetMemberStatusRequest, MarkRequest, call_request, call_response, relay_service_client::RelayServiceClient,
 };
 use proto::v1::{cluster_service_server::ClusterService, *};
+use replication::Configuration;
 use tokio::{
     sync::mpsc,
     time::{Instant, timeout},
@@ -45,6 +46,7 @@ impl ClusterService for Front {
     ) -> Result<Response<ClusterStatus>, Status> {
         self.check_caller(request.extensions()).await?;
         let running = self.running()?;
+        let settled = running.roster().configuration();
         let mark = mark(&running).await;
         let own = running.own_status(mark.unwrap_or(0)).await?;
         // Without a leader: the newest digest that this member knows, of all.
@@ -54,6 +56,7 @@ impl ClusterService for Front {
         let mut members = join_all(members).await;
         let leadership = *running.leadership().borrow();
         for member in &mut members {
+            member.state = state(&settled, member.id).to_owned();
             if member.digest_index != index || index == 0 {
                 (member.digest_index, member.digest) = (index, String::new());
             }
@@ -251,15 +254,16 @@ pub async fn mark(running: &Running) -> Option<u64> {
     tokio::time::timeout_at(deadline, asked).await.ok().flatten()
 }
 
-/// What a disk is among the members, in a word.
-fn state(running: &Running, id: u64) -> &'static str {
-    let members = running.roster().configuration();
-    if members.voters.contains(&id) {
+/// What a disk is among the members, in a word. `members` are those from before a mark was committed: that entry has put
+/// them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
+fn state(members: &Configuration, id: u64) -> &'static str {
+    let (votes, voted) = (members.voters.contains(&id), members.voters_outgoing.contains(&id));
+    if votes && (voted || members.voters_outgoing.is_empty()) {
         "voter"
-    } else if members.removed.contains(&id) {
+    } else if voted || members.removed.contains(&id) {
         "removed"
     } else {
-        // It gets the log, or is awaited.
+        // It is awaited, gets the log, or the change that gives it a vote isn't over.
         "joining"
     }
 }
@@ -270,17 +274,12 @@ async fn member_status(running: &Running, member: &Member, index: u64, own: &Mem
         name: member.name.clone(),
         address: member.address.clone(),
         role: "follower".to_owned(),
-        state: state(running, member.id).to_owned(),
         version: member.version.clone(),
         zone: member.zone.clone(),
         ..MemberStatus::default()
     };
-    let with = |status: MemberStatus| MemberStatus {
-        name: known.name.clone(),
-        address: known.address.clone(),
-        state: known.state.clone(),
-        ..status
-    };
+    let with =
+        |status: MemberStatus| MemberStatus { name: known.name.clone(), address: known.address.clone(), ..status };
     if member.id == running.id() {
         return with(own.clone());
     }

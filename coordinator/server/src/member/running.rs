@@ -240,6 +240,16 @@ impl Running {
         use v1::change_members_request::Change;
         let (change, name) = (request.change(), request.member);
         let is_known = self.members().iter().any(|member| member.name == name);
+        if matches!(change, Change::Replace | Change::Remove) && name == self.name_of(self.id()) {
+            if self.roster().configuration().voters.len() == 1 {
+                let message = format!("`{name}` is the only coordinator with a vote");
+                let hint = "let two others in first, with `millgrid cluster add`";
+                return Err(status::refused(Code::FailedPrecondition, "NO_MAJORITY", &message, hint, "member"));
+            }
+            // A leader can't take itself out: the caller's next try reaches its successor.
+            self.begin_transfer("").map_err(|refused| status::from_refusal(&refused))?;
+            return Err(crate::peers::refused(&Unchanged::NotLeading));
+        }
         let unchanged = match change {
             Change::Add if is_known => Err(Unchanged::NameInUse { name: name.clone() }),
             Change::Replace | Change::Remove if !is_known => Err(Unchanged::Unknown { name: name.clone() }),
