@@ -17,6 +17,17 @@ pub(crate) struct Ask {
     /// Of each attempt; 0: none.
     pub time_limit_ms: u64,
     pub has_outputs: bool,
+    /// The job's: some workers serve one queue alone.
+    pub queue: Box<str>,
+}
+
+/// What keeps tasks from a worker.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) enum Unmet<'a> {
+    /// The first constraint that it doesn't meet.
+    Constraint(&'a Constraint),
+    /// It serves another queue.
+    Queue,
 }
 
 /// A label that a worker must have, or better has.
@@ -31,6 +42,8 @@ pub(crate) struct Constraint {
 
 /// The label by which a pool is asked for.
 const POOL: &str = "pool";
+/// A worker with this label gets tasks of that queue and of no other.
+pub const QUEUE_LABEL: &str = "millgrid/queue";
 
 impl Ask {
     /// What a task needs by default.
@@ -44,9 +57,11 @@ impl Ask {
         Self { shapes: self.shapes.iter().map(grow).collect(), ..self.clone() }
     }
 
-    /// The first constraint that a worker doesn't meet.
-    pub fn unmet(&self, about: &About) -> Option<&Constraint> {
-        self.constraints.iter().find(|one| !one.preferred && !one.holds(about))
+    /// Why a worker is none for these tasks, whatever room it has.
+    pub fn unmet(&self, about: &About) -> Option<Unmet<'_>> {
+        let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
+        let of_another = about.labels.get(QUEUE_LABEL).is_some_and(|queue| **queue != *self.queue);
+        constraint.map(Unmet::Constraint).or(of_another.then_some(Unmet::Queue))
     }
 
     /// How many of its preferences a worker meets.

@@ -41,6 +41,7 @@ mod view;
 
 pub use access::{Revocations, Sight, TOKEN, token_id};
 pub use apply::{Given, Interrupted, NAME_TAKEN, name_of, request_of};
+pub use ask::QUEUE_LABEL;
 pub use check::Violation;
 pub use explain::Pool;
 pub use history::{Archive, Detail, Segment, Segments};

@@ -41,6 +41,8 @@ pub const PROOF_RULES: u32 = 3;
 pub(crate) const BRACES_RULES: u32 = 3;
 /// The first version that knows who may do what.
 pub const ACCESS_RULES: u32 = 4;
+/// The first version that knows workers that serve one queue alone.
+pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 /// The first version that knows what one owner may have in a queue.
 pub(crate) const QUOTA_RULES: u32 = 5;
 /// The first version that knows pools whose machines come and go.

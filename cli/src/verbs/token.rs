@@ -33,7 +33,7 @@ enum Verb {
         /// The pool that its workers belong to [default: local]
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
-        /// The queue in which people have that role; all by default
+        /// The queue in which people have that role, or that alone workers serve; all by default
         #[arg(long, value_name = "QUEUE")]
         queue: Option<String>,
         /// How many machines or people come in by it; any number by default
@@ -95,9 +95,6 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     match args.verb {
         Verb::Create { role, pool, queue, uses, expires, description } => {
             let is_worker = role == TokenRole::Worker;
-            if is_worker && queue.is_some() {
-                return Err(Failure::usage("queue", "workers have a pool, not a queue").hint("give `--pool`"));
-            }
             if !is_worker && pool.is_some() {
                 return Err(
                     Failure::usage("pool", "only workers have a pool").hint("give `--queue`, or `--role worker`")

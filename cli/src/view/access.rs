@@ -137,7 +137,10 @@ impl Row for Token {
         let mut cells = vec![
             self.id.clone(),
             self.role.clone(),
-            or_dash(self.pool.as_ref().or(self.queue.as_ref())),
+            match (&self.pool, &self.queue) {
+                (Some(pool), Some(queue)) => format!("{pool}, queue {queue}"),
+                (pool, queue) => or_dash(pool.as_ref().or(queue.as_ref())),
+            },
             self.uses_left.map_or("any".to_owned(), |left| left.to_string()),
             from_now(self.expire_time),
             or_dash(self.description.clone()),

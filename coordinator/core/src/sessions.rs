@@ -108,6 +108,8 @@ enum Stream {
         worker: String,
         /// That its certificate says; empty: the worker says it.
         pool: String,
+        /// The only queue that its certificate lets it serve.
+        queue: Option<String>,
     },
     /// A session is being opened or taken up.
     Opening {
@@ -219,19 +221,21 @@ impl Sessions {
     pub(crate) fn connected(&mut self, Asker { call, caller, .. }: Asker, certificate_expire_s: i64) {
         let shown = Shown { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
         self.certificates.insert(call, shown);
-        let pool = caller.grant.map(|grant| grant.pool).unwrap_or_default();
-        self.streams.insert(call, Stream::New { worker: caller.name, pool });
+        let grant = caller.grant.unwrap_or_default();
+        let queue = grant.roles.into_iter().next().map(|bound| bound.queue);
+        self.streams.insert(call, Stream::New { worker: caller.name, pool: grant.pool, queue });
     }
 
     /// A worker's stream has sent a message that isn't for another part of the core.
     pub(crate) fn message(&mut self, desk: &mut Desk, call: CallId, message: Option<worker_message::Message>) {
         let Some(stream) = self.streams.get(&call) else { return };
         match (stream, message) {
-            (Stream::New { worker, pool }, Some(worker_message::Message::Open(mut open))) => {
+            (Stream::New { worker, pool, queue }, Some(worker_message::Message::Open(mut open))) => {
                 let worker = worker.clone();
                 if !pool.is_empty() {
                     open.pool.clone_from(pool);
                 }
+                open.labels.extend(queue.clone().map(|queue| (scheduler::QUEUE_LABEL.to_owned(), queue)));
                 self.open_stream(desk, call, worker, open);
             }
             (Stream::Attached { session }, Some(worker_message::Message::Renew(renew))) => {

@@ -13,6 +13,7 @@ use crate::{
     Code, Outcome, Rejection, State,
     access::{Revocation, TOKEN, Token, token_id},
     limits,
+    rules::QUEUE_WORKER_RULES,
 };
 
 impl State {
@@ -25,6 +26,7 @@ impl State {
         }
         match (create.pool.is_empty(), create.role()) {
             (false, UserRole::Unspecified) if create.queue.is_empty() => {}
+            (false, UserRole::Unspecified) if self.rules >= QUEUE_WORKER_RULES => check_queue(self, &create.queue)?,
             (true, role) => check_role(self, role, &create.queue)?,
             (false, _) => {
                 return Err(Rejection::invalid("role", "a token is for workers of a pool, or for people with a role")
@@ -167,13 +169,19 @@ fn check_role(state: &State, role: UserRole, queue: &str) -> Result<(), Rejectio
         return Err(Rejection::invalid("role", "no role is named")
             .hint("there are `viewer`, `submitter`, `operator` and `admin`"));
     }
-    if !queue.is_empty() && !state.queues.contains_key(queue) {
-        return Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "queue", format!("there is no queue `{queue}`"))
-            .hint("list them with `millgrid queue ls`"));
-    }
+    check_queue(state, queue)?;
     if role == UserRole::Admin && !queue.is_empty() {
         return Err(Rejection::invalid("queue", "an admin is one in all queues")
             .hint("leave the queue out, or make them its `operator`"));
+    }
+    Ok(())
+}
+
+/// Refuses a queue that is named and doesn't exist.
+fn check_queue(state: &State, queue: &str) -> Result<(), Rejection> {
+    if !queue.is_empty() && !state.queues.contains_key(queue) {
+        return Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "queue", format!("there is no queue `{queue}`"))
+            .hint("list them with `millgrid queue ls`"));
     }
     Ok(())
 }

@@ -8,12 +8,13 @@ use proto::{
 use super::Step;
 use crate::{
     Event, Outcome, Rejection, State,
-    ask::Ask,
+    ask::{Ask, Unmet},
     indexes::Indexes,
     job::{Job, Lease, Phase, Place, Record},
     licenses::Licenses,
     limits,
     queue::Queue,
+    rules::QUEUE_WORKER_RULES,
     session::Session,
     shape::Shape,
 };
@@ -44,6 +45,7 @@ impl Step<'_> {
 
     fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
+        let binds_queues = self.state.rules >= QUEUE_WORKER_RULES;
         let State { jobs, sessions, queues, licenses, indexes, index, time_ms, wall_ms, half_life_ms, .. } =
             &mut *self.state;
         if !jobs.get(run.job_id).is_some_and(Job::startable) {
@@ -53,7 +55,8 @@ impl Step<'_> {
         let job = jobs.get_mut(run.job_id).expect("it was found");
         let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
         let ask = job.terms.ask.clone();
-        if ask.unmet(&session.about).is_some() || run.alternative as usize >= ask.shapes.len() {
+        let unmet = ask.unmet(&session.about).filter(|unmet| binds_queues || *unmet != Unmet::Queue);
+        if unmet.is_some() || run.alternative as usize >= ask.shapes.len() {
             return 0;
         }
         if queue.paused || (ask.has_outputs && indexes.unpublished >= limits::UNPUBLISHED as u64) {

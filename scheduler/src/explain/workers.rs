@@ -7,7 +7,7 @@ use proto::v1::{Reason, WaitReason};
 use super::{Pool, feasible, reason};
 use crate::{
     State,
-    ask::Ask,
+    ask::{Ask, Unmet},
     queue::Reservation,
     session::Session,
     shape::{Resource, Shape},
@@ -25,6 +25,8 @@ enum Obstacle {
     Silent,
     /// A label that it must have.
     Constraint(String),
+    /// It serves another queue alone.
+    OtherQueue,
     /// It has room, which is kept for this job.
     Kept(u64),
     Lacking(Vec<Resource>),
@@ -47,8 +49,10 @@ impl State {
         if session.silent_since_ms.is_some() {
             return Obstacle::Silent;
         }
-        if let Some(constraint) = ask.unmet(&session.about) {
-            return Obstacle::Constraint(constraint.describe());
+        match ask.unmet(&session.about) {
+            Some(Unmet::Constraint(constraint)) => return Obstacle::Constraint(constraint.describe()),
+            Some(Unmet::Queue) => return Obstacle::OtherQueue,
+            None => {}
         }
         let free = session.free();
         if !ask.shapes.iter().any(|shape| shape.fits(&free)) {
@@ -91,6 +95,7 @@ impl State {
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
         let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
         let (mut draining, mut cordoned, mut quarantined, mut silent) = (0, 0, 0, 0);
+        let mut of_others = 0;
         let mut full: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
             match self.obstacle(id, session, reservations.get(number).copied(), ask) {
@@ -101,6 +106,7 @@ impl State {
                 Obstacle::DiskFull(disk) => full = (full.0 + 1, disk),
                 Obstacle::Silent => silent += 1,
                 Obstacle::Constraint(text) => *constraints.entry(text).or_default() += 1,
+                Obstacle::OtherQueue => of_others += 1,
                 Obstacle::Kept(job) => *kept.entry(job).or_default() += 1,
                 Obstacle::Lacking(resources) => {
                     for resource in resources {
@@ -126,6 +132,10 @@ impl State {
         for (text, workers) in constraints {
             let detail = format!("{}: not {text}", of(workers));
             reasons.push(reason(WaitReason::Constraint, workers, detail, "add such workers, or submit it without"));
+        }
+        if of_others > 0 {
+            let detail = format!("{}: for another queue alone", of(of_others));
+            reasons.push(reason(WaitReason::Constraint, of_others, detail, "add workers that serve this queue"));
         }
         for (job, workers) in kept {
             let detail = format!("{}: room is kept there for job {job}, which comes before it", of(workers));

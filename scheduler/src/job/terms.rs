@@ -85,6 +85,7 @@ macro_rules! asked {
                     licenses: self.licenses.iter().map(|(name, count)| (name.as_str().into(), *count)).collect(),
                     time_limit_ms: self.time_limit_ms,
                     has_outputs: self.has_outputs,
+                    queue: if self.queue.is_empty() { crate::queue::DEFAULT } else { &self.queue }.into(),
                 }
             }
 
