@@ -4,7 +4,10 @@ use bytes::Bytes;
 use coordinator_core::{CallId, Core, Input, Output, Settings, allows};
 use prost::Message;
 use proto::{
-    internal::{CallRequest, Caller, WorkerConnect, call_request::Request, call_response::Response},
+    internal::{
+        AdmitRequest, CallRequest, Caller, WorkerConnect, admit_request::Proof, call_request::Request,
+        call_response::Response,
+    },
     v1::{
         self, Capacity, IndexRange, JobSpec, Role, SubmitJobRequest, TaskArray, WorkerMessage, coordinator_message,
         worker_message,
@@ -163,4 +166,16 @@ pub(crate) fn worker_seeds() -> Vec<Vec<u8>> {
     ];
     let encoded = messages.map(|message| WorkerMessage { message: Some(message) }.encode_length_delimited_to_vec());
     encoded.iter().cloned().chain([encoded.concat()]).collect()
+}
+
+/// A coordinator asks the leader to admit a stranger by the hash of a secret, in a grid that has no token.
+pub(crate) fn guess_token(secret_hash: Bytes, key_hash: Bytes) {
+    let mut grid = Grid::new();
+    while grid.core.state().rules_version() < scheduler::NEWEST_RULES {
+        grid.tell(Input::Tick);
+        grid.go_on();
+    }
+    let before = grid.index;
+    grid.open(Role::Coordinator, Request::Admit(AdmitRequest { proof: Some(Proof::Token(secret_hash)), key_hash }));
+    assert_eq!(grid.index, before, "a guess makes no entry");
 }

@@ -4,6 +4,7 @@
 //! this crate run each for a moment without that.
 
 mod calls;
+mod door;
 mod globs;
 mod keeper;
 mod logs;
@@ -22,9 +23,10 @@ pub struct Target {
 }
 
 /// All of them.
-pub const TARGETS: [Target; 7] = [
+pub const TARGETS: [Target; 8] = [
     Target { name: "calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "workers", run: calls::worker, seeds: calls::worker_seeds },
+    Target { name: "door", run: door::run, seeds: door::seeds },
     Target { name: "ranges", run: ranges::run, seeds: ranges::seeds },
     Target { name: "placeholders", run: texts::run, seeds: texts::seeds },
     Target { name: "globs", run: globs::run, seeds: globs::seeds },

@@ -41,6 +41,11 @@ fn messages_of_workers() {
 }
 
 #[test]
+fn what_strangers_send() {
+    try_for_a_moment("door");
+}
+
+#[test]
 fn ranges_and_selections() {
     try_for_a_moment("ranges");
 }

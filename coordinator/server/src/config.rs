@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use coordinator_door::proxy::Subnet;
 use scheduler::Pool;
 
 use crate::issuing::{aws, oidc};
@@ -35,6 +36,8 @@ pub struct Config {
     pub http_listen: SocketAddr,
     /// Where `/livez` and `/readyz` are served to whoever asks; absent: at [`HEALTH`], if that is free.
     pub health_listen: Option<SocketAddr>,
+    /// Where the load balancers are whose header of the PROXY protocol is believed.
+    pub proxy_subnets: Vec<Subnet>,
     /// The URL by which clients and workers reach this member.
     pub address: String,
     /// `host:port` by which the other members reach this one.
@@ -144,6 +147,7 @@ impl fmt::Debug for Config {
             .field("peer_listen", &self.peer_listen)
             .field("http_listen", &self.http_listen)
             .field("health_listen", &self.health_listen)
+            .field("proxy_subnets", &self.proxy_subnets)
             .field("address", &self.address)
             .field("peer_address", &self.peer_address)
             .field("join", &self.join)

@@ -12,6 +12,7 @@ use tokio::{
 use tracing::warn;
 
 use crate::{
+    balancer,
     http::{readiness, text},
     member::Member,
     places::Places,
@@ -28,7 +29,7 @@ const LIFE: Duration = Duration::from_secs(60);
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
     let places = Places::new(CONNECTIONS);
     loop {
-        let (stream, address) = match listener.accept().await {
+        let (mut stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 // Out of file descriptors, most likely: without a pause this would spin until one is free.
@@ -40,6 +41,10 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
         let Some(place) = places.take(&address.ip()) else { continue };
         let member = Arc::clone(&member);
         tokio::spawn(async move {
+            // A load balancer that sends the header sends it with its health checks, too.
+            if balancer::caller(&mut stream, address, &member.config().proxy_subnets).await.is_err() {
+                return;
+            }
             let service = service_fn(|request| {
                 let answer = answer(&member, &request);
                 async { Ok::<_, Infallible>(answer) }

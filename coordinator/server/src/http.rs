@@ -63,7 +63,7 @@ fn answer(member: &Member, request: &Request<Incoming>) -> Response<Full<Bytes>>
             _ => text(StatusCode::SERVICE_UNAVAILABLE, "not leading\n"),
         },
         "/metrics" => {
-            let body = member.metrics().render(member.running().ok().as_deref());
+            let body = member.metrics().render(member);
             let mut response = Response::new(Full::new(Bytes::from(body)));
             response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(OPENMETRICS));
             response

@@ -2,10 +2,10 @@
 
 pub mod aws;
 pub mod oidc;
-pub mod proven;
 
 use std::{fs, path::Path, time::Duration};
 
+pub use coordinator_door::proven;
 use proto::{
     Timestamp, grant,
     internal::{Caller, Grant},
@@ -24,7 +24,8 @@ use crate::{
     member::random,
 };
 
-/// A certificate is good from a little earlier on, for machines whose clocks are behind.
+/// A certificate is good from a little earlier on, for machines whose clocks are behind: by this, or by a tenth of its
+/// life if that is less. Holders count the two thirds after which they renew from that beginning.
 const BACKDATED_S: i64 = 300;
 
 /// What signs, and for how long.
@@ -105,7 +106,8 @@ impl Issuer {
         params.use_authority_key_identifier_extension = true;
         params.serial_number = Some(SerialNumber::from(random() >> 1));
         let epoch = date_time_ymd(1970, 1, 1);
-        params.not_before = epoch + Duration::from_secs((now_s - BACKDATED_S).max(0) as u64);
+        let backdated_s = BACKDATED_S.min(self.life.as_secs() as i64 / 10);
+        params.not_before = epoch + Duration::from_secs((now_s - backdated_s).max(0) as u64);
         params.not_after = epoch + Duration::from_secs(end_s as u64);
         let certificate = params.signed_by(&key, &self.authority).map_err(NotIssued::Certificate)?;
         Ok(IssuedCertificate {

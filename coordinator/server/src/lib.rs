@@ -15,7 +15,6 @@ pub mod anew;
 pub mod backups;
 pub mod config;
 pub mod ending;
-pub mod identity;
 pub mod issuing;
 pub mod member;
 pub mod permissions;
@@ -26,6 +25,7 @@ pub mod tls;
 
 mod accounts;
 mod audit;
+mod balancer;
 mod bucket;
 mod calls;
 mod channels;
@@ -52,4 +52,5 @@ mod roster;
 mod routes;
 mod threads;
 
+pub use coordinator_door::identity;
 pub use metrics::Metrics;

@@ -1,8 +1,8 @@
 //! Accepting connections: TLS first, then a first word, each within a time, up to a number. Whatever else arrives on a
 //! port closes that connection and nothing else.
 //!
-//! Who has shown a certificate may have no more connections than are then left free, and no address more handshakes: a
-//! load balancer in front changes nothing of that, since a certificate is seen through it.
+//! Who has shown a certificate may have no more connections than are then left free, and no address more handshakes.
+//! Behind a load balancer the address is the one that the balancer names.
 
 use std::{
     convert::Infallible,
@@ -15,8 +15,8 @@ use std::{
     time::Duration,
 };
 
+use coordinator_door::proxy::Subnet;
 use proto::v1::Role;
-use rustls::ServerConfig;
 use scheduler::Revocations;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -30,10 +30,10 @@ use tracing::{debug, warn};
 
 use crate::{
     accounts::{Account, Accounts},
-    clock,
+    balancer, clock,
     identity::{Identity, Unidentified, identify},
     places::{Place, Places},
-    tls::Authorities,
+    tls::{Port, Tls},
 };
 
 /// A peer that hasn't finished its handshake by then is dropped.
@@ -82,9 +82,11 @@ pub struct Terms {
     pub first_bytes: usize,
     /// What callers have here.
     pub accounts: Accounts,
-    /// Who has signed what they show.
-    pub authorities: Authorities,
-    /// What of that isn't believed any more.
+    /// Which port it is.
+    pub port: Port,
+    /// Where the load balancers in front of it are.
+    pub balancers: Arc<[Subnet]>,
+    /// Certificates that aren't believed any more.
     pub revoked: watch::Receiver<Revocations>,
 }
 
@@ -102,13 +104,13 @@ pub struct Peer {
 }
 
 /// Serves `tcp` until the receiver is dropped.
-pub fn accept(tcp: TcpListener, tls: Arc<ServerConfig>, terms: Terms) -> mpsc::Receiver<Connection> {
+pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<Connection> {
     let (sender, receiver) = mpsc::channel(64);
-    tokio::spawn(accept_loop(tcp, TlsAcceptor::from(tls), terms, sender));
+    tokio::spawn(accept_loop(tcp, tls, terms, sender));
     receiver
 }
 
-async fn accept_loop(tcp: TcpListener, tls: TlsAcceptor, terms: Terms, sender: mpsc::Sender<Connection>) {
+async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc::Sender<Connection>) {
     let (handshakes, places) = (Places::new(terms.most), Places::new(terms.most));
     let strangers = Places::new(terms.most.div_ceil(STRANGERS));
     loop {
@@ -116,7 +118,7 @@ async fn accept_loop(tcp: TcpListener, tls: TlsAcceptor, terms: Terms, sender: m
             accepted = tcp.accept() => accepted,
             () = sender.closed() => return,
         };
-        let (stream, address) = match accepted {
+        let (mut stream, address) = match accepted {
             Ok(accepted) => accepted,
             Err(error) => {
                 // Out of file descriptors, most likely: without a pause this would spin until one is free.
@@ -125,19 +127,23 @@ async fn accept_loop(tcp: TcpListener, tls: TlsAcceptor, terms: Terms, sender: m
                 continue;
             }
         };
-        let Some(shaking) = handshakes.take(&address.ip()) else {
-            debug!(%address, "connection refused: too many handshakes are under way");
-            continue;
-        };
+        let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
         let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
-        let (places, strangers) = (places.clone(), strangers.clone());
+        let (handshakes, places, strangers) = (handshakes.clone(), places.clone(), strangers.clone());
         tokio::spawn(async move {
-            match timeout(HANDSHAKE_TIMEOUT, handshake(stream, &tls)).await {
+            let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
+                Ok(caller) => caller,
+                Err(error) => return debug!(%address, %error, "the load balancer named no caller"),
+            };
+            // From here on the handshake counts against the caller, not against a balancer that all share.
+            drop(arriving);
+            let Some(shaking) = begin_handshake(&handshakes, address) else { return };
+            match timeout(HANDSHAKE_TIMEOUT, handshake(stream, &tls.acceptor(terms.port))).await {
                 Ok(Ok(stream)) => {
                     let certificates = stream.get_ref().1.peer_certificates();
                     let certificate = certificates.and_then(|chain| chain.first());
-                    let by_hand = || certificate.is_some_and(|certificate| terms.authorities.signed(certificate));
-                    let identity = identify(certificate).and_then(|identity| {
+                    let by_hand = || certificate.is_some_and(|certificate| tls.is_signed_by_root(certificate));
+                    let identity = identify(certificate.map(AsRef::as_ref)).and_then(|identity| {
                         let identity = Identity { address: address.ip().to_string(), ..identity };
                         match identity {
                             identity if identity.is_revoked(&terms.revoked.borrow()) => Err(Unidentified::Revoked),
@@ -180,8 +186,16 @@ async fn accept_loop(tcp: TcpListener, tls: TlsAcceptor, terms: Terms, sender: m
     }
 }
 
-/// Whose an address is: of IPv6 everybody has 2^64 at least.
-fn network(address: IpAddr) -> IpAddr {
+fn begin_handshake(handshakes: &Places<IpAddr>, address: SocketAddr) -> Option<Place<IpAddr>> {
+    let place = handshakes.take(&network(address.ip()));
+    if place.is_none() {
+        debug!(%address, "connection refused: too many handshakes are under way");
+    }
+    place
+}
+
+/// What bounds per address count by: an IPv4 address, or the /64 of an IPv6 address, all of which one caller may have.
+pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
         address => address,
@@ -235,7 +249,8 @@ impl Connected for Connection {
 impl AsyncRead for Connection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
-        if Pin::new(&mut this.over).poll(cx).is_ready() {
+        // The receiver panics when it is polled after its end.
+        if this.over.is_terminated() || Pin::new(&mut this.over).poll(cx).is_ready() {
             return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate is over")));
         }
         let before = buffer.filled().len();

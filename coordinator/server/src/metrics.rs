@@ -7,11 +7,11 @@ use std::{
 
 use prometheus_client::{
     encoding::text::encode,
-    metrics::{counter::Counter, gauge::Gauge, histogram::Histogram},
+    metrics::{counter::Counter, family::Family, gauge::Gauge, histogram::Histogram},
     registry::{Registry, Unit},
 };
 
-use crate::member::Running;
+use crate::member::{Member, Running};
 
 /// The measurements of one process.
 pub struct Metrics {
@@ -19,6 +19,7 @@ pub struct Metrics {
     log_sync: Histogram,
     snapshot: Histogram,
     snapshot_pause: Gauge<f64, AtomicU64>,
+    expiries: Family<[(&'static str, &'static str); 1], Gauge>,
     scraped: Vec<Scraped>,
 }
 
@@ -101,6 +102,9 @@ impl Default for Metrics {
             Unit::Seconds,
             snapshot_pause.clone(),
         );
+        let expiries = Family::default();
+        let help = "When a certificate of this coordinator ends; 0 if it can't be read";
+        registry.register_with_unit("certificate_expiry_timestamp", help, Unit::Seconds, expiries.clone());
         let mut scraped = Vec::new();
         for (name, help, value) in GAUGES {
             let gauge = Gauge::default();
@@ -112,7 +116,7 @@ impl Default for Metrics {
             registry.register(*name, *help, counter.clone());
             scraped.push(Scraped::Counter(counter, *value));
         }
-        Self { registry: Mutex::new(registry), log_sync, snapshot, snapshot_pause, scraped }
+        Self { registry: Mutex::new(registry), log_sync, snapshot, snapshot_pause, expiries, scraped }
     }
 }
 
@@ -133,8 +137,14 @@ impl Metrics {
     }
 
     /// The text that is scraped.
-    pub fn render(&self, running: Option<&Running>) -> String {
-        if let Some(running) = running {
+    pub fn render(&self, member: &Member) -> String {
+        let issuer =
+            member.issuer().transpose().map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
+        let others = [("coordinator", member.tls().expires_s()), ("root", member.tls().root_expires_s())];
+        for (certificate, expires_s) in others.into_iter().chain(issuer) {
+            self.expiries.get_or_create(&[("certificate", certificate)]).set(expires_s);
+        }
+        if let Ok(running) = &member.running() {
             for one in &self.scraped {
                 match one {
                     Scraped::Gauge(gauge, value) => {

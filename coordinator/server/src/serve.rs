@@ -33,6 +33,7 @@ use crate::{
     relay::Relays,
     routes::Routes,
     status::MESSAGE_BYTES,
+    tls::Port,
 };
 
 /// Bytes with which every HTTP/2 connection begins (RFC 9113, section 3.4). From then on it has to answer pings, which
@@ -103,17 +104,22 @@ impl Listeners {
     pub fn serve(self, member: Arc<Member>, ending: &Ending) -> Result<(), tonic_reflection::server::Error> {
         let tls = member.tls();
         let (most, accounts) = (member.config().max_connections, Accounts::default());
-        let terms = |first_bytes| Terms {
+        let terms = |port, first_bytes| Terms {
             most,
             first_bytes,
             accounts: accounts.clone(),
-            authorities: tls.authorities.clone(),
+            port,
+            balancers: if port == Port::Public {
+                member.config().proxy_subnets.as_slice().into()
+            } else {
+                Arc::default()
+            },
             revoked: member.revoked().subscribe(),
         };
-        let grpc = listener::accept(self.grpc, Arc::clone(&tls.public), terms(HTTP2_PREFACE));
-        let peer = listener::accept(self.peer, Arc::clone(&tls.peers), terms(HTTP2_PREFACE));
+        let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
+        let peer = listener::accept(self.peer, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
         // What follows the first byte of a request has a time of its own.
-        let web = listener::accept(self.http, Arc::clone(&tls.http), terms(1));
+        let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
         run(server(1 << 20, 4 << 20), public(&member)?, grpc, ending.clone());
         run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());
         if let Some(health) = self.health {

@@ -10,16 +10,14 @@ use std::{
 use proto::v1::Role;
 use rustls::{
     RootCertStore, ServerConfig,
-    crypto::CryptoProvider,
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
-    server::{
-        ClientCertVerifierBuilder, ClientHello, ResolvesServerCert, WebPkiClientVerifier, danger::ClientCertVerifier,
-    },
-    sign::CertifiedKey,
+    server::{ClientCertVerifierBuilder, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
 use tokio::time::{Instant, sleep};
+use tokio_rustls::TlsAcceptor;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity};
 use tracing::{error, info, warn};
+use x509_parser::parse_x509_certificate;
 
 use crate::{
     channels::Dials,
@@ -34,104 +32,112 @@ const SOON_S: i64 = 14 * 86_400;
 /// It is spoken of once in so long.
 const DAY: Duration = Duration::from_secs(86_400);
 /// Between two looks whether its files have changed.
-const LOOK: Duration = Duration::from_secs(10);
+const LOOK: Duration = Duration::from_secs(1);
 
-/// What this process shows to others and how it judges theirs.
-pub struct Tls {
-    /// For clients and workers; whoever has no certificate may ask for one.
-    pub public: Arc<ServerConfig>,
+/// What this process shows to others and how it judges theirs. Both follow the files, from one connection to the next.
+#[derive(Clone)]
+pub struct Tls(Arc<RwLock<Arc<Loaded>>>);
+
+/// A port that is served with TLS.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Port {
+    /// For clients and workers; a caller without a certificate may ask for one.
+    Public,
     /// For the other coordinators.
-    pub peers: Arc<ServerConfig>,
+    Peers,
     /// For HTTP.
-    pub http: Arc<ServerConfig>,
-    /// Who has signed what others show.
-    pub authorities: Authorities,
-    own: Arc<Own>,
+    Http,
 }
 
-/// The certificate of this process, which may be another one from one connection to the next.
-#[derive(Debug)]
-struct Own(RwLock<Shown>);
+/// The content of the three files.
+#[derive(PartialEq)]
+struct Pems {
+    ca: Vec<u8>,
+    cert: Vec<u8>,
+    key: Vec<u8>,
+}
 
-#[derive(Debug, Clone)]
-struct Shown {
-    served: Arc<CertifiedKey>,
+/// What was made of one reading of the files.
+struct Loaded {
+    pems: Pems,
+    public: TlsAcceptor,
+    peers: TlsAcceptor,
+    http: TlsAcceptor,
+    roots: Arc<dyn ClientCertVerifier>,
     dials: ClientTlsConfig,
     expires_s: i64,
-    /// Rises with each other certificate.
+    root_expires_s: i64,
+    /// Rises with each change of the files.
     edition: u64,
 }
 
-impl Own {
-    fn read(&self) -> Shown {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-}
-
-impl ResolvesServerCert for Own {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        Some(self.read().served)
-    }
-}
-
-/// The grid's own authorities.
-#[derive(Clone)]
-pub struct Authorities(Arc<dyn ClientCertVerifier>);
-
-impl fmt::Debug for Authorities {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Authorities")
-    }
-}
-
-impl Authorities {
-    /// Whether one of them signed this certificate itself, and no issuer in its name.
-    pub fn signed(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.0.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
-    }
-}
-
 impl Tls {
+    fn loaded(&self) -> Arc<Loaded> {
+        Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// For the next connection to a port.
+    pub fn acceptor(&self, port: Port) -> TlsAcceptor {
+        match port {
+            Port::Public => self.loaded().public.clone(),
+            Port::Peers => self.loaded().peers.clone(),
+            Port::Http => self.loaded().http.clone(),
+        }
+    }
+
+    /// Whether one of the grid's own authorities signed this certificate itself, and no issuer in its name.
+    pub fn is_signed_by_root(&self, certificate: &CertificateDer<'_>) -> bool {
+        self.loaded().roots.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
+    }
+
     /// For dialling other members: with the certificate of this moment.
     pub fn client(&self) -> ClientTlsConfig {
-        self.own.read().dials
+        self.loaded().dials.clone()
     }
 
-    /// The same for connections that are kept: with a number that rises when this member shows another certificate.
+    /// The same for connections that are kept: with a number that rises when the files have changed.
     pub fn dials(&self) -> Dials {
-        let own = Arc::clone(&self.own);
+        let tls = self.clone();
         Box::new(move || {
-            let Shown { edition, dials, .. } = own.read();
-            (edition, dials)
+            let loaded = tls.loaded();
+            (loaded.edition, loaded.dials.clone())
         })
     }
 
     /// When this member's certificate ends, in seconds since the Unix epoch.
     pub fn expires_s(&self) -> i64 {
-        self.own.read().expires_s
+        self.loaded().expires_s
     }
 
-    /// Shows another certificate once there is one in the files, for as long as the process lives. One that can't be used is
-    /// spoken of, and the one before stays.
+    /// When the first of the grid's own authorities ends, likewise.
+    pub fn root_expires_s(&self) -> i64 {
+        self.loaded().root_expires_s
+    }
+
+    /// Follows the files of certificate, key and authorities for as long as the process lives. Files that can't be used are
+    /// logged, and the former ones stay in use.
     pub async fn keep_fresh(self: Arc<Self>, config: Config) {
         let mut refused = String::new();
         let mut warned: Option<Instant> = None;
         loop {
             if warned.is_none_or(|warned| warned.elapsed() >= DAY) {
                 warned = Some(Instant::now());
-                warn_of_end(&config.cert, self.own.read().expires_s);
+                warn_of_end(&config.cert, self.expires_s());
                 if let (Some(cert), Ok(Some(issuer))) = (&config.issuer_cert, Issuer::load(&config)) {
                     warn_of_end(cert, issuer.expires_s());
                 }
             }
             sleep(LOOK).await;
-            let before = self.own.read();
-            match shown(&config, before.edition + 1) {
-                Ok(now) if now.served.cert != before.served.cert => {
-                    info!(expires = now.expires_s, "another certificate is in use from now on");
-                    *self.own.0.write().unwrap_or_else(PoisonError::into_inner) = now;
+            let before = self.loaded();
+            let changed = Pems::read(&config).and_then(|pems| {
+                (pems != before.pems).then(|| Loaded::new(&config, pems, before.edition + 1)).transpose()
+            });
+            match changed {
+                Ok(Some(now)) => {
+                    *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(now);
+                    info!(expires = self.expires_s(), "certificate and authorities were read again");
                 }
-                Ok(_) => refused.clear(),
+                Ok(None) => refused.clear(),
                 // Half of it may be written.
                 Err(invalid) if refused != invalid.to_string() => {
                     warn!(%invalid, "the certificate of before stays in use");
@@ -145,50 +151,56 @@ impl Tls {
 
 /// Reads the files that `config` names and makes sure that they are this member's.
 pub fn load(config: &Config) -> Result<Tls, Invalid> {
-    let mut roots = RootCertStore::empty();
-    for authority in certificates("ca", &config.ca)? {
-        roots.add(authority).map_err(|error| unusable("ca", &config.ca, &error))?;
+    Ok(Tls(Arc::new(RwLock::new(Arc::new(Loaded::new(config, Pems::read(config)?, 0)?)))))
+}
+
+impl Pems {
+    fn read(config: &Config) -> Result<Self, Invalid> {
+        Ok(Self { ca: read("ca", &config.ca)?, cert: read("cert", &config.cert)?, key: read("key", &config.key)? })
     }
-    let roots = Arc::new(roots);
-    let provider = provider();
-    let verifier = |with: fn(ClientCertVerifierBuilder) -> ClientCertVerifierBuilder| {
-        let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
-        with(builder).build().map_err(|error| unusable("ca", &config.ca, &error))
-    };
-    let own = Arc::new(Own(RwLock::new(shown(config, 0)?)));
-    let server = |verifier: Arc<dyn ClientCertVerifier>, protocol: &[u8]| {
-        let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
-            .with_safe_default_protocol_versions()
-            .map_err(|error| unusable("cert", &config.cert, &error))?;
-        let mut server = builder.with_client_cert_verifier(verifier).with_cert_resolver(own.clone());
-        server.alpn_protocols = vec![protocol.to_vec()];
-        Ok(Arc::new(server))
-    };
-    let demanding = verifier(|builder| builder)?;
-    Ok(Tls {
-        public: server(verifier(ClientCertVerifierBuilder::allow_unauthenticated)?, b"h2")?,
-        peers: server(demanding.clone(), b"h2")?,
-        http: server(demanding.clone(), b"http/1.1")?,
-        authorities: Authorities(demanding),
-        own,
-    })
 }
 
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
-
-/// What the files hold now.
-fn shown(config: &Config, edition: u64) -> Result<Shown, Invalid> {
-    let chain = certificates("cert", &config.cert)?;
-    let expires_s = own(config, &chain)?;
-    let key = PrivateKeyDer::from_pem_file(&config.key).map_err(|error| unusable("key", &config.key, &error))?;
-    let served =
-        CertifiedKey::from_der(chain, key, &provider()).map_err(|error| unusable("key", &config.key, &error))?;
-    let dials = ClientTlsConfig::new()
-        .ca_certificate(Certificate::from_pem(read("ca", &config.ca)?))
-        .identity(TonicIdentity::from_pem(read("cert", &config.cert)?, read("key", &config.key)?));
-    Ok(Shown { served: Arc::new(served), dials, expires_s, edition })
+impl Loaded {
+    fn new(config: &Config, pems: Pems, edition: u64) -> Result<Self, Invalid> {
+        let (mut roots, mut root_expires_s) = (RootCertStore::empty(), i64::MAX);
+        for authority in certificates("ca", &config.ca, &pems.ca)? {
+            let (_, parsed) = parse_x509_certificate(&authority).map_err(|error| unusable("ca", &config.ca, &error))?;
+            root_expires_s = root_expires_s.min(parsed.validity().not_after.timestamp());
+            roots.add(authority.clone()).map_err(|error| unusable("ca", &config.ca, &error))?;
+        }
+        let (roots, provider) = (Arc::new(roots), Arc::new(rustls::crypto::ring::default_provider()));
+        let verifier = |with: fn(ClientCertVerifierBuilder) -> ClientCertVerifierBuilder| {
+            let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
+            with(builder).build().map_err(|error| unusable("ca", &config.ca, &error))
+        };
+        let chain = certificates("cert", &config.cert, &pems.cert)?;
+        let expires_s = own(config, &chain)?;
+        let key = PrivateKeyDer::from_pem_slice(&pems.key).map_err(|error| unusable("key", &config.key, &error))?;
+        let server = |verifier: Arc<dyn ClientCertVerifier>, protocol: &[u8]| {
+            let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
+                .with_safe_default_protocol_versions()
+                .and_then(|builder| {
+                    builder.with_client_cert_verifier(verifier).with_single_cert(chain.clone(), key.clone_key())
+                })
+                .map_err(|error| unusable("key", &config.key, &error))?;
+            server.alpn_protocols = vec![protocol.to_vec()];
+            Ok(TlsAcceptor::from(Arc::new(server)))
+        };
+        let demanding = verifier(|builder| builder)?;
+        Ok(Self {
+            public: server(verifier(ClientCertVerifierBuilder::allow_unauthenticated)?, b"h2")?,
+            peers: server(demanding.clone(), b"h2")?,
+            http: server(demanding.clone(), b"http/1.1")?,
+            roots: demanding,
+            dials: ClientTlsConfig::new()
+                .ca_certificate(Certificate::from_pem(&pems.ca))
+                .identity(TonicIdentity::from_pem(&pems.cert, &pems.key)),
+            pems,
+            expires_s,
+            root_expires_s,
+            edition,
+        })
+    }
 }
 
 /// A certificate is renewed by hand, and forgotten easily.
@@ -204,7 +216,8 @@ fn warn_of_end(cert: &Path, expires_s: i64) {
 
 /// Makes sure that the certificate is this member's, and says when it ends.
 fn own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<i64, Invalid> {
-    let identity = identify(chain.first()).map_err(|error| unusable("cert", &config.cert, &error))?;
+    let identity =
+        identify(chain.first().map(AsRef::as_ref)).map_err(|error| unusable("cert", &config.cert, &error))?;
     if identity.role == Role::Coordinator && identity.name == config.name {
         return Ok(identity.expires_s);
     }
@@ -221,8 +234,8 @@ fn own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<i64, Invali
     })
 }
 
-fn certificates(field: &'static str, path: &Path) -> Result<Vec<CertificateDer<'static>>, Invalid> {
-    let read: Result<Vec<_>, _> = CertificateDer::pem_file_iter(path).and_then(|certificates| certificates.collect());
+fn certificates(field: &'static str, path: &Path, pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, Invalid> {
+    let read: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
     let certificates = read.map_err(|error| unusable(field, path, &error))?;
     if certificates.is_empty() { Err(unusable(field, path, &"no certificate in it")) } else { Ok(certificates) }
 }

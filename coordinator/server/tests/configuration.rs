@@ -77,7 +77,8 @@ fn a_mistake_elsewhere_is_told_with_its_key() {
         Some(("NAM", "c1")),
         &[],
         "unknown key `nam` in the environment variable MILLGRID_COORDINATOR_NAM; known are name, data_dir, listen, \
-         peer_listen, http_listen, health_listen, address, peer_address, join, bootstrap, replace_after, stop_pause, zone, ca, \
+         peer_listen, http_listen, health_listen, proxy_subnets, \
+         address, peer_address, join, bootstrap, replace_after, stop_pause, zone, ca, \
          cert, key, issuer_cert, issuer_key, certificate_life, oidc_issuer, oidc_alias, oidc_client_id, oidc_audience, \
          oidc_groups_claim, oidc_algorithms, aws_region, aws_sts_endpoint, aws_accounts, aws_role, election, grid_prefix, backup_interval, s3_endpoint, pool, fleet_command, max_connections, snapshot_commands, snapshot_mib, log_entries_kept, history_pause, \
          newest_rules, log, log_format",

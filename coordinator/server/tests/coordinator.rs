@@ -4,6 +4,8 @@
 
 #[path = "coordinator/bad_input.rs"]
 mod bad_input;
+#[path = "coordinator/balancer.rs"]
+mod balancer;
 #[path = "coordinator/bounds.rs"]
 mod bounds;
 #[path = "coordinator/cluster.rs"]

@@ -26,14 +26,28 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 21] = [
+const LAYERS: [Layer; 22] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic", "tonic-prost"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
     Layer { package: "coordinator-core", members: &["proto", "scheduler", "replication"], others: Others::Pure(&[]) },
     Layer {
+        package: "coordinator-door",
+        members: &["proto", "scheduler"],
+        others: Others::Not(&["tokio", "tonic", "hyper", "aws-config"]),
+    },
+    Layer {
         package: "coordinator",
-        members: &["proto", "scheduler", "replication", "coordinator-core", "fetch", "storage", "stored-logs"],
+        members: &[
+            "proto",
+            "scheduler",
+            "replication",
+            "coordinator-core",
+            "coordinator-door",
+            "fetch",
+            "storage",
+            "stored-logs",
+        ],
         others: Others::Not(&[]),
     },
     Layer { package: "worker-core", members: &["proto"], others: Others::Pure(&["globset"]) },
@@ -69,7 +83,15 @@ const LAYERS: [Layer; 21] = [
     Layer { package: "e2e", members: &["client", "proto"], others: Others::Not(&["tokio", "tonic", "raft"]) },
     Layer {
         package: "fuzz",
-        members: &["proto", "scheduler", "coordinator-core", "stored-logs", "worker-core", "worker-keeper"],
+        members: &[
+            "proto",
+            "scheduler",
+            "coordinator-core",
+            "coordinator-door",
+            "stored-logs",
+            "worker-core",
+            "worker-keeper",
+        ],
         others: Others::Not(&OUTSIDE),
     },
     // Its load program speaks to the grid as clients and workers do.

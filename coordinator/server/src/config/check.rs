@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
+use coordinator_door::proxy::Subnet;
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 
@@ -72,6 +73,7 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         peer_listen: socket("peer_listen", &keys.peer_listen)?,
         http_listen: socket("http_listen", &keys.http_listen)?,
         health_listen: keys.health_listen.map(|text| socket("health_listen", &text)).transpose()?,
+        proxy_subnets: subnets(&keys.proxy_subnets.unwrap_or_default())?,
         stop_pause: match keys.stop_pause {
             Some(text) => pause("stop_pause", &text)?,
             None if election == Election::Fast => Duration::from_millis(250),
@@ -117,6 +119,12 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
             other => return Err(word("log_format", other, "write `text` or `json`")),
         },
     })
+}
+
+fn subnets(text: &str) -> Result<Vec<Subnet>, Invalid> {
+    let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
+    let written = text.split(',').map(str::trim).filter(|one| !one.is_empty());
+    written.map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
 }
 
 fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Invalid> {

@@ -70,6 +70,10 @@ pub(super) struct Keys {
     /// Where load balancers ask for /livez and /readyz, over plain HTTP and without a certificate [default: 0.0.0.0:8071].
     #[arg(long, value_name = "IP:PORT")]
     pub health_listen: Option<String>,
+    /// Subnets of load balancers, which may name the caller by the PROXY protocol, version 2; nobody else is believed.
+    #[arg(long, value_name = "CIDR,...")]
+    #[serde(deserialize_with = "with_commas")]
+    pub proxy_subnets: Option<String>,
     /// The URL by which clients and workers reach this member.
     #[arg(long, value_name = "URL")]
     pub address: Option<String>,

@@ -22,7 +22,7 @@ use crate::{
         self, NotIssued,
         proven::{Proven, Refused},
     },
-    listener::Peer,
+    listener::{Peer, network},
     places::{Place, Places},
     status,
 };
@@ -52,7 +52,7 @@ impl Knocks {
     fn take(&self, extensions: &Extensions) -> Result<Place<IpAddr>, Status> {
         let address = extensions.get::<Peer>().map(|peer| peer.address.ip());
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
-        self.0.take(&address).ok_or_else(|| {
+        self.0.take(&network(address)).ok_or_else(|| {
             let message = format!("too many calls for certificates are under way from {address}");
             status::refused(Code::Unavailable, "TOO_MANY_CALLS", &message, "call again in a second", "")
         })
@@ -181,7 +181,9 @@ impl Front {
         }
         let source = format!("{}{}", scheduler::TOKEN, token.id);
         if !token.pool.is_empty() {
-            let grant = Grant { source, pool: token.pool, ..Grant::default() };
+            // A binding without a role names the only queue that the worker serves.
+            let bound = (!token.queue.is_empty()).then(|| RoleBinding { queue: token.queue, ..RoleBinding::default() });
+            let grant = Grant { source, pool: token.pool, roles: bound.into_iter().collect(), ..Grant::default() };
             let name = format!("{wished}-{}", &key_hash.to_hex()[..KEY_DIGITS]);
             return Ok(Caller { role: Role::Worker.into(), name, grant: Some(grant), ..Caller::default() });
         }

@@ -7,7 +7,6 @@
 
 mod callers;
 mod service;
-mod signed;
 mod used;
 
 use std::{
@@ -15,10 +14,11 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use coordinator_door::signed::Signed;
 use hyper::Uri;
 use proto::v1::issue_certificate_request::AwsProof;
 
-use self::{callers::Callers, service::Service, signed::Signed, used::Used};
+use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused};
 
 /// Until AWS STS has answered, its host found and a connection made.

@@ -32,6 +32,9 @@ async fn health_and_metrics_say_what_is_missing() {
         ("/leaderz", "503 Service Unavailable"),
         ("/metrics", "millgrid_log_sync_seconds_count 0"),
         ("/metrics", "millgrid_disk_low 0"),
+        // The certificates of these tests end with the year 4095.
+        ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="coordinator"} 67090118400"#),
+        ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="root"} 67090118400"#),
         ("/nothing", "404 Not Found"),
     ] {
         let answer = get(&authority, &node, path).await;

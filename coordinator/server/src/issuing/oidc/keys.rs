@@ -8,6 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use coordinator_door::id_token::refused;
 use fetch::{Failure, Service};
 use jsonwebtoken::{
     Algorithm, DecodingKey,
@@ -16,7 +17,6 @@ use jsonwebtoken::{
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use super::refused;
 use crate::issuing::proven::Refused;
 
 /// A provider has two or three at a time; more than this aren't looked at.

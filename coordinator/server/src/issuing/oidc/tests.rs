@@ -4,6 +4,8 @@
 
 use std::time::Duration;
 
+use coordinator_door::id_token::MOST_TOKEN_BYTES;
+use jsonwebtoken::get_current_timestamp;
 use serde_json::{Value, json};
 
 use super::*;
@@ -250,12 +252,11 @@ async fn a_provider_may_have_ci_alone() {
     let stand = Stand::start(&[&key]).await;
     let provider = Provider::new(Settings { client_id: String::new(), ..settings(&stand) }).unwrap();
     let ci = key.sign(&machine(&stand.issuer, json!({})));
-    assert!(provider.is_named_by(&ci) && provider.verify(&ci, BINDING).await.is_ok());
+    assert!(provider.verify(&ci, BINDING).await.is_ok());
     for changes in [json!({}), json!({ "aud": "" }), json!({ "aud": "", "azp": "" })] {
         let refused = provider.verify(&key.sign(&person(&stand.issuer, changes)), BINDING).await.unwrap_err();
         assert!(refused.message.contains("people don't come in"), "{refused}");
     }
-    assert!(!provider.is_named_by(&key.sign(&machine("https://example.org", json!({})))));
     let people = Provider::new(Settings { audience: None, ..settings(&stand) }).unwrap();
     let refused = people.verify(&ci, BINDING).await.unwrap_err();
     assert!(refused.message.contains("has no nonce"), "{refused}");

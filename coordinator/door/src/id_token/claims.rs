@@ -5,7 +5,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{SKEW_S, Settings, refused};
-use crate::issuing::proven::{Proven, Refused};
+use crate::proven::{Proven, Refused};
 
 /// People's tokens are exchanged at once: one that is older has been lying about.
 const OLDEST_S: u64 = 3_600;

@@ -1,10 +1,10 @@
-//! What a caller sends, taken apart, so that what goes out is written by the coordinator.
+//! A signed question to AWS STS, taken apart, so that the request that goes out is written by the coordinator.
 
 use std::time::{Duration, SystemTime};
 
 use proto::v1::issue_certificate_request::AwsProof;
 
-use super::Refused;
+use crate::proven::Refused;
 
 /// Between the caller's clock and this one, either way: as much as AWS allows.
 const MOST_AGE: Duration = Duration::from_secs(5 * 60);

@@ -5,7 +5,6 @@ use proto::{
     internal::{Caller, Grant},
     v1::Role,
 };
-use rustls::pki_types::CertificateDer;
 use scheduler::Revocations;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name};
 
@@ -96,8 +95,8 @@ pub enum Unidentified {
     Name,
 }
 
-/// Reads the identity that a verified certificate gives.
-pub fn identify(certificate: Option<&CertificateDer<'_>>) -> Result<Identity, Unidentified> {
+/// Reads the identity that a verified certificate (DER) gives.
+pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
     let certificate = certificate.ok_or(Unidentified::None)?;
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|_| Unidentified::Malformed)?;
     let subject = parsed.subject();

@@ -1,0 +1,142 @@
+//! Id tokens of OpenID Connect, checked against the keys of their provider.
+//!
+//! Two kinds of tokens are believed. One of *people* was issued to this grid's own client, and its `nonce` names the key
+//! that a certificate is wanted for: whoever steals it has no use for it. One of *CI* has no nonce, since no CI system
+//! lets jobs choose one; it must have been made for this grid alone, and lets its holder in while it is good.
+//!
+//! *Invariant*: a token that the provider made for somebody else is never believed, whoever it is about.
+
+use std::str::FromStr;
+
+pub use jsonwebtoken::Algorithm;
+use jsonwebtoken::{DecodingKey, Header, Validation, decode, decode_header, errors::ErrorKind, get_current_timestamp};
+
+use crate::proven::{Proven, Refused};
+
+mod claims;
+mod signature;
+
+/// An id token that has more bytes isn't read. Those with many groups have some thousand.
+pub const MOST_TOKEN_BYTES: usize = 16 << 10;
+
+/// Clocks may differ by this.
+const SKEW_S: u64 = 60;
+
+/// What the coordinators know of the provider.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// A short name for it, in front of its people's names: lower case letters, digits and `-`.
+    pub alias: String,
+    /// Exactly as its tokens have it.
+    pub issuer: String,
+    /// As whom people's command lines ask it for tokens; empty: it has no people, but CI alone.
+    pub client_id: String,
+    /// Of tokens without a nonce, as CI has them; absent: those are refused.
+    pub audience: Option<String>,
+    /// The claim that has the groups.
+    pub groups_claim: String,
+    /// What tokens may be signed with.
+    pub algorithms: Vec<Algorithm>,
+}
+
+impl Settings {
+    /// Where people's groups are, unless it is said.
+    pub const GROUPS_CLAIM: &str = "groups";
+    /// What providers sign with, unless it is said.
+    pub const ALGORITHMS: [Algorithm; 2] = [Algorithm::RS256, Algorithm::ES256];
+}
+
+/// Settings that can't be meant.
+#[derive(Debug, thiserror::Error)]
+#[error("{problem}")]
+pub struct Unusable {
+    /// Of [`Settings`].
+    pub field: &'static str,
+    /// What is wrong with it.
+    pub problem: String,
+}
+
+/// Reads the name of an algorithm that a provider may sign with: `RS256`, `ES256` and others. Those with a shared secret
+/// are none of them: whoever can check such a signature can make it.
+pub fn algorithm(name: &str) -> Option<Algorithm> {
+    Algorithm::from_str(name).ok().filter(|&algorithm| signature::is_known(algorithm))
+}
+
+impl Settings {
+    /// Refuses settings by which nobody, or anybody, could come in.
+    pub fn check(&self) -> Result<(), Unusable> {
+        let unusable = |field, problem: &str| Err(Unusable { field, problem: problem.to_owned() });
+        let plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
+        if !(1..=16).contains(&self.alias.len()) || !self.alias.chars().all(plain) {
+            return unusable("alias", "it has to be 1 to 16 lower case letters, digits and `-`");
+        }
+        if self.client_id.is_empty() && self.audience.is_none() {
+            return unusable("client_id", "without it, and without an audience for CI, nobody could come in");
+        }
+        if self.audience.as_ref().is_some_and(|audience| audience.is_empty() || *audience == self.client_id) {
+            return unusable("audience", "it has to be a name of its own, and not that of the client");
+        }
+        if self.algorithms.is_empty() || !self.algorithms.iter().all(|&one| signature::is_known(one)) {
+            return unusable("algorithms", "they have to be of those with a public key: RS256 or ES256, say");
+        }
+        Ok(())
+    }
+
+    /// The header of a token, which names the key to check it with. Its algorithm is one of those allowed.
+    pub fn read_header(&self, id_token: &str) -> Result<Header, Refused> {
+        signature::install();
+        if id_token.len() > MOST_TOKEN_BYTES {
+            let message = format!("the id token has {} bytes: at most {MOST_TOKEN_BYTES} are read", id_token.len());
+            return Err(refused(message, "have the provider leave out claims that the grid doesn't need"));
+        }
+        let header = decode_header(id_token).map_err(|error| self.not_good(error.kind()))?;
+        if !self.algorithms.contains(&header.alg) {
+            return Err(self.not_good(&ErrorKind::InvalidAlgorithm));
+        }
+        Ok(header)
+    }
+
+    /// Who the token is about, if one of `keys` signed it. `binding` is what the nonce of people's tokens has to be.
+    pub fn verify(&self, id_token: &str, keys: &[DecodingKey], binding: &str) -> Result<Proven, Refused> {
+        let mut validation = Validation::new(self.read_header(id_token)?.alg);
+        validation.leeway = SKEW_S;
+        validation.validate_nbf = true;
+        // Which audience is right hangs on other claims.
+        validation.validate_aud = false;
+        for key in keys {
+            match decode::<claims::Claims>(id_token, key, &validation) {
+                Ok(token) => return claims::accept(token.claims, self, binding, get_current_timestamp()),
+                // Without a `kid` it may be another of the keys.
+                Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
+                Err(error) => return Err(self.not_good(error.kind())),
+            }
+        }
+        Err(self.not_good(&ErrorKind::InvalidSignature))
+    }
+
+    fn not_good(&self, problem: &ErrorKind) -> Refused {
+        let again = "get a new one; and the clocks of provider and coordinators may differ by a minute at most";
+        match problem {
+            ErrorKind::ExpiredSignature => refused("the id token has expired", again),
+            ErrorKind::ImmatureSignature => refused("the id token isn't valid yet", again),
+            ErrorKind::InvalidSignature => {
+                let message = format!("the id token isn't signed by `{}`", self.issuer);
+                refused(message, "get one of the provider that the grid trusts")
+            }
+            ErrorKind::InvalidAlgorithm => {
+                let allowed: Vec<String> = self.algorithms.iter().map(|one| format!("{one:?}")).collect();
+                let message = "the id token is signed in a way that isn't allowed here";
+                refused(message, format!("the coordinators are configured for {}", allowed.join(", ")))
+            }
+            ErrorKind::MissingRequiredClaim(claim) => {
+                refused(format!("the id token has no `{claim}`"), "send the id token, not another of the provider's")
+            }
+            _ => refused("the id token can't be read", "send it as the provider has issued it: a signed JWT"),
+        }
+    }
+}
+
+/// A refusal that another try would not change.
+pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> Refused {
+    Refused { message: message.into(), hint: hint.into(), passing: false }
+}
