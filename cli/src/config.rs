@@ -236,6 +236,9 @@ impl Config {
         };
         let (ca, cert, key) = (read("ca", &self.ca)?, read("cert", &self.cert)?, read("key", &self.key)?);
         let mut settings = client::Settings::new(self.endpoints.clone(), ca, cert, key);
+        if let (Some(ca), Some(cert), Some(key)) = (self.ca.clone(), self.cert.clone(), self.key.clone()) {
+            settings.files = Some(client::CertificateFiles { ca, cert, key });
+        }
         // A grid of `dev` has an authority of its own, and is made anew as often as its user likes.
         settings.known_clusters = memory::clusters().filter(|_| !self.dev);
         Ok(settings)

@@ -1,14 +1,10 @@
 //! What every verb works with: the options, the configuration, and a way to the grid.
 
-use std::{
-    path::Path,
-    time::{Duration, SystemTime},
-};
+mod renewal;
 
-use proto::v1::{
-    GetJobRequest,
-    issue_certificate_request::{Proof, RenewalProof},
-};
+use std::{path::Path, time::SystemTime};
+
+use proto::v1::GetJobRequest;
 use tokio::time::Instant;
 
 use crate::{
@@ -18,12 +14,8 @@ use crate::{
     grammar::selector::JobRef,
     memory,
     output::Output,
-    verbs::login::write_own,
     view::times,
 };
-
-/// Whoever waits for something else waits no longer for a certificate.
-const RENEWAL: Duration = Duration::from_secs(3);
 
 /// The surroundings of one verb.
 pub struct Scope {
@@ -61,29 +53,9 @@ impl Scope {
         })
     }
 
-    /// Gets another certificate when two thirds of the life of one are over that a coordinator issued. Where that doesn't work
-    /// the old one does, as long as it lives.
+    /// Renews a certificate that a coordinator issued: now if it is due, and for as long as the command runs.
     pub async fn renew(&self) {
-        let (Some(cert), Some(key)) = (&self.config.cert, &self.config.key) else { return };
-        let Ok(settings) = self.config.settings() else { return };
-        let validity =
-            client::certificate_validity(&settings.cert_pem).filter(|_| client::is_renewable(&settings.cert_pem));
-        let Some(validity) = validity else { return };
-        let life = validity.end.duration_since(validity.start).unwrap_or_default();
-        let now = SystemTime::now();
-        if now >= validity.end || now + life / 3 < validity.end {
-            return;
-        }
-        let Ok(key) = std::fs::read_to_string(key) else { return };
-        let proof = Proof::Renewal(RenewalProof {});
-        let settings = client::Settings { timeout: RENEWAL, ..settings };
-        let renewed = match client::obtain(settings, &key, Some(proof)).await {
-            Ok(issued) => write_own(cert, &issued.chain),
-            Err(error) => Err(error.into()),
-        };
-        if let Err(failure) = renewed {
-            self.note(&format!("your certificate can't be renewed: {failure}"));
-        }
+        renewal::start(&self.config, self.globals.quiet).await;
     }
 
     /// Says that the caller's certificate ends soon, once a day; with one that has ended nobody would answer.

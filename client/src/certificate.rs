@@ -24,6 +24,12 @@ pub fn is_renewable(pem: &[u8]) -> bool {
     names.value.general_names.iter().any(|name| matches!(name, GeneralName::URI(uri) if proto::grant::is_one(uri)))
 }
 
+/// The last third of a certificate's life, in which its holder asks for the next one; none if it isn't renewable.
+pub fn renewal_window(pem: &[u8]) -> Option<Range<SystemTime>> {
+    let Range { start, end } = certificate_validity(pem).filter(|_| is_renewable(pem))?;
+    Some(end - end.duration_since(start).ok()? / 3..end)
+}
+
 fn time(time: ASN1Time) -> Option<SystemTime> {
     let seconds = u64::try_from(time.timestamp()).ok()?;
     SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(seconds))

@@ -4,7 +4,10 @@ use std::{
     fs::File,
     os::fd::AsRawFd,
     path::Path,
-    sync::atomic::{AtomicU64, AtomicUsize, Ordering},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -14,11 +17,12 @@ use tonic::{
     Request, Status,
     metadata::AsciiMetadataValue,
     service::{Interceptor, interceptor::InterceptedService},
-    transport::{self, Certificate, ClientTlsConfig, Endpoint, Identity},
+    transport::{self, Endpoint},
 };
 
 use crate::{
     belonging::Belonging,
+    credentials::{Credentials, Pems},
     error::{Error, Trouble},
     settings::Settings,
 };
@@ -55,6 +59,7 @@ pub(crate) struct Connections {
     slots: Vec<Slot>,
     good: AtomicUsize,
     belonging: Belonging,
+    credentials: Credentials,
     is_nobody: bool,
 }
 
@@ -64,7 +69,8 @@ struct Slot {
     token: Token,
     /// Where a socket is: its path may be longer than a socket's address allows, so that it is named by this.
     _folder: Option<File>,
-    channel: Mutex<Option<(u64, Channel)>>,
+    /// With its generation, and the certificates that it was made with.
+    channel: Mutex<Option<(u64, Channel, Arc<Pems>)>>,
     generation: AtomicU64,
 }
 
@@ -85,12 +91,21 @@ impl Connections {
         if settings.endpoints.is_empty() {
             return Err(Error::Settings { field: "endpoints", problem: "none is given".to_owned() });
         }
-        let slots = settings.endpoints.iter().map(|url| Slot::new(url, settings)).collect::<Result<Vec<_>, _>>()?;
+        let credentials = Credentials::new(settings);
+        let pems = credentials.current();
+        let slots =
+            settings.endpoints.iter().map(|url| Slot::new(url, settings, &pems)).collect::<Result<Vec<_>, _>>()?;
         // Callers spread over the coordinators, any of which is a front.
         let mut random = [0u8; 8];
         getrandom::fill(&mut random).expect("the operating system has randomness once it has booted");
         let good = AtomicUsize::new(u64::from_le_bytes(random) as usize % slots.len());
-        Ok(Self { slots, good, belonging: Belonging::new(settings), is_nobody: settings.cert_pem.is_empty() })
+        Ok(Self {
+            slots,
+            good,
+            credentials,
+            belonging: Belonging::new(settings),
+            is_nobody: settings.cert_pem.is_empty(),
+        })
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -112,15 +127,17 @@ impl Connections {
         let slot = &self.slots[index];
         // Held while connecting, so that a hundred callers make one connection.
         let mut channel = slot.channel.lock().await;
-        let (generation, channel) = match &*channel {
+        // A channel connects again by itself, but always with the certificate that it began with.
+        let pems = self.credentials.current();
+        let (generation, channel, _) = match channel.as_ref().filter(|(.., shown)| *shown == pems) {
             Some(open) => open.clone(),
             None => {
-                let made = slot.connect().await?;
+                let made = slot.connect(&pems).await?;
                 // A task's worker knows which grid it belongs to. Whoever has no certificate may ask for one, and nothing else.
                 let asks = !slot.url.starts_with(SOCKET) && !self.is_nobody;
                 let belongs = !asks || self.belonging.check(&made).await?;
                 let generation = slot.generation.fetch_add(1, Ordering::Relaxed);
-                let open = (generation, made);
+                let open = (generation, made, pems);
                 if belongs {
                     *channel = Some(open.clone());
                 }
@@ -140,7 +157,7 @@ impl Connections {
     /// Forgets a broken connection, and rotates.
     pub(crate) async fn discard(&self, connection: &Connection) {
         let mut channel = self.slots[connection.slot].channel.lock().await;
-        if channel.as_ref().is_some_and(|(generation, _)| *generation == connection.generation) {
+        if channel.as_ref().is_some_and(|(generation, ..)| *generation == connection.generation) {
             *channel = None;
         }
         drop(channel);
@@ -149,18 +166,13 @@ impl Connections {
 }
 
 impl Slot {
-    fn new(url: &str, settings: &Settings) -> Result<Self, Error> {
+    fn new(url: &str, settings: &Settings, pems: &Pems) -> Result<Self, Error> {
         let malformed = |problem: String| Error::Settings { field: "endpoints", problem };
         if let Some(path) = url.strip_prefix(SOCKET) {
             return Self::of_worker(url, Path::new(path), settings);
         }
         if !url.starts_with("https://") {
             return Err(malformed(format!("`{url}` is not an https URL, e.g. `https://127.0.0.1:7070`")));
-        }
-        let mut tls =
-            ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&settings.ca_pem)).timeout(CONNECT_TIMEOUT);
-        if !settings.cert_pem.is_empty() {
-            tls = tls.identity(Identity::from_pem(&settings.cert_pem, &settings.key_pem));
         }
         let endpoint = Endpoint::from_shared(url.to_owned())
             .map_err(|error| malformed(format!("`{url}` is not a URL: {error}")))?
@@ -172,7 +184,7 @@ impl Slot {
             .initial_connection_window_size(4 << 20)
             .initial_stream_window_size(1 << 20)
             .user_agent(USER_AGENT)
-            .and_then(|endpoint| endpoint.tls_config(tls))
+            .and_then(|endpoint| endpoint.tls_config(pems.tls()))
             .map_err(|error| {
                 let problem = std::error::Error::source(&error).map_or(error.to_string(), ToString::to_string);
                 Error::Settings { field: "cert", problem: format!("the certificates can't be used: {problem}") }
@@ -203,8 +215,13 @@ impl Slot {
         Ok(Self::with(url, endpoint, Token(Some(token)), Some(folder)))
     }
 
-    async fn connect(&self) -> Result<Channel, Trouble> {
-        match tokio::time::timeout(CONNECT_TIMEOUT, self.endpoint.connect()).await {
+    async fn connect(&self, pems: &Pems) -> Result<Channel, Trouble> {
+        let mut endpoint = self.endpoint.clone();
+        if !self.url.starts_with(SOCKET) {
+            let tls = pems.tls().timeout(CONNECT_TIMEOUT);
+            endpoint = endpoint.tls_config(tls).map_err(|error| Trouble::from_transport(&error))?;
+        }
+        match tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(InterceptedService::new(channel, self.token.clone())),
             Ok(Err(error)) => Err(Trouble::from_transport(&error)),
             Err(_) => Err(Trouble::Transport("no answer to a connection".to_owned())),

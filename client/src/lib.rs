@@ -20,6 +20,7 @@ mod backoff;
 mod belonging;
 mod certificate;
 mod connections;
+mod credentials;
 mod error;
 mod grid;
 mod joining;
@@ -32,8 +33,9 @@ mod settings;
 mod stream;
 mod watch;
 
-pub use certificate::{certificate_validity, is_renewable};
+pub use certificate::{certificate_validity, is_renewable, renewal_window};
 pub use connections::{Channel, Connection};
+pub use credentials::CertificateFiles;
 pub use error::{Answer, Error};
 pub use grid::Grid;
 pub use joining::{JoinToken, NoToken, binding, door, new_key, obtain};

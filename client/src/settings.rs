@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, time::Duration};
 
+use crate::CertificateFiles;
+
 /// How long a call is tried, unless its caller says otherwise.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -17,6 +19,8 @@ pub struct Settings {
     pub cert_pem: Vec<u8>,
     /// The private key to it, PEM.
     pub key_pem: Vec<u8>,
+    /// Where these three were read. When the files change, the next call is made with what they hold; none by default.
+    pub files: Option<CertificateFiles>,
     /// The secret of the task that calls, for which its worker is the only endpoint, `unix:PATH`; then there are no
     /// certificates. Empty for everyone else.
     pub task_token: String,
@@ -35,6 +39,7 @@ impl Settings {
             ca_pem,
             cert_pem,
             key_pem,
+            files: None,
             task_token: String::new(),
             timeout: DEFAULT_TIMEOUT,
             known_clusters: None,

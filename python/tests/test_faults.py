@@ -100,7 +100,7 @@ def test_a_client_outlives_its_certificate(own_grid: millgrid.DevClient, tmp_pat
     grid = own_grid.grid
     for name in ("c1", "c2", "c3"):
         config = grid.state / "config" / f"{name}.toml"
-        config.write_text(f'certificate_life = "10s"\n{config.read_text()}')
+        config.write_text(f'certificate_life = "15s"\n{config.read_text()}')
         grid.kill(name)
         grid.restart(name)
     admin = {**os.environ, **grid.environment(), "HOME": str(tmp_path), "XDG_CONFIG_HOME": str(tmp_path)}
@@ -111,8 +111,29 @@ def test_a_client_outlives_its_certificate(own_grid: millgrid.DevClient, tmp_pat
     _, end = validity(cert.read_bytes()) or pytest.fail("no certificate")
     ca, key = cert.with_name("ca.pem"), cert.with_name("key.pem")
     with millgrid.Client(endpoint=own_grid.settings.endpoints, ca=ca, cert=cert, key=key) as client:
-        while datetime.datetime.now(datetime.timezone.utc) < end + datetime.timedelta(seconds=3):
-            assert client.submit(["true"]).wait().state == "succeeded"
+        # One wait, without a call in between, lasts beyond the end of the first certificate.
+        left = end - datetime.datetime.now(datetime.timezone.utc)
+        job = client.submit(["sleep", str(left.total_seconds() + 1)])
+        assert job.wait().state == "succeeded"
+        _, renewed = validity(cert.read_bytes()) or pytest.fail("no certificate")
+        assert renewed > end
+
+
+def test_certificates_follow_their_files(
+    client: millgrid.DevClient, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("millgrid._certificate._LOOK", 0.0)
+    ca = client.grid.state / "ca"
+    for name in ("ann", "bob"):
+        issue = ["cluster", "issue-cert", "--ca", str(ca), "--role", "client", "--name", name, "--out", str(tmp_path)]
+        subprocess.run([client.grid.program, *issue], check=True, capture_output=True)
+    cert, key = tmp_path / "ann.pem", tmp_path / "ann.key"
+    monkeypatch.setenv("HOME", str(tmp_path))
+    with millgrid.Client(endpoint=client.settings.endpoints, ca=ca / "ca.pem", cert=cert, key=key) as other:
+        (tmp_path / "bob.key").replace(key)
+        assert other.submit(["true"]).wait().info().owner == "ann", "a key without its certificate changes nothing"
+        (tmp_path / "bob.pem").replace(cert)
+        assert other.submit(["true"]).wait().info().owner == "bob"
 
 
 def _dead(client: millgrid.DevClient) -> str:

@@ -8,16 +8,16 @@ import os
 import re
 import tempfile
 import time
-from collections.abc import Callable
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from pathlib import Path
-
-from ._wire import identity
 
 #: What a certificate names that a coordinator issued, which is renewed by showing it.
 _ISSUED = b"urn:millgrid:grant:"
-#: After a renewal that failed, the next try is made so many seconds later.
+#: After a renewal that failed, the next try is made so many seconds later at most.
 _AGAIN = 30.0
+#: The files are read at most once in so many seconds.
+_LOOK = 0.25
 
 
 def validity(pem: bytes) -> tuple[datetime.datetime, datetime.datetime] | None:
@@ -41,56 +41,86 @@ def _der(pem: bytes) -> bytes:
         return b""
 
 
-def _due(pem: bytes) -> float:
-    """When two thirds of its life are over, in seconds since the Unix epoch; never for one that was made by hand."""
-    times = validity(pem)
-    if times is None or _ISSUED not in _der(pem):
-        return float("inf")
-    begin, end = (time.timestamp() for time in times)
-    return end - (end - begin) / 3
-
-
 @dataclass(frozen=True)
 class Certificate:
-    """A certificate with its key."""
+    """A certificate with its key, and the authorities that its holder believes."""
 
+    ca: bytes
     cert: bytes
-    key: bytes
-    #: Where both are kept, so that other programs of this user find the next one.
-    files: tuple[Path, Path] | None = None
-    #: From when on the next one is asked for.
-    due: float = field(default=0.0)
+    key: bytes = field(repr=False)
 
-    @staticmethod
-    def of(cert: bytes, key: bytes, files: tuple[Path, Path] | None) -> Certificate:
-        """One as it was read."""
-        return Certificate(cert, key, files, _due(cert))
+    @cached_property
+    def window(self) -> tuple[float, float] | None:
+        """The last third of its life, in seconds since the Unix epoch; none for one that was made by hand."""
+        times = validity(self.cert)
+        if times is None or _ISSUED not in _der(self.cert):
+            return None
+        begin, end = (time.timestamp() for time in times)
+        return end - (end - begin) / 3, end
+
+
+class Renewal:
+    """The present certificate of a client: it follows the files, and is renewed in the last third of its life."""
+
+    def __init__(self, first: Certificate, files: tuple[Path, Path, Path] | None) -> None:
+        self.current = first
+        #: Of authorities, certificate and key; the user's other programs share them.
+        self._files = files
+        #: What they held when they were last used. It differs from `current` where they can't be written.
+        self._stored = first
+        self._looked = time.monotonic()
+        self._asked = 0.0
 
     @property
-    def is_due(self) -> bool:
-        """Whether it is time for the next one."""
-        return time.time() >= self.due
+    def pause(self) -> float | None:
+        """Seconds between two tries to renew; none for a certificate that isn't renewed."""
+        window = self.current.window
+        return None if window is None else min(max((window[1] - window[0]) / 20, _LOOK), _AGAIN)
 
-    def later(self) -> Certificate:
-        """The same, with the next try put off."""
-        return replace(self, due=time.time() + _AGAIN)
+    def follow_files(self) -> None:
+        """Takes what another program has put into the files. Files that are gone or half written change nothing."""
+        if time.monotonic() < self._looked + _LOOK:
+            return
+        self._looked = time.monotonic()
+        found = self._read()
+        if self._files and found and found != self._stored and _are_usable(*self._files) and found == self._read():
+            self.current = self._stored = found
 
-    def renewed(
-        self, issue: Callable[[identity.IssueCertificateRequest], identity.IssuedCertificate]
-    ) -> Certificate:
-        """The next one: that which another program has put into the files, else a new one for the same key."""
-        if self.files is not None:
-            try:
-                kept = Certificate.of(self.files[0].read_bytes(), self.files[1].read_bytes(), self.files)
-            except OSError:
-                kept = self
-            if kept.cert != self.cert and not kept.is_due:
-                return kept
-        proof = identity.IssueCertificateRequest.RenewalProof()
-        issued = issue(identity.IssueCertificateRequest(renewal=proof)).chain.encode()
-        if self.files is not None:
-            _replace(self.files[0], issued)
-        return Certificate.of(issued, self.key, self.files)
+    def take_turn(self) -> bool:
+        """Whether the caller is to ask for the next certificate now; true once in a `pause` at most."""
+        window, now = self.current.window, time.time()
+        if window is None or not max(window[0], self._asked + (self.pause or 0.0)) <= now < window[1]:
+            return False
+        self._asked = now
+        return True
+
+    def renewed(self, shown: Certificate, chain: bytes) -> None:
+        """Takes the successor of `shown`, unless a login has brought another key in the meantime."""
+        if self.current.key == shown.key:
+            self.current = replace(self.current, cert=chain)
+        found = self._read()
+        if self._files and found and found.key == shown.key:
+            _replace(self._files[1], chain)
+
+    def _read(self) -> Certificate | None:
+        try:
+            # A pipe can be read once; a second read could wait for ever.
+            if self._files and all(path.is_file() for path in self._files):
+                return Certificate(*(path.read_bytes() for path in self._files))
+        except OSError:
+            pass
+        return None
+
+
+def _are_usable(ca: Path, cert: Path, key: Path) -> bool:
+    """Whether there is an authority, and the key is the certificate's."""
+    import ssl  # Slow to import, and seldom needed.
+
+    try:
+        ssl.create_default_context(cafile=ca).load_cert_chain(cert, key, password="")
+    except OSError:
+        return False
+    return True
 
 
 def _replace(path: Path, content: bytes) -> None:

@@ -46,8 +46,8 @@ class Settings:
     dev: bool = False
     #: `dev`'s state directory, where its S3 endpoint's credentials are; only of the default one.
     dev_state: Path | None = None
-    #: Where certificate and key were read.
-    files: tuple[Path, Path] | None = None
+    #: Where authorities, certificate and key were read.
+    files: tuple[Path, Path, Path] | None = None
     #: Whether that endpoint is used even where the environment names another.
     dev_storage: bool = False
 
@@ -116,7 +116,8 @@ def load(
         option: value or given[option] or values.get(option) for option, value in (("ca", ca), ("cert", cert), ("key", key))
     }
     pem = {option: _pem(option, path) for option, path in paths.items()}
-    kept = (Path(paths["cert"] or ""), Path(paths["key"] or ""))
+    ca_file, cert_file, key_file = (Path(path or "").absolute() for path in paths.values())
+    kept = (ca_file, cert_file, key_file)
     _look_at_certificate(pem["cert"])
     dev = dev or default_dev
     # The authority of `dev` lies in its state directory: STATE/ca/ca.pem.

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import random
 import re
@@ -18,11 +19,11 @@ from typing import Any
 import grpc
 
 from . import _errors as errors
-from ._certificate import Certificate
+from ._certificate import Certificate, Renewal
 from ._cluster import Belonging
 from ._config import SOCKET, TASK_TOKEN, Settings
 from ._notice import Incidents
-from ._wire import GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, status
+from ._wire import GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, identity, status
 
 #: How long a call is tried, retries included, unless its caller says otherwise.
 DEFAULT_TIMEOUT = 30.0
@@ -105,7 +106,9 @@ class Trouble:
 class _Connection:
     """A channel to one coordinator."""
 
-    def __init__(self, generation: int, channel: grpc.Channel) -> None:
+    def __init__(self, generation: int, channel: grpc.Channel, shown: Certificate) -> None:
+        #: The channel connects again by itself, but always with this certificate.
+        self.shown = shown
         self.generation = generation
         self.channel = channel
         #: Whether it is known to lead to a coordinator of this client's cluster.
@@ -146,8 +149,7 @@ class Grid:
     def __init__(self, settings: Settings, timeout: float = DEFAULT_TIMEOUT) -> None:
         self.settings = settings
         self.timeout = timeout
-        self._certificate = Certificate.of(settings.cert, settings.key, settings.files)
-        self._credentials: grpc.ChannelCredentials | None = None
+        self._renewal = Renewal(Certificate(settings.ca, settings.cert, settings.key), settings.files)
         first = settings.endpoints[0]
         #: In a task the path of its worker's socket; empty anywhere else.
         self._socket = first.removeprefix(SOCKET) if first.startswith(SOCKET) else ""
@@ -156,6 +158,7 @@ class Grid:
         self.answered = False
         self._belonging = Belonging(settings)
         self._after_fork()
+        self._start_renewing()
         _GRIDS.add(self)
 
     def _after_fork(self) -> None:
@@ -164,6 +167,8 @@ class Grid:
         self._belonging.after_fork()
         self._connections: dict[int, _Connection] = {}
         self._generation = 0
+        #: Ends the thread that renews; none while there is no such thread.
+        self._closed: threading.Event | None = None
         # Callers spread over the coordinators, any of which is a front.
         self._good = random.randrange(len(self.settings.endpoints))
         self.incidents = Incidents()
@@ -172,6 +177,9 @@ class Grid:
         """Ends all connections; they are made anew when needed."""
         with self._lock:
             connections, self._connections = self._connections, {}
+            closed, self._closed = self._closed, None
+        if closed is not None:
+            closed.set()
         for connection in connections.values():
             connection.channel.close()
 
@@ -183,8 +191,7 @@ class Grid:
         Raises:
             MillgridError: A refusal at once; the most telling reason when the time is over.
         """
-        if self._certificate.is_due:
-            self._renew()
+        self._renew()
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
         tries = Tries(self, deadline, request_id or getattr(request, "request_id", ""))
         while True:
@@ -206,23 +213,30 @@ class Grid:
                 tries.closed(error, slot, generation)
 
     def _renew(self) -> None:
-        """Gets the next certificate. Where that fails this one does for a while."""
+        """Gets the next certificate if it is due. Where that fails, the next try goes to another coordinator."""
         with self._lock:
-            own = self._certificate
-            if not own.is_due:
+            self._renewal.follow_files()
+            if not self._renewal.take_turn():
                 return
-            # Meanwhile the other threads go on with the one that there is.
-            self._certificate = own.later()
-        _, connection = self._connection()
-        ask = connection.function(ISSUE_CERTIFICATE)
+        slot, connection = self._connection()
+        request = identity.IssueCertificateRequest(renewal=identity.IssueCertificateRequest.RenewalProof())
         try:
-            renewed = own.renewed(lambda request: ask(request, timeout=RENEWAL))
+            issued = connection.function(ISSUE_CERTIFICATE)(request, timeout=RENEWAL)
         except (grpc.RpcError, ValueError):
+            self._rotate(slot, connection.generation, broken=True)
             return
         with self._lock:
-            self._certificate, self._credentials = renewed, None
-            # Streams on the old connections end with the old certificate, and are opened again like after any break.
-            self._connections = {}
+            self._renewal.renewed(connection.shown, issued.chain.encode())
+
+    def _start_renewing(self) -> None:
+        """Has a thread renew the certificate, since a client may wait or idle for longer than that lives."""
+        pause = self._renewal.pause
+        if self._closed is None and pause is not None:
+            self._closed = threading.Event()
+            arguments = (weakref.ref(self), self._closed, pause)
+            # An interpreter that is ending starts no threads, and needs no next certificate.
+            with contextlib.suppress(RuntimeError):
+                threading.Thread(target=_keep_renewing, args=arguments, name="millgrid-renewal", daemon=True).start()
 
     def pages(self, method: Method[Req, Res], request: Req) -> Iterator[Res]:
         """All pages of a list, each by a call. `request` has the last page's token at the end."""
@@ -299,7 +313,7 @@ class Grid:
     def _metadata(self) -> tuple[tuple[str, str], ...] | None:
         return ((_TOKEN, os.environ.get(TASK_TOKEN, "")),) if self._socket else None
 
-    def _open(self, slot: int) -> grpc.Channel:
+    def _open(self, slot: int, own: Certificate) -> grpc.Channel:
         if self._socket:
             # The socket's path may be longer than an address allows: its folder is named by the number under which it
             # is open.
@@ -308,18 +322,18 @@ class Grid:
                 self._folder = _Folder(folder)
             target = f"{SOCKET}/proc/self/fd/{self._folder.number}/{name}"
             return grpc.insecure_channel(target, options=[*_CHANNEL_OPTIONS, ("grpc.default_authority", "worker")])
-        if self._credentials is None:
-            settings = self.settings
-            own = self._certificate
-            self._credentials = grpc.ssl_channel_credentials(settings.ca, own.key, own.cert)
-        return grpc.secure_channel(self.address(slot), self._credentials, options=_CHANNEL_OPTIONS)
+        credentials = grpc.ssl_channel_credentials(own.ca, own.key, own.cert)
+        return grpc.secure_channel(self.address(slot), credentials, options=_CHANNEL_OPTIONS)
 
     def _connection(self) -> tuple[int, _Connection]:
         with self._lock:
-            slot = self._good
-            if slot not in self._connections:
+            self._renewal.follow_files()
+            slot, own = self._good, self._renewal.current
+            # Streams on a former connection end with its certificate, and are opened again as after any break.
+            if slot not in self._connections or self._connections[slot].shown != own:
+                self._start_renewing()
                 self._generation += 1
-                self._connections[slot] = _Connection(self._generation, self._open(slot))
+                self._connections[slot] = _Connection(self._generation, self._open(slot, own), own)
             return slot, self._connections[slot]
 
     def _rotate(self, slot: int, generation: int, broken: bool) -> None:
@@ -496,6 +510,13 @@ def _details(error: grpc.RpcError) -> tuple[status.ErrorInfo | None, float | Non
                 delay = status.RetryInfo.FromString(detail.value).retry_delay
                 retry_after = delay.seconds + delay.nanos / 1e9
     return info, retry_after
+
+
+def _keep_renewing(reference: weakref.ref[Grid], closed: threading.Event, pause: float) -> None:
+    """Renews the certificate of a grid until that is closed or collected."""
+    while not closed.wait(pause) and (grid := reference()) is not None:
+        grid._renew()
+        del grid
 
 
 def _drop_channels() -> None:

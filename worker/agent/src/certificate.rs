@@ -35,7 +35,7 @@ pub fn look_at(pem: &str) {
         return;
     }
     let left_s = Certificate::read(pem).map(|known| known.end_s.saturating_sub(machine::wall_ms() / 1000));
-    let hint = "issue one with `millgrid cluster issue-cert`, and start again with it; tasks go on meanwhile";
+    let hint = "issue one with `millgrid cluster issue-cert`, and put it in the place of this one";
     match left_s {
         Ok(..=0) => tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}"),
         Ok(left_s @ 1..SOON_S) => {

@@ -45,8 +45,8 @@ pub enum Failure {
 /// The coordinators as they are dialled with the certificate of this moment.
 #[derive(Debug)]
 struct Endpoints {
-    /// When its file was written.
-    written: Option<SystemTime>,
+    /// When the files of authorities, certificate and key were written.
+    written: [Option<SystemTime>; 3],
     all: Vec<Endpoint>,
 }
 
@@ -81,7 +81,7 @@ impl Coordinators {
     pub fn with_window(mut self, stream: u32, connection: u32) -> Self {
         self.windows = Some((stream, connection));
         // Made anew, with these.
-        self.endpoints.get_mut().expect("nothing panics under this lock").written = None;
+        self.endpoints.get_mut().expect("nothing panics under this lock").written = [None; 3];
         self
     }
 
@@ -164,8 +164,8 @@ impl Coordinators {
     }
 }
 
-fn written(files: &Files) -> Option<SystemTime> {
-    fs::metadata(&files.cert).and_then(|file| file.modified()).ok()
+fn written(files: &Files) -> [Option<SystemTime>; 3] {
+    [&files.ca, &files.cert, &files.key].map(|path| fs::metadata(path).and_then(|file| file.modified()).ok())
 }
 
 fn endpoints(

@@ -4,12 +4,13 @@
 use std::{
     fs, io,
     os::unix::fs::DirBuilderExt,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
-use client::{Error, JoinToken, Settings, certificate_validity, is_renewable, new_key, obtain};
+pub use client::CertificateFiles as Files;
+use client::{Error, JoinToken, Settings, certificate_validity, new_key, obtain, renewal_window};
 use proto::v1::issue_certificate_request::{AwsProof, Proof, RenewalProof};
 
 use crate::{config::Problem, files};
@@ -22,17 +23,6 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const AGAIN: Duration = Duration::from_secs(1);
 /// Between two looks whether it is time for another certificate.
 const LOOK: Duration = Duration::from_secs(1);
-
-/// The files that show who this worker is, however it came by them.
-#[derive(Debug, Clone)]
-pub struct Files {
-    /// The grid's authorities.
-    pub ca: PathBuf,
-    /// The certificate, and the issuer's behind it.
-    pub cert: PathBuf,
-    /// Its key.
-    pub key: PathBuf,
-}
 
 /// What a worker has in place of a certificate.
 #[derive(Debug)]
@@ -113,7 +103,9 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
     // Another token may be there because the one of before was revoked.
     let mark = files::read(&file("grounds")).is_ok_and(|mark| mark == grounds.mark().as_bytes());
     let lives = known.is_some_and(|validity| validity.contains(&SystemTime::now()));
-    if mark && lives && kept.key.exists() && kept.ca.exists() {
+    // The authorities may have changed while the certificate lives.
+    files::replace(&kept.ca, grounds.ca_pem().as_bytes()).map_err(unusable)?;
+    if mark && lives && kept.key.exists() {
         return Ok(kept);
     }
     let key = match files::read(&kept.key).and_then(files::text) {
@@ -125,7 +117,6 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
         }
     };
     let chain = come_in(grounds, &key)?;
-    files::write(&kept.ca, grounds.ca_pem().as_bytes(), 0o600).map_err(unusable)?;
     files::replace(&kept.cert, chain.as_bytes()).map_err(unusable)?;
     files::write(&file("grounds"), grounds.mark().as_bytes(), 0o600).map_err(unusable)?;
     Ok(kept)
@@ -168,12 +159,10 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Ar
     loop {
         tokio::time::sleep(LOOK).await;
         let Ok(cert_pem) = files::read_named(&files.cert) else { continue };
-        let Some(validity) = certificate_validity(&cert_pem).filter(|_| is_renewable(&cert_pem)) else { continue };
-        let life = validity.end.duration_since(validity.start).unwrap_or_default();
-        if SystemTime::now() + life / 3 < validity.end {
+        let Some(window) = renewal_window(&cert_pem).filter(|window| window.start <= SystemTime::now()) else {
             continue;
-        }
-        let ended = SystemTime::now() >= validity.end;
+        };
+        let ended = SystemTime::now() >= window.end;
         let renewed = match grounds.as_ref().filter(|_| ended) {
             Some(grounds) => come_in_again(grounds, &files).await,
             None => renew(&endpoints, &files, cert_pem).await,

@@ -1,0 +1,85 @@
+//! The certificates of a client, which follow their files: a command may run for longer than a certificate lives.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    time::{Duration, Instant},
+};
+
+use rustls::{
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    sign::CertifiedKey,
+};
+use tonic::transport::{Certificate, ClientTlsConfig, Identity};
+
+use crate::{Settings, certificate_validity};
+
+/// The files are read at most once in this time.
+const LOOK: Duration = Duration::from_millis(250);
+
+/// The PEM files that show who a caller is, and whom it believes.
+#[derive(Debug, Clone)]
+pub struct CertificateFiles {
+    /// The grid's authorities.
+    pub ca: PathBuf,
+    /// The certificate, and the issuer's behind it.
+    pub cert: PathBuf,
+    /// Its key.
+    pub key: PathBuf,
+}
+
+/// The content of those files.
+#[derive(PartialEq, Eq)]
+pub(crate) struct Pems {
+    ca: Vec<u8>,
+    cert: Vec<u8>,
+    key: Vec<u8>,
+}
+
+/// The newest content that could be used.
+pub(crate) struct Credentials {
+    files: Option<CertificateFiles>,
+    /// With the time of the last look at the files.
+    known: Mutex<(Instant, Arc<Pems>)>,
+}
+
+impl Credentials {
+    pub fn new(settings: &Settings) -> Self {
+        let pems = Pems { ca: settings.ca_pem.clone(), cert: settings.cert_pem.clone(), key: settings.key_pem.clone() };
+        Self { files: settings.files.clone(), known: Mutex::new((Instant::now(), Arc::new(pems))) }
+    }
+
+    /// What a connection is made with now. Files that are gone or half written change nothing.
+    pub fn current(&self) -> Arc<Pems> {
+        let (looked, known) = &mut *self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(files) = self.files.as_ref().filter(|_| looked.elapsed() >= LOOK) {
+            *looked = Instant::now();
+            if let Some(pems) = Pems::read(files).filter(|pems| *pems != **known && pems.are_usable()) {
+                *known = Arc::new(pems);
+            }
+        }
+        Arc::clone(known)
+    }
+}
+
+impl Pems {
+    fn read(files: &CertificateFiles) -> Option<Self> {
+        // A pipe can be read once; a second read could wait for ever.
+        let read = |path: &Path| path.is_file().then(|| fs::read(path).ok())?;
+        Some(Self { ca: read(&files.ca)?, cert: read(&files.cert)?, key: read(&files.key)? })
+    }
+
+    /// Whether there is an authority, and the key is the certificate's.
+    fn are_usable(&self) -> bool {
+        let chain = CertificateDer::pem_slice_iter(&self.cert).collect();
+        let (Ok(chain), Ok(key)) = (chain, PrivateKeyDer::from_pem_slice(&self.key)) else { return false };
+        certificate_validity(&self.ca).is_some()
+            && CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider()).is_ok()
+    }
+
+    pub fn tls(&self) -> ClientTlsConfig {
+        let tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.ca));
+        if self.cert.is_empty() { tls } else { tls.identity(Identity::from_pem(&self.cert, &self.key)) }
+    }
+}
