@@ -41,6 +41,7 @@ DATA: dict[str, Callable[[Values], Values]] = {
     "aws_caller_identity": lambda _: {"account_id": ACCOUNT},
     "aws_region": lambda _: {"region": REGION},
     "aws_partition": lambda _: {"partition": "aws"},
+    "aws_subnet": lambda _: {"cidr_block": "10.8.0.0/24"},
     "aws_vpc": lambda _: {"cidr_block": "10.8.0.0/16"},
     "aws_iam_policy_document": lambda config: {"json": policies.document(config)},
 }

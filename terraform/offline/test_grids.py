@@ -9,6 +9,7 @@ import re
 import subprocess
 import sys
 from collections.abc import Iterator
+from ipaddress import ip_network
 from pathlib import Path
 from typing import Any
 
@@ -105,6 +106,19 @@ def test_machines_are_told_what_they_understand(grid: Grid) -> None:
         named = {Path(value).name for value in told["config"].values() if str(value).startswith("/etc/millgrid/")}
         assert named <= {*told["files"], *told.get("secrets", {})}, "each file that is named is written"
     assert roles.count("coordinator") == 3 and "worker" in roles
+
+
+def test_the_load_balancer_names_callers_and_no_machine_can(grid: Grid) -> None:
+    (balancer,), (targets,) = grid.resources("aws_lb"), grid.resources("aws_lb_target_group")
+    assert targets["proxy_protocol_v2"]
+    subnets = {one["id"]: ip_network(one["cidr_block"]) for one in grid.resources("aws_subnet")}
+    believed = {subnets.pop(one) for one in balancer["subnets"]}
+    for told in grid.told():
+        if told["role"] == "coordinator":
+            assert set(map(ip_network, told["config"]["proxy_subnets"].split(","))) == believed
+    assert not any(one.overlaps(other) for one in believed for other in subnets.values())
+    for group in grid.resources("aws_autoscaling_group"):
+        assert not set(group["vpc_zone_identifier"] or ()) & set(balancer["subnets"])
 
 
 def test_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:

@@ -20,6 +20,7 @@ locals {
       peer_listen   = "0.0.0.0:7170"
       http_listen   = "0.0.0.0:8070"
       health_listen = "0.0.0.0:8071"
+      proxy_subnets = join(",", var.proxy_cidrs)
       address       = "https://${slot}.${var.domain}:7070"
       peer_address  = "${slot}.${var.domain}:7170"
       ca            = "/etc/millgrid/ca.pem"

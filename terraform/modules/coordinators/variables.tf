@@ -117,6 +117,16 @@ variable "client_cidrs" {
   description = "Who reaches the coordinators at 7070: workers and clients."
 }
 
+variable "proxy_cidrs" {
+  type        = list(string)
+  description = "Subnets of the load balancer, which names each caller by the PROXY protocol; empty without one. Whatever is in them is believed."
+
+  validation {
+    condition     = alltrue([for cidr in var.proxy_cidrs : can(cidrhost(cidr, 0)) && !endswith(cidr, "/0")])
+    error_message = "Give the blocks of the load balancer's subnets, such as 10.20.240.0/22."
+  }
+}
+
 variable "metrics_cidrs" {
   type        = list(string)
   default     = []

@@ -15,7 +15,17 @@ data "aws_vpc" "existing" {
   id = var.existing_network.vpc_id
 }
 
+data "aws_subnet" "load_balancer" {
+  for_each = var.existing_network == null ? {} : coalesce(var.existing_network.load_balancer_subnets, var.existing_network.subnets)
+
+  id = each.value
+}
+
 locals {
+  load_balancer_subnets = var.existing_network == null ? module.network[0].load_balancer_subnets : {
+    for zone, subnet in data.aws_subnet.load_balancer : zone => { id = subnet.id, cidr_block = subnet.cidr_block }
+  }
+
   domain = coalesce(var.dns.domain, "${var.name}.internal")
   # Coordinators take turns where a region has two zones.
   slots        = { for index in range(3) : "c${index + 1}" => element(local.zones, index) }
@@ -105,6 +115,7 @@ module "coordinators" {
   config        = var.coordinators.config
   files         = local.logging["coordinators"]
   client_cidrs  = local.client_cidrs
+  proxy_cidrs   = [for zone in local.zones : local.load_balancer_subnets[zone].cidr_block]
   metrics_cidrs = var.coordinators.metrics_cidrs
   keep_volumes  = var.keep_data
   tags          = var.tags
@@ -122,7 +133,7 @@ module "load_balancer" {
 
   name                           = var.name
   vpc_id                         = local.vpc_id
-  subnet_ids                     = [for zone in local.zones : local.subnets[zone]]
+  subnet_ids                     = [for zone in local.zones : local.load_balancer_subnets[zone].id]
   targets                        = module.coordinators.addresses
   coordinators_security_group_id = module.coordinators.security_group_id
   client_cidrs                   = local.client_cidrs

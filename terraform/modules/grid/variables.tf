@@ -70,9 +70,9 @@ variable "network" {
 }
 
 variable "existing_network" {
-  type        = object({ vpc_id = string, subnets = map(string) })
+  type        = object({ vpc_id = string, subnets = map(string), load_balancer_subnets = optional(map(string)) })
   default     = null
-  description = "A VPC of yours in place of a new one, with a subnet for each of two or three zones. From these AWS has to be reached, over NAT or endpoints."
+  description = "A VPC of yours in place of a new one, with a subnet for each of two or three zones. From these AWS has to be reached, over NAT or endpoints. Give the load balancer subnets of its own in the same zones: a machine that shares them can choose the address that audit and bounds see."
 
   validation {
     condition     = var.existing_network == null ? true : length(var.existing_network.subnets) >= 2 && length(var.existing_network.subnets) <= 3

@@ -65,7 +65,9 @@ resource "aws_lb_target_group" "this" {
   port        = 7070
 
   # With the caller's address kept, a machine could not reach itself by way of the load balancer.
+  # A header names the caller instead, in health checks too: coordinators need these subnets as `proxy_cidrs`.
   preserve_client_ip   = false
+  proxy_protocol_v2    = true
   deregistration_delay = 60
 
   # A coordinator without a leader still has connections that go on as soon as there is one.

@@ -45,6 +45,18 @@ resource "aws_subnet" "outward" {
   tags = { Name = "${var.name}-outward-${each.key}" }
 }
 
+# Coordinators believe what comes from here about a caller's address, so no machine may be in these subnets.
+resource "aws_subnet" "load_balancer" {
+  for_each = local.zones
+
+  vpc_id                  = aws_vpc.this.id
+  availability_zone       = each.key
+  cidr_block              = cidrsubnet(cidrsubnet(var.cidr, 4, 15), 2, each.value)
+  map_public_ip_on_launch = false
+
+  tags = { Name = "${var.name}-load-balancer-${each.key}" }
+}
+
 resource "aws_internet_gateway" "this" {
   vpc_id = aws_vpc.this.id
 
@@ -105,6 +117,14 @@ resource "aws_route_table_association" "machines" {
   for_each = local.zones
 
   subnet_id      = aws_subnet.machines[each.key].id
+  route_table_id = aws_route_table.machines[each.key].id
+}
+
+# A route to the clients' networks serves machines and load balancer alike.
+resource "aws_route_table_association" "load_balancer" {
+  for_each = local.zones
+
+  subnet_id      = aws_subnet.load_balancer[each.key].id
   route_table_id = aws_route_table.machines[each.key].id
 }
 

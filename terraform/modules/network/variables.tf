@@ -6,7 +6,7 @@ variable "name" {
 variable "cidr" {
   type        = string
   default     = "10.20.0.0/16"
-  description = "Addresses of the VPC, as a /16 to /20: four equal parts, one of them for NAT gateways, the others for machines."
+  description = "Addresses of the VPC, as a /16 to /20: four equal parts, one of them for NAT gateways and the load balancer, the others for machines."
 
   validation {
     condition     = can(cidrhost(var.cidr, 0)) && try(tonumber(split("/", var.cidr)[1]) >= 16 && tonumber(split("/", var.cidr)[1]) <= 20, false)

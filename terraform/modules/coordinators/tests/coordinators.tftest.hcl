@@ -12,6 +12,7 @@ variables {
   domain       = "lab.internal"
   grid_prefix  = "s3://lab/grid/"
   client_cidrs = ["10.20.0.0/16"]
+  proxy_cidrs  = ["10.20.240.0/22"]
   worker_roles = { cpu = "arn:aws:iam::123456789012:role/lab-worker-cpu" }
   slots = {
     c1 = { zone = "eu-central-1a", subnet_id = "subnet-1", instance_profile = "lab-coordinator-c1" }
