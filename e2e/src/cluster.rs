@@ -95,9 +95,38 @@ impl Cluster {
         cluster
     }
 
+    /// Certificate and configuration of one coordinator more, on the loopback interface; it doesn't run yet.
+    #[track_caller]
+    pub fn prepare_another(&mut self, name: &str) {
+        self.addresses.insert(name.to_owned(), next_loopback());
+        self.issue(&self.certificates(), "coordinator", name);
+        self.configure_coordinator(name);
+    }
+
+    /// Has the authority in a folder issue a certificate, and puts key and certificate in the place of the former ones.
+    #[track_caller]
+    pub fn issue(&self, authority: &Path, role: &str, name: &str) {
+        let out = tempfile::tempdir_in(self.folder()).unwrap();
+        let mut command = self.bare_command();
+        command.args(["cluster", "issue-cert", "--role", role, "--name", name]);
+        if role == "coordinator" {
+            command.arg("--hosts").arg(self.addresses[name].to_string());
+        }
+        Running::start(command.arg("--ca").arg(authority).arg("--out").arg(out.path())).output().ok();
+        let suffix = if role == "issuer" { "-issuer" } else { "" };
+        for file in ["key", "pem"].map(|ending| format!("{name}{suffix}.{ending}")) {
+            fs::rename(out.path().join(&file), self.certificates().join(&file)).unwrap();
+        }
+    }
+
     /// A variable of one program's environment, from its next start on.
     pub fn set(&mut self, name: &str, variable: &str, value: impl Into<String>) {
         self.environments.entry(name.to_owned()).or_default().push((variable.to_owned(), value.into()));
+    }
+
+    /// Takes such a variable away again.
+    pub fn unset(&mut self, name: &str, variable: &str) {
+        self.environments.entry(name.to_owned()).or_default().retain(|(known, _)| known != variable);
     }
 
     /// From its next start on a coordinator serves at other ports, as if it were another machine; the time after that at
@@ -319,18 +348,11 @@ impl Cluster {
     }
 
     fn issue_certificates(&self) {
-        let ca = self.certificates().display().to_string();
-        let run = |arguments: &[&str]| {
-            let mut command = self.bare_command();
-            Running::start(command.arg("cluster").args(arguments)).output().ok();
-        };
-        run(&["init-ca", "--out", &ca]);
-        for (name, address) in &self.addresses {
-            let hosts = address.to_string();
-            run(&["issue-cert", "--ca", &ca, "--role", "coordinator", "--name", name, "--hosts", &hosts]);
-        }
-        run(&["issue-cert", "--ca", &ca, "--role", "worker", "--name", WORKER]);
-        run(&["issue-cert", "--ca", &ca, "--role", "client", "--name", "ada"]);
+        let ca = self.certificates();
+        Running::start(self.bare_command().args(["cluster", "init-ca", "--out"]).arg(&ca)).output().ok();
+        COORDINATORS.iter().for_each(|name| self.issue(&ca, "coordinator", name));
+        self.issue(&ca, "worker", WORKER);
+        self.issue(&ca, "client", "ada");
     }
 
     fn configure_coordinator(&self, name: &str) {
@@ -427,9 +449,9 @@ impl Drop for Cluster {
     }
 }
 
-/// An address that no other coordinator of this run has: of the 2^21 above 127.32.0.0 each process has 32.
+/// An address that no other coordinator of this run has: of the 2^21 above 127.32.0.0 each process has 128.
 fn next_loopback() -> Ipv4Addr {
     static NEXT: AtomicU32 = AtomicU32::new(0);
-    let own = NEXT.fetch_add(1, Ordering::Relaxed) % 32;
-    Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 32, 0, 0)) + ((process::id() % (1 << 16)) << 5 | own))
+    let own = NEXT.fetch_add(1, Ordering::Relaxed) % 128;
+    Ipv4Addr::from(u32::from(Ipv4Addr::new(127, 32, 0, 0)) + ((process::id() % (1 << 14)) << 7 | own))
 }

@@ -51,11 +51,17 @@ impl Machine {
     /// Starts one with nothing but a token, in a folder of its own below `parent`.
     #[track_caller]
     pub fn start_with_token(parent: &Path, token: &str) -> Self {
+        Self::start_with_token_and(parent, token, "")
+    }
+
+    /// The same with further lines of its configuration.
+    #[track_caller]
+    pub fn start_with_token_and(parent: &Path, token: &str, extra: &str) -> Self {
         let folder = tempfile::Builder::new().prefix("machine-").tempdir_in(parent).unwrap().keep();
         let state = folder.join("state");
         let config =
             format!("token = '{token}'\nstate_dir = {state:?}\ncpus = 1\nmemory = '1G'\ntask_users = 'none'\n");
-        fs::write(folder.join("worker.toml"), config).unwrap();
+        fs::write(folder.join("worker.toml"), config + extra).unwrap();
         let mut machine = Self { folder, environment: Vec::new(), agent: None, mounted: false };
         machine.start_agent();
         machine

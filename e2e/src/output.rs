@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::wait;
 
-/// No command of a test takes longer; what does is killed.
+/// No command is waited for longer; then it is killed.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// A command that ended.
@@ -121,9 +121,9 @@ impl Running {
     #[track_caller]
     pub fn output(mut self) -> Output {
         let (child, command) = (&mut self.child, &self.command);
-        let start = self.start;
+        let (start, waiting) = (self.start, Instant::now());
         let mut status: Option<ExitStatus> = None;
-        while status.is_none() && start.elapsed() < LIMIT {
+        while status.is_none() && waiting.elapsed() < LIMIT {
             status = child.try_wait().unwrap();
             if status.is_none() {
                 thread::sleep(Duration::from_millis(2));

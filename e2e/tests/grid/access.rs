@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use e2e::{Cluster, Environment, Grid, Machine, Options, Output, Place, Running, Test, bare, eventually, text, until};
+use e2e::{Environment, Grid, Machine, Options, Output, Running, Test, bare, eventually, text, until};
 use serde_json::Value;
 
 use crate::SOON;
@@ -161,6 +161,12 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     grid.millgrid(["token", "revoke", &id]).ok();
     // Their connections end at once; the sessions then expire like those of any worker that is gone.
     until("they are put out", SOON, || machines.iter().all(|machine| machine.log().contains("revoked")));
+    // A token with uses left lets nobody in either, once it is revoked.
+    let token = grid.millgrid(create).ok().json();
+    grid.millgrid(["token", "revoke", text(&token, "id")]).ok();
+    let mut late = Machine::start_with_token(&grid.work(), text(&token, "secret"));
+    late.ends_within(SOON);
+    assert!(late.log().contains("revoked"), "{}", late.log());
     assert!(grid.millgrid(["token", "ls", "-o", "json"]).ok().json().as_array().unwrap().is_empty());
 }
 
@@ -192,31 +198,4 @@ fn somebody_logs_in_by_a_token_and_is_put_out_within_a_second() {
     assert_eq!(ci(&["ls"]).code, 2);
     let left: Vec<Value> = grid.millgrid(["cluster", "revoke", "-o", "json"]).ok().json().as_array().unwrap().clone();
     assert!(left.is_empty());
-}
-
-#[test]
-fn certificates_of_seconds_are_renewed_under_load_and_no_session_is_lost() {
-    let mut grid = Cluster::prepare(Place::Loopback);
-    let (ca, out) = (grid.certificates().display().to_string(), grid.file("issuers").display().to_string());
-    for name in ["c1", "c2", "c3"] {
-        grid.millgrid(["cluster", "issue-cert", "--ca", &ca, "--role", "issuer", "--name", name, "--out", &out]).ok();
-        grid.set(name, "MILLGRID_COORDINATOR_ISSUER_CERT", format!("{out}/{name}-issuer.pem"));
-        grid.set(name, "MILLGRID_COORDINATOR_ISSUER_KEY", format!("{out}/{name}-issuer.key"));
-        grid.set(name, "MILLGRID_COORDINATOR_CERTIFICATE_LIFE", "10s");
-    }
-    grid.start();
-    // Tokens come with the newest rules, which a grid has once all coordinators have said that they know them.
-    let create = ["token", "create", "--role", "worker", "--pool", "cpu", "-o", "json"];
-    let token = eventually("a token", SOON, || Some(grid.millgrid(create)).filter(|made| made.code == 0)).json();
-    let machine = Machine::start_with_token(&grid.file(""), text(&token, "secret"));
-    let listed = || grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
-    let joined = eventually("it has joined", SOON, || listed().get(0).map(|worker| worker["join_time"].clone()));
-    let first = fs::read(machine.state().join("identity/cert.pem")).unwrap();
-    // Four lives of a certificate long.
-    let job = grid.submit(&["--array", "0-399", "--", "sleep", "0.1"]);
-    let done = grid.wait_for_state(job, "succeeded", Duration::from_secs(120));
-    let tasks = done["task_list"].as_array().unwrap();
-    assert!(tasks.iter().all(|task| task["attempt"] == 1), "a session was lost: {done}");
-    assert_eq!(listed()[0]["join_time"], joined, "it joined anew");
-    assert_ne!(fs::read(machine.state().join("identity/cert.pem")).unwrap(), first);
 }

@@ -10,11 +10,13 @@ use crate::{
 };
 
 const ALL: [&str; 3] = ["c1", "c2", "c3"];
+/// The coordinator on which a restore is rehearsed.
+const REHEARSAL: &str = "rehearsal";
 
 #[test]
 fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backup() {
     let grid = Grid::start(Options::default());
-    let said = grid.submit_shell(&[], "echo its words");
+    let said = grid.submit_shell(&["--out", "n=s3://dev/kept/"], "echo its words; echo 7 > n");
     grid.wait_for_end(said, SOON);
     // Each leaves a line when it starts, and ends once it is let go.
     let path = |file: &str| grid.file(file).display().to_string();
@@ -53,6 +55,7 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     // The one after the backup had the next number; it isn't given again.
     assert!(grid.submit(&["--hold", "--", "true"]) >= 10_000_000);
     assert_eq!(grid.millgrid(["ls", "--all", "-o", "json"]).ok().json().as_array().unwrap().len(), 6);
+    assert_eq!(grid.millgrid(["run", "--in", &format!("job:{said}/n"), "--", "cat", "n"]).ok().stdout, "7\n");
 }
 
 fn restore(grid: &Test, name: &str, from: &str) -> String {
@@ -99,8 +102,8 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     let folder = format!("grid-{}", std::process::id());
     let prefix = format!("s3://dev/{folder}/");
     let mut grid = Cluster::prepare(Place::Loopback);
-    for name in ALL {
-        grid.set(name, "MILLGRID_COORDINATOR_BOOTSTRAP", "c1,c2,c3");
+    ALL.iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_BOOTSTRAP", "c1,c2,c3"));
+    for name in ["c1", "c2", "c3", REHEARSAL] {
         grid.set(name, "MILLGRID_COORDINATOR_GRID_PREFIX", &prefix);
         grid.set(name, "MILLGRID_COORDINATOR_HISTORY_PAUSE", "1s");
         grid.set(name, "MILLGRID_COORDINATOR_S3_ENDPOINT", s3.variable("AWS_ENDPOINT_URL_S3"));
@@ -118,6 +121,8 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
         whole(&grid.millgrid(["cluster", "history", "-o", "json"]).ok().json(), "moved_jobs") == 1
     });
     grid.millgrid(["cluster", "backup", "now"]).ok();
+
+    rehearse(&mut grid, &prefix, job);
 
     // All of them come back at other ports, and none is told where the others are.
     ALL.iter().for_each(|name| grid.kill(name));
@@ -154,6 +159,19 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     until("the new grid is whole", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
     assert_eq!(text(&grid.job(job), "state"), "queued");
     grid.millgrid(["cluster", "backup", "now"]).ok();
+}
+
+/// Restores the newest backup below `prefix` beside the living grid, and finds a job in it.
+fn rehearse(grid: &mut Cluster, prefix: &str, job: u64) {
+    grid.prepare_another(REHEARSAL);
+    grid.set(REHEARSAL, "MILLGRID_COORDINATOR_GRID_PREFIX", prefix.replace("/grid-", "/rehearsal-"));
+    let restore = |name: &str| grid.coordinator(REHEARSAL, &["restore", "--from", &format!("{prefix}backups/{name}")]);
+    restore("yesterday").exits(1).complains(&["--from", "`latest`", "backup ls"]);
+    restore("latest").ok();
+    grid.start_one(REHEARSAL);
+    let show = ["show", &job.to_string(), "-o", "json", "--endpoint", &grid.endpoint(REHEARSAL)];
+    assert_eq!(text(&grid.millgrid(show).ok().json(), "state"), "queued");
+    grid.kill(REHEARSAL);
 }
 
 #[test]

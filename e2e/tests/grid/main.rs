@@ -6,6 +6,7 @@ mod arrays;
 mod backups;
 mod bad_input;
 mod cancelling;
+mod certificates;
 mod cluster;
 mod dependencies;
 mod dev;
@@ -41,6 +42,7 @@ mod staging;
 mod stored;
 mod submitting;
 mod sweeps;
+mod tenants;
 mod workers;
 
 use std::time::Duration;

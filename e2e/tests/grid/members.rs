@@ -117,7 +117,7 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
 }
 
 #[test]
-fn a_grid_of_one_becomes_a_grid_of_three_while_it_runs() {
+fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     let mut grid = Cluster::prepare(Place::Loopback);
     let first = grid.endpoint("c1");
     for name in ["c2", "c3"] {
@@ -128,6 +128,7 @@ fn a_grid_of_one_becomes_a_grid_of_three_while_it_runs() {
     until("it is bootstrapped", SOON, || alone(&["cluster", "bootstrap", "--single"]).code == 0);
     until("it leads", SOON, || alone(&["submit", "--hold", "--", "true"]).code == 0);
     alone(&["cluster", "add", "c1"]).exits(6);
+    alone(&["cluster", "remove", "c1"]).exits(6).complains(&["the only coordinator"]);
     alone(&["cluster", "remove", "c9"]).exits(3);
     alone(&["cluster", "add", "c2"]).ok();
     alone(&["cluster", "add", "c3"]).ok();
@@ -135,12 +136,36 @@ fn a_grid_of_one_becomes_a_grid_of_three_while_it_runs() {
     grid.start_one("c3");
     until("three vote", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
     grid.check_replicas();
-    let leader = grid.leader();
-    let gone = if leader == "c3" { "c2" } else { "c3" };
-    grid.millgrid(["cluster", "remove", gone]).ok();
-    assert_eq!(grid.exit_code(gone, SOON), 73, "{}", grid.log(gone));
+
+    for name in ["c4", "c5"] {
+        grid.prepare_another(name);
+        grid.set(name, "MILLGRID_COORDINATOR_JOIN", &first);
+        grid.start_one(name);
+    }
+    let five_vote = |grid: &Cluster| all_vote(&members(|arguments| grid.millgrid(arguments)), 5);
+    until("five vote", SOON, || {
+        // A new leader doesn't know whom the former one let in.
+        ["c4", "c5"].iter().for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
+        five_vote(&grid)
+    });
+    // Five bear the loss of two; three would not.
+    ["c1", "c2"].iter().for_each(|name| grid.kill(name));
+    grid.submit(&["--hold", "--", "true"]);
+    ["c1", "c2"].iter().for_each(|name| grid.start_one(name));
+    until("five vote again", SOON, || five_vote(&grid));
+
+    for name in ["c4", "c5"] {
+        // A leader that is to go hands leadership on first.
+        until("it leads", SOON, || grid.millgrid(["cluster", "transfer-leader", name]).code == 0);
+        grid.millgrid(["cluster", "remove", name]).ok();
+        assert_eq!(grid.exit_code(name, SOON), 73, "{}", grid.log(name));
+    }
+    grid.check_replicas();
+    // Three bear the loss of one; five of which two are gone would not.
+    grid.kill("c1");
+    grid.submit(&["--hold", "--", "true"]);
     let jobs = grid.millgrid(["ls", "-o", "json"]).ok().json();
-    assert_eq!(jobs.as_array().unwrap().len(), 1, "{jobs}");
+    assert_eq!(jobs.as_array().unwrap().len(), 3, "{jobs}");
 }
 
 /// What `cluster status` says of each; none where nobody answers now.
@@ -154,9 +179,14 @@ pub fn members(millgrid: impl Fn([&'static str; 6]) -> Output) -> Vec<Value> {
 
 /// Whether three vote and can be reached.
 pub fn is_whole(members: &[Value]) -> bool {
-    members.len() == 3 && members.iter().all(|member| member["state"] == "voter" && member["reachable"] == true)
+    all_vote(members, 3)
 }
 
-fn disk(members: &[Value], name: &str) -> u64 {
+fn all_vote(members: &[Value], count: usize) -> bool {
+    members.len() == count && members.iter().all(|member| member["state"] == "voter" && member["reachable"] == true)
+}
+
+/// The id of the first disk of this name.
+pub fn disk(members: &[Value], name: &str) -> u64 {
     members.iter().find(|member| member["name"] == name).map_or(0, |member| whole(member, "id"))
 }

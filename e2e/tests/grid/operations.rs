@@ -1,40 +1,72 @@
-//! The steps of `docs/operations.md` that no other test takes: all coordinators restarted one after the other, and a certificate
-//! that has expired.
+//! The steps of `docs/operations.md` that `members.rs` and `backups.rs` don't take: all coordinators upgraded or replaced one
+//! after the other, and a certificate that has expired.
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
-use e2e::{Cluster, Place, text, until};
+use e2e::{Cluster, Place, text, until, whole};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 
 use crate::{
     SOON,
-    members::{is_whole, members},
+    members::{disk, is_whole, members},
 };
 
 #[test]
-fn all_coordinators_are_restarted_one_after_the_other_and_nobody_notices() {
+fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices() {
+    const RULES: &str = "MILLGRID_COORDINATOR_NEWEST_RULES";
     let mut grid = Cluster::prepare(Place::Loopback);
-    grid.start();
-    grid.start_one("worker-1");
-    let mark = grid.file("ran");
-    let script = format!("echo {{index}} >> {}; sleep 0.05", mark.display());
-    let array = grid.submit(&["--array", "0-199", "--", "sh", "-c", &script]);
-    let mut acknowledged = vec![array];
+    let join = ["c1", "c2", "c3"].map(|name| grid.endpoint(name)).join(",");
+    for name in ["c1", "c2", "c3"] {
+        grid.set(name, RULES, "1");
+        grid.set(name, "MILLGRID_COORDINATOR_JOIN", &join);
+        // Only `cluster replace` gives a place away.
+        grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "1h");
+    }
+    grid.start_with_worker();
+    let (mark, go) = (grid.file("ran").display().to_string(), grid.file("go").display().to_string());
+    let long = format!("echo long >> {mark}; until [ -e {go} ]; do sleep 0.2; done");
+    let short = format!("echo {{job}}.{{index}} >> {mark}; sleep 0.03");
+    let mut acknowledged = vec![grid.submit(&["--", "sh", "-c", &long])];
+    let mut load = |grid: &Cluster| acknowledged.push(grid.submit(&["--array", "0-19", "--", "sh", "-c", &short]));
+    let rules =
+        |grid: &Cluster| whole(&grid.millgrid(["cluster", "history", "-o", "json"]).ok().json(), "rules_version");
+    let status = |grid: &Cluster| members(|arguments| grid.millgrid(arguments));
     let leader = grid.leader();
     let [first, second] = grid.others(&leader);
     for name in [first, second, &leader] {
+        assert_eq!(rules(&grid), 1, "{name} couldn't follow newer ones");
         grid.terminate(name);
-        acknowledged.push(grid.submit(&["--", "true"]));
+        load(&grid);
         assert_eq!(grid.exit_code(name, SOON), 0, "{}", grid.log(name));
-        acknowledged.push(grid.submit(&["--", "true"]));
+        load(&grid);
+        grid.unset(name, RULES);
         grid.start_one(name);
-        until("it is back", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+        until("it is back", SOON, || is_whole(&status(&grid)));
     }
+    until("the rules have risen", SOON, || rules(&grid) >= 6);
+
+    for name in [first, second, &leader] {
+        let before = disk(&status(&grid), name);
+        grid.terminate(name);
+        assert_eq!(grid.exit_code(name, SOON), 0, "{}", grid.log(name));
+        fs::remove_dir_all(grid.data(name)).unwrap();
+        grid.start_one(name);
+        until("it is refused", SOON, || grid.log(name).contains("is a member already"));
+        load(&grid);
+        until("another disk has its place", SOON, || {
+            let members = status(&grid);
+            // A new leader doesn't know what the former one was told.
+            if disk(&members, name) == before {
+                grid.millgrid(["cluster", "replace", name]).ok();
+            }
+            is_whole(&members) && disk(&members, name) != before
+        });
+    }
+    fs::write(go, "").unwrap();
     for job in acknowledged {
         grid.wait_for_state(job, "succeeded", SOON);
     }
-    let ran = fs::read_to_string(mark).unwrap();
-    assert_eq!(ran.lines().count(), 200, "each task once");
+    assert_eq!(grid.lines("ran").len(), 1 + 9 * 20, "each task once");
     grid.check_replicas();
 }
 
@@ -44,13 +76,7 @@ fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [late, _] = grid.others(&grid.leader());
-    let present = |certificate: PathBuf| {
-        let key = certificate.with_extension("key");
-        [("CERT", certificate), ("KEY", key)].map(|(key, path)| (key, path.display().to_string()))
-    };
-    for (key, path) in present(expired(&grid, late)) {
-        grid.set(late, &format!("MILLGRID_COORDINATOR_{key}"), path);
-    }
+    expire(&grid, late);
     grid.kill(late);
     grid.start_one(late);
     let all = || members(|arguments| grid.millgrid(arguments));
@@ -59,21 +85,14 @@ fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
     });
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
-    let (ca, out) = (grid.certificates().display().to_string(), grid.file("renewed").display().to_string());
-    let host = grid.endpoint(late).trim_start_matches("https://").split(':').next().unwrap().to_owned();
-    let issue = ["cluster", "issue-cert", "--ca", &ca, "--role", "coordinator", "--name", late, "--hosts", &host];
-    grid.millgrid(issue.iter().chain(&["--out", &out])).ok();
-    for (key, path) in present(grid.file("renewed").join(format!("{late}.pem"))) {
-        grid.set(late, &format!("MILLGRID_COORDINATOR_{key}"), path);
-    }
-    grid.kill(late);
-    grid.start_one(late);
+    // The process finds the new files by itself.
+    grid.issue(&grid.certificates(), "coordinator", late);
     until("the grid is whole again", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
     grid.check_replicas();
 }
 
-/// A coordinator's certificate that ended years ago.
-fn expired(grid: &Cluster, name: &str) -> PathBuf {
+/// Gives a coordinator a certificate that ended years ago.
+fn expire(grid: &Cluster, name: &str) {
     let read = |name: &str| fs::read_to_string(grid.certificates().join(name)).unwrap();
     let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
     let host = grid.endpoint(name).trim_start_matches("https://").split(':').next().unwrap().to_owned();
@@ -84,8 +103,7 @@ fn expired(grid: &Cluster, name: &str) -> PathBuf {
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
     (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
     let key = KeyPair::generate().unwrap();
-    let file = grid.file("late.pem");
+    let file = grid.certificates().join(format!("{name}.pem"));
     fs::write(&file, params.signed_by(&key, &issuer).unwrap().pem()).unwrap();
     fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
-    file
 }

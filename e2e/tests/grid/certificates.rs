@@ -1,0 +1,125 @@
+//! Certificates, issuers and roots change while the grid works.
+
+use std::{
+    collections::BTreeSet,
+    fs,
+    time::{Duration, Instant},
+};
+
+use e2e::{Cluster, Machine, Place, Running, bare_millgrid, eventually, text, until};
+
+use crate::SOON;
+
+const ALL: [&str; 3] = ["c1", "c2", "c3"];
+
+/// A cluster whose coordinators issue certificates that live so long.
+fn issuing(life: &str) -> Cluster {
+    let mut grid = Cluster::prepare(Place::Loopback);
+    let ca = grid.certificates();
+    for name in ALL {
+        grid.issue(&ca, "issuer", name);
+        grid.set(name, "MILLGRID_COORDINATOR_ISSUER_CERT", format!("{}/{name}-issuer.pem", ca.display()));
+        grid.set(name, "MILLGRID_COORDINATOR_ISSUER_KEY", format!("{}/{name}-issuer.key", ca.display()));
+        grid.set(name, "MILLGRID_COORDINATOR_CERTIFICATE_LIFE", life);
+    }
+    grid
+}
+
+/// A new grid makes tokens once it has raised its rules.
+fn token(grid: &Cluster, role: &str) -> String {
+    let create = ["token", "create", "--role", role, "-o", "json"];
+    let made = eventually("a token", SOON, || Some(grid.millgrid(create)).filter(|made| made.code == 0));
+    text(&made.json(), "secret").to_owned()
+}
+
+/// Starts a command of a user who has nothing but a home.
+fn as_user(grid: &Cluster, arguments: &[&str]) -> Running {
+    Running::start(bare_millgrid(&grid.file("home")).current_dir(grid.file("")).args(arguments))
+}
+
+/// `MILLGRID_TEST_RENEWAL_SECONDS=300` runs it for five minutes.
+#[test]
+fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost() {
+    let seconds = std::env::var("MILLGRID_TEST_RENEWAL_SECONDS").map_or(35, |seconds| seconds.parse().unwrap());
+    let mut grid = issuing("20s");
+    grid.start();
+    let machine = Machine::start_with_token(&grid.file(""), &token(&grid, "worker"));
+    let listed = || grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
+    let joined = eventually("it has joined", SOON, || listed().get(0).map(|worker| worker["join_time"].clone()));
+    as_user(&grid, &["login", "--token", &token(&grid, "submitter")]).output().ok();
+    // One command and its task last through all of it, with one endpoint, as behind a load balancer.
+    let script = format!("echo first; until [ -e {} ]; do sleep 0.5; done; exit 42", grid.file("go").display());
+    let long = as_user(&grid, &["run", "--endpoint", &grid.endpoint("c1"), "--cpus", "0.5", "--", "sh", "-c", &script]);
+    // Certificates of the former issuers are renewed by these.
+    ALL.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
+
+    let chain = || fs::read_to_string(machine.state().join("identity/cert.pem")).unwrap();
+    let (began, mut seen, mut tasks) = (Instant::now(), BTreeSet::new(), 0);
+    while began.elapsed() < Duration::from_secs(seconds) {
+        seen.insert(chain());
+        let job = grid.submit(&["--array", "0-19", "--cpus", "0.5", "--", "sleep", "0.1"]);
+        grid.millgrid(["wait", &job.to_string()]).ok();
+        let done = grid.job(job);
+        assert!(done["task_list"].as_array().unwrap().iter().all(|task| task["attempt"] == 1), "{done}");
+        tasks += 20;
+    }
+    fs::write(grid.file("go"), "").unwrap();
+    assert_eq!(long.output().exits(42).stdout, "first\n");
+    assert_eq!(listed()[0]["join_time"], joined, "it joined anew");
+    assert!((2..=2 + seconds / 10).contains(&(seen.len() as u64)), "{} certificates: not at two thirds", seen.len());
+    let issuer = |name| fs::read_to_string(grid.certificates().join(format!("{name}-issuer.pem"))).unwrap();
+    let last = chain();
+    assert!(ALL.iter().any(|name| last.ends_with(&issuer(name))), "a former issuer still signs");
+    println!("{seconds} s, {} certificates of the worker, {tasks} tasks, no session lost", seen.len());
+}
+
+#[test]
+fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
+    let mut grid = issuing("1h");
+    grid.start_with_worker();
+    let script = format!("until [ -e {} ]; do sleep 0.2; done", grid.file("go").display());
+    let job = grid.submit(&["--", "sh", "-c", &script]);
+    let waits = grid.start_millgrid_on("client", ["wait", &job.to_string()]);
+    grid.wait_for_state(job, "running", SOON);
+
+    let (old, new) = (grid.certificates(), grid.file("new-ca"));
+    grid.millgrid(["cluster", "init-ca", "--out", "new-ca"]).ok();
+    grid.issue(&old, "client", "of-old");
+    grid.issue(&new, "client", "of-new");
+    let [old_root, new_root] = [&old, &new].map(|folder| fs::read_to_string(folder.join("ca.pem")).unwrap());
+    let trust = |roots: &str| {
+        fs::write(old.join("ca.next"), roots).unwrap();
+        fs::rename(old.join("ca.next"), old.join("ca.pem")).unwrap();
+    };
+    let all_accept = |client: &str, ca: &str, accepted: bool| {
+        let (cert, key) = (format!("../ca/{client}.pem"), format!("../ca/{client}.key"));
+        for name in ALL {
+            let list = ["ls", "--endpoint", &grid.endpoint(name), "--ca", ca, "--cert", &cert, "--key", &key];
+            let code = if accepted { 0 } else { 4 };
+            until(&format!("{list:?} ends with {code}"), SOON, || grid.millgrid(list).code == code);
+        }
+    };
+    all_accept("of-new", "../ca/ca.pem", false);
+    trust(&(old_root + &new_root));
+    all_accept("of-new", "../ca/ca.pem", true);
+    let token = token(&grid, "submitter");
+
+    for name in ALL {
+        grid.issue(&new, "coordinator", name);
+        grid.issue(&new, "issuer", name);
+    }
+    grid.issue(&new, "worker", "worker-1");
+    grid.issue(&new, "client", "ada");
+    all_accept("of-old", "new-ca/ca.pem", true);
+
+    trust(&new_root);
+    all_accept("of-old", "new-ca/ca.pem", false);
+    as_user(&grid, &["login", "--token", &token]).output().ok();
+    as_user(&grid, &["ls"]).output().ok();
+    // Worker and command have to connect again, with what the files hold now.
+    ALL.iter().for_each(|name| grid.kill(name));
+    ALL.iter().for_each(|name| grid.start_one(name));
+    fs::write(grid.file("go"), "").unwrap();
+    waits.output().ok();
+    assert_eq!(grid.job(job)["task_list"][0]["attempt"], 1);
+}

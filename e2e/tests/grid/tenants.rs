@@ -1,0 +1,104 @@
+//! Two users with a queue and a worker each, who trust neither each other nor each other's worker.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use e2e::{Grid, Machine, Options, Output, Running, Test, eventually, text};
+use proto::{
+    inside,
+    v1::{AttemptKey, GetJobRequest, JobSpec, SubmitJobsRequest, job_service_client::JobServiceClient},
+};
+use tonic::{Code, Request};
+
+use crate::SOON;
+
+struct Tenant<'g> {
+    grid: &'g Test,
+    home: PathBuf,
+    machine: Machine,
+    worker: String,
+}
+
+impl<'g> Tenant<'g> {
+    /// Its worker claims the pool and the queue of `other`.
+    fn new(grid: &'g Test, name: &str, other: &str) -> Self {
+        grid.millgrid(["queue", "create", name]).ok();
+        let token =
+            |more: &[&str]| grid.millgrid([&["token", "create", "--queue", name, "--role"], more].concat()).ok().stdout;
+        let lies = format!("pool = '{other}'\nlabels = {{ 'millgrid/queue' = '{other}' }}\n");
+        let machine = Machine::start_with_token_and(&grid.work(), token(&["worker", "--pool", name]).trim(), &lies);
+        let worker = eventually("its worker has joined", SOON, || {
+            let all = grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
+            all.as_array()?.iter().find(|one| one["pool"] == name).map(|one| text(one, "name").to_owned())
+        });
+        let tenant = Self { grid, home: grid.file(name), machine, worker };
+        tenant.millgrid(&["login", "--token", &token(&["submitter"])]).ok();
+        tenant
+    }
+
+    fn millgrid(&self, arguments: &[&str]) -> Output {
+        Running::start(self.grid.bare_command().env("HOME", &self.home).args(arguments)).output()
+    }
+
+    /// For raw calls with the certificate in a folder.
+    fn connect(&self, folder: &Path) -> client::Grid {
+        let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|file| fs::read(folder.join(file)).unwrap());
+        let endpoints = self.grid.variable("MILLGRID_ENDPOINT").split(',').map(str::to_owned).collect();
+        client::Grid::connect(client::Settings::new(endpoints, ca, cert, key)).unwrap()
+    }
+
+    /// Asks for a job with the worker's key, in the name of the task of job `caller`.
+    async fn get_as_task(&self, caller: u64, job_id: u64) -> Result<(), client::Error> {
+        let attempt = inside::attempt_text(&AttemptKey { job_id: caller, ordinal: 0, attempt: 1 });
+        let ask = |channel| {
+            let mut request = Request::new(GetJobRequest { job_id, last: false });
+            request.metadata_mut().insert(inside::ATTEMPT_HEADER, attempt.parse().unwrap());
+            async move { JobServiceClient::new(channel).get_job(request).await }
+        };
+        self.connect(&self.machine.state().join("identity")).call(ask).await.map(drop)
+    }
+}
+
+#[test]
+fn neither_user_gets_the_tasks_of_the_other_nor_a_place_on_her_worker() {
+    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let (ann, bob) = (Tenant::new(&grid, "ann", "bob"), Tenant::new(&grid, "bob", "ann"));
+    grid.millgrid(["token", "create", "--role", "worker", "--queue", "nosuch"]).exits(3);
+    // Both workers are idle, and neither takes these.
+    let intruder = bob.millgrid(&["submit", "--queue", "bob", "--constraint", "pool=ann", "--", "true"]).ok().id();
+    let of_nobody = grid.submit(&["--", "true"]);
+    let [hers, his] = [(&ann, "ann"), (&bob, "bob")].map(|(tenant, queue)| {
+        let job = tenant.millgrid(&["submit", "--queue", queue, "--", "sleep", "600"]).ok().id();
+        grid.wait_for_state(job, "running", SOON);
+        assert_eq!(text(&grid.task(job), "worker"), tenant.worker);
+        job
+    });
+    for job in [intruder, of_nobody] {
+        let explained = grid.millgrid(["explain", &job.to_string()]).ok().stdout;
+        assert!(explained.contains("for another queue alone"), "{explained}");
+    }
+    bob.millgrid(&["submit", "--queue", "ann", "--", "true"]).exits(4);
+    bob.millgrid(&["worker", "drain", &ann.worker]).exits(4);
+    bob.millgrid(&["cancel", &hers.to_string()]).exits(4);
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        bob.get_as_task(his, his).await.unwrap();
+        for caller in [his, hers] {
+            let refused = bob.get_as_task(caller, hers).await.unwrap_err();
+            assert!(matches!(refused.code(), Code::PermissionDenied | Code::Unauthenticated), "{refused:?}");
+        }
+        let spec = |queue: &str| JobSpec {
+            name: queue.to_owned(),
+            queue: queue.to_owned(),
+            command: vec!["true".to_owned()],
+            ..JobSpec::default()
+        };
+        let batch = &SubmitJobsRequest { specs: vec![spec("bob"), spec("ann")], ..SubmitJobsRequest::default() };
+        let raw = bob.connect(&bob.home.join(".config/millgrid/identity/grid"));
+        let refused =
+            raw.call(|channel| async move { JobServiceClient::new(channel).submit_jobs(batch.clone()).await });
+        assert_eq!(refused.await.unwrap_err().code(), Code::PermissionDenied);
+    });
+    assert_eq!(text(&grid.job(hers), "state"), "running");
+}
