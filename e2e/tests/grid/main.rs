@@ -7,6 +7,7 @@ mod backups;
 mod bad_input;
 mod cancelling;
 mod changing;
+mod certificates;
 mod cluster;
 mod configuration;
 mod dependencies;
@@ -44,6 +45,7 @@ mod staging;
 mod stored;
 mod submitting;
 mod sweeps;
+mod tenants;
 mod workers;
 
 use std::time::Duration;
