@@ -14,8 +14,8 @@ use std::{
 use bytes::Bytes;
 use prost::Message;
 use proto::internal::{Refusal, call_response};
-use proto::v1::{self, WatchJobsRequest, WatchJobsResponse};
-use scheduler::{Event, State};
+use proto::v1::{self, WatchJobsRequest, WatchJobsResponse, watch_jobs_request::Owners};
+use scheduler::{Event, Sight, State};
 
 use self::watcher::{Change, Wanted, Watcher, split_ranges};
 use crate::{
@@ -48,6 +48,8 @@ pub(crate) struct Watches {
     watchers: BTreeMap<CallId, Watcher>,
     by_job: BTreeMap<u64, BTreeSet<CallId>>,
     by_label: ByLabel,
+    /// Watches by owners alone, which any change may concern.
+    by_owner: BTreeSet<CallId>,
     /// How many jobs and labels each caller's watches name.
     by_caller: BTreeMap<Arc<str>, usize>,
 }
@@ -67,15 +69,15 @@ fn deed(request: &WatchJobsRequest) -> Deed {
     if request.tasks { Deed::Read } else { Deed::See }
 }
 
-/// Of jobs that are named each must be the caller's to look at; of those with labels she hears of such alone.
+/// The caller must be allowed to see every job that is named; other watches are filtered instead.
 pub(crate) fn need(request: &WatchJobsRequest) -> Need {
     if request.job_ids.is_empty() { Need::AnyRole } else { Need::Jobs(deed(request), request.job_ids.clone()) }
 }
 
 /// What a watch asks for.
-fn wanted(request: &WatchJobsRequest, rights: &Rights) -> Result<Wanted, Refusal> {
+fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<Wanted, Refusal> {
     let (jobs, labels) = (request.job_ids.len(), request.labels.len());
-    if labels == 0 {
+    if labels == 0 && request.owners() == Owners::Unspecified {
         if !(1..=limits::WATCHED_JOBS).contains(&jobs) {
             let message = format!("{jobs} jobs in one watch, 1 to {}", limits::WATCHED_JOBS);
             return Err(invalid("job_ids", message, "open several watches, or watch by labels"));
@@ -83,13 +85,18 @@ fn wanted(request: &WatchJobsRequest, rights: &Rights) -> Result<Wanted, Refusal
         return Ok(Wanted::Jobs(request.job_ids.iter().copied().collect()));
     }
     if jobs > 0 {
-        return Err(invalid("labels", "jobs are watched by their numbers or by labels", "open two watches"));
+        let field = if labels > 0 { "labels" } else { "owners" };
+        return Err(invalid(field, format!("jobs are watched by their numbers or by {field}"), "open two watches"));
     }
     if labels > limits::WATCHED_LABELS {
         let message = format!("{labels} labels in one watch, {} at most", limits::WATCHED_LABELS);
         return Err(invalid("labels", message, "leave some out"));
     }
-    Ok(Wanted::Labels(request.labels.clone().into_iter().collect(), rights.sight(deed(request))))
+    let sight = match request.owners() {
+        Owners::Caller => Some(Sight { owner: caller.to_owned(), queues: Default::default() }),
+        Owners::Everyone | Owners::Unspecified => rights.sight(deed(request)),
+    };
+    Ok(Wanted::Labels(request.labels.clone().into_iter().collect(), sight))
 }
 
 fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
@@ -111,6 +118,7 @@ impl Watches {
             watchers: BTreeMap::new(),
             by_job: BTreeMap::new(),
             by_label: ByLabel::new(),
+            by_owner: BTreeSet::new(),
             by_caller: BTreeMap::new(),
         }
     }
@@ -132,6 +140,9 @@ impl Watches {
             }
             if !self.by_label.is_empty() {
                 self.note_by_label(change, state, now_ms);
+            }
+            if !self.by_owner.is_empty() {
+                self.note_by_owner(change, state, now_ms);
             }
         }
         while self.recent.len() > limits::RECENT_CHANGES
@@ -159,6 +170,18 @@ impl Watches {
         }
     }
 
+    fn note_by_owner(&mut self, change: Change, state: &State, now_ms: u64) {
+        let whose = state.whose(change.job());
+        for call in &self.by_owner {
+            let Some(watcher) = self.watchers.get_mut(call) else { continue };
+            match (&watcher.wanted, whose) {
+                (_, None) => watcher.begin_anew(now_ms),
+                (Wanted::Labels(_, Some(sight)), Some((owner, queue))) if !sight.includes(owner, queue) => {}
+                _ => watcher.note(change, state, now_ms),
+            }
+        }
+    }
+
     /// Refuses a watch that names more than its caller may watch.
     fn admit(&self, caller: &str, wanted: &Wanted) -> Result<(), Refusal> {
         let mine = self.by_caller.get(caller).copied().unwrap_or_default();
@@ -180,6 +203,8 @@ impl Watches {
                 if let Some((name, value)) = labels.first_key_value() {
                     let calls = self.by_label.entry(name.clone()).or_default().entry(value.clone()).or_default();
                     calls.insert(call);
+                } else {
+                    self.by_owner.insert(call);
                 }
             }
         }
@@ -201,6 +226,7 @@ impl Watches {
         match watcher.wanted {
             Wanted::Jobs(jobs) => jobs.iter().for_each(|job| leave(&mut self.by_job, job, call)),
             Wanted::Labels(labels, _) => {
+                self.by_owner.remove(&call);
                 let Some((name, value)) = labels.first_key_value() else { return };
                 let Some(values) = self.by_label.get_mut(name) else { return };
                 leave(values, value, call);
@@ -215,6 +241,7 @@ impl Watches {
         self.watchers.clear();
         self.by_job.clear();
         self.by_label.clear();
+        self.by_owner.clear();
         self.by_caller.clear();
     }
 
@@ -248,7 +275,8 @@ impl Watches {
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = asker.call;
-        let (wanted, patience_ms) = (wanted(request, &Rights::of(desk.state(), &asker.caller))?, patience_ms(request)?);
+        let wanted = wanted(request, &asker.caller.name, &Rights::of(desk.state(), &asker.caller))?;
+        let patience_ms = patience_ms(request)?;
         let known = resume_index(desk, &request.resume_token).map_err(|()| {
             invalid("resume_token", "the token is not one of this grid's", "begin again without a token")
         })?;

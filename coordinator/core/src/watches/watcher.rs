@@ -42,15 +42,17 @@ impl Change {
 #[derive(Debug, Clone)]
 pub(super) enum Wanted {
     Jobs(BTreeSet<u64>),
-    /// All jobs with all of these labels, as far as the caller may look at them; without a bound: all.
+    /// All jobs with all of these labels, which may be none, that are within the sight, if there is one.
     Labels(BTreeMap<String, String>, Option<Sight>),
 }
 
 impl Wanted {
-    /// How much there is to remember of it.
+    /// How much of its caller's share the watch takes.
     pub fn size(&self) -> usize {
         match self {
             Self::Jobs(jobs) => jobs.len(),
+            // Every change is compared with each watch without labels, so there must be few of them.
+            Self::Labels(labels, _) if labels.is_empty() => limits::WATCHED_JOBS,
             Self::Labels(labels, _) => labels.len(),
         }
     }
