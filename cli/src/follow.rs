@@ -15,8 +15,10 @@ use tokio::{sync::Semaphore, task::JoinSet};
 
 use crate::{
     failure::Failure,
+    grammar::pattern::Pattern,
     outcome,
     terminal::{self, Sink},
+    view::times::{Moment, moment},
 };
 
 /// Tasks of an array that are followed at once.
@@ -27,7 +29,7 @@ const GRACE: Duration = Duration::from_secs(5);
 const MAX_LINE_BYTES: usize = 16 << 20;
 
 /// Which logs, and how to show them.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Selection {
     /// One stream, or both.
     pub stream: LogStream,
@@ -37,6 +39,19 @@ pub struct Selection {
     pub all_to_stderr: bool,
     /// No remarks.
     pub quiet: bool,
+    /// Only lines that match.
+    pub grep: Option<Pattern>,
+    /// Only attempts that had not ended by then.
+    pub since: Moment,
+    /// Lines begin with the name of their task even if its job has no other.
+    pub named: bool,
+}
+
+impl Selection {
+    /// Whether this time is known and lies before `since`.
+    pub fn is_too_early(&self, time: Option<prost_types::Timestamp>) -> bool {
+        moment(time).zip(self.since).is_some_and(|(time, since)| time < since)
+    }
 }
 
 /// Writes the log of one task where it belongs.
@@ -50,7 +65,7 @@ pub struct Printer {
 
 #[derive(Default)]
 struct Part {
-    /// The line that has not ended yet, with a prefix alone.
+    /// The line that has not ended yet, where lines are prefixed or filtered.
     line: Vec<u8>,
     /// Bytes of a character that has not ended yet, on a terminal.
     rest: Vec<u8>,
@@ -59,7 +74,7 @@ struct Part {
 impl Printer {
     /// Of one task: `several` puts its name in front of each line.
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
-        let prefix = several.then(|| format!("{job}.{index} | "));
+        let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
         Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default() }
     }
 
@@ -81,13 +96,16 @@ impl Printer {
             _ if self.selection.all_to_stderr => (&mut self.stdout, Sink::Stderr),
             _ => (&mut self.stdout, Sink::Stdout),
         };
-        let Some(prefix) = &self.prefix else { return Ok(sink.write(data, &mut part.rest)?) };
+        if self.prefix.is_none() && self.selection.grep.is_none() {
+            return Ok(sink.write(data, &mut part.rest)?);
+        }
+        let prefix = self.prefix.as_deref().unwrap_or_default();
         if part.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n') {
             part.line.push(b'\n');
             let note = format!("{prefix}a line of more than {} MiB was broken here", MAX_LINE_BYTES >> 20);
             terminal::note(self.selection.quiet, &note);
         }
-        let text = prefixed(prefix, &mut part.line, data);
+        let text = prefixed(prefix, self.selection.grep.as_ref(), &mut part.line, data);
         Ok(sink.write(&text, &mut part.rest)?)
     }
 
@@ -103,19 +121,21 @@ impl Printer {
     }
 }
 
-/// The lines that are whole with these bytes, each behind the prefix; what is left stays in `line`.
-fn prefixed(prefix: &str, line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
+/// The lines that are whole with these bytes and match, each behind the prefix; what is left stays in `line`.
+fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
     let mut text = Vec::with_capacity(line.len() + data.len() + prefix.len());
-    for piece in data.split_inclusive(|byte| *byte == b'\n') {
-        if line.ends_with(b"\n") {
+    let mut take_whole = |line: &mut Vec<u8>| {
+        let Some(content) = line.strip_suffix(b"\n") else { return };
+        if grep.is_none_or(|grep| grep.matches(content)) {
             text.extend_from_slice(prefix.as_bytes());
-            text.append(line);
+            text.extend_from_slice(line);
         }
+        line.clear();
+    };
+    take_whole(line);
+    for piece in data.split_inclusive(|byte| *byte == b'\n') {
         line.extend_from_slice(piece);
-    }
-    if line.ends_with(b"\n") {
-        text.extend_from_slice(prefix.as_bytes());
-        text.append(line);
+        take_whole(line);
     }
     text
 }
@@ -150,16 +170,10 @@ pub async fn copy(
 }
 
 /// Copies the logs of several tasks side by side.
-pub async fn tasks(
-    grid: &client::Grid,
-    requests: Vec<ReadLogsRequest>,
-    several: bool,
-    selection: &Selection,
-) -> Result<(), Failure> {
-    let copies = requests.into_iter().map(|request| async move {
-        let mut printer = Printer::new(request.job_id, request.index, several, selection);
-        copy(grid, request, &mut printer, &AtomicU64::new(0)).await
-    });
+pub async fn tasks(grid: &client::Grid, logs: Vec<(ReadLogsRequest, Printer)>) -> Result<(), Failure> {
+    let copies = logs
+        .into_iter()
+        .map(|(request, mut printer)| async move { copy(grid, request, &mut printer, &AtomicU64::new(0)).await });
     stream::iter(copies).buffer_unordered(PARALLEL).try_collect().await
 }
 
@@ -193,7 +207,7 @@ pub async fn job(
             for task in &message.tasks {
                 followers.see(task);
             }
-        } else if has_started(&last) {
+        } else if has_started(&last) && !selection.is_too_early(last.end_time) {
             let index = only_index(grid, &last).await?;
             followers.begin(index);
         }
@@ -247,6 +261,9 @@ impl Followers {
     }
 
     fn see(&mut self, task: &v1::Task) {
+        if self.selection.is_too_early(task.end_time) {
+            return;
+        }
         let wrote = matches!(task.state(), TaskState::Running | TaskState::Succeeded | TaskState::Failed);
         if wrote || (task.attempt > 0 && outcome::task_ended(task)) {
             self.begin(task.index);
@@ -319,6 +336,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_pattern_sees_whole_lines_without_their_prefix() {
+        let grep: Pattern = "^ab$".parse().unwrap();
+        let mut line = Vec::new();
+        let pieces = b"ab\nabc\n7\nab\n".chunks(2);
+        let text: Vec<u8> = pieces.flat_map(|data| prefixed("7 | ", Some(&grep), &mut line, data)).collect();
+        assert_eq!(text, b"7 | ab\n7 | ab\n");
+    }
+
+    #[test]
     fn lines_of_any_length_stay_whole_behind_their_prefix() {
         let long = [vec![b'x'; 300 << 10], b"\n".to_vec()].concat();
         let data = [&b"a\n\nb"[..], b"c\n", &long, b"end"].concat();
@@ -326,7 +352,7 @@ mod tests {
         for piece in [1_000, 64 << 10, data.len()] {
             let (mut line, mut text) = (Vec::new(), Vec::new());
             for data in data.chunks(piece) {
-                text.extend(prefixed("7 | ", &mut line, data));
+                text.extend(prefixed("7 | ", None, &mut line, data));
             }
             assert_eq!((&text, &line[..]), (&expected, &b"end"[..]), "in pieces of {piece}");
         }

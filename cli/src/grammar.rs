@@ -7,6 +7,7 @@ pub mod duration;
 pub mod needs;
 pub mod numbers;
 pub mod pairs;
+pub mod pattern;
 pub mod resources;
 pub mod retrying;
 pub mod selector;

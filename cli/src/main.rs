@@ -5,6 +5,8 @@
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 
+mod board;
+mod colour;
 mod config;
 mod dev;
 mod diagnosis;
@@ -20,10 +22,12 @@ mod oidc;
 mod outcome;
 mod output;
 mod progress;
+mod review;
 mod s3;
 mod scope;
 mod slurm;
 mod submission;
+mod table;
 mod tail;
 mod terminal;
 mod verbs;
@@ -80,6 +84,8 @@ enum Verb {
     Explain(explain::Args),
     /// Show what tasks wrote
     Logs(logs::Args),
+    /// Watch jobs, queues, workers, pools and logs on one screen
+    Top(verbs::top::Args),
     /// Wait for the end of jobs
     Wait(wait::Args),
     /// Cancel jobs or tasks
@@ -142,7 +148,10 @@ fn main() -> ExitCode {
     if let Verb::Ls(args) = &cli.verb {
         cli.globals.quiet |= args.quiet;
     }
-    log(&cli.globals);
+    // Lines on stderr would tear the screen of `top`, which reports trouble itself.
+    if !matches!(cli.verb, Verb::Top(_)) {
+        log(&cli.globals);
+    }
     let json = cli.globals.output == Some(Format::Json);
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
     let ended = match runtime {
@@ -192,6 +201,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Show(args) => show::run(args, &scope).await,
         Verb::Explain(args) => explain::run(args, &scope).await,
         Verb::Logs(args) => logs::run(args, &scope).await,
+        Verb::Top(args) => verbs::top::run(args, &scope).await,
         Verb::Wait(args) => wait::run(args, &scope).await,
         Verb::Cancel(args) => cancel::run(args, &scope).await,
         Verb::Retry(args) => retry::run(args, &scope).await,
@@ -252,7 +262,7 @@ fn log(globals: &Globals) {
         _ => "debug",
     };
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new(level));
-    let colour = std::io::stderr().is_terminal() && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
+    let colour = std::io::stderr().is_terminal() && colour::is_wanted();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(std::io::stderr)

@@ -2,11 +2,10 @@
 
 use std::io::{self, IsTerminal, Write};
 
-use comfy_table::{ContentArrangement, Table, presets::NOTHING};
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{failure::Failure, globals::Format, terminal, view::Row};
+use crate::{colour, failure::Failure, globals::Format, table::Table, terminal, view::Row};
 
 /// Where results go, and how.
 #[derive(Debug, Clone, Copy)]
@@ -35,6 +34,11 @@ impl Output {
         io::stdout().is_terminal()
     }
 
+    /// The columns that output has to fit; none for `-o wide`, files and pipes, where nothing is cut.
+    pub fn width(self) -> Option<usize> {
+        terminal::size().filter(|_| self.format() == Format::Table).map(|size| size.columns)
+    }
+
     /// One thing: its screen for people, itself for programs.
     pub fn one<T: Serialize>(self, thing: &T, id: &str, screen: impl FnOnce() -> String) -> Result<(), Failure> {
         match self.format() {
@@ -57,7 +61,9 @@ impl Output {
     pub fn rows<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match self.format() {
             Format::Json => line(&json(&rows)?),
-            Format::Table | Format::Wide => line(&table(rows, self.format() == Format::Wide)),
+            Format::Table | Format::Wide => {
+                line(&Table::new(rows, self.format() == Format::Wide).text(self.width(), colour::on_stdout()))
+            }
             Format::Jsonl | Format::Csv | Format::Id => {
                 let mut part = Part::new(self);
                 part.add(rows)
@@ -66,21 +72,23 @@ impl Output {
     }
 }
 
-/// A list that comes page by page, in one of the formats that need no end.
+/// A list that comes page by page. In JSON it is an array, which [`Part::end`] closes.
 pub struct Part {
     output: Output,
     begun: bool,
+    /// Of the columns of a table, so far.
+    widths: Vec<usize>,
 }
 
 impl Part {
     /// Nothing is written yet.
     pub fn new(output: Output) -> Self {
-        Self { output, begun: false }
+        Self { output, begun: false, widths: Vec::new() }
     }
 
     /// Writes some more rows.
     pub fn add<T: Row>(&mut self, rows: &[T]) -> Result<(), Failure> {
-        let mut out = io::BufWriter::new(io::stdout().lock());
+        let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout().lock());
         match self.output.format() {
             Format::Csv => {
                 let mut writer = csv::Writer::from_writer(&mut out);
@@ -98,7 +106,18 @@ impl Part {
                     writeln!(out, "{}", terminal::one_line(&row.id()))?;
                 }
             }
-            _ => {
+            Format::Table | Format::Wide => {
+                let table = Table::new(rows, self.output.format() == Format::Wide);
+                out.write_all(table.continued(&mut self.widths).as_bytes())?;
+            }
+            Format::Json if rows.is_empty() => return Ok(()),
+            Format::Json => {
+                for row in rows {
+                    let before = if std::mem::replace(&mut self.begun, true) { ',' } else { '[' };
+                    write!(out, "{before}{}", json(row)?)?;
+                }
+            }
+            Format::Jsonl => {
                 for row in rows {
                     writeln!(out, "{}", json(row)?)?;
                 }
@@ -106,6 +125,23 @@ impl Part {
         }
         self.begun = true;
         out.flush().map_err(Failure::from)
+    }
+
+    /// Ends the list.
+    pub fn end(self) -> Result<(), Failure> {
+        match self.output.format() {
+            Format::Json => line(if self.begun { "]" } else { "[]" }),
+            _ => Ok(()),
+        }
+    }
+
+    /// A list for `--watch`, which must be readable before its end.
+    pub fn endless(output: Output) -> Result<Self, Failure> {
+        if output.format() == Format::Json {
+            return Err(Failure::usage("watch", "`-o json` is one document, and can't be read while it grows")
+                .hint("use `-o jsonl`"));
+        }
+        Ok(Self::new(output))
     }
 }
 
@@ -117,7 +153,11 @@ pub fn line(text: &str) -> Result<(), Failure> {
 }
 
 fn printable(screen: &str) -> String {
-    screen.lines().map(terminal::one_line).collect::<Vec<_>>().join("\n")
+    let mut lines: Vec<_> = screen.lines().map(terminal::one_line).collect();
+    if let Some(title) = lines.first_mut().filter(|_| colour::on_stdout()) {
+        *title = colour::title(title).into();
+    }
+    lines.join("\n")
 }
 
 fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
@@ -139,16 +179,4 @@ fn cell(value: &Value, path: &str) -> String {
         Some(Value::String(text)) => text.clone(),
         Some(other) => other.to_string(),
     }
-}
-
-fn table<T: Row>(rows: &[T], wide: bool) -> String {
-    let mut table = Table::new();
-    table.load_style(NOTHING).set_content_arrangement(ContentArrangement::Disabled);
-    table.set_header(T::headers(wide));
-    for row in rows {
-        table.add_row(row.cells(wide).iter().map(|cell| terminal::one_line(cell).into_owned()));
-    }
-    let text = table.to_string();
-    let lines: Vec<&str> = text.lines().map(str::trim_end).map(|line| line.strip_prefix(' ').unwrap_or(line)).collect();
-    lines.join("\n")
 }

@@ -5,6 +5,40 @@ use std::{
     io::{self, IsTerminal, Write},
 };
 
+use unicode_truncate::UnicodeTruncateStr;
+use unicode_width::UnicodeWidthStr;
+
+/// The size of a terminal, in characters.
+#[derive(Debug, Clone, Copy)]
+pub struct Size {
+    /// At least 1.
+    pub columns: usize,
+    /// At least 1.
+    pub lines: usize,
+}
+
+/// The size of stdout, if that is a terminal which knows its size and can move its cursor.
+pub fn size() -> Option<Size> {
+    if !io::stdout().is_terminal() || is_dumb() {
+        return None;
+    }
+    let size = ratatui::crossterm::terminal::window_size().ok().filter(|size| size.columns > 0 && size.rows > 0)?;
+    Some(Size { columns: size.columns.into(), lines: size.rows.into() })
+}
+
+/// Whether the terminal understands no escape sequences.
+pub fn is_dumb() -> bool {
+    std::env::var_os("TERM").is_some_and(|term| term == "dumb")
+}
+
+/// The text in at most so many columns, with an ellipsis where it was cut.
+pub fn cut(text: &str, columns: usize) -> String {
+    if text.width() <= columns {
+        return text.to_owned();
+    }
+    columns.checked_sub(1).map(|room| format!("{}…", text.unicode_truncate(room).0)).unwrap_or_default()
+}
+
 /// Whether a character moves the cursor, rings, hides or reorders text.
 fn is_control(letter: char) -> bool {
     letter.is_control() || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')

@@ -22,6 +22,7 @@ pub mod secret;
 pub mod show;
 pub mod submit;
 pub mod token;
+pub mod top;
 pub mod version;
 pub mod wait;
 pub mod worker;

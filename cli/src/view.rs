@@ -7,6 +7,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
+pub mod event;
 pub mod explanation;
 pub mod finding;
 pub mod forecast;
@@ -17,11 +18,16 @@ pub mod owner;
 pub mod plan;
 pub mod pool;
 pub mod queue;
+pub mod report;
+pub mod review;
 pub mod spec;
 pub mod task;
 pub mod times;
+pub mod usage;
 pub mod worker;
 
+#[cfg(test)]
+pub mod examples;
 #[cfg(test)]
 mod tests;
 

@@ -1,5 +1,7 @@
 //! `millgrid job`
 
+mod events;
+mod report;
 mod set;
 
 use proto::v1::{HoldJobRequest, ListOutputsRequest, OutputObject, ReleaseJobRequest, StoredManifest};
@@ -21,6 +23,8 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid job hold 42
   millgrid job release 42
+  millgrid job events 42              # what happened when
+  millgrid job report 42 --html report.html
   millgrid job set 42 --time 2h       # from now on, for what runs too
   millgrid job reprioritize 42 --priority 10
   millgrid job outputs 42 -o jsonl
@@ -36,6 +40,10 @@ enum Verb {
     Hold(Jobs),
     /// Undo a hold
     Release(Jobs),
+    /// List what happened to a job and its tasks, oldest first
+    Events(events::Args),
+    /// Write a page about a job: time line by worker, failures, use, cost
+    Report(report::Args),
     /// Change limits and priority of jobs, also while they run
     Set(set::Set),
     /// Change the priority of jobs
@@ -68,6 +76,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         Verb::Export(job) => write_file(&job.selector, &grid).await,
         Verb::Hold(jobs) => change(jobs, true, &grid, scope).await,
         Verb::Release(jobs) => change(jobs, false, &grid, scope).await,
+        Verb::Events(args) => events::run(args, &grid, scope).await,
+        Verb::Report(args) => report::run(args, &grid, scope).await,
         Verb::Set(args) => set::set(args, &grid, scope).await,
         Verb::Reprioritize(args) => set::reprioritize(args, &grid, scope).await,
     }

@@ -1,10 +1,14 @@
 //! `millgrid ls`
 
+mod watch;
+
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{JobState, ListJobsRequest};
+use proto::v1::{self, JobState, ListJobsRequest};
+use tokio::sync::mpsc;
 
 use crate::{
+    board,
     failure::Failure,
     globals::Format,
     grammar::{duration, pairs, words},
@@ -15,6 +19,9 @@ use crate::{
 
 /// Rows of a table, unless more are asked for.
 const TABLE_ROWS: usize = 50;
+/// Jobs of the first page, which is short so that output begins at once, and of the others.
+const FIRST_PAGE: usize = 50;
+const PAGE: usize = 1000;
 
 /// Arguments of ls.
 #[derive(Debug, Clone, clap::Args)]
@@ -45,6 +52,9 @@ pub struct Args {
     /// Show what each costs so far, and all together: an estimate by the prices of pools
     #[arg(long)]
     cost: bool,
+    /// Go on until Ctrl-C: a table that stays current on a terminal, else a line for each change
+    #[arg(short, long)]
+    watch: bool,
     /// Say nothing on stderr but errors
     // The global `-q` gives way to the queue here.
     #[arg(long)]
@@ -65,6 +75,14 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let grid = scope.grid()?;
     let table = matches!(scope.output.format(), Format::Table | Format::Wide);
     let limit = args.limit.map(|limit| limit as usize);
+    if args.watch {
+        let limit = limit.unwrap_or(if table { TABLE_ROWS } else { usize::MAX });
+        let ended = match args.cost {
+            true => watch::run(&grid, request, limit, |job| view::job::Priced(job.into()), scope).await,
+            false => watch::run(&grid, request, limit, |job| view::job::Job::from(job), scope).await,
+        };
+        return ended.map_err(|failure| board::ended_by_timeout(failure, &grid));
+    }
     if table {
         // One more than is shown tells whether there are more.
         let shown = limit.unwrap_or(TABLE_ROWS);
@@ -95,22 +113,36 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         }
         return Ok(0);
     }
-    if scope.output.format() == Format::Json {
-        let jobs = grid.jobs().list_up_to(request, limit).await?;
-        scope.output.rows(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
-        return Ok(0);
+    let mut part = Part::new(scope.output);
+    let mut pages = pages(grid, request, limit.unwrap_or(usize::MAX));
+    while let Some(jobs) = pages.recv().await {
+        part.add(&jobs?.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
     }
-    // Page by page: a million jobs need not be here at once.
-    let (mut request, mut left, mut part) = (request, limit.unwrap_or(usize::MAX), Part::new(scope.output));
-    loop {
-        request.page_size = left.min(1000) as u32;
-        let page = grid.jobs().list(request.clone()).await?;
-        let rows: Vec<view::job::Job> = page.jobs.iter().take(left).map(view::job::Job::from).collect();
-        part.add(&rows)?;
-        left -= rows.len();
-        if left == 0 || page.next_page_token.is_empty() {
-            return Ok(0);
+    part.end()?;
+    Ok(0)
+}
+
+/// Up to `limit` jobs in pages. The next page is fetched while the last is written, and memory stays flat.
+fn pages(
+    grid: client::Grid,
+    mut request: ListJobsRequest,
+    limit: usize,
+) -> mpsc::Receiver<Result<Vec<v1::Job>, client::Error>> {
+    let (sender, pages) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut left = limit;
+        request.page_size = left.min(FIRST_PAGE) as u32;
+        loop {
+            let page = grid.jobs().list(request.clone()).await.map(|page| {
+                left = left.saturating_sub(page.jobs.len());
+                (request.page_token, request.page_size) = (page.next_page_token, left.min(PAGE) as u32);
+                page.jobs
+            });
+            let last = page.is_err() || left == 0 || request.page_token.is_empty();
+            if sender.send(page).await.is_err() || last {
+                return;
+            }
         }
-        request.page_token = page.next_page_token;
-    }
+    });
+    pages
 }

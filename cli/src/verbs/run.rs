@@ -80,6 +80,7 @@ pub async fn mirror(
         // With a format asked for, stdout is for the job's own record.
         all_to_stderr: scope.output.asked().is_some(),
         quiet: scope.globals.quiet,
+        ..Selection::default()
     };
     let following = async {
         let ended = follow::job(&grid, &job, &selection, |_| {}).await?;

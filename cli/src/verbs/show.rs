@@ -7,6 +7,7 @@ use crate::{
     globals::Format,
     grammar::selector::Selector,
     output::{self, Part},
+    review,
     scope::{self, Scope},
     view::{self, job::Job, task::Task},
 };
@@ -78,13 +79,14 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         if format == Format::Json {
             json(&args, found, with_tasks, scope)?;
         } else {
-            screens(&args, &found, scope)?;
+            screens(&args, &found, &grid, scope).await?;
         }
     }
     Ok(0)
 }
 
-async fn tasks(grid: &client::Grid, request: ListTasksRequest, most: usize) -> Result<Vec<v1::Task>, Failure> {
+/// The first tasks of a list: whole pages, until there are `most`.
+pub async fn tasks(grid: &client::Grid, request: ListTasksRequest, most: usize) -> Result<Vec<v1::Task>, Failure> {
     let mut tasks = Vec::new();
     let pages = grid.jobs().each_page_of_tasks(request, |page| {
         tasks.extend(page);
@@ -127,14 +129,15 @@ fn json(args: &Args, found: Vec<Found>, with_tasks: bool, scope: &Scope) -> Resu
     }
 }
 
-fn screens(args: &Args, found: &[Found], scope: &Scope) -> Result<(), Failure> {
+async fn screens(args: &Args, found: &[Found], grid: &client::Grid, scope: &Scope) -> Result<(), Failure> {
     for (position, found) in found.iter().enumerate() {
         if position > 0 {
             output::line("")?;
         }
         match found {
             Found::Job(job, tasks) => {
-                scope.output.one(&Job::from(&**job), "", || view::job::screen(job))?;
+                let review = review::gather(grid, job).await?;
+                scope.output.one(&Job::from(&**job), "", || review.screen(job, scope.output.width()))?;
                 if !tasks.is_empty() {
                     output::line("")?;
                     table(tasks, args.attempts, scope)?;

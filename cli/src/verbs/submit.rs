@@ -114,6 +114,7 @@ async fn settle(job: &Job, waits: bool, follows: bool, scope: &Scope, grid: &cli
             attempt: 0,
             all_to_stderr: scope.output.asked().is_some(),
             quiet: scope.globals.quiet,
+            ..Selection::default()
         };
         interruptible(job, grid, scope, async {
             let ended = follow::job(grid, job, &selection, |_| {}).await?;
@@ -139,7 +140,7 @@ fn announce(job: &Job, scope: &Scope) -> Result<(), Failure> {
             Ok(())
         }
         None | Some(Format::Id) => output::line(&job.id.to_string()),
-        Some(_) => out.row(&view::job::Job::from(job), || view::job::screen(job)),
+        Some(_) => out.row(&view::job::Job::from(job), || view::review::Review::default().screen(job, out.width())),
     }
 }
 

@@ -211,11 +211,11 @@ impl Row for Priced {
     }
 }
 
-/// A job on one screen.
-pub fn screen(job: &v1::Job) -> String {
+/// What is known of a job, for people: names and values.
+pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     let view = Job::from(job);
-    let mut lines = vec![format!("job {}  {}  {}", view.id, view.name, or_dash(view.state.as_ref()))];
-    let mut line = |name: &str, value: String| lines.push(format!("  {name:<9} {value}"));
+    let mut lines = Vec::new();
+    let mut line = |name, value: String| lines.push((name, value));
     if view.held {
         line("held", format!("yes; let it go with `millgrid job release {}`", view.id));
     }
@@ -264,20 +264,5 @@ pub fn screen(job: &v1::Job) -> String {
         let script = if spec.script.is_empty() { "" } else { "(script) " };
         line("command", format!("{script}{command}"));
     }
-    if !job.failures.is_empty() {
-        lines.push("  failures".to_owned());
-        lines.extend(job.failures.iter().map(failure));
-    }
-    lines.join("\n")
-}
-
-/// `    12 x exit_code 3: 7, 9, 11 ...  detail`
-fn failure(group: &v1::FailureGroup) -> String {
-    let code = group.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
-    let signal = if group.signal == 0 { String::new() } else { format!(" {}", group.signal) };
-    let indexes: Vec<String> = group.indexes.iter().map(u64::to_string).collect();
-    let more = if group.count > group.indexes.len() as u64 { ", ..." } else { "" };
-    let detail = if group.detail.is_empty() { String::new() } else { format!("  {}", group.detail) };
-    let cause = or_dash(group.cause().word());
-    format!("    {} x {cause}{code}{signal}: tasks {}{more}{detail}", group.count, indexes.join(", "))
+    lines
 }

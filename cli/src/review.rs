@@ -1,0 +1,79 @@
+//! Asks the grid for what `show` and `job report` say beyond a job's record, in a number of calls that doesn't grow with
+//! the job.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use proto::v1::{Job, ListTasksRequest, LogStream, ReadLogsRequest, TaskState};
+use tokio::time::timeout;
+
+use crate::{
+    failure::Failure,
+    terminal,
+    view::{
+        review::{self, Review},
+        usage::Usage,
+    },
+};
+
+/// Pages of tasks that use is measured on, of up to 1000 each.
+const USAGE_PAGES: usize = 5;
+/// The largest groups of failures get a sample of a log: so many lines, out of so many bytes at its end.
+const SAMPLES: usize = 8;
+const SAMPLE_LINES: usize = 5;
+const SAMPLE_BYTES: usize = 2048;
+/// A sample that takes longer is left out.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Use and samples of logs. A log that the caller may not read, or that is out of reach, has no sample.
+pub async fn gather(grid: &client::Grid, job: &Job) -> Result<Review, Failure> {
+    let indexes =
+        review::largest_first(job).into_iter().take(SAMPLES).filter_map(|group| group.indexes.first().copied());
+    let samples =
+        indexes.map(|index| async move { Some((index, timeout(PATIENCE, sample(grid, job.id, index)).await.ok()??)) });
+    let (usage, samples) = tokio::join!(usage(grid, job), join_all(samples));
+    Ok(Review { usage: usage?, samples: samples.into_iter().flatten().collect() })
+}
+
+async fn usage(grid: &client::Grid, job: &Job) -> Result<Usage, Failure> {
+    let (mut usage, mut pages) = (Usage::default(), 0);
+    if job.tasks.unwrap_or_default().succeeded > 0 {
+        let request =
+            ListTasksRequest { job_id: job.id, states: vec![TaskState::Succeeded.into()], ..Default::default() };
+        let listed = grid.jobs().each_page_of_tasks(request, |tasks| {
+            tasks.iter().for_each(|task| usage.add(task));
+            pages += 1;
+            pages < USAGE_PAGES
+        });
+        listed.await?;
+    }
+    Ok(usage)
+}
+
+/// The last lines of standard error, or of standard output where that has none.
+async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<String>> {
+    let offset = -(SAMPLE_BYTES as i64);
+    for stream in [LogStream::Stderr, LogStream::Stdout].map(i32::from) {
+        let request = ReadLogsRequest {
+            job_id,
+            index,
+            stream,
+            stdout_offset: offset,
+            stderr_offset: offset,
+            ..Default::default()
+        };
+        let (mut logs, mut bytes) = (grid.jobs().logs(request), Vec::new());
+        while bytes.len() < SAMPLE_BYTES
+            && let Some(piece) = logs.next().await.ok()?
+        {
+            bytes.extend_from_slice(&piece.data);
+        }
+        bytes.truncate(SAMPLE_BYTES);
+        let text = terminal::printable(&bytes, &mut Vec::new()).replace('\t', "    ");
+        let mut lines: Vec<String> = text.lines().filter(|line| !line.trim().is_empty()).map(str::to_owned).collect();
+        if !lines.is_empty() {
+            return Some(lines.split_off(lines.len().saturating_sub(SAMPLE_LINES)));
+        }
+    }
+    None
+}

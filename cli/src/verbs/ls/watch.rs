@@ -1,0 +1,157 @@
+//! `millgrid ls --watch`
+
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hasher},
+    io::Write,
+    time::Duration,
+};
+
+use prost::Message;
+use proto::v1::{GetJobRequest, Job, ListJobsRequest};
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    board::{self, Board},
+    colour,
+    failure::Failure,
+    globals::Format,
+    outcome,
+    output::Part,
+    scope::Scope,
+    table::Table,
+    terminal,
+    view::Row,
+};
+
+/// Between two drawings of the table.
+const FRAME: Duration = Duration::from_millis(250);
+/// Between two checks that the grid answers: a stream without changes looks like one that is being reopened.
+const PROBE: Duration = Duration::from_secs(3);
+/// Most jobs whose last line is remembered.
+const REMEMBERED: usize = 1_000_000;
+
+/// Lists jobs and follows their changes; only a failure or a signal ends it.
+pub async fn run<T: Row>(
+    grid: &client::Grid,
+    filter: ListJobsRequest,
+    limit: usize,
+    row: fn(&Job) -> T,
+    scope: &Scope,
+) -> Result<u8, Failure> {
+    let part = Part::endless(scope.output)?;
+    // A grid that is missing at the start is an error; later it is waited for.
+    probe(grid).await?;
+    if scope.output.format() != Format::Table || terminal::size().is_none() {
+        return lines(grid, &filter, limit, row, part).await;
+    }
+    let (board, heard) = (RefCell::default(), Cell::new(Instant::now()));
+    let probing = async {
+        loop {
+            sleep(PROBE).await;
+            if probe(grid).await.is_ok() {
+                heard.set(Instant::now());
+            }
+        }
+    };
+    tokio::select! {
+        Err(error) = board::follow(grid, &filter, limit, &board) => Err(error.into()),
+        failed = draw(&board, &heard, row) => failed,
+        never = probing => never,
+    }
+}
+
+async fn probe(grid: &client::Grid) -> Result<(), client::Error> {
+    grid.jobs().list(ListJobsRequest { page_size: 1, ..Default::default() }).await.map(drop)
+}
+
+/// Draws the table over itself. No mode of the terminal is changed, so any signal may end the process.
+async fn draw<T: Row>(board: &RefCell<Board>, heard: &Cell<Instant>, row: fn(&Job) -> T) -> Result<u8, Failure> {
+    let mut drawn = String::new();
+    loop {
+        sleep(FRAME).await;
+        let Some(size) = terminal::size() else { continue };
+        let board = board.borrow();
+        // The header, the last line and the cursor need a line each.
+        let room = size.lines.saturating_sub(3);
+        let rows: Vec<T> = board.jobs().take(room).map(row).collect();
+        let more = board.more || board.jobs().nth(room).is_some();
+        let status = board::silence(heard.get()).unwrap_or_else(|| match more {
+            true => format!("watching the newest {}; Ctrl-C ends", rows.len()),
+            false => "watching; Ctrl-C ends".to_owned(),
+        });
+        let status = terminal::cut(&status, size.columns);
+        let table = Table::new(&rows, false).text(Some(size.columns), colour::on_stdout());
+        let frame: String =
+            table.lines().take(room + 1).chain([&*status]).flat_map(|line| ["\x1b[2K", line, "\n"]).collect();
+        if frame != drawn {
+            // What was on the screen before is scrolled away, not overwritten.
+            let scroll = "\n".repeat(if drawn.is_empty() { size.lines } else { 0 });
+            let mut out = std::io::stdout().lock();
+            write!(out, "{scroll}\x1b[H{frame}\x1b[J")?;
+            out.flush()?;
+            drawn = frame;
+        }
+    }
+}
+
+/// Writes the list, then a line for each change of a job that is in it, enters it or leaves it.
+async fn lines<T: Row>(
+    grid: &client::Grid,
+    filter: &ListJobsRequest,
+    limit: usize,
+    row: fn(&Job) -> T,
+    mut part: Part,
+) -> Result<u8, Failure> {
+    let mut watch = board::watch(grid, filter);
+    let mut written = Written::default();
+    let mut write = |written: &mut Written, jobs: &[Job]| {
+        part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(row).collect::<Vec<_>>())
+    };
+    loop {
+        let news = watch.next().await?;
+        write(&mut written, &news.jobs)?;
+        if !news.reset {
+            continue;
+        }
+        let mut missing = written.unended();
+        let mut pages = super::pages(grid.clone(), filter.clone(), limit);
+        while let Some(jobs) = pages.recv().await.transpose()? {
+            jobs.iter().for_each(|job| _ = missing.remove(&job.id));
+            write(&mut written, &jobs)?;
+        }
+        // These left the list while changes were lost.
+        for job_id in missing {
+            match grid.jobs().get(GetJobRequest { job_id, last: false }).await {
+                Err(error) if error.code() == tonic::Code::NotFound => _ = written.0.remove(&job_id),
+                job => write(&mut written, &[Job { spec: None, parent: None, ..job? }])?,
+            }
+        }
+    }
+}
+
+/// For each job in the list: a hash of what was last written of it, and whether it had ended.
+#[derive(Default)]
+struct Written(BTreeMap<u64, (u64, bool)>);
+
+impl Written {
+    /// Whether the job is due a line, which then counts as written.
+    fn is_news(&mut self, job: &Job, filter: &ListJobsRequest) -> bool {
+        if !board::matches(filter, job) {
+            return self.0.remove(&job.id).is_some() || board::concerns(filter, job);
+        }
+        if self.0.len() >= REMEMBERED {
+            self.0.pop_first();
+        }
+        // Watches tell of failures and lists don't.
+        let mut hasher = DefaultHasher::new();
+        hasher.write(&Job { failures: Vec::new(), ..job.clone() }.encode_to_vec());
+        let now = (hasher.finish(), outcome::job_ended(job));
+        self.0.insert(job.id, now) != Some(now)
+    }
+
+    fn unended(&self) -> BTreeSet<u64> {
+        self.0.iter().filter(|(_, (_, ended))| !ended).map(|(id, _)| *id).collect()
+    }
+}

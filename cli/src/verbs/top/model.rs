@@ -1,0 +1,199 @@
+//! What `top` knows and where its user is.
+
+use std::cell::Cell;
+
+use proto::v1;
+use ratatui::crossterm::event::KeyCode;
+use tokio::time::Instant;
+
+use super::log::{self, Log};
+use crate::{
+    board::Board,
+    grammar::selector::Selector,
+    table::Table,
+    view::{self, review, worker::cpus},
+};
+
+/// Columns that one key moves a log sideways.
+const SIDEWAYS: u16 = 20;
+
+/// One of the four lists.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Tab {
+    #[default]
+    Jobs,
+    Queues,
+    Workers,
+    Pools,
+}
+
+impl Tab {
+    /// In the order of their keys.
+    pub const ALL: [Self; 4] = [Self::Jobs, Self::Queues, Self::Workers, Self::Pools];
+
+    /// Its word on the screen.
+    pub fn name(self) -> &'static str {
+        ["Jobs", "Queues", "Workers", "Pools"][self as usize]
+    }
+}
+
+/// A job whose tasks are shown, or the log of one of them.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Opened {
+    pub job_id: u64,
+    /// Only tasks in this state.
+    pub only: Option<v1::TaskState>,
+    /// The index of the task whose log is shown.
+    pub log: Option<u64>,
+}
+
+/// Everything on the screen but the list of jobs, which is a [`Board`].
+#[derive(Debug, Default)]
+pub struct Model {
+    pub tab: Tab,
+    pub opened: Option<Opened>,
+    /// Jobs that have ended are left out.
+    pub active_only: bool,
+    /// The first cell of the selected row, so that the selection stays with its row when others come and go.
+    selected: String,
+    /// Rows that the last drawing had room for.
+    pub page: Cell<usize>,
+
+    /// The grid in one line.
+    pub summary: String,
+    queues: Table,
+    workers: Table,
+    pools: Table,
+    /// The opened job, once it was read.
+    pub job: Option<v1::Job>,
+    tasks: Table,
+    /// The opened job may have further such tasks.
+    pub more_tasks: bool,
+    pub log: Log,
+
+    /// When the grid last answered, and the warning if that is long ago.
+    pub heard: Option<Instant>,
+    pub silence: Option<String>,
+    /// Why what is opened can't be shown.
+    pub refusal: Option<String>,
+    /// Set by each change, cleared by whoever draws.
+    pub changed: bool,
+}
+
+impl Model {
+    /// Takes in how the grid stands.
+    pub fn set_grid(&mut self, queues: &[v1::Queue], workers: &[v1::Worker], pools: &[v1::Pool]) {
+        let (running, queued) = queues.iter().fold((0, 0), |sum, queue| (sum.0 + queue.running, sum.1 + queue.queued));
+        let all = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli).sum();
+        self.summary = format!("{running} running, {queued} queued, {} cpus", cpus(all));
+        self.queues = Table::new(&queues.iter().map(view::queue::Queue::from).collect::<Vec<_>>(), false);
+        self.workers = Table::new(&workers.iter().map(view::worker::Worker::from).collect::<Vec<_>>(), false);
+        self.pools = Table::new(&pools.iter().map(view::pool::Pool::from).collect::<Vec<_>>(), false);
+        (self.heard, self.changed) = (Some(Instant::now()), true);
+    }
+
+    /// Takes in how the opened job stands.
+    pub fn set_job(&mut self, job: v1::Job, tasks: &[v1::Task], more: bool) {
+        self.tasks =
+            Table::new(&tasks.iter().map(|task| view::task::Task::new(task, false)).collect::<Vec<_>>(), false);
+        (self.job, self.more_tasks, self.refusal, self.changed) = (Some(job), more, None, true);
+    }
+
+    /// The heading of a list.
+    pub fn title_of(&self, tab: Tab, board: &Board) -> String {
+        match (tab, if self.active_only { "Active jobs" } else { "Jobs" }) {
+            (Tab::Jobs, jobs) if board.more => format!("{jobs}: the newest {}", board.jobs().count()),
+            (Tab::Jobs, jobs) => jobs.to_owned(),
+            _ => tab.name().to_owned(),
+        }
+    }
+
+    /// One of the lists.
+    pub fn table_of(&self, tab: Tab, board: &Board) -> Table {
+        match tab {
+            Tab::Jobs => {
+                let mut table = Table::new(&board.jobs().map(view::job::Job::from).collect::<Vec<_>>(), false);
+                table.headers.insert(3, "PROGRESS");
+                table.rows.iter_mut().zip(board.jobs()).for_each(|(row, job)| row.insert(3, review::progress(job, 8)));
+                table
+            }
+            Tab::Queues => self.queues.clone(),
+            Tab::Workers => self.workers.clone(),
+            Tab::Pools => self.pools.clone(),
+        }
+    }
+
+    /// The list that keys move in, and the position of its selected row.
+    pub fn list(&self, board: &Board) -> (Table, usize) {
+        let table = if self.opened.is_some() { self.tasks.clone() } else { self.table_of(self.tab, board) };
+        let position = table.rows.iter().position(|row| row[0] == self.selected).unwrap_or_default();
+        (table, position)
+    }
+
+    /// Obeys a key.
+    pub fn press(&mut self, key: KeyCode, board: &Board) {
+        let page = self.page.get().max(1) as isize;
+        match (key, self.opened) {
+            (KeyCode::Char(digit @ '1'..='4'), _) => self.turn_to(digit as usize - '1' as usize),
+            (KeyCode::Tab, _) => self.turn_to(self.tab as usize + 1),
+            (KeyCode::BackTab, _) => self.turn_to(self.tab as usize + Tab::ALL.len() - 1),
+            (KeyCode::Up | KeyCode::Char('k'), _) => self.step(-1, board),
+            (KeyCode::Down | KeyCode::Char('j'), _) => self.step(1, board),
+            (KeyCode::PageUp, _) => self.step(-page, board),
+            (KeyCode::PageDown, _) => self.step(page, board),
+            (KeyCode::Home | KeyCode::Char('g'), _) => self.step(-isize::MAX, board),
+            (KeyCode::End | KeyCode::Char('G'), _) => self.step(isize::MAX, board),
+            (KeyCode::Left, _) => self.log.left = self.log.left.saturating_sub(SIDEWAYS),
+            (KeyCode::Right, _) => self.log.left = (self.log.left + SIDEWAYS).min(log::LINE_BYTES as u16),
+            (KeyCode::Char('a'), None) if self.tab == Tab::Jobs => self.active_only = !self.active_only,
+            (KeyCode::Char(letter @ ('f' | 'r')), Some(opened @ Opened { log: None, .. })) => {
+                let state = if letter == 'f' { v1::TaskState::Failed } else { v1::TaskState::Running };
+                self.tasks = Table::default();
+                self.open(Some(Opened { only: (opened.only != Some(state)).then_some(state), ..opened }));
+            }
+            (KeyCode::Enter, None | Some(Opened { log: None, .. })) if self.tab == Tab::Jobs => self.enter(board),
+            (KeyCode::Esc | KeyCode::Backspace, Some(Opened { job_id, log: None, .. })) => {
+                self.selected = job_id.to_string();
+                self.open(None);
+            }
+            (KeyCode::Esc | KeyCode::Backspace, Some(opened)) => self.open(Some(Opened { log: None, ..opened })),
+            _ => {}
+        }
+    }
+
+    fn turn_to(&mut self, position: usize) {
+        self.tab = Tab::ALL[position % Tab::ALL.len()];
+        self.selected.clear();
+        self.open(None);
+    }
+
+    fn step(&mut self, down: isize, board: &Board) {
+        if self.opened.is_some_and(|opened| opened.log.is_some()) {
+            let most = self.log.lines().len().saturating_sub(self.page.get());
+            self.log.back = self.log.back.min(most).saturating_add_signed(-down).min(most);
+            return;
+        }
+        let (table, position) = self.list(board);
+        if let Some(row) = table.rows.get(position.saturating_add_signed(down)).or(table.rows.last()) {
+            self.selected.clone_from(&row[0]);
+        }
+    }
+
+    fn enter(&mut self, board: &Board) {
+        let (table, position) = self.list(board);
+        let Some(name) = table.rows.get(position).map(|row| &row[0]) else { return };
+        self.open(match self.opened {
+            None => name.parse().ok().map(|job_id| Opened { job_id, only: None, log: None }),
+            Some(opened) => {
+                Some(Opened { log: name.parse::<Selector>().ok().and_then(|task| task.single()), ..opened })
+            }
+        });
+    }
+
+    fn open(&mut self, opened: Option<Opened>) {
+        (self.opened, self.refusal, self.log) = (opened, None, Log::default());
+        if opened.is_none() {
+            (self.job, self.tasks, self.more_tasks) = (None, Table::default(), false);
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! Events of a job, read off its record and those of its attempts.
+
+use jiff::tz::TimeZone;
+use proto::v1;
+use serde::Serialize;
+
+use super::{
+    Row, or_dash, text,
+    times::{Moment, local, moment},
+};
+use crate::{grammar::words::Word, outcome};
+
+/// How far a task has come: the number of an attempt, and a step of it. Later events of a task compare greater.
+pub type Stage = (u32, u8);
+
+/// An event as JSON has it.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Event {
+    time: Moment,
+    job_id: u64,
+    /// Null for the job as a whole.
+    index: Option<u64>,
+    attempt: Option<u32>,
+    /// `submitted`, `leased`, `started`, or the state at an end.
+    event: String,
+    worker: Option<String>,
+    cause: Option<String>,
+    exit_code: Option<i32>,
+    signal: Option<i32>,
+    detail: Option<String>,
+    /// Its place among the events of its task.
+    #[serde(skip)]
+    pub stage: Stage,
+    /// What to sort by: its time, but never before an earlier event of its task, which another clock may have timed.
+    #[serde(skip)]
+    pub order: Moment,
+}
+
+impl Event {
+    /// The first event of a job.
+    pub fn submitted(job: &v1::Job) -> Self {
+        let detail = Some(format!("by {} to {}", job.owner, job.queue));
+        Self { time: moment(job.create_time), job_id: job.id, event: "submitted".to_owned(), detail, ..Self::default() }
+    }
+
+    /// The last event of a job, if that has ended.
+    pub fn ended(job: &v1::Job) -> Option<Self> {
+        outcome::job_ended(job).then(|| Self {
+            time: moment(job.end_time),
+            job_id: job.id,
+            event: or_dash(job.state().word()),
+            cause: job.cause().word(),
+            exit_code: job.exit_code,
+            signal: (job.signal != 0).then_some(job.signal),
+            detail: text(&job.reason),
+            ..Self::default()
+        })
+    }
+
+    /// The events of a task that was listed with its attempts, oldest first.
+    pub fn of_task(task: &v1::Task) -> Vec<Self> {
+        let of_task = Self { job_id: task.job_id, index: Some(task.index), ..Self::default() };
+        let mut events = Vec::new();
+        for attempt in &task.attempts {
+            let step = |step, time, event: &str| Self {
+                time: moment(time),
+                attempt: Some(attempt.number),
+                event: event.to_owned(),
+                worker: text(&attempt.worker),
+                stage: (attempt.number, step),
+                ..of_task.clone()
+            };
+            let end = Self {
+                cause: attempt.cause().word(),
+                exit_code: attempt.exit_code,
+                signal: (attempt.signal != 0).then_some(attempt.signal),
+                detail: text(&attempt.detail),
+                ..step(3, attempt.end_time, &or_dash(attempt.state().word()))
+            };
+            let steps = [step(1, attempt.create_time, "leased"), step(2, attempt.start_time, "started"), end];
+            events.extend(steps.into_iter().filter(|event| event.time.is_some()));
+        }
+        // A task may end outside any attempt, as when it is cancelled in the queue.
+        if outcome::task_ended(task) && task.attempts.last().is_none_or(|last| last.state != task.state) {
+            let (event, cause) = (or_dash(task.state().word()), task.cause().word());
+            events.push(Self { time: moment(task.end_time), event, cause, stage: (task.attempt, 4), ..of_task });
+        }
+        let mut latest = None;
+        for event in &mut events {
+            latest = event.time.max(latest);
+            event.order = latest;
+        }
+        events
+    }
+}
+
+impl Row for Event {
+    fn headers(_wide: bool) -> Vec<&'static str> {
+        vec!["TIME", "OF", "ATTEMPT", "EVENT", "WORKER", "DETAIL"]
+    }
+
+    fn cells(&self, wide: bool) -> Vec<String> {
+        let short = |time: jiff::Timestamp| time.to_zoned(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string();
+        let words =
+            [self.cause.clone(), self.exit_code.or(self.signal).map(|number| number.to_string()), self.detail.clone()];
+        let words: Vec<String> = words.into_iter().flatten().filter(|_| self.event != "succeeded").collect();
+        let time = if wide { local(self.time) } else { or_dash(self.time.map(short)) };
+        vec![time, self.id(), or_dash(self.attempt), self.event.clone(), or_dash(self.worker.as_ref()), words.join(" ")]
+    }
+
+    fn columns() -> &'static [&'static str] {
+        &["time", "job_id", "index", "attempt", "event", "worker", "cause", "exit_code", "signal", "detail"]
+    }
+
+    fn id(&self) -> String {
+        self.index.map_or(self.job_id.to_string(), |index| format!("{}.{index}", self.job_id))
+    }
+}
