@@ -24,6 +24,7 @@ mod json;
 mod leaders;
 mod limits;
 mod logs;
+mod looking;
 mod machines;
 mod members;
 mod needs;

@@ -22,6 +22,11 @@ fn every_console_block_about_queues_does_what_it_shows() {
 }
 
 #[test]
+fn every_console_block_about_looking_does_what_it_shows() {
+    check("docs/looking.md");
+}
+
+#[test]
 fn every_console_block_about_jobs_does_what_it_shows() {
     check("docs/jobs.md");
 }
