@@ -25,6 +25,7 @@ pub mod show;
 pub mod submit;
 pub mod support;
 pub mod token;
+pub mod top;
 pub mod version;
 pub mod wait;
 pub mod worker;

@@ -8,6 +8,7 @@ pub mod audit;
 pub mod backup;
 pub mod cluster;
 pub mod config;
+pub mod event;
 pub mod explanation;
 pub mod finding;
 pub mod forecast;
@@ -18,11 +19,16 @@ pub mod owner;
 pub mod plan;
 pub mod pool;
 pub mod queue;
+pub mod report;
+pub mod review;
 pub mod spec;
 pub mod task;
 pub mod times;
+pub mod usage;
 pub mod worker;
 
+#[cfg(test)]
+pub mod examples;
 #[cfg(test)]
 mod tests;
 

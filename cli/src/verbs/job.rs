@@ -1,6 +1,8 @@
 //! `millgrid job`
 
 mod fetch;
+mod events;
+mod report;
 mod set;
 
 use proto::v1::{
@@ -27,6 +29,8 @@ use crate::{
   millgrid job release 42
   millgrid job rm -s failed,cancelled -l team=old --yes
   millgrid job fetch 42 --to results
+  millgrid job events 42              # what happened when
+  millgrid job report 42 --html report.html
   millgrid job set 42 --time 2h       # from now on, for what runs too
   millgrid job reprioritize 42 --priority 10
   millgrid job outputs 42 -o jsonl
@@ -46,6 +50,10 @@ enum Verb {
     Rm(Targets),
     /// Download the outputs of a job; those of an array into a folder for each index
     Fetch(fetch::Args),
+    /// List what happened to a job and its tasks, oldest first
+    Events(events::Args),
+    /// Write a page about a job: time line by worker, failures, use, cost
+    Report(report::Args),
     /// Change limits and priority of jobs, also while they run
     Set(set::Set),
     /// Change the priority of jobs
@@ -80,6 +88,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         Verb::Release(jobs) => change(jobs, false, &grid, scope).await,
         Verb::Rm(jobs) => remove(jobs, &grid, scope).await,
         Verb::Fetch(args) => fetch::run(args, &grid, scope).await,
+        Verb::Events(args) => events::run(args, &grid, scope).await,
+        Verb::Report(args) => report::run(args, &grid, scope).await,
         Verb::Set(args) => set::set(args, &grid, scope).await,
         Verb::Reprioritize(args) => set::reprioritize(args, &grid, scope).await,
     }
