@@ -116,7 +116,9 @@ impl State {
             holds("records agree with places", place == expected, which)?;
             holds(
                 "attempts are within their budgets",
-                u32::from(record.failures) <= job.terms.retries && record.lost <= limits::INFRASTRUCTURE_ATTEMPTS,
+                u32::from(record.failures) <= job.terms.retries
+                    && record.lost <= limits::INFRASTRUCTURE_ATTEMPTS
+                    && record.requeues <= limits::REQUEUES,
                 which,
             )?;
             match &record.phase {

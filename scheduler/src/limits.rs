@@ -53,6 +53,8 @@ pub const PRIORITY: std::ops::RangeInclusive<i32> = -1_000..=1_000;
 pub const RETRIES: u32 = 10_000;
 /// Attempts of a task that the infrastructure may lose before the task fails (interfaces, section 2).
 pub const INFRASTRUCTURE_ATTEMPTS: u16 = 10;
+/// Requeues of one task since its submit or its last `retry`.
+pub const REQUEUES: u16 = 1_000;
 /// Rules of retry of one job.
 pub const RETRY_RULES: usize = 16;
 /// Exit codes that one rule or one dependency names.

@@ -39,6 +39,8 @@ pub(crate) const LOG_TIME_RULES: u32 = 3;
 pub const PROOF_RULES: u32 = 3;
 /// The first version in which only `{{name}}` stands for other braces than those that are written.
 pub(crate) const BRACES_RULES: u32 = 3;
+/// The first version that knows checkpoints and requeues.
+const REQUEUE_RULES: u32 = 6;
 /// The first version that knows who may do what.
 pub const ACCESS_RULES: u32 = 4;
 /// The first version that knows what one owner may have in a queue.
@@ -57,6 +59,11 @@ impl State {
     /// Whether commands may name tasks by ranges with steps.
     pub fn knows_steps(&self) -> bool {
         self.rules >= STEP_RULES
+    }
+
+    /// Whether jobs may have a checkpoint, or an exit code that requeues.
+    pub fn knows_requeues(&self) -> bool {
+        self.rules >= REQUEUE_RULES
     }
 
     pub(crate) fn bounds_ticks(&self) -> bool {

@@ -154,6 +154,7 @@ fn adopted(process: &keeper::Process<Arc<Task>>) -> Adopted {
         key: order.key,
         resources: order.what.resources,
         outputs: order.what.job.spec.as_ref().is_some_and(|spec| !spec.outputs.is_empty()),
+        checkpoint: order.what.job.spec.as_ref().and_then(worker_core::Checkpointing::of),
         start_time_ms: process.start_time_ms,
         after: order.after,
         exit: process.exit().cloned(),

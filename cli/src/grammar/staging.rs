@@ -1,10 +1,10 @@
-//! `--in SRC:DST` and `--out GLOB=PREFIX`.
+//! `--in SRC:DST`, `--out GLOB=PREFIX` and `--checkpoint DIR:TIME`.
 
 use std::path::PathBuf;
 
 use proto::v1;
 
-use super::{Malformed, array, selector::JobRef};
+use super::{Malformed, array, duration, selector::JobRef};
 
 /// Something that a task finds in its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -94,6 +94,20 @@ pub fn published(glob: &str, prefix: &str) -> Result<v1::Output, Malformed> {
         return Err(not_an_output());
     }
     Ok(v1::Output { glob: glob.to_owned(), prefix: prefix.to_owned(), optional: false })
+}
+
+/// The value of `--checkpoint`: a folder, and behind the first `:` the time between two saves.
+pub fn checkpoint(text: &str) -> Result<v1::Checkpoint, Malformed> {
+    let (path, interval) = text.split_once(':').unwrap_or((text, ""));
+    check_path(path, "the folder")?;
+    if interval.is_empty() {
+        return Ok(v1::Checkpoint { path: path.to_owned(), interval: None });
+    }
+    let interval = duration::parse(interval)?;
+    if interval.as_secs() == 0 {
+        return Err(Malformed::new("the interval is below a second; give e.g. `5m`"));
+    }
+    Ok(v1::Checkpoint { path: path.to_owned(), interval: interval.try_into().ok() })
 }
 
 /// A path below the task's directory, and nowhere else.

@@ -153,6 +153,8 @@ pub fn assemble(
         licenses: needs::licenses(options.needs.license)?,
         constraints: needs::constraints(options.needs.constraint, options.needs.prefer)?,
         at_most_once: options.at_most_once,
+        checkpoint: options.checkpoint,
+        requeue_exit: options.requeue_exit.unwrap_or_default(),
         array: ranges,
         max_running: limit.unwrap_or_default(),
         max_failures: options.max_failures.unwrap_or_default(),
@@ -196,6 +198,12 @@ fn check(spec: &JobSpec) -> Result<(), Failure> {
     if spec.at_most_once && retries > 0 {
         return Err(
             Failure::usage("retries", "a job with `--at-most-once` is never retried").hint("give one of the two")
+        );
+    }
+    if spec.at_most_once && (spec.checkpoint.is_some() || spec.requeue_exit != 0) {
+        let option = if spec.checkpoint.is_some() { "checkpoint" } else { "requeue-exit" };
+        return Err(
+            Failure::usage(option, "a job with `--at-most-once` has no next attempt").hint("give one of the two")
         );
     }
     let mut paths: Vec<&str> = spec.inputs.iter().map(|input| input.path.as_str()).collect();

@@ -87,6 +87,12 @@ pub struct Options {
     /// Globs may match nothing: all of them, or the one given here as GLOB=PREFIX
     #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "")]
     pub out_optional: Vec<String>,
+    /// A folder of the task's that its next attempt gets back; saved every TIME [default: 5m] and when the task is stopped
+    #[arg(long, env = "MILLGRID_SUBMIT_CHECKPOINT", hide_env = true, value_parser = staging::checkpoint, value_name = "DIR[:TIME]")]
+    pub checkpoint: Option<proto::v1::Checkpoint>,
+    /// Exit code by which a task asks for another attempt, e.g. 85; costs no retry, 1000 times at most
+    #[arg(long, env = "MILLGRID_SUBMIT_REQUEUE_EXIT", hide_env = true, value_name = "CODE", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=255))]
+    pub requeue_exit: Option<u32>,
     /// Start after these jobs have succeeded
     #[arg(long, env = "MILLGRID_SUBMIT_AFTER", hide_env = true, value_name = "JOB,...", value_delimiter = ',')]
     pub after: Vec<JobRef>,
@@ -174,6 +180,8 @@ impl Options {
             input: if self.input.is_empty() { script.input } else { self.input },
             output: if self.output.is_empty() { script.output } else { self.output },
             out_optional: if self.out_optional.is_empty() { script.out_optional } else { self.out_optional },
+            checkpoint: self.checkpoint.or(script.checkpoint),
+            requeue_exit: self.requeue_exit.or(script.requeue_exit),
             after: list(self.after, script.after),
             after_any: list(self.after_any, script.after_any),
             after_failed: list(self.after_failed, script.after_failed),

@@ -48,7 +48,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     built.notes.iter().for_each(|note| scope.note(note));
     let spec = &mut built.spec;
     // What is staged lies in the attempt's own directory, so that a task with it starts there.
-    let staged = !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty());
+    let staged =
+        !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
     if scope.config.dev && spec.chdir.is_empty() && !staged {
         spec.chdir = current_directory()?;
     }

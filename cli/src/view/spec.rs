@@ -31,6 +31,8 @@ pub struct Spec {
     min_backoff: Option<f64>,
     max_backoff: Option<f64>,
     at_most_once: bool,
+    checkpoint: Option<Checkpoint>,
+    requeue_exit: Option<u32>,
     after: Vec<Dependency>,
 }
 
@@ -40,6 +42,13 @@ struct Resources {
     memory_mib: u64,
     gpus: u32,
     scratch_gib: u64,
+}
+
+#[derive(Debug, Serialize)]
+struct Checkpoint {
+    path: String,
+    /// Null: the default.
+    interval: Option<f64>,
 }
 
 #[derive(Debug, Serialize)]
@@ -110,6 +119,11 @@ impl From<&v1::JobSpec> for Spec {
             min_backoff: span(&retry.min_backoff),
             max_backoff: span(&retry.max_backoff),
             at_most_once: spec.at_most_once,
+            checkpoint: spec
+                .checkpoint
+                .as_ref()
+                .map(|one| Checkpoint { path: one.path.clone(), interval: span(&one.interval) }),
+            requeue_exit: some(spec.requeue_exit),
             after: spec.after.iter().map(after).collect(),
         }
     }
@@ -138,6 +152,8 @@ impl Spec {
         if self.retries > 0 {
             line("retries", vec![self.retries_in_words()]);
         }
+        let from = self.checkpoint.iter().map(|checkpoint| format!("from the checkpoint `{}`", checkpoint.path));
+        line("resumes", from.chain(self.requeue_exit.map(|code| format!("after exit code {code}"))).collect());
         line("after", self.after.iter().map(Dependency::words).collect());
         lines
     }

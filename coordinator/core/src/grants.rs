@@ -211,7 +211,9 @@ impl Specs {
         for (key, manifest) in &sheet.publications {
             let Some(task_index) = desk.state().index_of(key.job_id, key.ordinal) else { continue };
             let manifest = Some(manifest.clone());
-            instructions.publications.push(Publish { attempt: Some(*key), manifest, task_index });
+            let spec = self.of(desk.state(), key.job_id).and_then(|spec| spec.job.spec.as_ref());
+            let has_checkpoint = spec.is_some_and(|spec| spec.checkpoint.is_some());
+            instructions.publications.push(Publish { attempt: Some(*key), manifest, task_index, has_checkpoint });
         }
         for instructions in full {
             desk.send_worker(call, coordinator_message::Message::Instructions(instructions));

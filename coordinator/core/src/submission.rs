@@ -8,7 +8,7 @@ use proto::internal::Refusal;
 use proto::internal::{Dependency, JobSubmission, dependency::On};
 use proto::ranges::Effort;
 use proto::secrets;
-use proto::v1::{IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray};
+use proto::v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray};
 
 use crate::{
     calls::Asker,
@@ -32,6 +32,12 @@ pub(crate) fn admit(
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     let job = read(spec, &desk.settings().grid_prefix, asker, effort)?;
+    // A member of an older release would stop at these fields.
+    if (job.has_checkpoint || job.requeue_exit != 0) && !desk.state().knows_requeues() {
+        let message = "the grid's rules know neither checkpoints nor requeues yet";
+        let hint = "upgrade all coordinators";
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, hint));
+    }
     check_feasible(desk, job.resources.as_ref(), &job.alternatives)?;
     Ok(job)
 }
@@ -92,6 +98,7 @@ pub(crate) fn read(
         check_output(output)?;
         check_place("outputs", &output.prefix, grid_prefix)?;
     }
+    spec.checkpoint.iter().try_for_each(check_checkpoint)?;
     for file in &spec.files {
         check_path("files", &file.path)?;
     }
@@ -132,6 +139,8 @@ pub(crate) fn read(
         min_backoff_ms,
         max_backoff_ms,
         at_most_once: spec.at_most_once,
+        has_checkpoint: spec.checkpoint.is_some(),
+        requeue_exit: spec.requeue_exit,
         max_running: spec.max_running,
         max_failures: spec.max_failures,
         has_outputs: !spec.outputs.is_empty(),
@@ -309,6 +318,26 @@ fn check_output(output: &Output) -> Result<(), Refusal> {
         return Err(invalid("outputs", message, "write GLOB=s3://bucket/prefix/"));
     }
     check_path("outputs", &output.glob)
+}
+
+fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
+    let path = &checkpoint.path;
+    let hint = "name a folder below the task's directory, e.g. `ckpt`; each task has its own";
+    if path.len() > 255 || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
+        return Err(invalid(
+            "checkpoint",
+            "the path has a placeholder, a `:`, a zero byte, or more than 255 bytes",
+            hint,
+        ));
+    }
+    check_path("checkpoint", path)?;
+    if path.split('/').all(|part| matches!(part, "" | ".")) {
+        return Err(invalid("checkpoint", "the task's whole directory can't be its checkpoint", hint));
+    }
+    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?.is_some_and(|interval_ms| interval_ms < 1_000) {
+        return Err(invalid("checkpoint", "the interval is below a second", "give e.g. `5m`"));
+    }
+    Ok(())
 }
 
 /// Jobs stay out of the grid's own objects: the logs and results of others. Only what stands in front of the first

@@ -120,6 +120,11 @@ class Options(Needs, total=False):
     inputs: Mapping[str, str | os.PathLike[str]]
     #: Patterns for files in the task's directory, and where these go: `s3://bucket/prefix/`.
     outputs: Mapping[str, str | Output]
+    #: `DIR` or `DIR:10m`: a folder of the task's that its next attempt gets back; saved every 5 min by default, and when
+    #: the task is stopped.
+    checkpoint: str
+    #: Exit code by which a task asks for another attempt, e.g. 85; it costs no retry, 1000 times at most.
+    requeue_exit: int
     #: A script that travels along; its first line says what runs it, else /bin/sh. The command's words are its
     #: arguments.
     script: str | bytes
@@ -153,6 +158,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         if not re.match(r"s3://[^/]+", to.prefix):
             raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
         spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional)
+    _resuming(spec, options)
     _check_placeholders(spec)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
         hint = "let tables and programs travel along with `inputs`, or install them on the workers"
@@ -248,6 +254,23 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
             if rule.cause == jobs.CAUSE_OUT_OF_MEMORY:
                 rule.memory_factor_milli, rule.max_memory_mib = factor, most
     spec.retry.rules.extend(rules)
+
+
+def _resuming(spec: jobs.JobSpec, options: Options) -> None:
+    for field in ("checkpoint", "requeue_exit"):
+        if spec.at_most_once and field in options:
+            raise refuse(field, "a job with `at_most_once` has no next attempt", "give one of the two")
+    if "requeue_exit" in options:
+        spec.requeue_exit = _within("requeue_exit", options["requeue_exit"], 1, 255)
+    if "checkpoint" in options:
+        asked = options["checkpoint"]
+        if not isinstance(asked, str):
+            raise refuse("checkpoint", f"{asked!r} is no text", 'name a folder, e.g. "ckpt" or "ckpt:10m"')
+        path, _, interval = asked.partition(":")
+        _below(path, "checkpoint")
+        spec.checkpoint.path = path
+        if interval:
+            spec.checkpoint.interval.CopyFrom(grammar.duration("checkpoint", interval))
 
 
 def _after(spec: jobs.JobSpec, options: Needs) -> None:

@@ -145,6 +145,16 @@ impl Step<'_> {
             if manifest.is_some() { End::Publishing } else { End::Succeeded }
         } else if job.terms.at_most_once || !retryable || killed.is_some() {
             End::Failed
+        } else if job.terms.requeues(cause, exit_code) {
+            if record.requeues < limits::REQUEUES {
+                record.requeues += 1;
+                // Starts are the shortest back-off apart, so that a task which asks at once can't spin.
+                let wait = if backs_off(cause) { job.terms.min_backoff_ms.saturating_sub(ran) } else { 0 };
+                End::Retried { not_before_ms: *time_ms + wait }
+            } else {
+                fact.detail = format!("requeued {} times, which is the limit", limits::REQUEUES).into();
+                End::Failed
+            }
         } else {
             match budget_of(&job.terms.rules, cause, exit_code) {
                 Budget::Own if u32::from(record.failures) < job.terms.retries => {

@@ -180,7 +180,8 @@ impl Granting<'_> {
         match job.records.get_mut(&ordinal) {
             Some(record) => (record.attempt, record.phase) = (attempt, Phase::Leased(lease)),
             None => {
-                let record = Record { attempt, failures: 0, lost: 0, memory_mib: 0, phase: Phase::Leased(lease) };
+                let record =
+                    Record { attempt, failures: 0, lost: 0, requeues: 0, memory_mib: 0, phase: Phase::Leased(lease) };
                 job.records.insert(ordinal, record);
             }
         }

@@ -24,6 +24,7 @@ impl State {
         admit_constraints(job)?;
         self.admit_licenses(&job.licenses)?;
         admit_retries(job)?;
+        admit_requeues(job)?;
         let limits = [
             ("time_limit", job.time_limit_ms),
             ("queue_time_limit", job.queue_time_limit_ms),
@@ -123,6 +124,19 @@ fn admit_retries(job: &JobSubmission) -> Result<(), Rejection> {
         return Err(Rejection::invalid("retry.rules", message));
     }
     job.retry_rules.iter().try_for_each(|rule| admit_rule(rule, job))
+}
+
+fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
+    if job.requeue_exit > 255 {
+        let message = format!("{} is no exit code", job.requeue_exit);
+        return Err(Rejection::invalid("requeue_exit", message).hint("give one from 1 to 255"));
+    }
+    if job.at_most_once && (job.has_checkpoint || job.requeue_exit != 0) {
+        let field = if job.has_checkpoint { "checkpoint" } else { "requeue_exit" };
+        let message = "a job with `at_most_once` has no next attempt";
+        return Err(Rejection::invalid(field, message).hint("give one of the two"));
+    }
+    Ok(())
 }
 
 fn admit_rule(rule: &RetryRule, job: &JobSubmission) -> Result<(), Rejection> {

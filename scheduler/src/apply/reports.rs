@@ -202,7 +202,9 @@ impl Step<'_> {
         let manifest = ended.manifest.as_ref().filter(|manifest| !is_empty(manifest));
         let good = fact.cause == Cause::ExitCode && fact.exit_code == 0;
         let killed = lease.kill.map(|kill| kill.cause);
-        if killed.is_none() {
+        let requeues =
+            self.state.jobs.get(key.job_id).is_some_and(|job| job.terms.requeues(fact.cause, fact.exit_code));
+        if killed.is_none() && !requeues {
             self.note_health(session_id, key, &fact, good);
         }
         self.conclude(Ending {

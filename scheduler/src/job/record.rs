@@ -16,6 +16,8 @@ pub(crate) struct Record {
     pub failures: u16,
     /// Attempts that the infrastructure lost, likewise.
     pub lost: u16,
+    /// Attempts that ended in a requeue, likewise.
+    pub requeues: u16,
     /// What the next attempt gets at least, where memory grew; 0: it didn't.
     pub memory_mib: u64,
     pub phase: Phase,

@@ -30,6 +30,9 @@ pub(crate) struct Terms {
     /// How long the job may take; 0: for ever.
     pub total_time_limit_ms: u64,
     pub at_most_once: bool,
+    pub has_checkpoint: bool,
+    /// The exit code that asks for another attempt; 0: none.
+    pub requeue_exit: u32,
     pub is_array: bool,
     pub labels: BTreeMap<String, String>,
 }
@@ -38,6 +41,14 @@ impl Terms {
     /// What a task needs by default.
     pub fn shape(&self) -> &Shape {
         self.ask.shape()
+    }
+
+    /// Whether an end interrupts a task's work instead of failing it: the task asked for another attempt, by itself or in
+    /// answer to SIGTERM, or its machine was taken back and a checkpoint keeps what it has done.
+    pub fn requeues(&self, cause: Cause, exit_code: i32) -> bool {
+        let asked = self.requeue_exit != 0 && u32::try_from(exit_code) == Ok(self.requeue_exit);
+        (asked && matches!(cause, Cause::ExitCode | Cause::TimeLimit | Cause::SpotReclaimed))
+            || (self.has_checkpoint && cause == Cause::SpotReclaimed)
     }
 
     /// As snapshots and the history have them.
@@ -54,6 +65,8 @@ impl Terms {
             min_backoff_ms: self.min_backoff_ms,
             max_backoff_ms: self.max_backoff_ms,
             at_most_once: self.at_most_once,
+            has_checkpoint: self.has_checkpoint,
+            requeue_exit: self.requeue_exit,
             has_outputs: ask.has_outputs,
             is_array: self.is_array,
             labels: self.labels.clone(),
@@ -103,6 +116,8 @@ macro_rules! asked {
                     queue_time_limit_ms: self.queue_time_limit_ms,
                     total_time_limit_ms: self.total_time_limit_ms,
                     at_most_once: self.at_most_once,
+                    has_checkpoint: self.has_checkpoint,
+                    requeue_exit: self.requeue_exit,
                     is_array: self.is_array,
                     labels: self.labels.clone(),
                 }

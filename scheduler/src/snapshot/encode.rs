@@ -392,6 +392,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
         attempt: record.attempt,
         failures: u32::from(record.failures),
         lost: u32::from(record.lost),
+        requeues: u32::from(record.requeues),
         memory_mib: record.memory_mib,
         phase,
     }

@@ -153,6 +153,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
         attempt: record.attempt,
         failures: small(record.failures)?,
         lost: small(record.lost)?,
+        requeues: small(record.requeues)?,
         memory_mib: record.memory_mib,
         phase,
     })

@@ -569,6 +569,8 @@ fn submission(text: &str) -> JobSubmission {
         min_backoff_ms: low,
         max_backoff_ms: high,
         at_most_once: line.flag("at-most-once"),
+        has_checkpoint: line.flag("checkpoint"),
+        requeue_exit: small("requeue-exit"),
         max_running: small("max-running"),
         max_failures: small("max-failures"),
         has_outputs: line.flag("outputs"),

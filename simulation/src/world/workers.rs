@@ -170,6 +170,11 @@ impl World {
                 let input = Box::new(worker_core::Input::StagedOut { key, result: Ok(manifest) });
                 self.after(delay_us, Event::Tell { worker, incarnation, input });
             }
+Wanted::SaveCheckpoint { key } => {
+let delay_us = self.random.skewed(2_000_000);
+let input = Box::new(worker_core::Input::CheckpointSaved { key, result: Ok(()) });
+self.after(delay_us, Event::Tell { worker, incarnation, input });
+}
             Wanted::Publish { key, manifest, .. } => {
                 let complete = |entry: &ManifestEntry| self.store.complete(&entry.key, &entry.upload_id, key);
                 let result = if manifest.entries.iter().all(complete) {
@@ -187,6 +192,7 @@ impl World {
             Wanted::ProveLogs { .. }
             | Wanted::BreakOff { .. }
             | Wanted::BreakOffPublish { .. }
+| Wanted::DeleteCheckpoints { .. }
             | Wanted::Discard { .. }
             | Wanted::ReadLog { .. }
             | Wanted::Feed { .. }

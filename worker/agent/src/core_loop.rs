@@ -1,5 +1,6 @@
 //! The loop around the core: hands it what happens, and carries out what it wants.
 
+mod checkpoints;
 mod contact;
 mod input;
 mod keeping;
@@ -329,6 +330,8 @@ impl Agent {
                 self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key, immediately }));
             }
             Output::StageOut { key } => self.stage_out(key),
+            Output::SaveCheckpoint { key } => self.save_last_checkpoint(key),
+            Output::DeleteCheckpoints { key } => self.delete_checkpoints(key),
             Output::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),
             Output::BreakOff { key } => {
                 if let Some(working) = self.records.get_mut(&key).and_then(|record| record.working.take()) {
@@ -392,6 +395,7 @@ impl Agent {
         if let Some(uploads) = &self.uploads {
             uploads.hurry();
         }
+        self.hurry_saves();
         if self.done.is_none() {
             spot::remove_done(&self.config.state_dir);
             self.done = Some(false);

@@ -197,6 +197,9 @@ impl Plan {
         if !task.row.is_empty() {
             env.push(entry("MILLGRID_ENTRY", task.row.as_bytes()));
         }
+        if let Some(checkpoint) = &self.spec().checkpoint {
+            env.push(entry("MILLGRID_CHECKPOINT", work.join(&checkpoint.path).as_os_str().as_bytes()));
+        }
         // Last, so that what the user sets wins.
         env.extend(own);
         let chdir = &self.spec().chdir;

@@ -20,6 +20,7 @@ mod prepare;
 mod pythons;
 mod record;
 mod room;
+mod saver;
 mod spools;
 mod spot;
 mod stage;

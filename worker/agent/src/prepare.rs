@@ -17,6 +17,7 @@ use crate::{
     launch::{Launch, Malformed, Plan, Values},
     room::Room,
     stage::{Stage, StageFailure},
+    standing::Grounds,
     sweeper::{SCRIPT, Sweeper, WORK},
 };
 
@@ -28,7 +29,7 @@ pub struct Places {
     /// Its scratch directory, should it ask for one.
     pub scratch: PathBuf,
     /// Where the grid's own objects are, which no attempt gets.
-    pub grid_prefix: String,
+    pub grounds: Grounds,
     /// What is around it, if it has a user of its own.
     pub room: Option<Room>,
 }
@@ -52,7 +53,10 @@ impl From<Malformed> for Failure {
 
 /// Whether a task needs nothing but [`make`], which is quick enough to be done at once.
 pub fn is_plain(plan: &Plan) -> bool {
-    plan.spec().inputs.is_empty() && plan.spec().files.is_empty() && plan.spec().secrets.is_empty()
+    plan.spec().inputs.is_empty()
+        && plan.spec().files.is_empty()
+        && plan.spec().secrets.is_empty()
+        && plan.spec().checkpoint.is_none()
 }
 
 impl Places {
@@ -90,8 +94,8 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
     Ok(Ready { launch, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)? })
 }
 
-/// Brings what comes from elsewhere into the directory: local files, then inputs. The files of its fork server go into
-/// the state directory.
+/// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go
+/// into the state directory.
 pub async fn fetch(
     task: &Task,
     plan: &Plan,
@@ -111,9 +115,13 @@ pub async fn fetch(
         }
     }
     let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
-    let staged = stage.stage_in(&work, &inputs, &places.grid_prefix).await;
+    let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix).await;
     staged.map_err(|failure| staging(Cause::StageIn, failure))?;
-    if inputs.is_empty() || places.room.is_none() {
+    if let Some(checkpoint) = &plan.spec().checkpoint {
+        let restored = stage.checkpoints(&places.grounds, task.key).restore(&work, &checkpoint.path).await;
+        restored.map_err(|failure| staging(Cause::StageIn, failure))?;
+    }
+    if (inputs.is_empty() && plan.spec().checkpoint.is_none()) || places.room.is_none() {
         return places.hand_over(task);
     }
     // There may be as many as below any prefix.

@@ -7,7 +7,7 @@ use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
 
-use crate::{inside, launch::Launch};
+use crate::{inside, launch::Launch, saver::Saver};
 
 /// One attempt.
 #[derive(Debug)]
@@ -20,6 +20,8 @@ pub struct Record {
     pub launch: Option<Launch>,
     /// The preparation or the stage-out that is under way.
     pub working: Option<AbortHandle>,
+    /// Saves its checkpoint while its process runs.
+    pub saver: Option<Saver>,
     /// Where its logs are.
     pub logs: Logs,
     /// The bundle they go into; 0: none.
@@ -54,6 +56,7 @@ impl Record {
             memo,
             launch: None,
             working: None,
+            saver: None,
             logs: Logs::Spooled,
             bundle: 0,
             scratch,
@@ -101,6 +104,12 @@ pub struct Memo {
     /// See [`crate::launch::Plan::former_prefixes`].
     #[prost(string, repeated, tag = "4")]
     pub former: Vec<String>,
+    /// As in the job's spec.
+    #[prost(message, optional, tag = "240")]
+    pub checkpoint: Option<v1::Checkpoint>,
+    /// As in the job's spec.
+    #[prost(uint32, tag = "241")]
+    pub requeue_exit: u32,
     /// Whose its processes and files are; 0: the worker's own user.
     #[prost(uint32, tag = "5")]
     pub user: u32,

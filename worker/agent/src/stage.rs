@@ -6,7 +6,9 @@
 //!
 //! *Invariant*: no file outside a task's directory is read or written on the word of a job or of a task.
 
+mod archive;
 mod cache;
+pub mod checkpoint;
 mod download;
 mod failure;
 mod former;
@@ -18,6 +20,7 @@ mod object;
 mod output;
 mod place;
 mod publish;
+mod requests;
 mod select;
 mod upload;
 
@@ -46,6 +49,8 @@ const PART_LEN: u64 = 8 << 20;
 const MAX_TRANSFERS: usize = 8;
 /// Small requests under way at once, for each call.
 const MAX_REQUESTS: usize = 16;
+/// Requests of all tasks of the worker that wait for their answers at once; each has a connection.
+const WORKER_REQUESTS: usize = 64;
 /// How often the SDK tries a request in all.
 const SDK_ATTEMPTS: u32 = 4;
 /// Until the head of a response, once for each try.
@@ -110,6 +115,7 @@ struct Inner {
     cache: cache::Cache,
     cache_dir: PathBuf,
     transfers: Semaphore,
+    requests: Semaphore,
 }
 
 impl Stage {
@@ -132,15 +138,16 @@ impl Stage {
 
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
-        let transfers = Semaphore::new(MAX_TRANSFERS);
-        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers }) })
+        let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
+        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests }) })
     }
 
     /// Stores a small object.
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = self.client().await.put_object().bucket(bucket).key(key).body(ByteStream::from(body));
-        request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let client = self.client().await;
+        let send = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone())).send();
+        self.ask(send).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.

@@ -1,11 +1,13 @@
 //! Attempts, from their grant to the acknowledgement of their end.
 
 mod ahead;
+mod checkpoints;
 mod ends;
 mod limits;
 mod stops;
 
 pub(crate) use ahead::{Dying, Room, Successors};
+pub use checkpoints::Checkpointing;
 pub(crate) use ends::clip;
 
 use std::{
@@ -42,6 +44,9 @@ enum Stage {
     Running { start_time_ms: i64 },
     /// It succeeded and its outputs are being uploaded.
     StagingOut { exit: Exit },
+    /// It ended without success and its last checkpoint is being saved; `kill` is why it was told to stop. Left when the
+    /// save ends, or the machine goes.
+    Saving { exit: Exit, kill: Option<Cause> },
     /// Its end or its return is in the upstream; left by the acknowledgement.
     Reported,
 }
@@ -51,6 +56,7 @@ struct Attempt {
     stage: Stage,
     resources: Resources,
     outputs: bool,
+    checkpoint: Option<Checkpointing>,
     limit: Limit,
     /// Ordered by a coordinator, to be reported as the cause.
     kill: Option<Cause>,
@@ -124,6 +130,7 @@ impl Attempts {
             stage,
             resources: process.resources,
             outputs: process.outputs,
+            checkpoint: process.checkpoint,
             limit: Limit::default(),
             kill: None,
             kept: true,
@@ -158,6 +165,7 @@ impl Attempts {
             | Stage::Spawning
             | Stage::Running { .. }
             | Stage::StagingOut { .. }
+            | Stage::Saving { .. }
             | Stage::Reported => false,
         })
     }
@@ -171,6 +179,7 @@ impl Stage {
             | Self::Preparing { .. }
             | Self::PreparingAhead { .. }
             | Self::StagingOut { .. }
+            | Self::Saving { .. }
             | Self::Reported => false,
         }
     }
@@ -218,6 +227,7 @@ impl Core {
         let attempt = Attempt {
             resources,
             outputs,
+            checkpoint: spec.and_then(Checkpointing::of),
             limit,
             stage: Stage::Waiting { task },
             kill: None,

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, Resources};
 
-use crate::Key;
+use crate::{Checkpointing, Key};
 
 /// What a worker is, for as long as its agent lives.
 #[derive(Debug, Clone)]
@@ -88,6 +88,13 @@ pub enum Input {
         /// The uploads, or why there are none.
         result: Result<Manifest, Failure>,
     },
+    /// `Output::SaveCheckpoint` is done.
+    CheckpointSaved {
+        /// Whose.
+        key: Key,
+        /// `Err`: the checkpoint before stands.
+        result: Result<(), Failure>,
+    },
     /// `Output::ProveLogs` is done.
     LogsProven {
         /// Whose.
@@ -144,6 +151,8 @@ pub struct Adopted {
     pub resources: Resources,
     /// Whether a success is followed by a stage-out.
     pub outputs: bool,
+    /// Present when its job has a checkpoint.
+    pub checkpoint: Option<Checkpointing>,
     /// Milliseconds since the Unix epoch; 0 when it isn't known.
     pub start_time_ms: i64,
     /// Present when it waits for that one to end.

@@ -37,6 +37,7 @@ use session::Session;
 use slots::Slots;
 use upstream::Upstream;
 
+pub use attempts::Checkpointing;
 pub use input::{Adopted, End, Exit, Failure, Input, PublishFailure, Settings, Standing};
 pub use key::Key;
 pub use output::{Output, Task};
@@ -130,6 +131,7 @@ impl Core {
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
             Input::StagedOut { key, result } => self.staged_out(key, result),
+            Input::CheckpointSaved { key, result } => self.checkpoint_saved(key, result),
             Input::LogsProven { key, log_proof } => self.logs_proven(key, log_proof),
             Input::PublishEnded { key, result } => self.publish_ended(key, result),
             Input::SpotNotice { ends_ms } => self.spot_notice(ends_ms),

@@ -85,6 +85,16 @@ pub enum Output {
         /// Whose.
         key: Key,
     },
+    /// Save the checkpoint of an attempt whose process has ended; answered by `CheckpointSaved`.
+    SaveCheckpoint {
+        /// Whose.
+        key: Key,
+    },
+    /// Delete the checkpoints of this attempt and of earlier ones: their task has succeeded. Not answered.
+    DeleteCheckpoints {
+        /// Whose.
+        key: Key,
+    },
     /// Compute what proves the logs of an attempt that has ended; answered by `LogsProven`. Its end is told after that.
     ProveLogs {
         /// Whose.
@@ -94,7 +104,7 @@ pub enum Output {
         /// Length of its standard error.
         stderr_bytes: u64,
     },
-    /// Break off `Prepare` or `StageOut`; no answer is wanted any more, a late one is ignored.
+    /// Break off `Prepare`, `StageOut` or `SaveCheckpoint`; no answer is wanted any more, a late one is ignored.
     BreakOff {
         /// Whose.
         key: Key,

@@ -27,6 +27,7 @@ struct Publication {
     tries: u32,
     manifest: Manifest,
     index: u64,
+    has_checkpoint: bool,
 }
 
 #[derive(Debug, Default)]
@@ -58,8 +59,13 @@ impl Core {
         }
         // An agent that was restarted doesn't know that this end was accepted, and may be uploading once more.
         self.end_was_accepted(key);
-        let publication =
-            Publication { stage: Stage::Working, tries: 0, manifest: manifest.clone(), index: publish.task_index };
+        let publication = Publication {
+            stage: Stage::Working,
+            tries: 0,
+            manifest: manifest.clone(),
+            index: publish.task_index,
+            has_checkpoint: publish.has_checkpoint,
+        };
         self.publications.all.insert(key, publication);
         self.outputs.push(Output::Publish { key, manifest, index: publish.task_index });
     }
@@ -84,6 +90,13 @@ impl Core {
         };
         publication.stage = Stage::Reported;
         self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(item) }, self.now_ms);
+    }
+
+    /// The grid knows that the outputs are published: their task has succeeded.
+    pub(crate) fn publication_accepted(&mut self, key: Key) {
+        if self.publications.all.remove(&key).is_some_and(|publication| publication.has_checkpoint) {
+            self.outputs.push(Output::DeleteCheckpoints { key });
+        }
     }
 
     pub(crate) fn publish_again(&mut self) {

@@ -266,6 +266,11 @@ impl Core {
             match item.item {
                 Some(Item::Started(_)) if fenced => self.abandon(key),
                 Some(Item::Started(_)) | None => {}
+                Some(Item::Ended(ended)) if !fenced => {
+                    self.delete_checkpoints_after(key, &ended);
+                    self.let_go(key, true);
+                }
+                Some(Item::Published(_)) if !fenced => self.publication_accepted(key),
                 Some(Item::Returned(_) | Item::Ended(_)) => self.let_go(key, !fenced),
                 Some(Item::Published(_) | Item::PublicationFailed(_)) => self.publications.remove(key),
             }

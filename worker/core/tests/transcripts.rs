@@ -10,7 +10,9 @@ use proto::v1::{
     Manifest, Publish, ReadLog, Renewed, Resources, SessionEnded, SessionOpened, TimeLimit, WorkerMessage,
     acknowledged, coordinator_message::Message, report_item::Item, worker_message,
 };
-use worker_core::{Adopted, Core, End, Exit, Failure, Input, Key, Output, PublishFailure, Settings, Standing};
+use worker_core::{
+    Adopted, Checkpointing, Core, End, Exit, Failure, Input, Key, Output, PublishFailure, Settings, Standing,
+};
 
 #[test]
 fn every_transcript_is_what_the_core_does() {
@@ -109,6 +111,10 @@ impl Player {
                 key: keys[0],
                 result: if has("fails") { Err(failure(Cause::StageOut)) } else { Ok(manifest()) },
             },
+            "saved" => Input::CheckpointSaved {
+                key: keys[0],
+                result: if has("fails") { Err(failure(Cause::StageOut)) } else { Ok(()) },
+            },
             "publish-ended" => Input::PublishEnded {
                 key: keys[0],
                 result: match words.get(2) {
@@ -183,7 +189,12 @@ impl Player {
                 index: number("index"),
                 publications: keys
                     .iter()
-                    .map(|key| Publish { attempt: Some((*key).into()), manifest: Some(manifest()), task_index: 0 })
+                    .map(|key| Publish {
+                        attempt: Some((*key).into()),
+                        manifest: Some(manifest()),
+                        task_index: 0,
+                        has_checkpoint: has_checkpoint(key.job),
+                    })
                     .collect(),
                 ..Default::default()
             })),
@@ -216,6 +227,8 @@ impl Player {
                 format!("keeper: {} {key}", if immediately { "kill" } else { "stop" })
             }
             Output::StageOut { key } => format!("stage out {key}"),
+            Output::SaveCheckpoint { key } => format!("save the checkpoint of {key}"),
+            Output::DeleteCheckpoints { key } => format!("delete checkpoints up to {key}"),
             Output::ProveLogs { key, .. } => format!("prove the logs of {key}"),
             Output::BreakOff { key } => format!("break off {key}"),
             Output::Publish { key, .. } => format!("publish {key}"),
@@ -300,9 +313,18 @@ fn key(word: &str) -> Option<Key> {
 /// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s; jobs from 10 to 99 need two cpus, others one.
 fn job(id: u64) -> GrantedJob {
     let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), optional: false };
-    let spec = JobSpec { outputs: if id >= 100 { vec![output] } else { Vec::new() }, ..Default::default() };
+    let spec = JobSpec {
+        outputs: if id >= 100 { vec![output] } else { Vec::new() },
+        checkpoint: has_checkpoint(id).then(Default::default),
+        requeue_exit: 85,
+        ..Default::default()
+    };
     let time_limit_ms = if (200..300).contains(&id) { 5000 } else { 0 };
     GrantedJob { job_id: id, spec: Some(spec), resources: Some(resources(id)), owner: "me".into(), time_limit_ms }
+}
+
+fn has_checkpoint(job: u64) -> bool {
+    job % 100 == 8
 }
 
 fn resources(job: u64) -> Resources {
@@ -314,7 +336,8 @@ fn adopted(key: Key, state: Option<&str>) -> Adopted {
     let after = state.and_then(|state| self::key(state.strip_prefix("after:")?));
     let exit = state.filter(|_| after.is_none()).map(exit);
     let start_time_ms = if after.is_none() { 7 } else { 0 };
-    Adopted { key, resources: resources(key.job), outputs: key.job >= 100, start_time_ms, after, exit }
+    let checkpoint = job(key.job).spec.as_ref().and_then(Checkpointing::of);
+    Adopted { key, resources: resources(key.job), outputs: key.job >= 100, checkpoint, start_time_ms, after, exit }
 }
 
 /// `0`, `3`, `signal:9`, `stopped:15`, `time-limit`, `memory`, `not-found`, `not-executable`, `not-started`; `0/7`: 7 bytes

@@ -91,6 +91,11 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     }
     lines.add_table("retry", retry(&spec.retry.clone().unwrap_or_default()));
     lines.add_some("at_most_once", spec.at_most_once);
+    if let Some(checkpoint) = &spec.checkpoint {
+        let interval = checkpoint.interval.map(|span| format!(":{}", time(&span))).unwrap_or_default();
+        lines.add("checkpoint", format!("{}{interval}", checkpoint.path));
+    }
+    lines.add_some("requeue_exit", i64::from(spec.requeue_exit));
     lines.add_some("max_running", i64::from(spec.max_running));
     lines.add_some("max_failures", i64::from(spec.max_failures));
     let fetched = spec.inputs.iter().map(|input| (input.path.as_str(), Value::from(input.source.as_str())));

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// What may stand at the top, in `[defaults]` and in a job.
-pub const SHARED: [&str; 22] = [
+pub const SHARED: [&str; 24] = [
     "queue",
     "labels",
     "priority",
@@ -38,6 +38,8 @@ pub const SHARED: [&str; 22] = [
     "secrets",
     "inputs",
     "outputs",
+    "checkpoint",
+    "requeue_exit",
     "max_running",
     "max_failures",
     "at_most_once",
@@ -94,6 +96,8 @@ pub fn set(options: &mut Options, entry: &Entry<'_>, folder: &Path) -> Result<bo
             let outputs = field.entries()?.iter().map(published).collect::<Result<Vec<_>, _>>()?;
             options.output = outputs.into_iter().flatten().collect();
         }
+        "checkpoint" => options.checkpoint = Some(field.parsed(staging::checkpoint)?),
+        "requeue_exit" => options.requeue_exit = Some(field.whole(1, 255)?),
         "max_running" => options.max_running = Some(field.whole(1, u32::MAX)?),
         "max_failures" => options.max_failures = Some(field.whole(1, u32::MAX)?),
         "at_most_once" => options.at_most_once = field.flag()?,

@@ -27,7 +27,7 @@ pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "af
 const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
 /// Options by the names that they have here; a longer one stands before its beginning.
-const WORDS: [(&str, &str); 19] = [
+const WORDS: [(&str, &str); 21] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
     ("each-jsonl", "array.jsonl"),
@@ -40,6 +40,8 @@ const WORDS: [(&str, &str); 19] = [
     ("mem", "resources.mem"),
     ("retries", "retry.retries"),
     ("at-most-once", "at_most_once"),
+    ("checkpoint", "checkpoint"),
+    ("requeue-exit", "requeue_exit"),
     ("constraint", "constraints"),
     ("prefer", "prefer"),
     ("chdir", "chdir"),

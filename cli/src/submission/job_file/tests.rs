@@ -248,6 +248,11 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                 rules,
             }),
             at_most_once: once,
+            checkpoint: (!once).then(|| proto::v1::Checkpoint {
+                path: "a b/c".to_owned(),
+                interval: grace.filter(|span| span.seconds > 0),
+            }),
+            requeue_exit: if once { 0 } else { limit % 256 },
             array,
             max_running: limit,
             max_failures: limit * 2,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use worker_core::{Adopted, End, Input, Standing};
+use worker_core::{Adopted, Checkpointing, End, Input, Standing};
 use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event};
@@ -57,11 +57,16 @@ impl Agent {
             from_keeper::Message::Welcome(welcome) => self.welcome(welcome),
             from_keeper::Message::Started(started) => {
                 if let Some(key) = keeper::core_key(started.key) {
+                    self.begin_saves(key);
                     self.step(Input::Started { key, start_time_ms: started.start_time_ms });
                 }
             }
             from_keeper::Message::Exited(exited) => {
                 if let Some(key) = keeper::core_key(exited.key) {
+                    // Whether what the process left is worth saving, the core decides.
+                    if let Some(saver) = self.records.get(&key).and_then(|record| record.saver.as_ref()) {
+                        saver.stop();
+                    }
                     let exit = exited.into();
                     // Of others nobody will ever ask.
                     let exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
@@ -102,6 +107,7 @@ impl Agent {
                 key,
                 resources: memo.resources.unwrap_or_default(),
                 outputs: !memo.outputs.is_empty(),
+                checkpoint: memo.checkpoint.is_some().then_some(Checkpointing { requeue_exit: memo.requeue_exit }),
                 start_time_ms: process.start_time_ms,
                 after: keeper::core_key(process.after),
                 exit: None,
@@ -111,6 +117,9 @@ impl Agent {
             self.spools.open(key);
             let left = self.take_left(key);
             let exit = process.exited.map(|exited| self.measured(key, exited.into(), left));
+            if exit.is_none() {
+                self.begin_saves(key);
+            }
             processes.push(Adopted { exit, ..adopted });
         }
         self.keep_left();

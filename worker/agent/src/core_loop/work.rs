@@ -33,6 +33,7 @@ impl Agent {
         let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_forked, &directory)).transpose();
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, Room::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
+        let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
         let answers = plan.spec().answers;
         self.records.insert(key, Record { answers, ..Record::new(directory.clone(), memo) });
         self.spools.open(key);
@@ -43,8 +44,8 @@ impl Agent {
                 return self.at_once.push_back(Event::Prepared(key, Err(failure)));
             }
         };
-        let (scratch, grid_prefix) = (self.config.scratch.join(key.to_string()), self.grounds.grid_prefix.clone());
-        let places = Places { directory, scratch, grid_prefix, room };
+        let (scratch, grounds) = (self.config.scratch.join(key.to_string()), self.grounds.clone());
+        let places = Places { directory, scratch, grounds, room };
         let made = prepare::make(&task, &plan, &places, &self.sweeper);
         if made.is_err() || prepare::is_plain(&plan) {
             self.at_once.push_back(Event::Prepared(key, made));
@@ -73,7 +74,7 @@ impl Agent {
 
     /// Has this done, on the threads for staging if it has to wait for anything; `quick`: what comes before that may be
     /// done here, since it takes less than the way to another thread and back.
-    fn work_on(
+    pub(super) fn work_on(
         &mut self,
         key: Key,
         activity: &'static str,

@@ -144,6 +144,17 @@ impl Claim<'_> {
     }
 }
 
+/// Refuses what would fill the disk that a file is on, before the other tasks there notice.
+pub(super) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
+    let space = rustix::fs::fstatvfs(file)?;
+    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    if bytes <= free {
+        return Ok(());
+    }
+    let why = format!("it needs {} MiB, and the worker's disk has {} MiB free", bytes.div_ceil(1 << 20), free >> 20);
+    Err(io::Error::new(io::ErrorKind::StorageFull, why))
+}
+
 fn stamp() -> SystemTime {
     SystemTime::UNIX_EPOCH + STAMP
 }

@@ -16,7 +16,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
-    cache::Claim,
+    cache::{Claim, check_room},
     failure::{Trouble, trouble},
     object::ObjectUrl,
 };
@@ -65,6 +65,18 @@ impl Stage {
                     return Err(StageFailure::transient(&url, "the object is replaced again and again"));
                 }
             }
+        }
+    }
+
+    /// Fetches an object that nobody replaces into an empty file, past the cache.
+    pub(super) async fn fetch_into(&self, object: &ObjectUrl, file: &Arc<File>) -> Result<(), StageFailure> {
+        let (url, head) = (object.to_string(), self.head(object, None).await?);
+        // The file is unpacked beside itself.
+        check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
+        match self.fill(object, &head, file).await {
+            Ok(()) => verify(&url, &head, file.clone()).await,
+            Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object was replaced since")),
+            Err(Broken::Failed(failure)) => Err(failure),
         }
     }
 

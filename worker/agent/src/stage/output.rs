@@ -59,7 +59,6 @@ impl Stage {
             }
         };
         if stored.is_err() {
-            // Those that were cut off in the middle are left to the bucket's lifecycle rule.
             stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, |entry| self.take_back(entry)).await;
         }
         stored

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use aws_sdk_s3::types::{ChecksumType, CompletedMultipartUpload, CompletedPart};
+use aws_sdk_s3::types::ChecksumType;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1;
 
@@ -10,7 +10,7 @@ use super::{
     MAX_REQUESTS, Stage, StageFailure, UploadLabels,
     failure::{Trouble, describe, trouble},
     object::ObjectUrl,
-    upload::base64,
+    upload::{base64, completed},
 };
 
 /// Between two tries while S3 has trouble: doubling, from and to.
@@ -60,12 +60,7 @@ impl Stage {
 
     async fn complete(&self, entry: &v1::ManifestEntry, labels: &UploadLabels) -> Result<String, StageFailure> {
         let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
-        let parts = entry
-            .part_etags
-            .iter()
-            .enumerate()
-            .map(|(number, etag)| CompletedPart::builder().part_number(number as i32 + 1).e_tag(etag).build());
-        let parts = CompletedMultipartUpload::builder().set_parts(Some(parts.collect())).build();
+        let parts = completed(entry.part_etags.iter());
         let mut delay = RETRY_DELAYS.0;
         loop {
             let request = self

@@ -1,10 +1,10 @@
-//! One file as a multipart upload that is not completed.
+//! Multipart uploads; that of an output is not completed here.
 
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc};
 
 use aws_sdk_s3::{
     primitives::ByteStream,
-    types::{ChecksumAlgorithm, ChecksumType},
+    types::{ChecksumAlgorithm, ChecksumType, CompletedMultipartUpload, CompletedPart},
 };
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
@@ -28,77 +28,45 @@ impl Stage {
         let Selected { path, object } = selected;
         let (file, size) = open(directory, user, path)?;
         let file = Arc::new(file);
+        let upload = self.begin_upload(object, Some(labels)).await?;
+        let length = part_len(size);
+        let parts: Result<Vec<Part>, StageFailure> = stream::iter(0..size.div_ceil(length).max(1))
+            .map(|number| upload.send_of(&file, number, length.min(size - number * length), length))
+            .buffered(MAX_TRANSFERS)
+            .try_collect()
+            .await;
+        let parts = parts?;
+        Ok(v1::ManifestEntry {
+            bucket: object.bucket.clone(),
+            key: object.key.clone(),
+            path: path.clone(),
+            size,
+            checksum: checksum_of(&parts),
+            upload_id: upload.keep(),
+            part_etags: parts.into_iter().map(|part| part.etag).collect(),
+        })
+    }
+
+    /// Begins a multipart upload with a checksum of the whole.
+    pub(super) async fn begin_upload(
+        &self,
+        object: &ObjectUrl,
+        labels: Option<&UploadLabels>,
+    ) -> Result<Upload, StageFailure> {
         let url = object.to_string();
-        let created = self
+        let request = self
             .client()
             .await
             .create_multipart_upload()
             .bucket(&object.bucket)
             .key(&object.key)
-            .set_metadata(Some(labels.metadata()))
+            .set_metadata(labels.map(UploadLabels::metadata))
             .checksum_algorithm(ChecksumAlgorithm::Crc32C)
-            .checksum_type(ChecksumType::FullObject)
-            .send()
-            .await
-            .map_err(|error| StageFailure::of_request(&url, &error))?;
-        let Some(upload_id) = created.upload_id() else {
-            return Err(StageFailure::transient(&url, "S3 named no upload"));
-        };
-        let length = part_len(size);
-        let parts: Result<Vec<Part>, StageFailure> = stream::iter(0..size.div_ceil(length).max(1))
-            .map(|number| self.send_part(object, upload_id, &file, number, length.min(size - number * length), length))
-            .buffered(MAX_TRANSFERS)
-            .try_collect()
-            .await;
-        match parts {
-            Ok(parts) => Ok(v1::ManifestEntry {
-                bucket: object.bucket.clone(),
-                key: object.key.clone(),
-                path: path.clone(),
-                size,
-                checksum: parts.iter().fold(0, |whole, part| crc32c::crc32c_combine(whole, part.checksum, part.length)),
-                upload_id: upload_id.to_owned(),
-                part_etags: parts.into_iter().map(|part| part.etag).collect(),
-            }),
-            Err(failure) => {
-                self.abort(object, upload_id).await;
-                Err(failure)
-            }
-        }
-    }
-
-    async fn send_part(
-        &self,
-        object: &ObjectUrl,
-        upload_id: &str,
-        file: &Arc<File>,
-        number: u64,
-        length: u64,
-        stride: u64,
-    ) -> Result<Part, StageFailure> {
-        let url = object.to_string();
-        let _permit = self.inner.transfers.acquire().await.expect("the semaphore is never closed");
-        let file = file.clone();
-        let read = tokio::task::spawn_blocking(move || read(&file, number * stride, length)).await;
-        let read = read.map_err(io::Error::other).and_then(|read| read);
-        let (bytes, checksum) = read.map_err(|error| StageFailure::of_disk(&url, &error))?;
-        let length = bytes.len();
-        let output = self
-            .client()
-            .await
-            .upload_part()
-            .bucket(&object.bucket)
-            .key(&object.key)
-            .upload_id(upload_id)
-            .part_number(number as i32 + 1)
-            .checksum_algorithm(ChecksumAlgorithm::Crc32C)
-            .checksum_crc32_c(base64(checksum))
-            .body(ByteStream::from(bytes))
-            .send()
-            .await
-            .map_err(|error| StageFailure::of_request(&url, &error))?;
-        let etag = output.e_tag().ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))?;
-        Ok(Part { etag: etag.to_owned(), checksum, length })
+            .checksum_type(ChecksumType::FullObject);
+        let created =
+            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 named no upload"))?;
+        Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
 
     /// Frees what an upload takes. If that fails the bucket's lifecycle rule does it.
@@ -106,6 +74,77 @@ impl Stage {
         let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
         if let Err(error) = request.upload_id(upload_id).send().await {
             tracing::debug!(%object, error = %super::failure::describe(&error), "cannot abort an upload");
+        }
+    }
+}
+
+/// A multipart upload under way. Dropping it aborts it, so that work which is broken off leaves no parts to pay for.
+pub(super) struct Upload {
+    stage: Stage,
+    object: ObjectUrl,
+    /// Empty once the upload is kept.
+    id: String,
+}
+
+impl Upload {
+    /// Sends the part of this number, from 0. The caller holds a [`Stage::transfer`] for its bytes.
+    pub async fn send(&self, number: u64, bytes: Bytes) -> Result<Part, StageFailure> {
+        let (url, checksum) = (self.object.to_string(), crc32c::crc32c(&bytes));
+        let client = self.stage.client().await;
+        let send = || {
+            client
+                .upload_part()
+                .bucket(&self.object.bucket)
+                .key(&self.object.key)
+                .upload_id(&self.id)
+                .part_number(number as i32 + 1)
+                .checksum_algorithm(ChecksumAlgorithm::Crc32C)
+                .checksum_crc32_c(base64(checksum))
+                .body(ByteStream::from(bytes.clone()))
+                .send()
+        };
+        let output = self.stage.ask(send).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let etag = output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))?;
+        Ok(Part { etag, checksum, length: bytes.len() })
+    }
+
+    async fn send_of(&self, file: &Arc<File>, number: u64, length: u64, stride: u64) -> Result<Part, StageFailure> {
+        let _permit = self.stage.transfer().await;
+        let file = file.clone();
+        let read = tokio::task::spawn_blocking(move || read(&file, number * stride, length)).await;
+        let read = read.map_err(io::Error::other).and_then(|read| read);
+        self.send(number, read.map_err(|error| StageFailure::of_disk(&self.object.to_string(), &error))?).await
+    }
+
+    /// Makes the object appear.
+    pub async fn complete(self, parts: Vec<Part>) -> Result<(), StageFailure> {
+        let request = self.stage.client().await.complete_multipart_upload();
+        let request = request
+            .bucket(&self.object.bucket)
+            .key(&self.object.key)
+            .upload_id(&self.id)
+            .checksum_type(ChecksumType::FullObject)
+            .checksum_crc32_c(base64(checksum_of(&parts)))
+            .multipart_upload(completed(parts.iter().map(|part| &part.etag)));
+        let done = self.stage.ask(|| request.clone().send()).await;
+        done.map_err(|error| StageFailure::of_request(&self.object.to_string(), &error))?;
+        self.keep();
+        Ok(())
+    }
+
+    /// Leaves the upload as it is, and returns its id.
+    fn keep(mut self) -> String {
+        std::mem::take(&mut self.id)
+    }
+}
+
+impl Drop for Upload {
+    fn drop(&mut self) {
+        if !self.id.is_empty()
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let (stage, object, id) = (self.stage.clone(), self.object.clone(), std::mem::take(&mut self.id));
+            runtime.spawn(async move { stage.abort(&object, &id).await });
         }
     }
 }
@@ -124,10 +163,20 @@ impl UploadLabels {
     }
 }
 
-struct Part {
+pub(super) struct Part {
     etag: String,
     checksum: u32,
     length: usize,
+}
+
+fn checksum_of(parts: &[Part]) -> u32 {
+    parts.iter().fold(0, |whole, part| crc32c::crc32c_combine(whole, part.checksum, part.length))
+}
+
+/// The parts with these ETags, as a completion names them.
+pub(super) fn completed<'a>(etags: impl Iterator<Item = &'a String>) -> CompletedMultipartUpload {
+    let parts = etags.zip(1..).map(|(etag, number)| CompletedPart::builder().part_number(number).e_tag(etag).build());
+    CompletedMultipartUpload::builder().set_parts(Some(parts.collect())).build()
 }
 
 /// A CRC as S3 writes it.
@@ -136,7 +185,7 @@ pub(super) fn base64(checksum: u32) -> String {
 }
 
 /// Parts have one length, and it grows with files of which there would be too many.
-fn part_len(size: u64) -> u64 {
+pub(super) fn part_len(size: u64) -> u64 {
     const STEP: u64 = 1 << 20;
     PART_LEN.max(size.div_ceil(MAX_PARTS).next_multiple_of(STEP))
 }
@@ -155,11 +204,10 @@ fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFai
     Ok((file, metadata.len()))
 }
 
-fn read(file: &File, offset: u64, length: u64) -> io::Result<(Bytes, u32)> {
+fn read(file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
     let mut bytes = vec![0; length as usize];
     file.read_exact_at(&mut bytes, offset)?;
-    let checksum = crc32c::crc32c(&bytes);
-    Ok((bytes.into(), checksum))
+    Ok(bytes.into())
 }
 
 #[cfg(test)]

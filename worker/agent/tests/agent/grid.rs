@@ -385,7 +385,12 @@ impl Connection {
     }
 
     pub fn publish(&self, index: u64, key: AttemptKey, manifest: Manifest) {
-        let publish = Publish { attempt: Some(key), manifest: Some(manifest), task_index: u64::from(key.ordinal) };
+        let publish = Publish {
+            attempt: Some(key),
+            manifest: Some(manifest),
+            task_index: u64::from(key.ordinal),
+            has_checkpoint: false,
+        };
         self.send(Down::Instructions(Instructions { index, publications: vec![publish], ..Default::default() }));
     }
 

@@ -50,7 +50,11 @@ impl Stage {
             Self::PreparingAhead { after, .. } | Self::Ordered { after } | Self::Withdrawn { after } => {
                 Room::Awaited(*after)
             }
-            Self::Preparing { .. } | Self::Spawning | Self::Running { .. } | Self::StagingOut { .. } => Room::Held,
+            Self::Preparing { .. }
+            | Self::Spawning
+            | Self::Running { .. }
+            | Self::StagingOut { .. }
+            | Self::Saving { .. } => Room::Held,
         }
     }
 }
@@ -61,6 +65,7 @@ impl Attempt {
         matches!(self.stage, Stage::Spawning | Stage::Running { .. })
             && self.kill.is_none()
             && !self.outputs
+            && self.checkpoint.is_none()
             && self.resources == *resources
     }
 
@@ -70,7 +75,7 @@ impl Attempt {
         self.limit.milliseconds == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
                 // Whether it was started must never be in doubt.
-                spec.inputs.is_empty() && spec.files.is_empty() && !spec.at_most_once
+                spec.inputs.is_empty() && spec.files.is_empty() && spec.checkpoint.is_none() && !spec.at_most_once
             })
     }
 }
@@ -181,6 +186,7 @@ impl Core {
             | Stage::Spawning
             | Stage::Running { .. }
             | Stage::StagingOut { .. }
+            | Stage::Saving { .. }
             | Stage::Reported => return,
         }
         self.report(key, Item::Returned(Returned {}));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
 
-use super::{Dying, Stage, stops::may_be_retried};
+use super::{Dying, Stage, checkpoints::ended_in_order, stops::may_be_retried};
 use crate::{Core, End, Exit, Failure, Key, Output, timing::DETAIL_BYTES};
 
 impl Core {
@@ -37,6 +37,9 @@ impl Core {
         if success && attempt.outputs {
             attempt.stage = Stage::StagingOut { exit };
             self.outputs.push(Output::StageOut { key });
+        } else if !success && attempt.checkpoint.is_some() && ended_in_order(&exit) && self.disks.full().is_empty() {
+            attempt.stage = Stage::Saving { exit, kill };
+            self.outputs.push(Output::SaveCheckpoint { key });
         } else {
             self.report_exit(key, exit, kill);
         }
@@ -46,6 +49,11 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let Stage::StagingOut { exit } = &mut attempt.stage else { return };
         let exit = std::mem::take(exit);
+        self.report_staging(key, exit, result);
+    }
+
+    /// Reports the end of a process together with what became of its uploads.
+    pub(super) fn report_staging(&mut self, key: Key, exit: Exit, result: Result<Manifest, Failure>) {
         let unproven = exit.unproven;
         let mut ended = ended(exit, None);
         match result {
@@ -166,7 +174,7 @@ impl Core {
                 self.outputs.push(Output::Stop { key, immediately: true });
                 self.dying.insert(key, Dying { room, resources: attempt.resources });
             }
-            Stage::StagingOut { .. } => {
+            Stage::StagingOut { .. } | Stage::Saving { .. } => {
                 self.outputs.push(Output::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.forget.push(key);

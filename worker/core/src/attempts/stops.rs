@@ -22,6 +22,7 @@ impl Core {
                 stage: Stage::Reported,
                 resources: Resources::default(),
                 outputs: false,
+                checkpoint: None,
                 limit: Limit::default(),
                 kill: Some(cause),
                 kept: false,
@@ -48,6 +49,8 @@ impl Core {
                 self.outputs.push(Output::BreakOff { key });
                 self.report_exit(key, exit, Some(cause));
             }
+            // The save goes on: a `retry` begins from it.
+            Stage::Saving { kill, .. } => *kill = Some(cause),
             // Decided already: the end went before.
             Stage::Reported => {}
         }
@@ -76,6 +79,7 @@ impl Core {
                     self.outputs.push(Output::BreakOff { key });
                     self.report_exit(key, exit, Some(Cause::SpotReclaimed));
                 }
+                Stage::Saving { .. } => self.break_off_saving(key),
                 Stage::Waiting { .. } | Stage::Preparing { .. } | Stage::PreparingAhead { .. } | Stage::Reported => {}
             }
         }

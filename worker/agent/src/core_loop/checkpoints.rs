@@ -1,0 +1,61 @@
+//! Checkpoints of attempts: saved while they run and at their end, and deleted when their task has succeeded.
+
+use std::time::Duration;
+
+use proto::v1::Cause;
+use worker_core::{Input, Key};
+
+use super::{Agent, Event};
+use crate::{
+    prepare,
+    record::Record,
+    saver::{ACTIVITY, Saver},
+    stage::checkpoint::Folder,
+    sweeper::WORK,
+};
+
+/// Between two saves, unless the job says otherwise.
+const INTERVAL: Duration = Duration::from_secs(300);
+
+impl Agent {
+    /// Begins the saves of an attempt whose process runs, if its job has a checkpoint. A repeat changes nothing.
+    pub(super) fn begin_saves(&mut self, key: Key) {
+        let Some(record) = self.records.get_mut(&key).filter(|record| record.saver.is_none()) else { return };
+        let Some(folder) = folder(record) else { return };
+        let asked = record.memo.checkpoint.as_ref().and_then(|checkpoint| checkpoint.interval?.try_into().ok());
+        let (checkpoints, interval) = (self.stage.checkpoints(&self.grounds, key), asked.unwrap_or(INTERVAL));
+        let saver = Saver::start(&self.staging, self.works.clone(), key, checkpoints, folder, interval);
+        if self.reclaim_ms.is_some() {
+            saver.hurry();
+        }
+        record.saver = Some(saver);
+    }
+
+    /// Saves what all running tasks have: the time between their SIGTERM and the machine's end may be too short for it.
+    pub(super) fn hurry_saves(&self) {
+        self.records.values().filter_map(|record| record.saver.as_ref()).for_each(Saver::hurry);
+    }
+
+    pub(super) fn save_last_checkpoint(&mut self, key: Key) {
+        let Some(record) = self.records.get(&key) else { return };
+        let Some(folder) = folder(record) else { return };
+        let known = record.saver.as_ref().and_then(Saver::saved);
+        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        let save = async move {
+            let saved = checkpoints.save(&folder, known).await;
+            let result = saved.map(drop).map_err(|failure| prepare::staging(Cause::StageOut, failure));
+            Event::Input(Input::CheckpointSaved { key, result })
+        };
+        self.work_on(key, ACTIVITY, save, false);
+    }
+
+    pub(super) fn delete_checkpoints(&self, key: Key) {
+        let checkpoints = self.stage.checkpoints(&self.grounds, key);
+        self.staging.spawn(async move { checkpoints.delete().await });
+    }
+}
+
+fn folder(record: &Record) -> Option<Folder> {
+    let path = &record.memo.checkpoint.as_ref()?.path;
+    Some(Folder { path: record.directory.join(WORK).join(path), user: record.memo.user })
+}

@@ -1,0 +1,332 @@
+//! A folder of a running task as a tar archive, and back.
+//!
+//! The task may change the folder at any moment, and may be hostile. No link is followed: a link is archived as its text.
+//! Pipes, sockets and devices are left out.
+//!
+//! *Invariant*: an archive that was read to its end holds the folder as it was at one moment, as far as sizes and times of
+//! change can tell.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    hash::{DefaultHasher, Hash, Hasher},
+    io::{self, BufReader, Read},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{MetadataExt, PermissionsExt},
+    },
+    path::{Path, PathBuf},
+    time::{Duration, SystemTime},
+};
+
+use rustix::fs::{Dir, Mode, OFlags, openat, readlinkat, symlinkat};
+use tar::{EntryType, Header};
+use worker_core::outputs::parts;
+
+use crate::files;
+
+/// Files, folders and links of one archive.
+const MAX_ENTRIES: usize = 100_000;
+/// Bytes of all their paths and of the targets of links, which are kept in memory.
+const MAX_NAME_BYTES: usize = 8 << 20;
+/// Bytes of one path; it has to fit into `PATH_MAX` below any worker's directory.
+const MAX_PATH_BYTES: usize = 1_024;
+/// Bytes of an archive: with S3's 10,000 parts, a part in memory has 27 MiB at most.
+const MAX_BYTES: u64 = 256 << 30;
+/// The largest files are opened at once, so that the task may rename or delete them during a long upload.
+const HELD_OPEN: usize = 16;
+/// Tar's unit, in bytes.
+const BLOCK: u64 = 512;
+/// A file system's clock is coarse: a file younger than this may change again without a new time.
+const SETTLED: Duration = Duration::from_millis(100);
+
+/// Why a folder can't be archived.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unfit {
+    #[error("the folder changed while it was read; write files elsewhere and rename them into it")]
+    Changed,
+    #[error("the folder is too large: {MAX_ENTRIES} files, {} GiB and {} MiB of names at most", MAX_BYTES >> 30, MAX_NAME_BYTES >> 20)]
+    TooLarge,
+    #[error("a path in the folder is not UTF-8, or has more than {MAX_PATH_BYTES} bytes; rename it")]
+    Name,
+    #[error("{0}")]
+    Unreadable(io::Error),
+}
+
+impl From<io::Error> for Unfit {
+    fn from(error: io::Error) -> Self {
+        if error.kind() == io::ErrorKind::NotFound { Self::Changed } else { Self::Unreadable(error) }
+    }
+}
+
+impl From<rustix::io::Errno> for Unfit {
+    fn from(error: rustix::io::Errno) -> Self {
+        io::Error::from(error).into()
+    }
+}
+
+/// A folder at one moment, read part by part as an archive; no copy of it is made on the disk.
+pub(super) struct Snapshot {
+    root: PathBuf,
+    /// What is still to be read, last first.
+    entries: Vec<(Entry, Option<File>)>,
+    /// The file whose content comes next.
+    reading: Option<(io::Take<File>, Version)>,
+    /// The archive has no more bytes than this.
+    pub most_bytes: u64,
+    /// Equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
+    pub fingerprint: Option<u64>,
+}
+
+#[derive(PartialEq, Eq, Hash)]
+struct Entry {
+    path: String,
+    kind: Kind,
+    version: Version,
+    /// Seconds and nanoseconds of the inode's last change, which a task can't set.
+    changed: (i64, i64),
+}
+
+#[derive(PartialEq, Eq, Hash)]
+enum Kind {
+    Folder,
+    File,
+    Link(PathBuf),
+}
+
+/// What changes when a file is written or replaced, and stays when it is renamed or deleted.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+struct Version {
+    inode: u64,
+    size: u64,
+    mode: u32,
+    modified: (i64, i64),
+}
+
+impl Version {
+    fn of(found: &fs::Metadata) -> Self {
+        let size = if found.is_file() { found.len() } else { 0 };
+        Self { inode: found.ino(), size, mode: found.mode() & 0o777, modified: (found.mtime(), found.mtime_nsec()) }
+    }
+}
+
+impl Snapshot {
+    /// Looks at a folder with the rights of this thread; `None` when it is missing or empty.
+    pub fn take(root: &Path) -> Result<Option<Self>, Unfit> {
+        if files::directory(root).is_err_and(|error| error.kind() == io::ErrorKind::NotFound) {
+            return Ok(None);
+        }
+        let settled = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(SETTLED);
+        let entries = scan(root)?;
+        // Each entry has a header, perhaps two more with long names, and padding behind each.
+        let overhead = entries.len() as u64 * 6 * BLOCK + MAX_NAME_BYTES as u64 + 2 * BLOCK;
+        let most_bytes = entries.iter().map(|entry| entry.version.size).fold(overhead, u64::saturating_add);
+        if most_bytes > MAX_BYTES {
+            return Err(Unfit::TooLarge);
+        }
+        let open = |(rank, entry): (usize, &Entry)| {
+            (rank < HELD_OPEN && entry.kind == Kind::File).then(|| files::open(&root.join(&entry.path))).transpose()
+        };
+        let held = entries.iter().enumerate().map(open).collect::<io::Result<Vec<_>>>()?;
+        if scan(root)? != entries {
+            return Err(Unfit::Changed);
+        }
+        let mut hasher = DefaultHasher::new();
+        entries.hash(&mut hasher);
+        let settled = (settled.as_secs() as i64, i64::from(settled.subsec_nanos()));
+        let fingerprint = entries.iter().all(|entry| entry.changed < settled).then(|| hasher.finish());
+        let entries: Vec<_> = entries.into_iter().zip(held).collect();
+        Ok((!entries.is_empty()).then(|| Self {
+            root: root.to_owned(),
+            entries,
+            reading: None,
+            most_bytes,
+            fingerprint,
+        }))
+    }
+
+    /// Whether the last part was read.
+    pub fn is_read(&self) -> bool {
+        self.entries.is_empty() && self.reading.is_none()
+    }
+
+    /// The next `length` bytes of the archive, or a few headers more; fewer at its end.
+    pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, Unfit> {
+        let mut part = Vec::with_capacity((length + 16 * BLOCK) as usize);
+        while (part.len() as u64) < length && !self.is_read() {
+            if let Some((mut file, version)) = self.reading.take() {
+                let wanted = file.limit().min(length - part.len() as u64);
+                let count = file.by_ref().take(wanted).read_to_end(&mut part)?;
+                if count as u64 != wanted || Version::of(&file.get_ref().metadata()?) != version {
+                    return Err(Unfit::Changed);
+                }
+                if file.limit() > 0 {
+                    self.reading = Some((file, version));
+                } else {
+                    part.resize(part.len() + (version.size.next_multiple_of(BLOCK) - version.size) as usize, 0);
+                }
+            } else if let Some((entry, held)) = self.entries.pop() {
+                part.extend(entry.header()?);
+                if entry.kind == Kind::File {
+                    let file = held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
+                    self.reading = Some((file.take(entry.version.size), entry.version));
+                }
+            }
+        }
+        if self.is_read() {
+            part.extend([0; 2 * BLOCK as usize]);
+        }
+        Ok(part)
+    }
+}
+
+impl Entry {
+    /// What stands in front of its content.
+    fn header(&self) -> io::Result<Vec<u8>> {
+        let (mut header, mut builder) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
+        header.set_size(self.version.size);
+        header.set_mode(self.version.mode);
+        header.set_mtime(self.version.modified.0.max(0).unsigned_abs());
+        header.set_entry_type(match self.kind {
+            Kind::Folder => EntryType::Directory,
+            Kind::File => EntryType::Regular,
+            Kind::Link(_) => EntryType::Symlink,
+        });
+        match &self.kind {
+            Kind::Link(target) => builder.append_link(&mut header, &self.path, target)?,
+            Kind::Folder | Kind::File => builder.append_data(&mut header, &self.path, io::empty())?,
+        }
+        Ok(std::mem::take(builder.get_mut()))
+    }
+}
+
+/// All that is below a folder, largest first. It is read from the end: small files change most often.
+fn scan(root: &Path) -> Result<Vec<Entry>, Unfit> {
+    let (mut entries, mut folders) = (Vec::new(), vec![String::new()]);
+    let (mut seen, mut name_bytes) = (0, 0);
+    while let Some(prefix) = folders.pop() {
+        let folder = files::directory(&root.join(&prefix))?;
+        for listed in Dir::read_from(&folder)? {
+            let listed = listed?;
+            let name = listed.file_name().to_str().map_err(|_| Unfit::Name)?;
+            if matches!(name, "." | "..") {
+                continue;
+            }
+            let path = format!("{prefix}{name}");
+            if path.len() > MAX_PATH_BYTES {
+                return Err(Unfit::Name);
+            }
+            seen += 1;
+            name_bytes += path.len();
+            if seen > MAX_ENTRIES || name_bytes > MAX_NAME_BYTES {
+                return Err(Unfit::TooLarge);
+            }
+            let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let handle = File::from(openat(&folder, name, flags, Mode::empty())?);
+            let found = handle.metadata()?;
+            let kind = if found.is_dir() {
+                folders.push(format!("{path}/"));
+                Kind::Folder
+            } else if found.is_symlink() {
+                let target = readlinkat(&handle, "", Vec::new())?;
+                name_bytes += target.as_bytes().len();
+                Kind::Link(OsStr::from_bytes(target.as_bytes()).into())
+            } else if found.is_file() {
+                Kind::File
+            } else {
+                continue;
+            };
+            let changed = (found.ctime(), found.ctime_nsec());
+            entries.push(Entry { path, kind, version: Version::of(&found), changed });
+        }
+    }
+    entries.sort_by(|one, other| (other.version.size, &other.path).cmp(&(one.version.size, &one.path)));
+    Ok(entries)
+}
+
+/// Unpacks an archive into an empty folder. Whoever wrote the archive, nothing is made outside that folder, and nothing but
+/// files, folders and links, without set-id bits.
+pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
+    let foreign = || io::Error::new(io::ErrorKind::InvalidData, "it holds something that no checkpoint does");
+    let mut archive = tar::Archive::new(BufReader::with_capacity(256 << 10, archive));
+    for (count, entry) in archive.entries()?.enumerate() {
+        let mut entry = entry?;
+        let path = String::from_utf8(entry.path_bytes().into_owned()).map_err(|_| foreign())?;
+        let parts = parts(&path).filter(|_| count < MAX_ENTRIES && path.len() <= MAX_PATH_BYTES).ok_or_else(foreign)?;
+        let (name, above) = parts.split_last().ok_or_else(foreign)?;
+        match entry.header().entry_type() {
+            EntryType::Directory => drop(files::folders(root, &parts)?),
+            EntryType::Symlink => {
+                symlinkat(&*entry.link_name()?.ok_or_else(foreign)?, files::folders(root, above)?, *name)?;
+            }
+            EntryType::Regular => {
+                let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
+                let mut file = File::from(openat(files::folders(root, above)?, *name, flags, Mode::RUSR)?);
+                if io::copy(&mut entry, &mut file)? != entry.size() {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+                file.set_permissions(Permissions::from_mode(entry.header().mode()? & 0o777))?;
+                let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
+                file.set_modified(modified.ok_or_else(foreign)?)?;
+            }
+            _ => return Err(foreign()),
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    /// What comes back of a file to which `meanwhile` happens when half of it is read.
+    fn carried(meanwhile: impl Fn(&Path)) -> Result<Vec<u8>, Unfit> {
+        let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        fs::write(from.path().join("a"), [1; 2_000]).unwrap();
+        let mut snapshot = Snapshot::take(from.path())?.unwrap();
+        let mut archive = snapshot.read_part(1_500)?;
+        meanwhile(&from.path().join("a"));
+        archive.extend(snapshot.read_part(10_000)?);
+        unpack(&archive[..], to.path()).unwrap();
+        Ok(fs::read(to.path().join("a")).unwrap())
+    }
+
+    #[test]
+    fn a_file_may_be_replaced_while_it_is_read_but_not_written() {
+        assert_eq!(carried(|path| files::replace(path, &[2; 2_000]).unwrap()).unwrap(), [1; 2_000]);
+        for length in [10, 3_000] {
+            assert!(matches!(carried(|path| fs::write(path, vec![2; length]).unwrap()), Err(Unfit::Changed)));
+        }
+    }
+
+    #[test]
+    fn a_forged_archive_makes_nothing_outside_its_folder() {
+        use EntryType::{Char, Fifo, Link, Regular, Symlink};
+        for entries in [
+            &[(Regular, "../x", "")][..],
+            &[(Symlink, "up", ".."), (Regular, "up/x", "")],
+            &[(Symlink, "x", "../x"), (Regular, "x", "")],
+            &[(Link, "x", "/etc/passwd")],
+            &[(Fifo, "x", "")],
+            &[(Char, "x", "")],
+        ] {
+            let mut archive = tar::Builder::new(Vec::new());
+            for (kind, path, target) in entries {
+                let mut header = Header::new_gnu();
+                header.as_old_mut().name[..path.len()].copy_from_slice(path.as_bytes());
+                header.set_link_name_literal(target).unwrap();
+                header.set_entry_type(*kind);
+                header.set_size(0);
+                header.set_mode(0o644);
+                header.set_cksum();
+                archive.append(&header, io::empty()).unwrap();
+            }
+            let around = tempfile::tempdir().unwrap();
+            fs::create_dir(around.path().join("in")).unwrap();
+            assert!(unpack(&archive.into_inner().unwrap()[..], &around.path().join("in")).is_err(), "{entries:?}");
+            assert_eq!(fs::read_dir(around.path()).unwrap().count(), 1, "{entries:?}");
+        }
+    }
+}

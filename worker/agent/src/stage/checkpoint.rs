@@ -1,0 +1,191 @@
+//! Checkpoints among the grid's own objects: `checkpoints/CLUSTER/JOB/ORDINAL/ATTEMPT-TIME.tar`.
+//!
+//! A checkpoint is one object, so it is whole or absent. No name is written twice, names sort by attempt and then by the
+//! machine's time since boot, and the last name counts.
+//!
+//! *Invariant*: an attempt writes under its own number alone, and deletes only what sorts before the next number. A zombie
+//! can therefore neither replace nor hide a successor's checkpoint.
+
+use std::{
+    fs,
+    io::{self, Seek},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::{TryStreamExt, future::BoxFuture, stream};
+use worker_core::{Key, outputs::parts};
+
+use super::{
+    MAX_TRANSFERS, Stage, StageFailure,
+    archive::{self, Snapshot, Unfit},
+    object::ObjectUrl,
+    upload::{Part, Upload, part_len},
+};
+use crate::{files, room::Rights, standing::Grounds};
+
+const SUBJECT: &str = "checkpoint";
+
+/// The stored checkpoints of one task, as one of its attempts may use them.
+#[derive(Clone)]
+pub struct Checkpoints {
+    stage: Stage,
+    /// `s3://bucket/prefix/`; absent in a grid without storage.
+    url: Option<String>,
+    attempt: u32,
+}
+
+/// A task's folder that is saved.
+#[derive(Debug, Clone)]
+pub struct Folder {
+    /// Absolute.
+    pub path: PathBuf,
+    /// Whose rights it is read with; 0: the worker's own.
+    pub user: u32,
+}
+
+impl Stage {
+    /// The checkpoints of an attempt's task; makes no request.
+    pub fn checkpoints(&self, grounds: &Grounds, key: Key) -> Checkpoints {
+        let Grounds { grid_prefix, cluster_id, .. } = grounds;
+        let url = format!("{grid_prefix}checkpoints/{cluster_id}/{}/{}/", key.job, key.ordinal);
+        Checkpoints { stage: self.clone(), url: (!grid_prefix.is_empty()).then_some(url), attempt: key.attempt }
+    }
+}
+
+impl Checkpoints {
+    /// Makes the folder `path` below `work`, before the task starts. The newest checkpoint of an earlier attempt, if there
+    /// is one, replaces whatever inputs have put there.
+    pub async fn restore(&self, work: &Path, path: &str) -> Result<(), StageFailure> {
+        let unusable = |why: &str| StageFailure::permanent(SUBJECT, format!("`{path}` {why}; name another folder"));
+        let parts = parts(path).ok_or_else(|| unusable("is not below the task's directory"))?;
+        files::folders(work, &parts).map_err(|error| match error.kind() {
+            io::ErrorKind::NotADirectory => unusable("is taken by an input"),
+            _ => StageFailure::of_disk(SUBJECT, &error),
+        })?;
+        // A first attempt asks too: a worker without access says so now, and not after hours of work.
+        let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else { return Ok(()) };
+        let disk = |error: io::Error| StageFailure::of_disk(&newest.to_string(), &error);
+        let spool = work.with_file_name("checkpoint.tar");
+        let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
+        fs::remove_file(&spool).map_err(disk)?;
+        // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
+        let fetched = self.stage.fetch_into(&newest, &file).await;
+        fetched.map_err(|failure| StageFailure { retryable: true, ..failure })?;
+        let root = work.join(parts.join("/"));
+        let unpacked = tokio::task::spawn_blocking(move || {
+            fs::remove_dir_all(&root)?;
+            fs::create_dir(&root)?;
+            (&*file).rewind()?;
+            archive::unpack(&*file, &root)
+        });
+        unpacked.await.map_err(io::Error::other).and_then(|unpacked| unpacked).map_err(disk)
+    }
+
+    /// Stores the folder as it is now, and deletes older checkpoints. Nothing is stored of a folder that is empty, or whose
+    /// fingerprint is still `known`. Returns the fingerprint of what is stored, if it has one.
+    pub async fn save(&self, folder: &Folder, known: Option<u64>) -> Result<Option<u64>, StageFailure> {
+        let Folder { path, user } = folder.clone();
+        let name = name(self.attempt, worker_keeper::boottime_ms());
+        let object = ObjectUrl::parse(&format!("{}{name}", self.url()?))?;
+        // Nothing is waited for between the look at the folder and the first part, which has the small files.
+        let permit = self.stage.transfer().await;
+        let begun = as_task(user, move || {
+            let is_new = |snapshot: &Snapshot| known.is_none() || snapshot.fingerprint != known;
+            Snapshot::take(&path)?.filter(is_new).map(next_part).transpose()
+        });
+        let Some((snapshot, first)) = begun.await? else { return Ok(known) };
+        let fingerprint = snapshot.fingerprint;
+        if snapshot.is_read() {
+            self.stage.put_object(&object.to_string(), first.into()).await?;
+            drop(permit);
+        } else {
+            let upload = self.stage.begin_upload(&object, None).await?;
+            let mut parts = vec![upload.send(0, first.into()).await?];
+            drop(permit);
+            parts.extend(self.send_rest(&upload, snapshot, user).await?);
+            upload.complete(parts).await?;
+        }
+        self.delete_before(&name).await;
+        Ok(fingerprint)
+    }
+
+    /// Reads the parts behind the first one after another, and sends them side by side.
+    fn send_rest<'a>(
+        &'a self,
+        upload: &'a Upload,
+        snapshot: Snapshot,
+        user: u32,
+    ) -> BoxFuture<'a, Result<Vec<Part>, StageFailure>> {
+        let sends = stream::try_unfold((snapshot, 1), move |(snapshot, number)| async move {
+            if snapshot.is_read() {
+                return Ok::<_, StageFailure>(None);
+            }
+            let permit = self.stage.transfer().await;
+            let (snapshot, bytes) = as_task(user, move || next_part(snapshot)).await?;
+            let send = async move {
+                let _permit = permit;
+                upload.send(number, bytes.into()).await
+            };
+            Ok(Some((send, (snapshot, number + 1))))
+        });
+        Box::pin(sends.try_buffered(MAX_TRANSFERS).try_collect())
+    }
+
+    /// Deletes the checkpoints of this attempt and of earlier ones.
+    pub async fn delete(&self) {
+        self.delete_before(&name(self.attempt.saturating_add(1), 0)).await;
+    }
+
+    /// What can't be deleted is left to the next save, if there is one.
+    async fn delete_before(&self, name: &str) {
+        if let Err(failure) = async { self.stage.delete(self.before(name).await?).await }.await {
+            tracing::warn!(%failure, "cannot delete old checkpoints");
+        }
+    }
+
+    /// The checkpoints whose names sort before this one, oldest first.
+    async fn before(&self, name: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
+        let mut objects = self.stage.list(self.url()?).await?;
+        objects.retain(|object| object.key.rsplit('/').next().is_some_and(|own| own.ends_with(".tar") && own < name));
+        Ok(objects)
+    }
+
+    fn url(&self) -> Result<&str, StageFailure> {
+        let why = "this grid has no storage; set `grid_prefix` in the configuration of the coordinators";
+        self.url.as_deref().ok_or_else(|| StageFailure::permanent(SUBJECT, why))
+    }
+}
+
+fn name(attempt: u32, boottime_ms: u64) -> String {
+    format!("{attempt:010}-{boottime_ms:015}.tar")
+}
+
+fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), Unfit> {
+    let part = snapshot.read_part(part_len(snapshot.most_bytes))?;
+    Ok((snapshot, part))
+}
+
+/// Reads files on a thread that may block, with the rights of the task's user.
+async fn as_task<T: Send + 'static>(
+    user: u32,
+    read: impl FnOnce() -> Result<T, Unfit> + Send + 'static,
+) -> Result<T, StageFailure> {
+    let done = tokio::task::spawn_blocking(move || {
+        let _rights = Rights::of(user)?;
+        read()
+    });
+    done.await.map_err(|stopped| StageFailure::transient(SUBJECT, stopped))?.map_err(|unfit| match &unfit {
+        Unfit::TooLarge | Unfit::Name => StageFailure::permanent(SUBJECT, unfit),
+        Unfit::Changed => StageFailure::transient(SUBJECT, unfit),
+        Unfit::Unreadable(error) => match error.raw_os_error() {
+            Some(libc::ELOOP | libc::ENOTDIR) => {
+                StageFailure::permanent(SUBJECT, "a link or a file is in the place of its folder")
+            }
+            Some(libc::EACCES) => {
+                StageFailure::permanent(SUBJECT, "the folder has something that the task may not read")
+            }
+            _ => StageFailure::of_disk(SUBJECT, error),
+        },
+    })
+}

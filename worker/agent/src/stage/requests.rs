@@ -1,0 +1,82 @@
+//! Requests to S3 within a worker's bounds, and with patience when S3 asks for it.
+
+use std::time::Duration;
+
+use aws_sdk_s3::{
+    config::http::HttpResponse,
+    error::{ProvideErrorMetadata, SdkError},
+};
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::SemaphorePermit;
+
+use super::{MAX_REQUESTS, Stage, StageFailure, object::ObjectUrl};
+
+/// Longest pause after the SDK has given up on a `SlowDown`; it doubles each time.
+const FIRST_PAUSE: Duration = Duration::from_millis(250);
+/// Together they last about a minute.
+const PAUSES: u32 = 8;
+/// Objects of one of the grid's own folders that are looked at.
+const MAX_LISTED: usize = 100_000;
+
+impl Stage {
+    /// Waits for the right to hold one part in memory.
+    pub(super) async fn transfer(&self) -> SemaphorePermit<'_> {
+        self.inner.transfers.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Sends a request, again and again while S3 says `SlowDown`. The SDK's own tries last seconds, and end altogether when
+    /// many requests fail; to give up then would throw away all parts that have arrived. A request keeps its place while it
+    /// pauses, so that the whole worker slows down.
+    pub(super) async fn ask<T, E, F>(&self, send: impl Fn() -> F) -> Result<T, SdkError<E, HttpResponse>>
+    where
+        E: ProvideErrorMetadata,
+        F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
+    {
+        let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
+        let mut pauses = 0;
+        loop {
+            match Box::pin(send()).await {
+                Err(error) if pauses < PAUSES && is_throttled(&error) => {}
+                answer => return answer,
+            }
+            let percent = 50 + getrandom::u32().unwrap_or_default() % 50;
+            tokio::time::sleep(FIRST_PAUSE * (1 << pauses) * percent / 100).await;
+            pauses += 1;
+        }
+    }
+
+    /// The objects below one of the grid's own prefixes, in the order of their keys.
+    pub(super) async fn list(&self, url: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
+        let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
+        let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);
+        let mut objects = Vec::new();
+        while objects.len() <= MAX_LISTED {
+            let page =
+                self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
+            let keys = page.contents.into_iter().flatten().filter_map(|object| object.key);
+            objects.extend(keys.map(|key| ObjectUrl { bucket: bucket.clone(), key }));
+            let Some(token) = page.next_continuation_token else { return Ok(objects) };
+            request = request.continuation_token(token);
+        }
+        Err(StageFailure::permanent(url, format!("more than {MAX_LISTED} objects")))
+    }
+
+    /// Deletes objects of the grid's own.
+    pub(super) async fn delete(&self, objects: Vec<ObjectUrl>) -> Result<(), StageFailure> {
+        let delete = |object: ObjectUrl| async move {
+            let request = self.client().await.delete_object().bucket(&object.bucket).key(&object.key);
+            let deleted = self.ask(|| request.clone().send()).await;
+            deleted.map(drop).map_err(|error| StageFailure::of_request(&object.to_string(), &error))
+        };
+        stream::iter(objects).map(delete).buffer_unordered(MAX_REQUESTS).try_collect().await
+    }
+}
+
+fn is_throttled<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> bool {
+    match error.raw_response().map(|response| response.status().as_u16()) {
+        Some(429) => true,
+        // The answer to a HEAD has no body, and so no code.
+        Some(503) => error.code().is_none_or(|code| code == "SlowDown"),
+        _ => false,
+    }
+}

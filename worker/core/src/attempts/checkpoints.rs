@@ -1,0 +1,65 @@
+//! When an attempt saves its last checkpoint, and when a task's checkpoints are deleted.
+//!
+//! *Invariant*: an end is reported after the last save, so that the next attempt finds it; and checkpoints are deleted only
+//! after the grid has accepted the task's success.
+
+use proto::v1::{Cause, Ended, JobSpec};
+
+use super::Stage;
+use crate::{Core, End, Exit, Failure, Key, Output};
+
+const SIGTERM: i32 = 15;
+
+/// What the core knows of a job that has a checkpoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Checkpointing {
+    /// The exit code by which a task asks to go on from its checkpoint; 0: none.
+    pub requeue_exit: u32,
+}
+
+impl Checkpointing {
+    /// `None` for a job without a checkpoint.
+    pub fn of(spec: &JobSpec) -> Option<Self> {
+        spec.checkpoint.is_some().then_some(Self { requeue_exit: spec.requeue_exit })
+    }
+}
+
+/// Whether a process had the chance to finish its writes. The folder of one that crashed or was killed may be half written,
+/// and must not replace the checkpoint before.
+pub(super) fn ended_in_order(exit: &Exit) -> bool {
+    matches!(exit.end, End::ExitCode | End::Signal | End::TimeLimit | End::Stopped)
+        && matches!(exit.signal, 0 | SIGTERM)
+}
+
+impl Core {
+    pub(crate) fn checkpoint_saved(&mut self, key: Key, result: Result<(), Failure>) {
+        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
+        let Stage::Saving { exit, kill } = &mut attempt.stage else { return };
+        let (mut exit, kill) = (std::mem::take(exit), *kill);
+        let Err(failure) = result else { return self.report_exit(key, exit, kill) };
+        let asked = |job: Checkpointing| exit.exit_code != 0 && u32::try_from(exit.exit_code) == Ok(job.requeue_exit);
+        if kill.is_none() && attempt.checkpoint.is_some_and(asked) {
+            // A free requeue without its checkpoint would repeat the same work again and again.
+            return self.report_staging(key, exit, Err(failure));
+        }
+        let separator = if exit.detail.is_empty() { "" } else { "; " };
+        exit.detail = format!("{}{separator}{}", exit.detail, failure.detail);
+        self.report_exit(key, exit, kill);
+    }
+
+    /// Gives up the last save of an attempt, because its machine goes.
+    pub(super) fn break_off_saving(&mut self, key: Key) {
+        self.outputs.push(Output::BreakOff { key });
+        let detail = "the last checkpoint was not saved before the machine was taken back".to_owned();
+        self.checkpoint_saved(key, Err(Failure { cause: Cause::SpotReclaimed, detail, retryable: true }));
+    }
+
+    /// Takes note of an end that the grid has accepted. A task with outputs has succeeded only when they are published.
+    pub(crate) fn delete_checkpoints_after(&mut self, key: Key, ended: &Ended) {
+        let publishes = ended.manifest.as_ref().is_some_and(|manifest| manifest.entry_count > 0);
+        let succeeded = ended.cause() == Cause::ExitCode && ended.exit_code == 0 && !publishes;
+        if succeeded && self.attempts.all.get(&key).is_some_and(|attempt| attempt.checkpoint.is_some()) {
+            self.outputs.push(Output::DeleteCheckpoints { key });
+        }
+    }
+}
