@@ -20,6 +20,7 @@ mod oidc;
 mod outcome;
 mod output;
 mod progress;
+mod reported;
 mod s3;
 mod scope;
 mod slurm;
@@ -88,6 +89,10 @@ enum Verb {
     Retry(retry::Args),
     /// Hold, release, change, outputs, export
     Job(job::Args),
+    /// Inside a task: say how much of it is done
+    Progress(verbs::notify::Progress),
+    /// Inside a task: say what it is doing
+    Notify(verbs::notify::Notify),
     /// Queues
     Queue(queue::Args),
     /// Licenses that tasks share
@@ -196,6 +201,8 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Cancel(args) => cancel::run(args, &scope).await,
         Verb::Retry(args) => retry::run(args, &scope).await,
         Verb::Job(args) => job::run(args, &scope).await,
+        Verb::Progress(args) => verbs::notify::progress(args, &scope).await,
+        Verb::Notify(args) => verbs::notify::notify(args, &scope).await,
         Verb::Queue(args) => queue::run(args, &scope).await,
         Verb::License(args) => license::run(args, &scope).await,
         Verb::Worker(args) => worker::run(args, &scope).await,

@@ -14,8 +14,7 @@ pub struct Progress {
 impl Progress {
     /// Hidden when stderr is no terminal, or when nobody wants it.
     pub fn new(wanted: bool) -> Self {
-        let calm = std::env::var_os("TERM").is_some_and(|term| term == "dumb");
-        let shown = wanted && !calm && std::io::stderr().is_terminal();
+        let shown = wanted && has_terminal();
         let target = if shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(Some(0), target);
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} tasks  {msg}  {elapsed}") {
@@ -34,6 +33,11 @@ impl Progress {
         self.bar.set_position(sum(1));
         self.bar.set_message(format!("{} running, {} failed", sum(2), sum(3)));
     }
+}
+
+/// Whether stderr can show a bar.
+pub fn has_terminal() -> bool {
+    std::io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
 }
 
 impl Drop for Progress {

@@ -12,6 +12,7 @@ pub mod license;
 pub mod login;
 pub mod logs;
 pub mod ls;
+pub mod notify;
 pub mod pool;
 pub mod queue;
 pub mod retry;

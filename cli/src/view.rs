@@ -16,6 +16,7 @@ pub mod license;
 pub mod owner;
 pub mod plan;
 pub mod pool;
+pub mod progress;
 pub mod queue;
 pub mod spec;
 pub mod task;

@@ -9,6 +9,7 @@ use crate::{
     globals::Format,
     grammar::{duration, pairs, words},
     output::Part,
+    reported,
     scope::Scope,
     view,
 };
@@ -71,6 +72,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
         let more = jobs.len() > shown;
         jobs.truncate(shown);
+        reported::fill(&grid, &mut jobs).await;
         let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
         if rows.is_empty() {
             let all = if args.all { "" } else { "; `millgrid ls --all` shows ended ones and everyone's" };
@@ -96,7 +98,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         return Ok(0);
     }
     if scope.output.format() == Format::Json {
-        let jobs = grid.jobs().list_up_to(request, limit).await?;
+        let mut jobs = grid.jobs().list_up_to(request, limit).await?;
+        reported::fill(&grid, &mut jobs).await;
         scope.output.rows(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
         return Ok(0);
     }
@@ -104,7 +107,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let (mut request, mut left, mut part) = (request, limit.unwrap_or(usize::MAX), Part::new(scope.output));
     loop {
         request.page_size = left.min(1000) as u32;
-        let page = grid.jobs().list(request.clone()).await?;
+        let mut page = grid.jobs().list(request.clone()).await?;
+        reported::fill(&grid, &mut page.jobs).await;
         let rows: Vec<view::job::Job> = page.jobs.iter().take(left).map(view::job::Job::from).collect();
         part.add(&rows)?;
         left -= rows.len();

@@ -7,6 +7,7 @@ use crate::{
     globals::Format,
     grammar::selector::Selector,
     output::{self, Part},
+    reported,
     scope::{self, Scope},
     view::{self, job::Job, task::Task},
 };
@@ -63,7 +64,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             pages.await?;
             failed?;
         } else if selector.tasks.is_empty() {
-            let job = scope::job(&grid, id).await?;
+            let mut job = scope::job(&grid, id).await?;
+            reported::fill(&grid, std::slice::from_mut(&mut job)).await;
             let most = if format == Format::Json { usize::MAX } else { TABLE_ROWS };
             let tasks = if with_tasks { tasks(&grid, request, most).await? } else { Vec::new() };
             if by_line {
@@ -78,7 +80,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         if format == Format::Json {
             json(&args, found, with_tasks, scope)?;
         } else {
-            screens(&args, &found, scope)?;
+            screens(&args, &found, &grid, scope).await?;
         }
     }
     Ok(0)
@@ -127,7 +129,7 @@ fn json(args: &Args, found: Vec<Found>, with_tasks: bool, scope: &Scope) -> Resu
     }
 }
 
-fn screens(args: &Args, found: &[Found], scope: &Scope) -> Result<(), Failure> {
+async fn screens(args: &Args, found: &[Found], grid: &client::Grid, scope: &Scope) -> Result<(), Failure> {
     for (position, found) in found.iter().enumerate() {
         if position > 0 {
             output::line("")?;
@@ -146,6 +148,9 @@ fn screens(args: &Args, found: &[Found], scope: &Scope) -> Result<(), Failure> {
             Found::Tasks(tasks) => match tasks.as_slice() {
                 [only] => {
                     scope.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
+                    if let Some(words) = reported::of_task(grid, only).await {
+                        output::line(&format!("  progress  {words}"))?;
+                    }
                     if args.attempts {
                         output::line("")?;
                         table(tasks, true, scope)?;

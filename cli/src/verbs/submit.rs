@@ -122,7 +122,10 @@ async fn settle(job: &Job, waits: bool, follows: bool, scope: &Scope, grid: &cli
         .await?
     } else {
         let mut progress = Progress::new(!scope.globals.quiet);
-        interruptible(job, grid, scope, wait::for_job(grid, job.id, |job| progress.see(job))).await?
+        tokio::select! {
+            ended = interruptible(job, grid, scope, wait::for_job(grid, job.id, |job| progress.see(job))) => ended?,
+            never = crate::reported::tell(grid, std::slice::from_ref(&job.id), scope) => match never {},
+        }
     };
     finish(&ended, scope)
 }

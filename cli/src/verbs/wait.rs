@@ -12,6 +12,7 @@ use crate::{
     nested,
     outcome::{self, Outcome},
     progress::Progress,
+    reported,
     scope::{self, Scope},
     view,
 };
@@ -79,6 +80,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     tokio::select! {
         waited = waiting => waited.map_err(|failure| still_going(failure, &ids))?,
         () = interrupt() => return Err(interrupted(&ids)),
+        never = reported::tell(&grid, &ids, scope) => match never {},
         never = nested::tell(&grid, &ids, scope) => match never {},
     }
     show(&awaited, &newest, args.any, scope)?;

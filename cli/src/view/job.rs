@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use super::{
     Row, or_dash, pairs,
+    progress::Progress,
     spec::Spec,
     task::Task,
     text,
@@ -29,6 +30,8 @@ pub struct Job {
     priority: i32,
     task_count: u64,
     tasks: Counts,
+    /// What its running tasks have reported; null if nothing.
+    progress: Option<Progress>,
     exit_code: Option<i32>,
     cause: Option<String>,
     create_time: Moment,
@@ -88,6 +91,7 @@ impl From<&v1::Job> for Job {
                 cancelled: counts.cancelled,
                 skipped: counts.skipped,
             },
+            progress: job.progress.as_ref().map(Progress::from),
             exit_code: job.exit_code,
             cause: job.cause().word(),
             create_time: moment(job.create_time),
@@ -120,7 +124,7 @@ impl Row for Job {
             self.id.to_string(),
             self.name.clone(),
             format!("{}{held}", or_dash(self.state.as_ref())),
-            format!("{done}/{}", self.task_count),
+            format!("{done}/{}{}", self.task_count, self.progress.as_ref().map(Progress::percent).unwrap_or_default()),
             self.queue.clone(),
             self.owner.clone(),
             age(self.create_time),
@@ -239,6 +243,9 @@ pub fn screen(job: &v1::Job) -> String {
     let some: Vec<String> =
         named.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{count} {name}")).collect();
     line("tasks", format!("{}: {}", view.task_count, some.join(", ")));
+    if let Some(progress) = &view.progress {
+        line("progress", progress.words());
+    }
     if let Some(cause) = view.cause.as_ref().filter(|_| job.state() != v1::JobState::Succeeded) {
         let code = view.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
         let signal = if job.signal == 0 { String::new() } else { format!(" {}", job.signal) };

@@ -23,7 +23,7 @@ fn a_job_has_every_field() {
     let expected = concat!(
         r#"{"schema":"millgrid/v1","id":42,"name":"fit","state":"queued","held":false,"queue":"default","owner":"ada","#,
         r#""labels":{"team":"ml"},"priority":-3,"task_count":2,"tasks":{"waiting":0,"queued":2,"leased":0,"running":0,"#,
-        r#""succeeded":0,"failed":0,"cancelled":0,"skipped":0},"exit_code":null,"cause":null,"#,
+        r#""succeeded":0,"failed":0,"cancelled":0,"skipped":0},"progress":null,"exit_code":null,"cause":null,"#,
         r#""create_time":"2026-11-18T11:06:40Z","start_time":null,"end_time":null,"cost":null,"spec":null,"parent":null}"#
     );
     check(&job::Job::from(&message), expected);

@@ -111,6 +111,8 @@ impl JobService for Fake {
         hold_job(HoldJobRequest) -> Job,
         release_job(ReleaseJobRequest) -> Job,
         set_job(SetJobRequest) -> Job,
+        report_progress(ReportProgressRequest) -> ReportProgressResponse,
+        list_progress(ListProgressRequest) -> ListProgressResponse,
         explain_job(ExplainJobRequest) -> Explanation,
         get_history(GetHistoryRequest) -> History,
         set_history(SetHistoryRequest) -> History

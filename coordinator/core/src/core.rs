@@ -31,6 +31,7 @@ use crate::{
     paces::Paces,
     planning::Planning,
     pools::Pools,
+    progress::Progress,
     proposals::Waiter,
     reads::Reader,
     refusal,
@@ -53,6 +54,7 @@ pub struct Core {
     answers: Answers,
     logs: Logs,
     inputs: Inputs,
+    progress: Progress,
     streams: Streams,
     paces: Paces,
     pools: Pools,
@@ -133,6 +135,7 @@ impl Core {
             answers: Answers::default(),
             logs: Logs::default(),
             inputs: Inputs::default(),
+            progress: Progress::default(),
             streams: Streams::default(),
             paces: Paces::default(),
             pools: Pools::default(),
@@ -342,6 +345,7 @@ impl Core {
             self.tell_workers(index, &applied.events);
             self.logs.wake(&applied.events);
             self.inputs.end(&mut self.desk, &applied.events);
+            self.progress.forget(&self.desk.state, &applied.events);
             self.planning.state_changed();
         }
         let mut decided = entry.commands.iter().zip(&applied.outcomes);
@@ -477,6 +481,7 @@ impl Core {
         self.answers.clear();
         self.logs = Logs::default();
         self.inputs = Inputs::default();
+        self.progress = Progress::default();
         self.pools = Pools::default();
         self.planning.begin_anew();
     }

@@ -26,6 +26,7 @@ mod operations;
 mod paces;
 mod planning;
 mod pools;
+mod progress;
 mod proposals;
 mod queries;
 mod reads;

@@ -16,7 +16,8 @@ pub(crate) fn heard(mut staging: Vec<Staging>) -> Vec<Staging> {
     staging
 }
 
-fn line(text: &str) -> String {
+/// Somebody else's words as one short line without control characters.
+pub(crate) fn line(text: &str) -> String {
     let text = &text[..text.floor_char_boundary(limits::STAGING_BYTES)];
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }

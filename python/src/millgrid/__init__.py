@@ -50,6 +50,7 @@ from ._flow import Flow, FlowCall, FlowJob
 from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
+from ._progress import notify, progress
 from ._spec import Needs, Options, Output
 from ._views import (
     Attempt,
@@ -59,6 +60,7 @@ from ._views import (
     JobInfo,
     OutputObject,
     Plan,
+    Progress,
     Queue,
     Reason,
     Task,
@@ -115,6 +117,7 @@ __all__ = [
     "OutputObject",
     "Plan",
     "Plot",
+    "Progress",
     "Queue",
     "Reason",
     "Refused",
@@ -134,5 +137,7 @@ __all__ = [
     "Worker",
     "configure",
     "dev",
+    "notify",
+    "progress",
     "remote",
 ]

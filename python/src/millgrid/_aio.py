@@ -15,7 +15,7 @@ from ._flow import Flow
 from ._jobs import Job
 from ._logs import LogLine
 from ._plot import Plot
-from ._views import Event, Explanation, JobInfo, OutputObject, Plan, Queue, Tasks, Worker
+from ._views import Event, Explanation, JobInfo, OutputObject, Plan, Progress, Queue, Tasks, Worker
 
 if TYPE_CHECKING:
     from typing_extensions import Self, Unpack
@@ -62,6 +62,10 @@ class AsyncJob:
     async def explain(self, index: int | None = None) -> Explanation:
         """Why the job, or its task `index`, waits or has failed, or where it runs."""
         return await asyncio.to_thread(self.sync.explain, index)
+
+    async def reported(self, index: int | None = None) -> Progress | None:
+        """What its running tasks, or its task `index`, have reported of their progress; `None` if nothing."""
+        return await asyncio.to_thread(self.sync.reported, index)
 
     async def plot(self) -> Plot:
         """A picture of the job: each attempt by worker and time, and the states of its tasks over time."""

@@ -14,13 +14,14 @@ from ._errors import JobFailed, WaitTimeout
 from ._notebook import in_notebook, job_html, live
 from ._plot import Plot
 from ._spec import Time
-from ._views import Event, Explanation, JobInfo, OutputObject, Task, TaskCounts, Tasks
+from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
 from ._wire import (
     CANCEL_JOB,
     EXPLAIN_JOB,
     GET_JOB,
     HOLD_JOB,
     LIST_OUTPUTS,
+    LIST_PROGRESS,
     RELEASE_JOB,
     RETRY_JOB,
     SET_JOB,
@@ -105,6 +106,11 @@ class Job:
         if index is not None:
             request.index = index
         return Explanation.of(self._client._grid.call(EXPLAIN_JOB, request))
+
+    def reported(self, index: int | None = None) -> Progress | None:
+        """What its running tasks, or its task `index`, have reported of their progress; `None` if nothing."""
+        answer = self._client._grid.call(LIST_PROGRESS, jobs.ListProgressRequest(job_ids=[self.id], index=index))
+        return next((Progress(one.done, one.total, one.message) for one in answer.progress), None)
 
     def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
         """The objects that its tasks have published. Those of a task with very many are read from S3

@@ -408,3 +408,14 @@ class Queue(_Html):
             one.name, one.weight, one.paused, one.draining, one.queued, one.running, one.share, one.usage,
             limits.max_running, limits.max_cpu_milli, limits.max_memory_mib, limits.max_queued,
         )  # fmt: skip
+
+
+@dataclass(frozen=True)
+class Progress:
+    """What running tasks have reported by `millgrid.progress` and `millgrid.notify`."""
+
+    #: Sums over the tasks; `total` is 0 when none has given numbers.
+    done: int
+    total: int
+    #: The newest; empty when there is none.
+    message: str

@@ -49,6 +49,8 @@ HOLD_JOB = _job("HoldJob", jobs.HoldJobRequest, jobs.Job)
 RELEASE_JOB = _job("ReleaseJob", jobs.ReleaseJobRequest, jobs.Job)
 SET_JOB = _job("SetJob", jobs.SetJobRequest, jobs.Job)
 EXPLAIN_JOB = _job("ExplainJob", jobs.ExplainJobRequest, jobs.Explanation)
+REPORT_PROGRESS = _job("ReportProgress", jobs.ReportProgressRequest, jobs.ReportProgressResponse)
+LIST_PROGRESS = _job("ListProgress", jobs.ListProgressRequest, jobs.ListProgressResponse)
 WATCH_JOBS = _job("WatchJobs", jobs.WatchJobsRequest, jobs.WatchJobsResponse)
 READ_LOGS = _job("ReadLogs", jobs.ReadLogsRequest, jobs.ReadLogsResponse)
 

@@ -197,6 +197,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         failures: Vec::new(),
         grid_failures: job.failures().map_or(0, Failures::by_the_grid),
         duplicate: false,
+        progress: None,
         cost_nanos: job.extra.as_deref().map(|extra| extra.cost_nanos).filter(|nanos| *nanos > 0),
         publishing: u64::from(counts.publishing),
         parent: None,

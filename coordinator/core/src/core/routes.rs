@@ -122,7 +122,7 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: desk specs sessions history marks inputs logs watches streams paces pools;
+    parts: desk specs sessions history marks inputs logs watches streams paces pools progress;
     who asks: asker;
 
     SubmitJob(asked)      CLIENTS Write Need::submit(&asked.spec) =>
@@ -144,6 +144,9 @@ calls! {
     WatchJobs(asked)      CLIENTS LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
     ReadLogs(asked)       CLIENTS LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
     WriteInput(asked)     CLIENTS Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
+    ReportProgress(asked) CLIENTS Write Need::AnyRole => progress.report(&asker, &asked);
+    // Jobs that the caller may not see are left out, as in any list.
+    ListProgress(asked)   CLIENTS LeaderRead Need::AnyRole => progress.list(desk.state(), &asker, &asked);
     CancelJob(asked)      CLIENTS Write Need::stop(asked.job_id) => jobs::cancel(desk, &asker, asked);
     RetryJob(asked)       CLIENTS Write Need::change(asked.job_id) => jobs::retry(desk, specs, &asker, asked);
     HoldJob(asked)        CLIENTS Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);

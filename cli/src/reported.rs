@@ -1,0 +1,63 @@
+//! What running tasks have reported by `progress` and `notify`, for the verbs that show it. It is an extra: where the leader
+//! doesn't tell it in time, they go on without.
+
+use std::{convert::Infallible, future::pending, time::Duration};
+
+use proto::v1::{Job, ListProgressRequest, Progress, Task};
+use tokio::time::{sleep, timeout};
+
+use crate::{outcome, progress, scope::Scope, view};
+
+/// Jobs that one call may name.
+const MAX_JOBS: usize = 1_000;
+/// For the leader's answer.
+const PATIENCE: Duration = Duration::from_secs(2);
+/// Between two looks while jobs are waited for.
+const PERIOD: Duration = Duration::from_secs(2);
+
+/// Fills `progress` of the jobs that have tasks on workers; makes no call when there are none.
+pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
+    let runs = |job: &&mut Job| job.tasks.is_some_and(|counts| counts.running + counts.leased > 0);
+    let mut running: Vec<&mut Job> = jobs.iter_mut().filter(runs).collect();
+    for jobs in running.chunks_mut(MAX_JOBS) {
+        let Some(all) = list(grid, jobs.iter().map(|job| job.id).collect(), None).await else { return };
+        for job in jobs {
+            job.progress = all.iter().find(|one| one.job_id == job.id).cloned();
+        }
+    }
+}
+
+/// What one task has reported, in words.
+pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
+    if outcome::task_ended(task) {
+        return None;
+    }
+    let all = list(grid, vec![task.job_id], Some(task.index)).await?;
+    Some(view::progress::Progress::from(all.first()?).words())
+}
+
+/// Writes a line to stderr whenever the reports of a job have changed. Never ends; for `select!` beside the waiting.
+pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallible {
+    // Whoever asks for a format may read stderr as an error in that format.
+    if scope.globals.quiet || scope.output.asked().is_some() {
+        return pending().await;
+    }
+    let mut before = Vec::new();
+    loop {
+        sleep(PERIOD).await;
+        let Some(now) = list(grid, jobs.to_vec(), None).await else { continue };
+        for one in now.iter().filter(|one| !before.contains(*one)) {
+            if progress::has_terminal() {
+                // The line takes the place of the bar, which is drawn below it at its next change.
+                eprint!("\r\x1b[2K");
+            }
+            scope.note(&format!("job {}: {}", one.job_id, view::progress::Progress::from(one).words()));
+        }
+        before = now;
+    }
+}
+
+async fn list(grid: &client::Grid, job_ids: Vec<u64>, index: Option<u64>) -> Option<Vec<Progress>> {
+    let answer = timeout(PATIENCE, grid.jobs().progress(ListProgressRequest { job_ids, index })).await;
+    Some(answer.ok()?.ok()?.progress)
+}

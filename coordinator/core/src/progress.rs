@@ -1,0 +1,124 @@
+//! What running tasks report of their own progress. It is for people: the leader keeps it in memory, outside the log, until
+//! the attempt ends.
+
+use std::collections::BTreeMap;
+
+use proto::internal::{Refusal, call_response::Response};
+use proto::v1::{self, ListProgressRequest, ListProgressResponse, ReportProgressRequest, ReportProgressResponse};
+use scheduler::{Event, State};
+
+use crate::{
+    calls::Asker,
+    limits,
+    refusal::{self, invalid},
+    rights::{Deed, Rights},
+    staging,
+};
+
+/// By job. An attempt has one report of bounded size, so the leases of the grid bound it all.
+#[derive(Debug, Default)]
+pub(crate) struct Progress(BTreeMap<u64, Reports>);
+
+#[derive(Debug, Default)]
+struct Reports {
+    by_index: BTreeMap<u64, Report>,
+    /// Sums over `by_index`, so that a read costs the same for any number of tasks.
+    done: u128,
+    total: u128,
+    /// Index of the task that gave a message last.
+    speaker: u64,
+}
+
+#[derive(Debug, Default)]
+struct Report {
+    done: u64,
+    total: u64,
+    message: String,
+}
+
+impl Reports {
+    fn take(&mut self, index: u64) -> Report {
+        let report = self.by_index.remove(&index).unwrap_or_default();
+        self.done -= u128::from(report.done);
+        self.total -= u128::from(report.total);
+        report
+    }
+}
+
+impl Progress {
+    /// Takes a task's report. Its worker was found to hold the attempt in this same step.
+    pub(crate) fn report(&mut self, asker: &Asker, request: &ReportProgressRequest) -> Result<Response, Refusal> {
+        let Some(task) = asker.parent else {
+            let (message, hint) = ("only a task has progress to report", "call this from inside a task");
+            return Err(refusal::refusal(refusal::Code::FailedPrecondition, "NOT_A_TASK", message, hint));
+        };
+        if request.done > request.total {
+            let message = format!("{} is more than the total of {}", request.done, request.total);
+            return Err(invalid("done", message, "give what is done first, e.g. 40 of 100"));
+        }
+        let reports = self.0.entry(task.job_id).or_default();
+        let mut report = reports.take(task.index);
+        if request.total > 0 {
+            (report.done, report.total) = (request.done, request.total);
+        }
+        if !request.message.is_empty() {
+            (report.message, reports.speaker) = (staging::line(&request.message), task.index);
+        }
+        reports.done += u128::from(report.done);
+        reports.total += u128::from(report.total);
+        reports.by_index.insert(task.index, report);
+        Ok(Response::ReportProgress(ReportProgressResponse {}))
+    }
+
+    /// Whoever may see a job gets its numbers; a message is the task's output, and needs the right to read its logs.
+    pub(crate) fn list(
+        &self,
+        state: &State,
+        asker: &Asker,
+        request: &ListProgressRequest,
+    ) -> Result<Response, Refusal> {
+        if request.job_ids.len() > limits::PAGE_SIZE {
+            let message = format!("{} jobs, {} at most", request.job_ids.len(), limits::PAGE_SIZE);
+            return Err(invalid("job_ids", message, "ask in several calls"));
+        }
+        let rights = Rights::of(state, &asker.caller);
+        let of_job = |job_id: &u64| {
+            let reports = self.0.get(job_id)?;
+            let whose = state.whose(*job_id).filter(|whose| rights.may(Deed::See, *whose))?;
+            let fitted = |sum: u128| u64::try_from(sum).unwrap_or(u64::MAX);
+            let (done, total) = match request.index {
+                Some(index) => reports.by_index.get(&index).map(|report| (report.done, report.total))?,
+                None => (fitted(reports.done), fitted(reports.total)),
+            };
+            let message_index = request.index.unwrap_or(reports.speaker);
+            let said = reports.by_index.get(&message_index).filter(|_| rights.may(Deed::Read, whose));
+            let message = said.map(|report| report.message.clone()).unwrap_or_default();
+            (total > 0 || !message.is_empty()).then_some(v1::Progress {
+                job_id: *job_id,
+                done,
+                total,
+                message,
+                message_index,
+            })
+        };
+        Ok(Response::ListProgress(ListProgressResponse {
+            progress: request.job_ids.iter().filter_map(of_job).collect(),
+        }))
+    }
+
+    /// Forgets the reports of attempts whose leases are over.
+    pub(crate) fn forget(&mut self, state: &State, events: &[Event]) {
+        if self.0.is_empty() {
+            return;
+        }
+        for event in events {
+            let (Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. }) = event else { continue };
+            let Some(reports) = self.0.get_mut(&key.job_id) else { continue };
+            let taken = state.index_of(key.job_id, key.ordinal).map(|index| reports.take(index));
+            // Without an index the job has left the state, in the same entry.
+            if taken.is_none() || reports.by_index.is_empty() {
+                self.0.remove(&key.job_id);
+            }
+        }
+    }
+}
