@@ -123,7 +123,7 @@ fn prefixed(prefix: &str, line: &mut Vec<u8>, data: &[u8]) -> Vec<u8> {
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
     let (attempt, stream) = (selection.attempt, selection.stream.into());
-    ReadLogsRequest { job_id, index, attempt, stream, follow, ..ReadLogsRequest::default() }
+    ReadLogsRequest { job_id, index, attempt, stream, follow, copies: true, ..ReadLogsRequest::default() }
 }
 
 /// Copies a task's log to its end. A task that never started has none.

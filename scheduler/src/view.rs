@@ -135,6 +135,8 @@ pub struct LogLocation {
     pub log_proof: Bytes,
     /// Whether its process has ended.
     pub ended: bool,
+    /// Whether it ended without its worker having measured its logs, which are then not stored.
+    pub lost: bool,
 }
 
 /// Milliseconds since the Unix epoch, as the API has them.

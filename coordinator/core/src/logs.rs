@@ -40,6 +40,8 @@ struct Read {
     /// The attempt that is being read; 0: none yet.
     attempt: u32,
     follow: bool,
+    /// Unproven copies of lost attempts are wanted.
+    copies: bool,
     streams: Vec<StreamRead>,
     untaken: Untaken,
 }
@@ -141,7 +143,7 @@ impl Read {
             Step::Ask { worker, session: location.session, ended: location.ended }
         } else if !location.ended && desk.state().session(location.session).is_some() {
             Step::Wait
-        } else if location.stdout_bytes + location.stderr_bytes == 0 {
+        } else if location.stdout_bytes + location.stderr_bytes == 0 && !(location.lost && self.copies) {
             Step::Lost
         } else {
             Step::Stored(location)
@@ -199,6 +201,7 @@ impl Logs {
             only,
             attempt: only.unwrap_or(latest),
             follow: request.follow,
+            copies: request.copies,
             streams,
             untaken: Untaken::default(),
         };
@@ -341,7 +344,7 @@ impl Logs {
             }
         }
         let attempt = Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt });
-        let LogLocation { session, bundle, stdout_bytes, stderr_bytes, log_proof, .. } = location;
+        let LogLocation { session, bundle, stdout_bytes, stderr_bytes, log_proof, lost, .. } = location;
         let stored = StoredLog {
             attempt,
             session,
@@ -349,6 +352,7 @@ impl Logs {
             stdout_bytes,
             stderr_bytes,
             log_proof,
+            copies: lost && read.copies,
             stdout_offset,
             stderr_offset,
             stream: stream as i32,

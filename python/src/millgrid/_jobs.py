@@ -266,7 +266,7 @@ class Job:
         def of(task: int) -> Iterator[_logs.LogLine]:
             request = jobs.ReadLogsRequest(
                 job_id=self.id, index=task, attempt=attempt, stream=_logs.STREAMS[stream], follow=follow,
-                stdout_offset=at, stderr_offset=at,
+                stdout_offset=at, stderr_offset=at, copies=True,
             )  # fmt: skip
             return _logs.lines(self._client._grid, request)
 

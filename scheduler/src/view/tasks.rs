@@ -98,12 +98,28 @@ impl State {
             stderr_bytes: fact.stderr_bytes,
             log_proof: fact.log_proof.map_or_else(Bytes::new, |proof| Bytes::copy_from_slice(&proof)),
             ended: true,
+            // An attempt that had been asked to stop keeps that cause when its worker is lost.
+            lost: fact.stdout_bytes == 0
+                && fact.stderr_bytes == 0
+                && fact.run_ms == 0
+                && fact.start_ms.is_some()
+                && matches!(fact.cause, Cause::WorkerLost | Cause::SpotReclaimed | Cause::Cancelled | Cause::TimeLimit),
         };
         match record.records.get(&ordinal).filter(|held| held.attempt == attempt).map(|held| &held.phase) {
             Some(Phase::Leased(lease)) => {
                 let (session, worker) = (lease.session, self.worker_of(lease.session));
                 let (bundle, stdout_bytes, stderr_bytes, log_proof) = (0, 0, 0, Bytes::new());
-                Some(LogLocation { key, session, worker, bundle, stdout_bytes, stderr_bytes, log_proof, ended: false })
+                Some(LogLocation {
+                    key,
+                    session,
+                    worker,
+                    bundle,
+                    stdout_bytes,
+                    stderr_bytes,
+                    log_proof,
+                    ended: false,
+                    lost: false,
+                })
             }
             Some(Phase::Publishing(publication)) => Some(of_fact(&publication.fact)),
             Some(Phase::Pending | Phase::Backoff { .. }) | None => {

@@ -4,6 +4,7 @@
 #![deny(missing_docs)]
 
 pub mod bundle;
+pub mod copies;
 pub mod proof;
 
 use proto::v1::{AttemptKey, LogStream};

@@ -2,6 +2,7 @@
 
 mod checkpoints;
 mod contact;
+mod copies;
 mod input;
 mod keeping;
 mod work;
@@ -99,6 +100,7 @@ struct Agent {
     /// Discarded ones whose logs are still on their way.
     lingering: BTreeMap<Key, PathBuf>,
     publishing: BTreeMap<Key, AbortHandle>,
+    copying: BTreeMap<Key, copies::Copying>,
     launcher: Launcher,
     /// None: tasks run as the worker.
     users: Option<Users>,
@@ -171,6 +173,7 @@ pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
         works: Works::default(),
         lingering: BTreeMap::new(),
         publishing: BTreeMap::new(),
+        copying: BTreeMap::new(),
         core: Core::new(Settings {
             pool: config.pool.clone(),
             labels: config.labels.clone().into_iter().collect(),
@@ -214,6 +217,7 @@ pub async fn run(config: Config, staging: Handle) -> anyhow::Result<()> {
             _ = machine.tick() => {
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.step(Input::Staging { staging: agent.works.lasting() });
+                agent.begin_copies();
             }
         }
         agent.settle();

@@ -9,6 +9,7 @@
 mod archive;
 mod cache;
 pub mod checkpoint;
+mod copies;
 mod download;
 mod failure;
 mod former;

@@ -21,6 +21,7 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
     // One that never started wrote nothing.
     let last = failed.filter(|one| one.stdout_bytes + one.stderr_bytes > 0).max_by_key(|one| one.number)?;
     let request = ReadLogsRequest {
+        copies: true,
         job_id: explanation.job_id,
         index: explanation.attempts_index.or(explanation.index).unwrap_or_default(),
         attempt: last.number,

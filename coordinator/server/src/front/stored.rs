@@ -1,5 +1,7 @@
 //! Logs that lie on S3: in bundles of small ones, or in objects of their own. Whatever lies there, only what the task
-//! wrote is passed on: the replicated state says what proves it.
+//! wrote is passed on: the replicated state says what proves it. [`copies`] are the exception, for those who ask for them.
+
+mod copies;
 
 use std::{sync::Arc, time::Duration};
 
@@ -96,6 +98,10 @@ impl Stored {
             (LogStream::Stderr, log.stderr_bytes, log.stderr_offset),
         ] {
             if asked != LogStream::Unspecified && asked != stream {
+                continue;
+            }
+            if log.copies {
+                self.send_copy(log, stream, offset, sender).await?;
                 continue;
             }
             let from = if offset < 0 { length.saturating_sub(offset.unsigned_abs()) } else { offset as u64 };

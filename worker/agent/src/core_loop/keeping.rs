@@ -21,6 +21,7 @@ impl Agent {
         if let Some(record) = self.records.get_mut(&key) {
             record.logs = Logs::Safe;
         } else if let Some(directory) = self.lingering.remove(&key) {
+            self.delete_copies(key);
             self.spools.forget(key);
             self.sweeper.sweep(directory);
         }
@@ -68,6 +69,7 @@ impl Agent {
     /// Adds what the keeper doesn't know of an end: the lengths of its logs, what proves them, and where they will be.
     /// `left` is what an agent before this one has promised of them.
     pub(super) fn measured(&mut self, key: Key, mut exit: Exit, left: Option<LeftLog>) -> Exit {
+        self.stop_copies(key);
         (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
         if let Some(left) = left {
             // What was promised is what is uploaded.

@@ -191,6 +191,12 @@ impl Agent {
         if record.scratch {
             self.sweeper.sweep(self.config.scratch.join(key.to_string()));
         }
+        // Without a session it isn't known whether the end was accepted.
+        if !logs || record.logs == Logs::Spooled || self.core.standing().is_none() {
+            self.keep_copies(key);
+        } else if record.logs == Logs::Safe {
+            self.delete_copies(key);
+        }
         if logs && record.logs == Logs::Leaving {
             self.sweeper.sweep_work(&record.directory);
             self.lingering.insert(key, record.directory);

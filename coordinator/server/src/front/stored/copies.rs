@@ -1,0 +1,66 @@
+//! What a lost worker had copied of an attempt's logs while it ran.
+
+use bytes::Bytes;
+use proto::internal::StoredLog;
+use proto::v1::{LogStream, ReadLogsResponse};
+use stored_logs::copies;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use super::{Gone, PIECE, Stored, range};
+use crate::bucket::Trouble;
+
+impl Stored {
+    /// Sends one stream from `offset` on; negative: before its end. What S3 doesn't give counts as lost, so that a reader who
+    /// follows the task gets to its next attempt.
+    pub(super) async fn send_copy(
+        &self,
+        log: &StoredLog,
+        stream: LogStream,
+        offset: i64,
+        sender: &mpsc::Sender<Result<ReadLogsResponse, Status>>,
+    ) -> Result<(), Gone> {
+        let attempt = log.attempt.unwrap_or_default();
+        let send = |offset, data, lost_bytes, end| async move {
+            let piece =
+                ReadLogsResponse { stream: stream as i32, attempt: attempt.attempt, offset, data, lost_bytes, end };
+            sender.send(Ok(piece)).await.map_err(|_| Gone)
+        };
+        let folder = copies::folder(log.session, &attempt);
+        let names = self.bucket.list(&folder).await.inspect_err(complain).unwrap_or_default();
+        let chunks: Vec<(u64, String)> = names
+            .iter()
+            .filter_map(|(name, _)| Some((copies::offset(stream, name)?, format!("{folder}{name}"))))
+            .collect();
+        let length = match chunks.last() {
+            Some((begin, key)) => begin + self.chunk(key).await.map_or(0, |bytes| bytes.len() as u64),
+            None => 0,
+        };
+        let mut at = u64::try_from(offset).unwrap_or(length.saturating_sub(offset.unsigned_abs()));
+        for (begin, key) in chunks {
+            if begin + copies::CHUNK <= at {
+                continue;
+            }
+            let Some(bytes) = self.chunk(&key).await else { break };
+            if at < begin {
+                send(at, Bytes::new(), begin - at, false).await?;
+                at = begin;
+            }
+            for data in bytes.get((at - begin) as usize..).unwrap_or_default().chunks(PIECE) {
+                send(at, bytes.slice_ref(data), 0, false).await?;
+                at += data.len() as u64;
+            }
+        }
+        send(at, Bytes::new(), length.saturating_sub(at), true).await
+    }
+
+    async fn chunk(&self, key: &str) -> Option<Bytes> {
+        Some(self.bucket.get_range(key, &range(0, copies::CHUNK)).await.inspect_err(complain).ok()?.bytes)
+    }
+}
+
+fn complain(trouble: &Trouble) {
+    if !matches!(trouble, Trouble::NoBucket) {
+        tracing::warn!(%trouble, "can't read the copy of a lost attempt's log");
+    }
+}

@@ -1,0 +1,27 @@
+//! Copies of the logs of running attempts, for the case that their worker is lost.
+//!
+//! A stream is cut into chunks, each an object that is written again while it grows. Chunks may be missing, or short,
+//! where a task wrote faster than they were copied. Nothing proves them.
+
+use proto::v1::{AttemptKey, LogStream};
+
+use crate::FOLDER;
+
+/// Bytes of a full chunk.
+pub const CHUNK: u64 = 256 << 10;
+
+/// The folder of an attempt's chunks, below the grid's prefix.
+pub fn folder(session: u64, AttemptKey { job_id, ordinal, attempt }: &AttemptKey) -> String {
+    format!("{FOLDER}/running/{session}/{job_id}.{ordinal}.{attempt}/")
+}
+
+/// The name of a chunk in that folder; names of one stream sort by number.
+pub fn name(stream: LogStream, number: u64) -> String {
+    format!("{}.{number:010}", crate::name(stream))
+}
+
+/// Where in its stream the chunk of this name begins; `None` if it is no chunk of that stream.
+pub fn offset(stream: LogStream, chunk: &str) -> Option<u64> {
+    let number = u64::from(chunk.split_once('.')?.1.parse::<u32>().ok()?);
+    (name(stream, number) == chunk).then_some(number * CHUNK)
+}

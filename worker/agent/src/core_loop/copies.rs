@@ -1,0 +1,65 @@
+//! Which attempts have their logs copied to S3 while they run, and when these copies go.
+
+use stored_logs::copies;
+use tokio::task::AbortHandle;
+use worker_core::Key;
+
+use super::Agent;
+use crate::{
+    files,
+    record::Calls,
+    sweeper::{STDERR, STDOUT},
+};
+
+/// How far the copying of one attempt's logs is. A restarted agent begins anew, under the same names.
+#[derive(Debug)]
+pub(super) enum Copying {
+    /// The attempt was there at the last look. Tasks that are shorter than two looks apart cost no request.
+    Seen,
+    /// The copies go below this URL, until the process ends.
+    Begun { folder: String, work: AbortHandle },
+}
+
+impl Agent {
+    /// Begins to copy the logs of attempts that have run for a while and written something. To be called every few seconds.
+    pub(super) fn begin_copies(&mut self) {
+        if self.grounds.grid_prefix.is_empty() {
+            return;
+        }
+        for (key, record) in self.records.iter().filter(|(_, record)| !matches!(record.calls, Calls::Over)) {
+            let has_written = |name| files::length(&record.directory.join(name)).is_some_and(|length| length > 0);
+            let next = match self.copying.get(key) {
+                None => Copying::Seen,
+                Some(Copying::Seen) if has_written(STDOUT) || has_written(STDERR) => {
+                    let folder =
+                        self.grounds.grid_prefix.clone() + &copies::folder(self.grounds.session, &(*key).into());
+                    let work =
+                        self.staging.spawn(self.stage.clone().copy_logs(record.directory.clone(), folder.clone()));
+                    Copying::Begun { folder, work: work.abort_handle() }
+                }
+                Some(Copying::Seen | Copying::Begun { .. }) => continue,
+            };
+            self.copying.insert(*key, next);
+        }
+    }
+
+    /// Copies no more of an attempt; what is there stays.
+    pub(super) fn stop_copies(&self, key: Key) {
+        if let Some(Copying::Begun { work, .. }) = self.copying.get(&key) {
+            work.abort();
+        }
+    }
+
+    /// Leaves the copies on S3: they may be all that the grid ever has of this attempt's logs.
+    pub(super) fn keep_copies(&mut self, key: Key) {
+        self.stop_copies(key);
+        self.copying.remove(&key);
+    }
+
+    /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
+    pub(super) fn delete_copies(&mut self, key: Key) {
+        if let Some(Copying::Begun { folder, .. }) = self.copying.remove(&key) {
+            self.staging.spawn(self.stage.clone().delete_copies(folder));
+        }
+    }
+}
