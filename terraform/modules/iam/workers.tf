@@ -19,6 +19,25 @@ data "aws_iam_policy_document" "worker" {
     resources = ["${var.bucket_arn}/grid/logs/*", "${var.bucket_arn}/grid/manifests/*"]
   }
 
+  # Checkpoints, and copies of the logs of running tasks: workers replace and delete both.
+  statement {
+    sid       = "PassingObjects"
+    actions   = ["s3:GetObject", "s3:PutObject", "s3:AbortMultipartUpload", "s3:DeleteObject"]
+    resources = ["${var.bucket_arn}/grid/checkpoints/*", "${var.bucket_arn}/grid/logs/running/*"]
+  }
+
+  statement {
+    sid       = "PassingFolders"
+    actions   = ["s3:ListBucket"]
+    resources = [var.bucket_arn]
+
+    condition {
+      test     = "StringLike"
+      variable = "s3:prefix"
+      values   = ["grid/checkpoints/*", "grid/logs/running/*"]
+    }
+  }
+
   dynamic "statement" {
     for_each = length(concat(each.value.read, each.value.write)) > 0 ? [1] : []
 

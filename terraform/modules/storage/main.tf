@@ -178,6 +178,24 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
     }
   }
 
+  # These are replaced every few minutes or seconds: a month of their versions would cost more than all else.
+  dynamic "rule" {
+    for_each = { checkpoints = "grid/checkpoints/", running-logs = "grid/logs/running/" }
+
+    content {
+      id     = rule.key
+      status = "Enabled"
+
+      filter {
+        prefix = rule.value
+      }
+
+      noncurrent_version_expiration {
+        noncurrent_days = 1
+      }
+    }
+  }
+
   depends_on = [aws_s3_bucket_versioning.this]
 }
 
