@@ -2,6 +2,10 @@
 //!
 //! *Invariant*: what a stranger answers costs a bounded time and a bounded number of bytes, and never sends us elsewhere:
 //! no redirect is followed. All goes over TLS, but for services on this very machine.
+//!
+//! Files that users name are another matter, with rules of their own: [`download`].
+
+pub mod download;
 
 use std::{io, net::IpAddr, time::Duration};
 

@@ -14,6 +14,7 @@ pub mod reserved;
 pub mod secrets;
 pub mod sizes;
 pub mod template;
+pub mod web;
 
 /// Encoded bytes of one job's spec, its script included, that a grid accepts.
 pub const MAX_SPEC_BYTES: usize = 256 << 10;

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use proto::v1;
+use proto::{v1, web};
 
 use super::{Malformed, array, duration, selector::JobRef};
 
@@ -33,8 +33,10 @@ pub fn input(text: &str) -> Result<Staged, Malformed> {
     if scheme.is_empty() && text.contains("://") {
         return Err(not_a_source());
     }
-    let (source, path) = match text[scheme.len()..].rsplit_once(':') {
-        Some((source, path)) => (&text[..scheme.len() + source.len()], path),
+    // The `:` of a port stands before the checksum.
+    let from = text.rfind(web::CHECKSUM).filter(|_| scheme == web::SCHEME).unwrap_or(scheme.len());
+    let (source, path) = match text[from..].rsplit_once(':') {
+        Some((source, path)) => (&text[..from + source.len()], path),
         None => (text, ""),
     };
     staged(source, path)
@@ -46,10 +48,12 @@ pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
     // What each task has a value of its own for may begin with anything; a local file is the same for all.
     let first = proto::template::placeholders(source).into_iter().next();
     let begins_with_placeholder = first.is_some_and(|name| source.starts_with(&format!("{{{name}}}")));
-    let rest = &source[scheme.len()..];
+    let mut rest = &source[scheme.len()..];
     match scheme {
         "s3://" => check_bucket(rest)?,
         "job:" => check_job(rest)?,
+        web::SCHEME if web::is_source(source) => rest = rest.split(['?', '#']).next().unwrap_or(rest),
+        web::SCHEME => return Err(Malformed::new(format!("a file from the web needs its checksum; {}", web::HINT))),
         _ if rest.is_empty() => return Err(Malformed::new("the source is missing; write `SOURCE:PATH`")),
         _ if begins_with_placeholder && path.is_empty() => {
             return Err(Malformed::new(format!("say where `{source}` goes, e.g. `{source}:reads.fq`")));
@@ -68,11 +72,11 @@ pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
 }
 
 fn not_a_source() -> Malformed {
-    Malformed::new("sources are `s3://bucket/key`, `job:41/PATH` or a local file")
+    Malformed::new("sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file")
 }
 
 fn scheme(source: &str) -> &'static str {
-    ["s3://", "job:"].into_iter().find(|scheme| source.starts_with(scheme)).unwrap_or("")
+    ["s3://", "job:", web::SCHEME].into_iter().find(|scheme| source.starts_with(scheme)).unwrap_or("")
 }
 
 /// The value of `--out`: split at the first `=s3://`.
@@ -178,6 +182,10 @@ mod tests {
         check_input("{row.fastq}:reads.fq", Some(("{row.fastq}", "reads.fq")));
         check_input("{line}/x:y", Some(("{line}/x", "y")));
         check_input("{{line}}:y", Some(("{{line}}", "y")));
+        let web = format!("https://x:8443/a/y.gz?v=1/2#sha256={}", "0f".repeat(32));
+        check_input(&web, Some((&web, "y.gz")));
+        check_input(&format!("{web}:z"), Some((&web, "z")));
+        check_input("https://x/{a}#sha256={b}:z", Some(("https://x/{a}#sha256={b}", "z")));
         check_input("../data/x.csv", Some(("../data/x.csv", "x.csv")));
         check_input("/data/x.csv:in/y.csv", Some(("/data/x.csv", "in/y.csv")));
         for text in [
@@ -190,6 +198,8 @@ mod tests {
             "s3://b/k:../up",
             "s3://b/k:a/../../b",
             "http://x/y",
+            "https://x/y",
+            "https://x/y#sha256=12:z",
             "job:/x",
             "job:41",
             "job:x/y",

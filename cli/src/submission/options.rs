@@ -78,7 +78,7 @@ pub struct Options {
     /// Other things that have a task for each row.
     #[command(flatten)]
     pub sweeping: Sweeping,
-    /// Input to stage, SRC[:DST]: s3://bucket/key, job:41/PATH or a file up to 1 MiB; may be repeated
+    /// Input to stage, SRC[:DST]: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a file up to 1 MiB; may be repeated
     #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]")]
     pub input: Vec<Staged>,
     /// Output to publish, GLOB=s3://bucket/prefix/; may be repeated

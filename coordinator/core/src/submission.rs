@@ -301,12 +301,17 @@ fn check_input(input: &Input) -> Result<(), Refusal> {
     let known =
         source.strip_prefix("s3://").map(|rest| rest.split_once('/').is_some_and(|(bucket, _)| !bucket.is_empty()));
     let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
+    let known = known.or_else(|| proto::web::is_source(source).then_some(true));
     // What a row says is known to the worker, which refuses all else.
     let first = proto::template::placeholders(source).into_iter().next();
     let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
     if known != Some(true) {
         let message = format!("the input `{source}` is no source");
-        return Err(invalid("inputs", message, "write s3://bucket/key, s3://bucket/prefix/ or job:41/PATH"));
+        return Err(invalid(
+            "inputs",
+            message,
+            "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX",
+        ));
     }
     check_path("inputs", &input.path)
 }

@@ -115,8 +115,8 @@ class Options(Needs, total=False):
     sweep: Mapping[str, Iterable[Any]]
     #: Pair the values of `sweep` instead of crossing them.
     zip: bool
-    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH` or a local file up to 1
-    #: MiB.
+    #: Paths in the task's directory, and what is put there: `s3://bucket/key`, `job:41/PATH`,
+    #: `https://HOST/PATH#sha256=HEX` or a local file up to 1 MiB.
     inputs: Mapping[str, str | os.PathLike[str]]
     #: Patterns for files in the task's directory, and where these go: `s3://bucket/prefix/`.
     outputs: Mapping[str, str | Output]
@@ -380,8 +380,13 @@ def _input(spec: jobs.JobSpec, path: str, source: str | os.PathLike[str], store:
     elif text.startswith("job:"):
         if not re.match(r"job:\d+(\.(\d+|\{[A-Za-z_][A-Za-z0-9_.]*\}))?/.", text):
             raise refuse("inputs", f"`{text}` is not `job:41/PATH` or `job:41.7/PATH`")
+    elif text.startswith("https://"):
+        if not re.fullmatch(r"https://[^/].*#sha256=([0-9A-Fa-f]{64}|.*\{.+\}.*)", text):
+            hint = "write https://HOST/PATH#sha256=HEX, with the 64 digits that `sha256sum` prints"
+            raise refuse("inputs", f"`{text}` needs its checksum", hint)
     elif "://" in text:
-        raise refuse("inputs", f"`{text}` can't be staged", "sources are `s3://bucket/key`, `job:41/PATH` or a local file")
+        hint = "sources are `s3://bucket/key`, `job:41/PATH`, `https://HOST/PATH#sha256=HEX` or a local file"
+        raise refuse("inputs", f"`{text}` can't be staged", hint)
     else:
         file = Path(text)
         try:

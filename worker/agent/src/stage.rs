@@ -24,6 +24,7 @@ mod publish;
 mod requests;
 mod select;
 mod upload;
+mod web;
 
 use std::{
     os::fd::AsRawFd,
@@ -71,7 +72,7 @@ pub struct Settings {
 /// An object, or all objects below a prefix, that a task finds in its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedInput {
-    /// `s3://bucket/key`, or a prefix when it ends in `/`.
+    /// `s3://bucket/key`, a prefix when it ends in `/`, or a source of [`proto::web`].
     pub source: String,
     /// Relative to the task's directory; of a prefix, the folder.
     pub path: String,
@@ -117,6 +118,8 @@ struct Inner {
     cache_dir: PathBuf,
     transfers: Semaphore,
     requests: Semaphore,
+    /// Apart from the others: a slow server of a stranger holds up nothing that comes from S3.
+    downloads: Semaphore,
 }
 
 impl Stage {
@@ -140,7 +143,17 @@ impl Stage {
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
         let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
-        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests }) })
+        Ok(Stage {
+            inner: Arc::new(Inner {
+                access,
+                client,
+                cache,
+                cache_dir,
+                transfers,
+                requests,
+                downloads: Semaphore::new(MAX_REQUESTS),
+            }),
+        })
     }
 
     /// Stores a small object.

@@ -2,7 +2,10 @@
 //! on.
 
 use std::{
-    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError, Weak,
+        atomic::{AtomicU64, Ordering},
+    },
     time::{Duration, Instant},
 };
 
@@ -31,6 +34,9 @@ struct Work {
     activity: &'static str,
     since: Instant,
     trouble: Mutex<Trouble>,
+    /// Bytes of the downloads that have begun, and how many of them are here.
+    expected: AtomicU64,
+    arrived: AtomicU64,
 }
 
 #[derive(Debug, Default)]
@@ -43,7 +49,14 @@ struct Trouble {
 impl Works {
     /// Does something for an attempt; `activity` is a part of a sentence about it, e.g. `fetches its inputs`.
     pub async fn follow<F: Future>(&self, key: Key, activity: &'static str, work: F) -> F::Output {
-        let entry = Arc::new(Work { key, activity, since: Instant::now(), trouble: Mutex::default() });
+        let entry = Arc::new(Work {
+            key,
+            activity,
+            since: Instant::now(),
+            trouble: Mutex::default(),
+            expected: 0.into(),
+            arrived: 0.into(),
+        });
         lock(&self.0).push(Arc::downgrade(&entry));
         WORK.scope(entry, work).await
     }
@@ -68,9 +81,11 @@ impl Work {
             tracing::warn!(attempt = %self.key, seconds, "{}, and still tries: {why}", self.activity);
             trouble.logged = Some(Instant::now());
         }
+        let [arrived, expected] = [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
+        let amount = if expected == 0 { String::new() } else { format!(" ({arrived} of {expected} MiB)") };
         v1::Staging {
             attempt: Some(self.key.into()),
-            activity: self.activity.to_owned(),
+            activity: format!("{}{amount}", self.activity),
             seconds,
             trouble: trouble.why.clone().unwrap_or_default(),
         }
@@ -80,6 +95,16 @@ impl Work {
 /// Notes how a request went that is waited for here; of requests for nobody in particular others tell.
 pub fn tried(trouble: Option<String>) {
     let _ = WORK.try_with(|work| lock(&work.trouble).why = trouble);
+}
+
+/// Notes that a download of so many bytes begins.
+pub fn expect(bytes: u64) {
+    let _ = WORK.try_with(|work| work.expected.fetch_add(bytes, Ordering::Relaxed));
+}
+
+/// Notes that so many bytes of a download are here.
+pub fn arrived(bytes: u64) {
+    let _ = WORK.try_with(|work| work.arrived.fetch_add(bytes, Ordering::Relaxed));
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -102,6 +127,9 @@ mod tests {
             assert_eq!((told.activity.as_str(), told.trouble.as_str()), ("fetches its inputs", "S3 answers with 503"));
             tried(None);
             assert_eq!(entry.tell().trouble, "");
+            expect(64 << 20);
+            arrived(8 << 20);
+            assert_eq!(entry.tell().activity, "fetches its inputs (8 of 64 MiB)");
         });
         work.await;
         works.lasting();

@@ -1,7 +1,7 @@
 //! Fetched objects on the worker's disk, by bucket, key and ETag; bounded, the longest unused go first.
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     fs::{self, File, FileTimes},
     io,
     path::{Path, PathBuf},
@@ -18,35 +18,62 @@ const SHARE: u64 = 4;
 /// A cached file has this time of change, and a file that a task wrote into (links share their bytes) another.
 const STAMP: Duration = Duration::from_secs(1_000_000_000);
 
+/// Drawn by the kernel at each boot.
+const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
+const PARTIAL: &str = ".partial";
+
 /// The objects of one directory.
 pub(super) struct Cache {
     directory: PathBuf,
-    limit: u64,
-    entries: Mutex<HashMap<String, Entry>>,
+    /// Bytes. What is in use may exceed it.
+    pub limit: u64,
+    ledger: Mutex<Ledger>,
 }
 
 #[derive(Default)]
-struct Entry {
-    /// Held while the object is fetched and while it is placed into a task's directory.
-    lock: Arc<AsyncMutex<()>>,
-    /// Bytes; absent until it was fetched.
-    size: Option<u64>,
-    used: Option<SystemTime>,
+struct Ledger {
+    /// Of claimed objects; held while one is fetched and while it is placed into a task's directory.
+    locks: HashMap<String, Arc<AsyncMutex<()>>>,
+    /// Size and last use of each file, those that are being fetched included.
+    files: HashMap<String, (u64, SystemTime)>,
+    by_use: BTreeSet<(SystemTime, String)>,
+    bytes: u64,
 }
 
-/// One object, for one user at a time.
+impl Ledger {
+    fn insert(&mut self, name: &str, size: u64, used: SystemTime) {
+        self.remove(name);
+        self.files.insert(name.to_owned(), (size, used));
+        self.by_use.insert((used, name.to_owned()));
+        self.bytes += size;
+    }
+
+    fn remove(&mut self, name: &str) {
+        if let Some((name, (size, used))) = self.files.remove_entry(name) {
+            self.by_use.remove(&(used, name));
+            self.bytes -= size;
+        }
+    }
+}
+
+/// One object, for one user at a time. Dropping it deletes what was fetched and not kept.
 pub(super) struct Claim<'a> {
     cache: &'a Cache,
     name: String,
-    _held: OwnedMutexGuard<()>,
+    fetching: bool,
+    /// Absent while it is waited for.
+    held: Option<OwnedMutexGuard<()>>,
 }
 
 impl Cache {
-    /// Takes over what earlier processes left in `directory/objects`.
+    /// Takes over what earlier processes left in `directory/objects` since the machine's start. Files aren't synced, so
+    /// those from before may have lost their content with the power.
     pub fn open(directory: &Path) -> io::Result<Cache> {
+        let (mark, boot) = (directory.join("boot"), fs::read(BOOT_ID).unwrap_or_default());
+        let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
         let directory = directory.join("objects");
         fs::create_dir_all(&directory)?;
-        let mut entries = HashMap::new();
+        let mut ledger = Ledger::default();
         for file in fs::read_dir(&directory)? {
             let file = file?;
             let metadata = file.metadata()?;
@@ -55,84 +82,101 @@ impl Cache {
                 continue;
             }
             match file.file_name().into_string() {
-                Ok(name) if metadata.is_file() && !name.ends_with(PARTIAL) => {
-                    let (size, used) = (Some(metadata.len()), metadata.accessed().ok());
-                    entries.insert(name, Entry { size, used, ..Entry::default() });
+                Ok(name) if same_boot && metadata.is_file() && !name.ends_with(PARTIAL) => {
+                    ledger.insert(&name, metadata.len(), metadata.accessed()?);
                 }
                 _ => fs::remove_file(file.path())?,
             }
         }
+        if !same_boot && let Err(error) = files::replace(&mark, &boot) {
+            tracing::warn!(%error, "the cache will not survive this agent");
+        }
         let space = rustix::fs::statvfs(&directory)?;
         let limit = space.f_blocks.saturating_mul(space.f_frsize) / SHARE;
-        Ok(Cache { directory, limit, entries: Mutex::new(entries) })
+        Ok(Cache { directory, limit, ledger: Mutex::new(ledger) })
     }
 
     /// The object, once nobody else is fetching or placing it.
     pub async fn claim(&self, bucket: &str, key: &str, etag: &str) -> Claim<'_> {
         let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes()).to_hex().to_string();
-        let lock = self.entries().entry(name.clone()).or_default().lock.clone();
-        Claim { cache: self, name, _held: lock.lock_owned().await }
+        let lock = self.ledger().locks.entry(name.clone()).or_default().clone();
+        let mut claim = Claim { cache: self, name, fetching: false, held: None };
+        claim.held = Some(lock.lock_owned().await);
+        claim
     }
 
-    fn entries(&self) -> MutexGuard<'_, HashMap<String, Entry>> {
-        self.entries.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Makes room for `coming` bytes, except at the cost of what is in use.
-    fn evict(&self, coming: u64) {
-        let mut entries = self.entries();
-        let mut total = coming + entries.values().filter_map(|entry| entry.size).sum::<u64>();
-        while total > self.limit {
-            let idle = |entry: &Entry| entry.size.is_some() && Arc::strong_count(&entry.lock) == 1;
-            let oldest = entries.iter().filter(|(_, entry)| idle(entry)).min_by_key(|(_, entry)| entry.used);
-            let Some(name) = oldest.map(|(name, _)| name.clone()) else { return };
-            let size = entries.remove(&name).and_then(|entry| entry.size).unwrap_or(0);
-            if let Err(error) = fs::remove_file(self.directory.join(&name)) {
-                tracing::warn!(%error, name, "cannot remove a cached object");
-            }
-            total = total.saturating_sub(size);
-        }
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        self.ledger.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-const PARTIAL: &str = ".partial";
+impl Drop for Claim<'_> {
+    fn drop(&mut self) {
+        let mut ledger = self.cache.ledger();
+        if self.fetching {
+            let _ = fs::remove_file(self.partial());
+            ledger.remove(&self.name);
+        }
+        self.held = None;
+        if ledger.locks.get(&self.name).is_some_and(|lock| Arc::strong_count(lock) == 1) {
+            ledger.locks.remove(&self.name);
+        }
+    }
+}
 
 impl Claim<'_> {
     /// The cached file, if it is there and as it was.
     pub fn file(&self) -> Option<PathBuf> {
         let path = self.path();
-        let size = self.cache.entries().get(&self.name)?.size?;
-        let intact = fs::symlink_metadata(&path).is_ok_and(|found| {
-            found.is_file() && found.len() == size && found.modified().is_ok_and(|time| time == stamp())
-        });
-        if !intact {
+        let (size, _) = *self.cache.ledger().files.get(&self.name)?;
+        let intact = |file: &File| {
+            file.metadata().is_ok_and(|found| found.len() == size && found.modified().is_ok_and(|time| time == stamp()))
+        };
+        let Some(file) = files::open(&path).ok().filter(intact) else {
             let _ = fs::remove_file(&path);
-            self.note(|entry| entry.size = None);
+            self.cache.ledger().remove(&self.name);
             return None;
-        }
-        self.note(|entry| entry.used = Some(SystemTime::now()));
+        };
+        // The next agent finds the order of use there, whatever the file system does about such times by itself.
+        let now = SystemTime::now();
+        let _ = file.set_times(FileTimes::new().set_accessed(now));
+        self.cache.ledger().insert(&self.name, size, now);
         Some(path)
     }
 
     /// An empty file to fetch `size` bytes into.
-    pub fn create(&self, size: u64) -> io::Result<File> {
-        self.cache.evict(size);
-        files::create(&self.partial(), 0o600)
+    pub fn create(&mut self, size: u64) -> io::Result<File> {
+        self.fetching = true;
+        let file = files::create(&self.partial(), 0o600)?;
+        // Nothing is evicted for what wouldn't fit beside an empty cache.
+        check_room(&file, size.saturating_sub(self.cache.ledger().bytes))?;
+        self.reserve(size);
+        check_room(&file, size)?;
+        Ok(file)
+    }
+
+    /// Counts the object with this size, and makes room for it, except at the cost of what is in use.
+    pub fn reserve(&self, size: u64) {
+        let mut ledger = self.cache.ledger();
+        ledger.insert(&self.name, size, SystemTime::now());
+        while ledger.bytes > self.cache.limit {
+            let oldest = ledger.by_use.iter().find(|(_, name)| !ledger.locks.contains_key(name));
+            let Some((_, name)) = oldest.cloned() else { return };
+            ledger.remove(&name);
+            if let Err(error) = fs::remove_file(self.cache.directory.join(&name)) {
+                tracing::warn!(%error, name, "cannot remove a cached object");
+            }
+        }
     }
 
     /// The file is complete.
-    pub fn keep(&self, file: &File, size: u64) -> io::Result<PathBuf> {
+    pub fn keep(&mut self, file: &File, size: u64) -> io::Result<PathBuf> {
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
-        file.set_times(FileTimes::new().set_modified(stamp()))?;
+        file.set_times(FileTimes::new().set_modified(stamp()).set_accessed(SystemTime::now()))?;
         fs::rename(self.partial(), self.path())?;
-        self.note(|entry| (entry.size, entry.used) = (Some(size), Some(SystemTime::now())));
+        self.fetching = false;
+        self.reserve(size);
         Ok(self.path())
-    }
-
-    fn note(&self, change: impl FnOnce(&mut Entry)) {
-        if let Some(entry) = self.cache.entries().get_mut(&self.name) {
-            change(entry);
-        }
     }
 
     fn path(&self) -> PathBuf {
@@ -168,7 +212,7 @@ mod tests {
     use super::*;
 
     async fn fill(cache: &Cache, key: &str, content: &[u8]) -> PathBuf {
-        let claim = cache.claim("b", key, "e").await;
+        let mut claim = cache.claim("b", key, "e").await;
         let mut file = claim.create(content.len() as u64).unwrap();
         file.write_all(content).unwrap();
         claim.keep(&file, content.len() as u64).unwrap()
@@ -209,5 +253,28 @@ mod tests {
         drop(held);
         fill(&cache, "4", b"1234").await;
         assert!(!first.exists() && third.exists());
+    }
+
+    #[tokio::test]
+    async fn a_fetch_that_is_broken_off_leaves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::open(directory.path()).unwrap();
+        cache.claim("b", "k", "e").await.create(7).unwrap().write_all(b"con").unwrap();
+        assert_eq!(fs::read_dir(&cache.directory).unwrap().count(), 0);
+        let ledger = cache.ledger();
+        assert_eq!((ledger.bytes, ledger.locks.len()), (0, 0));
+    }
+
+    #[tokio::test]
+    async fn the_order_of_use_survives_the_agent_and_nothing_survives_the_machine() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::open(directory.path()).unwrap();
+        let (first, second) = (fill(&cache, "1", b"1234").await, fill(&cache, "2", b"1234").await);
+        cache.claim("b", "1", "e").await.file().unwrap();
+        let cache = Cache { limit: 10, ..Cache::open(directory.path()).unwrap() };
+        fill(&cache, "3", b"1234").await;
+        assert!(first.exists() && !second.exists());
+        fs::write(directory.path().join("boot"), "another").unwrap();
+        assert_eq!(Cache::open(directory.path()).unwrap().claim("b", "1", "e").await.file(), None);
     }
 }

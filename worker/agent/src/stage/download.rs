@@ -11,7 +11,6 @@ use std::{
 
 use aws_sdk_s3::{operation::head_object::HeadObjectOutput, types::ChecksumMode};
 use aws_smithy_checksums::ChecksumAlgorithm;
-use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 
 use super::{
@@ -20,6 +19,7 @@ use super::{
     failure::{Trouble, trouble},
     object::ObjectUrl,
 };
+use crate::staging;
 
 /// A body may break off, and an object may be replaced while it is read: so often in all it is tried.
 const TRIES: u32 = 4;
@@ -44,7 +44,7 @@ impl Stage {
         loop {
             tries += 1;
             let head = self.head(object, etag).await?;
-            let claim = self.inner.cache.claim(&object.bucket, &object.key, &head.etag).await;
+            let mut claim = self.inner.cache.claim(&object.bucket, &object.key, &head.etag).await;
             if let Some(file) = claim.file() {
                 return Ok((claim, file));
             }
@@ -90,7 +90,8 @@ impl Stage {
             .key(&object.key)
             .set_if_match(etag.map(str::to_owned))
             .checksum_mode(ChecksumMode::Enabled);
-        let output = request.send().await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output =
+            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let size = output.content_length().and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
             return Err(StageFailure::transient(&url, "S3 told neither size nor ETag"));
@@ -99,10 +100,14 @@ impl Stage {
     }
 
     async fn fill(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>) -> Result<(), Broken> {
+        staging::expect(head.size);
         let starts = (0..head.size.div_ceil(PART_LEN)).map(|part| part * PART_LEN);
         stream::iter(starts)
             .map(|start| async move {
+                // Held until the part has left the memory: a disk may be slower than the network.
+                let _permit = self.transfer().await;
                 let bytes = self.part(object, head, start).await?;
+                staging::arrived(bytes.len() as u64);
                 let file = file.clone();
                 let written = tokio::task::spawn_blocking(move || file.write_all_at(&bytes, start)).await;
                 written
@@ -115,10 +120,11 @@ impl Stage {
             .await
     }
 
-    async fn part(&self, object: &ObjectUrl, head: &Head, start: u64) -> Result<Bytes, Broken> {
-        let length = PART_LEN.min(head.size - start);
+    /// A body that breaks off is taken up at the byte where it did.
+    async fn part(&self, object: &ObjectUrl, head: &Head, start: u64) -> Result<Vec<u8>, Broken> {
+        let length = PART_LEN.min(head.size - start) as usize;
         let url = object.to_string();
-        let _permit = self.inner.transfers.acquire().await.expect("the semaphore is never closed");
+        let mut bytes = Vec::with_capacity(length);
         let mut tries = 0;
         loop {
             tries += 1;
@@ -129,17 +135,24 @@ impl Stage {
                 .bucket(&object.bucket)
                 .key(&object.key)
                 .if_match(&head.etag)
-                .range(format!("bytes={start}-{}", start + length - 1));
-            let output = request.send().await.map_err(|error| match trouble(&error) {
+                .range(format!("bytes={}-{}", start + bytes.len() as u64, start + length as u64 - 1));
+            let mut output = self.ask(|| request.clone().send()).await.map_err(|error| match trouble(&error) {
                 Trouble::Changed => Broken::Changed,
                 _ => Broken::Failed(StageFailure::of_request(&url, &error)),
             })?;
-            let what = match output.body.collect().await.map(|body| body.into_bytes()) {
-                Ok(bytes) if bytes.len() as u64 == length => return Ok(bytes),
-                Ok(bytes) => format!("{} bytes came instead of {length}", bytes.len()),
-                Err(error) => error.to_string(),
+            let what = loop {
+                match output.body.try_next().await {
+                    Ok(Some(more)) if bytes.len() + more.len() <= length => bytes.extend_from_slice(&more),
+                    Ok(Some(_)) => {
+                        return Err(Broken::Failed(StageFailure::transient(&url, "S3 sent more than was asked for")));
+                    }
+                    Ok(None) if bytes.len() == length => return Ok(bytes),
+                    Ok(None) => break format!("{} bytes came instead of {length}", bytes.len()),
+                    Err(error) => break error.to_string(),
+                }
             };
-            if tries == TRIES {
+            // An error behind the last byte is a wrong checksum.
+            if tries == TRIES || bytes.len() == length {
                 return Err(Broken::Failed(StageFailure::transient(&url, what)));
             }
             tokio::time::sleep(RETRY_DELAY * tries).await;
@@ -172,20 +185,21 @@ async fn verify(url: &str, head: &Head, file: Arc<File>) -> Result<(), StageFail
     let name = algorithm.as_str();
     let found = tokio::task::spawn_blocking(move || digest(&file, algorithm)).await.map_err(io::Error::other);
     let found = found.and_then(|found| found).map_err(|error| StageFailure::of_disk(url, &error))?;
+    let found = aws_smithy_types::base64::encode(found);
     if found == expected {
         return Ok(());
     }
     Err(StageFailure::transient(url, format!("its {name} is {expected}, that of what arrived {found}")))
 }
 
-fn digest(file: &File, algorithm: ChecksumAlgorithm) -> io::Result<String> {
+pub(super) fn digest(file: &File, algorithm: ChecksumAlgorithm) -> io::Result<Vec<u8>> {
     let mut checksum = algorithm.into_impl();
     let mut reader = file;
     io::Seek::rewind(&mut reader)?;
     let mut buffer = vec![0; 256 << 10];
     loop {
         match reader.read(&mut buffer)? {
-            0 => return Ok(aws_smithy_types::base64::encode(checksum.finalize())),
+            0 => return Ok(checksum.finalize().into()),
             length => checksum.update(&buffer[..length]),
         }
     }

@@ -5,10 +5,7 @@ use std::path::Path;
 use futures::{StreamExt, TryStreamExt, stream};
 use worker_core::outputs::parts;
 
-use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, object::ObjectUrl, place};
-
-/// Objects below one prefix; more are refused.
-const MAX_OBJECTS: usize = 100_000;
+use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, object::ObjectUrl, place, web};
 
 impl Stage {
     /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
@@ -33,30 +30,20 @@ impl Stage {
 
     /// The objects of an input: one, or those below a prefix.
     async fn expand(&self, input: ResolvedInput, grid_prefix: &str) -> Result<Vec<Wanted>, StageFailure> {
+        if input.source.starts_with(proto::web::SCHEME) {
+            return Ok(vec![Wanted::new(Source::Web(input.source), input.path)?]);
+        }
         let url = ObjectUrl::parse(&input.source)?;
         url.check_free(grid_prefix)?;
         if !input.source.ends_with('/') {
-            return Ok(vec![Wanted::new(url, input.path, input.etag)?]);
+            return Ok(vec![Wanted::new(Source::Object(url, input.etag), input.path)?]);
         }
-        let mut pages =
-            self.client().await.list_objects_v2().bucket(&url.bucket).prefix(&url.key).into_paginator().send();
         let mut found = Vec::new();
-        while let Some(page) = pages.next().await {
-            let page = page.map_err(|error| StageFailure::of_request(&input.source, &error))?;
-            let keys = page.contents().iter().filter_map(|object| object.key());
-            // What ends in a slash is a mark that stands for a folder.
-            for key in keys.filter(|key| !key.ends_with('/')) {
-                let below = key.strip_prefix(&url.key).unwrap_or(key);
-                let object = ObjectUrl { bucket: url.bucket.clone(), key: key.to_owned() };
-                // A prefix may be around the grid's own folder.
-                if object.check_free(grid_prefix).is_err() {
-                    continue;
-                }
-                found.push(Wanted::new(object, format!("{}/{below}", input.path), None)?);
-            }
-            if found.len() > MAX_OBJECTS {
-                let what = format!("more than {MAX_OBJECTS} objects; use a longer prefix");
-                return Err(StageFailure::permanent(&input.source, what));
+        for object in self.list(&input.source).await? {
+            // What ends in a slash is a mark that stands for a folder; and a prefix may be around the grid's own folder.
+            if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
+                let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
+                found.push(Wanted::new(Source::Object(object, None), path)?);
             }
         }
         if found.is_empty() {
@@ -66,9 +53,12 @@ impl Stage {
     }
 
     async fn bring(&self, directory: &Path, wanted: Wanted) -> Result<(), StageFailure> {
-        let Wanted { object, path, etag } = wanted;
-        let url = object.to_string();
-        let (claim, cached) = self.fetch(&object, etag.as_deref()).await?;
+        let Wanted { source, path } = wanted;
+        let url = source.name();
+        let (claim, cached) = match &source {
+            Source::Object(object, etag) => self.fetch(object, etag.as_deref()).await?,
+            Source::Web(source) => self.fetch_from_web(source).await?,
+        };
         let (directory, target) = (directory.to_owned(), path.clone());
         // The claim is held so long: nobody evicts what is being placed.
         let placed = tokio::task::spawn_blocking(move || place::place(&cached, &directory, &target)).await;
@@ -85,18 +75,32 @@ impl Stage {
 }
 
 struct Wanted {
-    object: ObjectUrl,
+    source: Source,
     path: String,
-    etag: Option<String>,
+}
+
+enum Source {
+    /// With the ETag of the only version that will do.
+    Object(ObjectUrl, Option<String>),
+    Web(String),
+}
+
+impl Source {
+    fn name(&self) -> String {
+        match self {
+            Self::Object(object, _) => object.to_string(),
+            Self::Web(source) => web::name(source).to_owned(),
+        }
+    }
 }
 
 impl Wanted {
-    fn new(object: ObjectUrl, path: String, etag: Option<String>) -> Result<Wanted, StageFailure> {
+    fn new(source: Source, path: String) -> Result<Wanted, StageFailure> {
         if parts(&path).is_none() {
             let what = format!("cannot be put at `{path}`: a path must be relative and without `..`");
-            return Err(StageFailure::permanent(&object.to_string(), what));
+            return Err(StageFailure::permanent(&source.name(), what));
         }
-        Ok(Wanted { object, path, etag })
+        Ok(Wanted { source, path })
     }
 }
 

@@ -15,7 +15,7 @@ use super::{MAX_REQUESTS, Stage, StageFailure, object::ObjectUrl};
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// Together they last about a minute.
 const PAUSES: u32 = 8;
-/// Objects of one of the grid's own folders that are looked at.
+/// Objects below one prefix; more are refused.
 const MAX_LISTED: usize = 100_000;
 
 impl Stage {
@@ -45,12 +45,12 @@ impl Stage {
         }
     }
 
-    /// The objects below one of the grid's own prefixes, in the order of their keys.
+    /// The objects below a prefix, in the order of their keys.
     pub(super) async fn list(&self, url: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);
         let mut objects = Vec::new();
-        while objects.len() <= MAX_LISTED {
+        while objects.len() < MAX_LISTED {
             let page =
                 self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
             let keys = page.contents.into_iter().flatten().filter_map(|object| object.key);
@@ -58,7 +58,7 @@ impl Stage {
             let Some(token) = page.next_continuation_token else { return Ok(objects) };
             request = request.continuation_token(token);
         }
-        Err(StageFailure::permanent(url, format!("more than {MAX_LISTED} objects")))
+        Err(StageFailure::permanent(url, format!("more than {MAX_LISTED} objects; use a longer prefix")))
     }
 
     /// Deletes objects of the grid's own.

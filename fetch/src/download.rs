@@ -1,0 +1,234 @@
+//! A file from an address that a user has named, over TLS.
+//!
+//! *Invariant*: a connection goes to a public address alone, so that a user reaches neither this machine, nor its metadata
+//! service, nor its private network. The address that is checked is the one that is connected to, for each redirect anew.
+
+use std::{io, net::IpAddr, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use http_body_util::{BodyExt, Empty};
+use hyper::{
+    Request, Response, StatusCode, Uri,
+    body::{Body, Incoming},
+    header::{CONTENT_RANGE, HOST, LOCATION, RANGE, USER_AGENT},
+};
+use hyper_rustls::ConfigBuilderExt;
+use hyper_util::rt::TokioIo;
+use rustls::{ClientConfig, crypto::ring, pki_types::ServerName};
+use tokio::{
+    net::{TcpStream, lookup_host},
+    time::{Instant, timeout, timeout_at},
+};
+use tokio_rustls::TlsConnector;
+
+use crate::innermost;
+
+const REDIRECTS: usize = 5;
+/// How often a body that breaks off is taken up again.
+const RESUMES: u32 = 4;
+/// For a connection to one of a host's addresses.
+const CONNECT: Duration = Duration::from_secs(10);
+/// For the head of a response, and between two pieces of its body.
+const SILENCE: Duration = Duration::from_secs(60);
+/// Bytes a second below which, on average, a server is given up.
+const SLOWEST: u64 = 32 << 10;
+
+/// Why a file can't be had.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// The address, or one that it redirects to.
+    #[error("it is, or redirects to, no address of the form https://HOST/PATH")]
+    Address,
+    /// The host has no public address.
+    #[error("{0} is not on the public internet; copy the file to S3 and stage it from there")]
+    NotPublic(String),
+    /// They may go round in a circle.
+    #[error("more than {REDIRECTS} redirects")]
+    Redirects,
+    /// Neither the file nor a redirect.
+    #[error("the server answers with status {0}")]
+    Status(StatusCode),
+    /// Past the caller's bound, in bytes.
+    #[error("it has more than the {} MiB that there is room for; copy it to S3 and stage it from there", .0 >> 20)]
+    Long(u64),
+    /// Silence, or a trickle.
+    #[error("the server is too slow")]
+    Slow,
+    /// Of the name's lookup, the connection or TLS.
+    #[error("{0}")]
+    Network(#[from] io::Error),
+    /// The server broke off, or speaks no HTTP.
+    #[error("{}", innermost(.0))]
+    Http(#[from] hyper::Error),
+}
+
+impl Failure {
+    /// Whether another try may fare better.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Address | Self::NotPublic(_) | Self::Redirects | Self::Long(_) => false,
+            Self::Status(status) => status.is_server_error() || matches!(status.as_u16(), 408 | 429),
+            // TLS reports a certificate that it doesn't trust as invalid data.
+            Self::Network(error) => error.kind() != io::ErrorKind::InvalidData,
+            Self::Slow | Self::Http(_) => true,
+        }
+    }
+}
+
+/// A file on its way. The caller checks its content: it may change on the server between a break and the resumption.
+pub struct Download {
+    way: Way,
+    body: Incoming,
+    length: Option<u64>,
+    received: u64,
+    most_bytes: u64,
+    resumes: u32,
+    began: Instant,
+}
+
+struct Way {
+    url: String,
+    tls: TlsConnector,
+    admits: fn(IpAddr) -> bool,
+}
+
+impl Download {
+    /// Asks for a file of at most `most_bytes`, trusting this machine's certificate authorities.
+    pub async fn begin(url: &str, most_bytes: u64) -> Result<Self, Failure> {
+        let config = ClientConfig::builder_with_provider(ring::default_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("the provider has ciphers for these versions");
+        let tls = Arc::new(config.with_native_roots()?.with_no_client_auth()).into();
+        Self::by(Way { url: url.to_owned(), tls, admits: is_public }, most_bytes).await
+    }
+
+    async fn by(way: Way, most_bytes: u64) -> Result<Self, Failure> {
+        let body = way.open(0).await?;
+        let length = body.size_hint().exact();
+        if length.is_some_and(|length| length > most_bytes) {
+            return Err(Failure::Long(most_bytes));
+        }
+        Ok(Self { way, body, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
+    }
+
+    /// Its bytes, if the server has announced them.
+    pub fn length(&self) -> Option<u64> {
+        self.length
+    }
+
+    /// The next bytes; `None` at the end.
+    pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
+        loop {
+            let earned = self.began + Duration::from_secs(self.received / SLOWEST);
+            let frame = timeout_at(earned.min(Instant::now()) + SILENCE, self.body.frame()).await;
+            match frame.map_err(|_| Failure::Slow)? {
+                None => return Ok(None),
+                Some(Ok(frame)) => {
+                    let Ok(bytes) = frame.into_data() else { continue };
+                    self.received += bytes.len() as u64;
+                    return if self.received > self.most_bytes {
+                        Err(Failure::Long(self.most_bytes))
+                    } else {
+                        Ok(Some(bytes))
+                    };
+                }
+                Some(Err(broken)) if self.resumes == RESUMES => return Err(broken.into()),
+                Some(Err(broken)) => {
+                    self.resumes += 1;
+                    self.body = self.way.open(self.received).await.map_err(|_| broken)?;
+                }
+            }
+        }
+    }
+}
+
+impl Way {
+    /// The file from this byte on, behind all redirects.
+    async fn open(&self, from: u64) -> Result<Incoming, Failure> {
+        let mut url = self.url.clone();
+        for _ in 0..=REDIRECTS {
+            let uri =
+                crate::parse(&url).ok().filter(|uri| uri.scheme_str() == Some("https")).ok_or(Failure::Address)?;
+            let response = timeout(SILENCE, self.get(&uri, from)).await.map_err(|_| Failure::Slow)??;
+            let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
+            let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
+            match (response.status(), header(LOCATION)) {
+                (StatusCode::OK, _) if from == 0 => return Ok(response.into_body()),
+                (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response.into_body()),
+                (status, Some(location)) if status.is_redirection() => url = joined(&uri, location),
+                (status, _) => return Err(Failure::Status(status)),
+            }
+        }
+        Err(Failure::Redirects)
+    }
+
+    async fn get(&self, uri: &Uri, from: u64) -> Result<Response<Incoming>, Failure> {
+        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
+        let stream = self.connect(host, uri.port_u16().unwrap_or(443)).await?;
+        let name = ServerName::try_from(host.to_owned()).map_err(|_| Failure::Address)?;
+        let stream = TokioIo::new(self.tls.connect(name, stream).await?);
+        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
+        // It ends with the response's body.
+        tokio::spawn(connection);
+        let mut request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
+            .header(HOST, authority(uri))
+            .header(USER_AGENT, "millgrid");
+        if from > 0 {
+            request = request.header(RANGE, format!("bytes={from}-"));
+        }
+        Ok(sender.send_request(request.body(Empty::<Bytes>::new()).map_err(|_| Failure::Address)?).await?)
+    }
+
+    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
+        let mut failure = Failure::NotPublic(host.to_owned());
+        for address in lookup_host((host, port)).await?.filter(|address| (self.admits)(address.ip())) {
+            failure = match timeout(CONNECT, TcpStream::connect(address)).await {
+                Ok(Ok(stream)) => return Ok(stream),
+                Ok(Err(error)) => error.into(),
+                Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
+            };
+        }
+        Err(failure)
+    }
+}
+
+fn authority(uri: &Uri) -> &str {
+    uri.authority().map_or("", |authority| authority.as_str())
+}
+
+/// Where a redirect from `base` leads.
+fn joined(base: &Uri, location: &str) -> String {
+    if location.split(['/', '?']).next().is_some_and(|first| first.contains(':')) {
+        location.to_owned()
+    } else if location.starts_with("//") {
+        format!("https:{location}")
+    } else if location.starts_with('/') {
+        format!("https://{}{location}", authority(base))
+    } else {
+        format!("https://{}{}/{location}", authority(base), base.path().rsplit_once('/').unwrap_or_default().0)
+    }
+}
+
+/// Leaves out what IANA's registries of special-purpose addresses give to one machine or network (RFC 6890), and all forms
+/// of IPv6 that carry an IPv4 address.
+fn is_public(address: IpAddr) -> bool {
+    match address {
+        IpAddr::V4(address) => !matches!(
+            address.octets(),
+            [0 | 10 | 127 | 224..=255, ..]
+                | [100, 64..=127, ..]
+                | [169, 254, ..]
+                | [172, 16..=31, ..]
+                | [192, 168, ..]
+                | [192, 0, 0, _]
+                | [198, 18 | 19, ..]
+        ),
+        IpAddr::V6(address) => match address.segments() {
+            [0x2001, 0..0x200, ..] | [0x2002, ..] => false,
+            [first, ..] => (0x2000..0x4000).contains(&first),
+        },
+    }
+}
+
+#[cfg(test)]
+mod tests;
