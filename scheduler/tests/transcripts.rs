@@ -132,3 +132,18 @@ fn difference(name: &str, written: &str, found: &str) -> String {
     let lines: Vec<String> = lines.map(|(written, found)| format!("  - {written}\n  + {found}")).collect();
     format!("{name}:\n{}", lines.join("\n"))
 }
+
+/// Too long for a transcript. Spot reclaims of a job with a checkpoint go far beyond the infrastructure's ten attempts.
+#[test]
+fn requeues_are_bounded() {
+    for (asked, end) in [("requeue-exit=85", "exit=85"), ("checkpoint", "cause=spot_reclaimed")] {
+        let mut world = World::new(true);
+        world.obey(0, "join worker=w1");
+        world.obey(0, &format!("submit {asked}"));
+        let last = (1..2_000).find(|attempt| {
+            world.obey(attempt * 1_000, "plan");
+            world.obey(attempt * 1_000, &format!("end session=1 task=1/0#{attempt} {end}")).contains("failed")
+        });
+        assert_eq!(last, Some(1_001), "{asked}");
+    }
+}

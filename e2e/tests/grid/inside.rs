@@ -110,3 +110,25 @@ fn a_nested_wait_that_never_ends_is_explained() {
     grid.wait_for_end(inner, SOON);
     grid.wait_for_end(outer, SOON);
 }
+
+#[test]
+fn progress_is_shown_while_its_tasks_run() {
+    let grid = Grid::shared();
+    let script = "$mg progress 1/50; $mg progress 20/50; $mg notify phase 2; sleep 600";
+    let id = submit(&grid, &["--array", "3-4", "--cpus", "0.1"], script);
+    let (job, told) = (id.to_string(), grid.file("progress-told"));
+    let waiting = Running::start(grid.command(["wait", &job]).stderr(fs::File::create(&told).unwrap()));
+    until("wait tells it", SOON, || fs::read_to_string(&told).unwrap().contains("40/100 (40%), phase 2"));
+    for (words, expected) in [
+        (["show", &job], "40/100 (40%), phase 2"),
+        (["show", &format!("{id}.4")], "20/50 (40%)"),
+        (["ls", "--limit=1000"], "0/2 (40%)"),
+    ] {
+        until(expected, SOON, || grid.millgrid(words).ok().stdout.contains(expected));
+    }
+    grid.millgrid(["cancel", &format!("{id}.3")]).ok();
+    until("an ended task counts no more", SOON, || grid.job(id)["progress"]["total"] == 50);
+    grid.millgrid(["cancel", &job]).ok();
+    waiting.output().exits(125);
+    grid.millgrid(["progress", "1/2"]).exits(2).complains(&["only a task"]);
+}

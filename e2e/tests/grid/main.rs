@@ -6,6 +6,7 @@ mod arrays;
 mod backups;
 mod bad_input;
 mod cancelling;
+mod checkpoints;
 mod cluster;
 mod dependencies;
 mod dev;

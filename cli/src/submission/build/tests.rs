@@ -84,7 +84,7 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
 
 #[test]
 fn what_cannot_be_meant_is_refused_here() {
-    let table: [(&[&str], &str); 33] = [
+    let table: [(&[&str], &str); 38] = [
         (&[], "no command"),
         (&["--"], "no command"),
         (&["--cpus", "0", "--", "x"], "--cpus"),

@@ -1,6 +1,9 @@
 //! Staging against an S3 endpoint on a local folder.
 #![allow(clippy::unwrap_used)]
 
+mod checkpoints;
+mod wire;
+
 use std::{
     fs,
     os::unix::fs::{MetadataExt, symlink},
@@ -20,6 +23,7 @@ use super::{
 struct Grid {
     root: tempfile::TempDir,
     stage: Stage,
+    address: std::net::SocketAddr,
 }
 
 impl Grid {
@@ -29,11 +33,12 @@ impl Grid {
             fs::create_dir_all(root.path().join(folder)).unwrap();
         }
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let endpoint = format!("http://{}", listener.local_addr().unwrap());
+        let address = listener.local_addr().unwrap();
+        let endpoint = format!("http://{address}");
         let credentials = dev_s3::Credentials { access_key: "key".into(), secret_key: "secret".into() };
         tokio::spawn(dev_s3::serve(listener, root.path().join("s3"), credentials, std::future::pending::<()>()));
         let stage = stage(&endpoint, root.path().join("cache"));
-        Grid { root, stage }
+        Grid { root, stage, address }
     }
 
     fn object(&self, key: &str) -> PathBuf {

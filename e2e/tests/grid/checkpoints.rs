@@ -1,0 +1,95 @@
+//! Tasks that go on where their last attempt stopped.
+
+use std::{fs, path::Path};
+
+use e2e::{Grid, Options, Test, text, until};
+
+use crate::{EXPIRY, SOON};
+
+/// Whether an object below a folder of the grid's own has this word in it.
+fn is_stored(grid: &Test, folder: &str, word: &str) -> bool {
+    fn has(path: &Path, word: &str) -> bool {
+        fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(word))
+            || fs::read_dir(path).into_iter().flatten().flatten().any(|entry| has(&entry.path(), word))
+    }
+    has(&grid.object(&format!(".millgrid/{folder}")), word)
+}
+
+fn log(grid: &Test, id: u64, options: &[&str]) -> String {
+    grid.millgrid([&["logs", &id.to_string()], options].concat()).ok().stdout
+}
+
+#[track_caller]
+fn succeeds(grid: &Test, id: u64) -> String {
+    assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded", "{}", grid.task(id));
+    log(grid, id, &[])
+}
+
+#[test]
+fn requeues_cost_no_retries_and_success_deletes_the_checkpoint() {
+    let grid = Grid::shared();
+    let options = ["--checkpoint", "a/ckpt", "--requeue-exit", "85", "--backoff", "10ms..10ms"];
+    let script =
+        "echo round-{attempt} >> $MILLGRID_CHECKPOINT/rounds; [ {attempt} = 3 ] || exit 85; tee out < a/ckpt/rounds";
+    for outputs in [&[][..], &["--out", "out=s3://dev/requeued/"]] {
+        let id = grid.submit_shell(&[&options, outputs].concat(), script);
+        assert_eq!(succeeds(&grid, id), "round-1\nround-2\nround-3\n");
+        until("the checkpoint is deleted", SOON, || !is_stored(&grid, "checkpoints", "round-1"));
+    }
+}
+
+#[test]
+fn a_spot_notice_saves_at_once_and_again_after_sigterm() {
+    let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
+    let script = "[ {attempt} = 1 ] || exec cat ckpt/steps
+        trap 'echo stopped >> ckpt/steps; exit' TERM
+        echo begun | tee ckpt/steps; sleep 600 & wait";
+    let id = grid.submit_shell(&["--checkpoint", "ckpt:1h"], script);
+    until("it has begun", SOON, || log(&grid, id, &[]) == "begun\n");
+    let task = grid.task(id);
+    grid.dev("spot", &[text(&task, "worker"), "--notice", "1h"]).ok();
+    until("the notice has saved it", SOON, || is_stored(&grid, "checkpoints", "begun"));
+    grid.dev("spot", &[text(&task, "worker"), "--notice", "30s"]).ok();
+    assert_eq!(succeeds(&grid, id), "begun\nstopped\n");
+    assert_ne!(grid.task(id)["worker"], task["worker"]);
+}
+
+#[test]
+fn a_lost_worker_takes_neither_checkpoint_nor_log_along() {
+    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
+    let gate = grid.file("gate");
+    // The log is longer than one round copies.
+    let script = format!(
+        "[ {{attempt}} = 1 ] || exec cat ckpt/step
+        echo one > ckpt/step; seq 500000; echo last words
+        until [ -e {} ]; do sleep 0.1; done; echo second-step > ckpt/step; sleep 600",
+        gate.display()
+    );
+    let id = grid.submit_shell(&["--checkpoint", "ckpt:1s"], &script);
+    grid.wait_for_state(id, "running", SOON);
+    // An agent that takes over goes on with both.
+    grid.dev("kill", &["worker-1", "--agent-only"]).ok();
+    grid.dev("restart", &["worker-1"]).ok();
+    fs::write(gate, "").unwrap();
+    until("both are stored", SOON, || {
+        is_stored(&grid, "checkpoints", "second-step") && is_stored(&grid, "logs/running", "last words")
+    });
+    grid.dev("kill", &["worker-1"]).ok();
+    grid.dev("restart", &["worker-1"]).ok();
+    assert_eq!(succeeds(&grid, id), "second-step\n");
+    assert_eq!(text(&grid.task(id)["attempt_list"][0], "cause"), "worker_lost");
+    assert_eq!(log(&grid, id, &["--attempt", "1", "--tail", "2"]), "500000\nlast words\n");
+    let end: String = (300_000..=500_000).map(|number| format!("{number}\n")).collect();
+    assert!(log(&grid, id, &["--attempt", "1"]).ends_with(&(end + "last words\n")));
+}
+
+#[test]
+fn a_checkpoint_is_read_with_the_rights_of_its_task_and_restored_as_its_own() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 1, ..Options::default() }) else { return };
+    let script = "set -e; mkdir -p ckpt/a; echo {attempt} >> ckpt/a/steps; cat ckpt/a/steps
+        [ {attempt} = 1 ] || chmod 0 ckpt/a/steps; exit 85";
+    let id = grid.submit_shell(&["--checkpoint", "ckpt", "--requeue-exit", "85", "--backoff", "10ms..10ms"], script);
+    assert_eq!(text(&grid.wait_for_end(id, SOON), "cause"), "stage_out");
+    assert_eq!(log(&grid, id, &[]), "1\n2\n");
+    assert!(grid.millgrid(["show", &id.to_string()]).ok().stdout.contains("may not read"));
+}

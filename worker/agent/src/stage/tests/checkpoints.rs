@@ -1,0 +1,65 @@
+//! Checkpoints, saved and restored.
+
+use rustix::fs::{CWD, FileType, Mode, mknodat};
+
+use super::*;
+use crate::{
+    stage::checkpoint::{Checkpoints, Folder},
+    standing::Grounds,
+};
+
+impl Grid {
+    fn checkpoints(&self, attempt: u32) -> Checkpoints {
+        let grounds = Grounds { session: 1, cluster_id: "c".into(), grid_prefix: PREFIX.into() };
+        self.stage.checkpoints(&grounds, worker_core::Key { job: 7, ordinal: 3, attempt })
+    }
+
+    async fn save(&self, attempt: u32) -> Result<Option<u64>, StageFailure> {
+        self.checkpoints(attempt).save(&Folder { path: self.directory().join("ckpt"), user: 0 }, None).await
+    }
+
+    /// The folder that an attempt begins with.
+    async fn restore(&self, attempt: u32) -> PathBuf {
+        let work = self.root.path().join(format!("work-{attempt}"));
+        fs::create_dir(&work).unwrap();
+        self.checkpoints(attempt).restore(&work, "ckpt").await.unwrap();
+        work.join("ckpt")
+    }
+}
+
+#[tokio::test]
+async fn a_checkpoint_comes_back_whole_and_its_links_and_pipes_lead_nowhere() {
+    let grid = Grid::start().await;
+    let (content, deep) = (long(), format!("{0}/{0}", "n".repeat(200)));
+    grid.leave("ckpt/model", &content);
+    grid.leave(&format!("ckpt/{deep}"), "deep");
+    grid.leave("ckpt/empty", "");
+    grid.leave("secret", "secret");
+    symlink("../secret", grid.directory().join("ckpt/link")).unwrap();
+    mknodat(CWD, grid.directory().join("ckpt/pipe"), FileType::Fifo, Mode::RWXU, 0).unwrap();
+    grid.save(1).await.unwrap();
+    let folder = grid.restore(2).await;
+    assert!(fs::read(folder.join("model")).unwrap() == content);
+    assert_eq!([deep.as_str(), "empty"].map(|path| fs::read_to_string(folder.join(path)).unwrap()), ["deep", ""]);
+    assert_eq!(fs::read_link(folder.join("link")).unwrap(), Path::new("../secret"));
+    assert!(!folder.join("link").exists() && !folder.join("pipe").exists());
+
+    fs::remove_dir_all(grid.directory().join("ckpt")).unwrap();
+    symlink(".", grid.directory().join("ckpt")).unwrap();
+    assert!(grid.save(2).await.unwrap_err().detail.contains("a link"));
+}
+
+#[tokio::test]
+async fn a_zombie_neither_replaces_nor_deletes_the_checkpoint_of_its_successor() {
+    let grid = Grid::start().await;
+    for (attempt, step) in [(9, "first"), (10, "successor"), (9, "zombie")] {
+        grid.leave("ckpt/step", step);
+        grid.save(attempt).await.unwrap();
+    }
+    assert_eq!(fs::read_dir(grid.object(".grid/checkpoints/c/7/3")).unwrap().count(), 2);
+    assert_eq!(fs::read_to_string(grid.restore(11).await.join("step")).unwrap(), "successor");
+    grid.checkpoints(9).delete().await;
+    assert_eq!(fs::read_to_string(grid.restore(12).await.join("step")).unwrap(), "successor");
+    grid.checkpoints(12).delete().await;
+    assert_eq!(fs::read_dir(grid.restore(13).await).unwrap().count(), 0);
+}

@@ -1,0 +1,76 @@
+//! What crosses the wire, counted and disturbed by a relay in front of the endpoint.
+
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+
+use aws_sdk_s3::config::retry::RetryConfig;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
+
+use super::*;
+
+const SIZE: usize = 1 << 20;
+/// More than the heads of all responses of a test.
+const HEADS: usize = 64 << 10;
+const SLOW_DOWN: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
+
+/// A grid with the object `x` whose first connections are `refused`, and of which each other breaks after `most` bytes;
+/// and the count of bytes that came from S3. The SDK tries nothing again by itself.
+async fn relayed(refused: usize, most: u64) -> (Grid, Arc<AtomicUsize>) {
+    let mut grid = Grid::start().await;
+    grid.put("x", content());
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let config = client(&format!("http://{}", listener.local_addr().unwrap())).config().to_builder();
+    let client = Client::from_conf(config.retry_config(RetryConfig::disabled()).build());
+    grid.stage = Stage::open(Access::default(), client.into(), grid.root.path().join("cache")).unwrap();
+    let (address, count) = (grid.address, Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&count);
+    tokio::spawn(async move {
+        for number in 0.. {
+            let (mut asks, mut answers) = listener.accept().await.unwrap().0.into_split();
+            let (count, mut buffer) = (Arc::clone(&counted), vec![0; 64 << 10]);
+            if number < refused {
+                assert!(asks.read(&mut buffer).await.unwrap() > 0);
+                answers.write_all(SLOW_DOWN).await.unwrap();
+                continue;
+            }
+            let (from_s3, mut to_s3) = TcpStream::connect(address).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut asks, &mut to_s3).await });
+            tokio::spawn(async move {
+                let mut from_s3 = from_s3.take(most);
+                while let Ok(length @ 1..) = from_s3.read(&mut buffer).await {
+                    count.fetch_add(length, Relaxed);
+                    let _ = answers.write_all(&buffer[..length]).await;
+                }
+            });
+        }
+    });
+    (grid, count)
+}
+
+fn content() -> Vec<u8> {
+    (0..SIZE).map(|at| (at % 251) as u8).collect()
+}
+
+#[tokio::test]
+async fn a_shared_input_crosses_the_wire_once_and_is_read_only() {
+    let (mut grid, count) = relayed(0, u64::MAX).await;
+    let paths: Vec<String> = (0..20).map(|task| format!("{task}/x")).collect();
+    futures::future::try_join_all(paths.iter().map(|path| grid.bring("s3://dev/x", path))).await.unwrap();
+    let client = grid.stage.client().await.clone();
+    grid.stage = Stage::open(Access::default(), client.into(), grid.root.path().join("cache")).unwrap();
+    grid.bring("s3://dev/x", "after-a-restart").await.unwrap();
+    assert!((SIZE..SIZE + HEADS).contains(&count.load(Relaxed)), "{count:?}");
+    for path in ["19/x", "after-a-restart"].map(|path| grid.directory().join(path)) {
+        assert!(fs::read(&path).unwrap() == content() && path.metadata().unwrap().permissions().readonly());
+    }
+}
+
+#[tokio::test]
+async fn a_download_outlasts_slow_down_and_goes_on_where_it_broke() {
+    let (grid, count) = relayed(2, 400_000).await;
+    grid.bring("s3://dev/x", "x").await.unwrap();
+    assert!(fs::read(grid.directory().join("x")).unwrap() == content());
+    assert!(count.load(Relaxed) < SIZE + HEADS, "{count:?}");
+}
