@@ -14,6 +14,7 @@ pub mod login;
 pub mod logs;
 pub mod ls;
 pub mod man;
+pub mod notify;
 pub mod pool;
 pub mod queue;
 pub mod retry;

@@ -18,6 +18,7 @@ pub mod license;
 pub mod owner;
 pub mod plan;
 pub mod pool;
+pub mod progress;
 pub mod queue;
 pub mod report;
 pub mod review;

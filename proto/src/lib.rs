@@ -15,6 +15,7 @@ pub mod reserved;
 pub mod secrets;
 pub mod sizes;
 pub mod template;
+pub mod web;
 
 /// The public API.
 pub mod v1 {

@@ -39,6 +39,8 @@ pub(crate) const LOG_TIME_RULES: u32 = 3;
 pub const PROOF_RULES: u32 = 3;
 /// The first version in which only `{{name}}` stands for other braces than those that are written.
 pub(crate) const BRACES_RULES: u32 = 3;
+/// The first version that knows checkpoints and requeues.
+const REQUEUE_RULES: u32 = 6;
 /// The first version that knows who may do what.
 pub const ACCESS_RULES: u32 = 4;
 /// The first version that knows workers that serve one queue alone.
@@ -67,6 +69,11 @@ impl State {
 
     pub(crate) fn most_retries(&self) -> u32 {
         if self.rules >= RETRY_RULES { limits::RETRIES } else { limits::FORMER_RETRIES }
+    }
+
+    /// Whether jobs may have a checkpoint, or an exit code that requeues.
+    pub fn knows_requeues(&self) -> bool {
+        self.rules >= REQUEUE_RULES
     }
 
     pub(crate) fn bounds_ticks(&self) -> bool {

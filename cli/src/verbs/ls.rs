@@ -13,6 +13,7 @@ use crate::{
     globals::Format,
     grammar::{duration, pairs, words},
     output::Part,
+    reported,
     scope::Scope,
     view,
 };
@@ -89,6 +90,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
         let more = jobs.len() > shown;
         jobs.truncate(shown);
+        reported::fill(&grid, &mut jobs).await;
         let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
         if rows.is_empty() {
             let all = if args.all { "" } else { "; `millgrid ls --all` shows ended ones and everyone's" };

@@ -8,6 +8,7 @@ use crate::{
     grammar::selector::Selector,
     output::{self, Part},
     review,
+    reported,
     scope::{self, Scope},
     view::{self, job::Job, task::Task},
 };
@@ -64,7 +65,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             pages.await?;
             failed?;
         } else if selector.tasks.is_empty() {
-            let job = scope::job(&grid, id).await?;
+            let mut job = scope::job(&grid, id).await?;
+            reported::fill(&grid, std::slice::from_mut(&mut job)).await;
             let most = if format == Format::Json { usize::MAX } else { TABLE_ROWS };
             let tasks = if with_tasks { tasks(&grid, request, most).await? } else { Vec::new() };
             if by_line {
@@ -149,6 +151,9 @@ async fn screens(args: &Args, found: &[Found], grid: &client::Grid, scope: &Scop
             Found::Tasks(tasks) => match tasks.as_slice() {
                 [only] => {
                     scope.output.one(&Task::new(only, false), "", || view::task::screen(only))?;
+                    if let Some(words) = reported::of_task(grid, only).await {
+                        output::line(&format!("  progress  {words}"))?;
+                    }
                     if args.attempts {
                         output::line("")?;
                         table(tasks, true, scope)?;

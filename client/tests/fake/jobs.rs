@@ -112,6 +112,8 @@ impl JobService for Fake {
         remove_job(RemoveJobRequest) -> RemoveJobResponse,
         release_job(ReleaseJobRequest) -> Job,
         set_job(SetJobRequest) -> Job,
+        report_progress(ReportProgressRequest) -> ReportProgressResponse,
+        list_progress(ListProgressRequest) -> ListProgressResponse,
         explain_job(ExplainJobRequest) -> Explanation,
         get_history(GetHistoryRequest) -> History,
         set_history(SetHistoryRequest) -> History

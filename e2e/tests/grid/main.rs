@@ -8,6 +8,7 @@ mod bad_input;
 mod cancelling;
 mod changing;
 mod certificates;
+mod checkpoints;
 mod cluster;
 mod configuration;
 mod dependencies;

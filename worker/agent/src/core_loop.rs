@@ -1,6 +1,8 @@
 //! The loop around the core: hands it what happens, and carries out what it wants.
 
+mod checkpoints;
 mod contact;
+mod copies;
 mod input;
 mod keeping;
 mod work;
@@ -101,6 +103,7 @@ struct Agent {
     lingering: BTreeMap<Key, PathBuf>,
     /// Publications that are under way on the threads for staging.
     publishing: BTreeMap<Key, AbortHandle>,
+    copying: BTreeMap<Key, copies::Copying>,
     launcher: Launcher,
     /// None: tasks run as the worker.
     users: Option<Users>,
@@ -177,6 +180,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         works: Works::default(),
         lingering: BTreeMap::new(),
         publishing: BTreeMap::new(),
+        copying: BTreeMap::new(),
         core: Core::new(Settings {
             pool: config.pool.clone(),
             labels: config.labels.clone().into_iter().collect(),
@@ -223,6 +227,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
                 let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.step(Input::Staging { staging: agent.works.lasting() });
+                agent.begin_copies();
             }
         }
         agent.settle();
@@ -344,6 +349,8 @@ impl Agent {
                 self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key, immediately }));
             }
             Output::StageOut { key } => self.stage_out(key),
+            Output::SaveCheckpoint { key } => self.save_last_checkpoint(key),
+            Output::DeleteCheckpoints { key } => self.delete_checkpoints(key),
             Output::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),
             Output::BreakOff { key } => {
                 if let Some(working) = self.records.get_mut(&key).and_then(|record| record.working.take()) {
@@ -407,6 +414,7 @@ impl Agent {
         if let Some(uploads) = &self.uploads {
             uploads.hurry();
         }
+        self.hurry_saves();
         if self.done.is_none() {
             spot::remove_done(&self.config.state_dir);
             self.done = Some(false);

@@ -21,6 +21,7 @@ mod pythons;
 mod record;
 mod room;
 mod sandbox;
+mod saver;
 mod spools;
 mod spot;
 mod stage;

@@ -6,7 +6,10 @@
 //!
 //! *Invariant*: no file outside a task's directory is read or written on the word of a job or of a task.
 
+mod archive;
 mod cache;
+pub mod checkpoint;
+mod copies;
 mod download;
 mod failure;
 mod former;
@@ -18,8 +21,10 @@ mod object;
 mod output;
 mod place;
 mod publish;
+mod requests;
 mod select;
 mod upload;
+mod web;
 
 use std::{
     os::fd::AsRawFd,
@@ -46,6 +51,8 @@ const PART_LEN: u64 = 8 << 20;
 const MAX_TRANSFERS: usize = 8;
 /// Small requests under way at once, for each call.
 const MAX_REQUESTS: usize = 16;
+/// Requests of all tasks of the worker that wait for their answers at once; each has a connection.
+const WORKER_REQUESTS: usize = 64;
 /// How often the SDK tries a request in all.
 const SDK_ATTEMPTS: u32 = 4;
 /// Until the head of a response, once for each try.
@@ -65,7 +72,7 @@ pub struct Settings {
 /// An object, or all objects below a prefix, that a task finds in its directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedInput {
-    /// `s3://bucket/key`, or a prefix when it ends in `/`.
+    /// `s3://bucket/key`, a prefix when it ends in `/`, or a source of [`proto::web`].
     pub source: String,
     /// Relative to the task's directory; of a prefix, the folder.
     pub path: String,
@@ -110,6 +117,9 @@ struct Inner {
     cache: cache::Cache,
     cache_dir: PathBuf,
     transfers: Semaphore,
+    requests: Semaphore,
+    /// Apart from the others: a slow server of a stranger holds up nothing that comes from S3.
+    downloads: Semaphore,
 }
 
 impl Stage {
@@ -132,15 +142,26 @@ impl Stage {
 
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
-        let transfers = Semaphore::new(MAX_TRANSFERS);
-        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers }) })
+        let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
+        Ok(Stage {
+            inner: Arc::new(Inner {
+                access,
+                client,
+                cache,
+                cache_dir,
+                transfers,
+                requests,
+                downloads: Semaphore::new(MAX_REQUESTS),
+            }),
+        })
     }
 
     /// Stores a small object.
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = self.client().await.put_object().bucket(bucket).key(key).body(ByteStream::from(body));
-        request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let client = self.client().await;
+        let send = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone())).send();
+        self.ask(send).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.

@@ -84,7 +84,7 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
 
 #[test]
 fn what_cannot_be_meant_is_refused_here() {
-    let table: [(&[&str], &str); 33] = [
+    let table: [(&[&str], &str); 38] = [
         (&[], "no command"),
         (&["--"], "no command"),
         (&["--cpus", "0", "--", "x"], "--cpus"),
@@ -108,6 +108,11 @@ fn what_cannot_be_meant_is_refused_here() {
         (&["--in", "s3://b/k:x", "--in", "s3://b/l:x", "--", "x"], "--in"),
         (&["--chdir", "rel", "--", "x"], "--chdir"),
         (&["--at-most-once", "--retries", "1", "--", "x"], "--at-most-once"),
+        (&["--at-most-once", "--checkpoint", "c", "--", "x"], "--at-most-once"),
+        (&["--at-most-once", "--requeue-exit", "85", "--", "x"], "--at-most-once"),
+        (&["--checkpoint", "../c", "--", "x"], "--checkpoint"),
+        (&["--checkpoint", "c:5", "--", "x"], "--checkpoint"),
+        (&["--requeue-exit", "0", "--", "x"], "--requeue-exit"),
         (&["--mem-growth", "1.5", "--", "x"], "--mem-growth"),
         (&["--mem", "8G", "--mem-growth", "1.5..4G", "--", "x"], "--mem-growth"),
         (&["--retry-on", "bad_luck", "--", "x"], "--retry-on"),
