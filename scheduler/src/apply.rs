@@ -24,6 +24,7 @@ mod submit;
 mod timers;
 
 pub use anew::{Given, Interrupted};
+pub(crate) use retry::ordinals_in;
 pub use sessions::NAME_TAKEN;
 
 use std::collections::BTreeSet;
@@ -31,8 +32,8 @@ use std::collections::BTreeSet;
 use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command};
 
 use crate::{
-    Event, Outcome, Rejection, State,
-    job::Moment,
+    Event, OUTBOX_RULES, Outcome, Rejection, State,
+    job::{Moment, Span},
     rules::{
         ACCESS_RULES, HISTORY_RULES, LOG_TIME_RULES, MACHINE_RULES, OLDEST_RULES, POOL_RULES, QUOTA_RULES, SECRET_RULES,
     },
@@ -137,6 +138,7 @@ commands! {
     SetHistory (request)    since HISTORY_RULES: admit_history,      set_history;
     CutSegment              since HISTORY_RULES: admit_cut,          cut_segment;
     SettleSegments          since HISTORY_RULES: admit_settle,       settle_segments;
+    SetOutbox               since OUTBOX_RULES:  admit_always,       set_outbox;
     RaiseRules              since OLDEST_RULES:  admit_raise,        raise_rules;
     Tick                    since OLDEST_RULES:  admit_always,       tick;
     Mark                    since OLDEST_RULES:  admit_always,       mark;
@@ -214,6 +216,11 @@ impl<'s> Step<'s> {
             }
         }
         for (job, first, count) in merged {
+            if self.state.outbox.is_open()
+                && let Some(record) = self.state.jobs.get(job)
+            {
+                self.state.outbox.add_tasks(job, record, Span::run(first, first + count));
+            }
             self.events.push(Event::TasksChanged { job, tasks: OrdinalRange::run(first, count) });
         }
         self.events.extend(self.changed_jobs.into_iter().map(|job| Event::JobChanged { job }));
@@ -287,6 +294,7 @@ impl<'s> Step<'s> {
                 self.state.weigh_for_history(id);
             }
             if ends_now {
+                self.state.outbox.add_job(id);
                 self.tell_dependents(id);
             }
         }

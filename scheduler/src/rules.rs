@@ -23,6 +23,8 @@ pub const NEWEST_RULES: u32 = 6;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
+/// The first version with an outbox of ends.
+pub const OUTBOX_RULES: u32 = 6;
 /// The first version by which a session belongs to a machine, and a worker's own troubles are in the state.
 pub const MACHINE_RULES: u32 = 3;
 /// The first version in which tasks are cancelled and retried by ranges with steps.

@@ -16,6 +16,7 @@ use crate::{
     job::Jobs,
     licenses::Licenses,
     limits,
+    outbox::Outbox,
     pools::Pool,
     queue::{self, Queue},
     requests::Requests,
@@ -52,6 +53,7 @@ pub struct State {
     pub(crate) streams: Streams,
     pub(crate) blobs: Blobs,
     pub(crate) history: History,
+    pub(crate) outbox: Outbox,
     pub(crate) indexes: Indexes,
 }
 
@@ -79,6 +81,7 @@ impl State {
             streams: Streams::default(),
             blobs: Blobs::default(),
             history: History::default(),
+            outbox: Outbox::default(),
             indexes: Indexes::default(),
         }
     }

@@ -103,7 +103,7 @@ fn places(failed_only: bool) -> &'static [Place] {
     if failed_only { &[Place::Failed] } else { &Place::ENDS }
 }
 
-fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: Place) -> impl Iterator<Item = u32> + 'j {
+pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: Place) -> impl Iterator<Item = u32> + 'j {
     spans.iter().flat_map(move |span| {
         let mut at = span.first;
         std::iter::from_fn(move || {

@@ -102,6 +102,7 @@ impl Reader {
             }
             Piece::Segments(segments) => self.segments(segments),
             Piece::Gone(gone) => self.gone(gone),
+            Piece::Outbox(outbox) => self.state.outbox.read(outbox),
             Piece::Jobs(jobs) => self.jobs(jobs),
             Piece::Tasks(tasks) => self.tasks(tasks),
             Piece::End(end) => {

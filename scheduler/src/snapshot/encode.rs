@@ -31,6 +31,7 @@ impl State {
         let before = [Piece::Header(self.header())].into_iter();
         let before = before.chain(self.session_pieces()).chain(self.request_pieces()).chain(self.stream_pieces());
         let before = before.chain(self.blob_pieces()).chain(self.segment_pieces()).chain(self.gone_pieces());
+        let before = before.chain(self.outbox.pieces().map(Piece::Outbox));
         let jobs = self.jobs.by_shard().flat_map(|shard| {
             let pieces = job_pieces(&shard);
             pieces.into_iter().chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))

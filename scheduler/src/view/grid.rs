@@ -29,6 +29,10 @@ pub struct Backlog {
     pub leased_tasks: u64,
     /// Tasks whose outputs are being published.
     pub unpublished_outputs: u64,
+    /// Ends that wait in the outbox.
+    pub unsent_ends: u64,
+    /// Ends that found the outbox full, ever.
+    pub dropped_ends: u64,
 }
 
 impl State {
@@ -85,6 +89,8 @@ impl State {
             queued_tasks: loads().map(|load| load.queued).sum(),
             leased_tasks: loads().map(|load| load.running).sum(),
             unpublished_outputs: self.indexes.unpublished,
+            unsent_ends: self.outbox.waiting(),
+            dropped_ends: self.outbox.dropped(),
         }
     }
 

@@ -208,6 +208,10 @@ impl World {
                 keep_ms: line.get("keep").map(milliseconds),
                 keep_jobs: line.number("jobs"),
             }),
+            "outbox" => C::SetOutbox(proto::internal::SetOutbox {
+                open: line.flag("open"),
+                sent: line.number("sent").unwrap_or(0),
+            }),
             "cut" => C::CutSegment(CutSegment {}),
             "settle" => C::SettleSegments(SettleSegments { through: line.number("through").unwrap() as u32 }),
             "tick" => C::Tick(Tick {}),
@@ -489,6 +493,13 @@ impl World {
                 format!("{:?}", state.logs(job, ordinal.unwrap_or(0), attempt))
             }
             "outputs" => render::published(state.published(job, ordinal.unwrap_or(0))),
+            "unsent" => {
+                let ends = state.outbox().since(0).map(|(position, end)| match end.task {
+                    Some(task) => format!("{position}: task {}/{task}", end.job),
+                    None => format!("{position}: job {}", end.job),
+                });
+                format!("[{}]", ends.collect::<Vec<_>>().join(", "))
+            }
             "timer" => format!("{:?}", state.next_timer_ms()),
             verb => panic!("unknown verb: {verb}"),
         }
@@ -553,6 +564,7 @@ fn submission(text: &str) -> JobSubmission {
         resources: Some(resources(&line, 1)),
         is_array: line.get("array").is_some() || line.number("tasks").is_some_and(|tasks| tasks > 1),
         ranges,
+        labels: pairs(line.get("labels")),
         retries: small("retries"),
         retry_rules: line.get("retry-on").map_or_else(Vec::new, |rules| rules.split('+').map(rule).collect()),
         alternatives: line.get("alt").map_or_else(Vec::new, |alternatives| {
@@ -577,7 +589,6 @@ fn submission(text: &str) -> JobSubmission {
         blobs: line.get("blobs").map_or_else(Vec::new, |names| {
             names.split(',').map(|data| Bytes::copy_from_slice(blake3::hash(data.as_bytes()).as_bytes())).collect()
         }),
-        ..JobSubmission::default()
     }
 }
 
