@@ -9,6 +9,7 @@
 mod auto_scaling;
 mod cluster;
 mod document;
+mod event_bridge;
 mod grid;
 mod machine;
 mod network;
@@ -24,6 +25,7 @@ mod wait;
 pub use auto_scaling::{AutoScaling, Change};
 pub use cluster::{Cluster, Place};
 pub use document::{check_fields, text, whole};
+pub use event_bridge::{EventBridge, Received};
 pub use grid::{Grid, Options, Test};
 pub use machine::Machine;
 pub use network::Network;

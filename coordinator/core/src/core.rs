@@ -28,6 +28,7 @@ use crate::{
     logs::Logs,
     marks::Marks,
     observer::{Observer, Work},
+    outbox::Sent,
     paces::Paces,
     planning::Planning,
     pools::Pools,
@@ -60,6 +61,7 @@ pub struct Core {
     planning: Planning,
     marks: Marks,
     history: History,
+    sent: Sent,
     snapshots: Snapshots,
     tick_flying: bool,
     /// The last one was dropped: none before this local time.
@@ -113,6 +115,7 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::fire_timers,
     |core| core.marks.propose(&mut core.desk),
     |core| core.history.tend(&mut core.desk),
+    |core| core.sent.tend(&mut core.desk),
     Core::propose,
     Core::begin_round,
     |core| core.watches.feed(&mut core.desk, &mut core.history, &core.answers),
@@ -140,6 +143,7 @@ impl Core {
             planning: Planning::default(),
             marks: Marks::default(),
             history: History::default(),
+            sent: Sent::default(),
             snapshots: Snapshots::default(),
             tick_flying: false,
             tick_not_before_ms: 0,
@@ -227,6 +231,7 @@ impl Core {
             }
             Input::SnapshotWanted => self.snapshots.want(),
             Input::DiskLow(low) => self.desk.disk_is_low = low,
+            Input::EndsSent { position } => self.sent.advance(position),
             Input::Digested { index, digest, took_ms } => self.marks.digested(index, digest, took_ms),
             Input::SegmentsHeld { first, last } => {
                 if self.history.segments_held(first, last) {

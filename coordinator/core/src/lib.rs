@@ -23,6 +23,7 @@ mod logs;
 mod marks;
 mod observer;
 mod operations;
+mod outbox;
 mod paces;
 mod planning;
 mod pools;
@@ -103,6 +104,8 @@ pub enum Input {
     SnapshotWanted,
     /// Whether the disk of this coordinator is almost full: new jobs are refused while it leads.
     DiskLow(bool),
+    /// All ends of the outbox below this position were sent.
+    EndsSent { position: u64 },
     /// The digest that [`Output::Digest`] asked for, and how long it took.
     Digested { index: u64, digest: [u8; 32], took_ms: u64 },
     /// These segments of the history are on this coordinator's disk.

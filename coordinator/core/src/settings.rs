@@ -36,6 +36,8 @@ pub struct Settings {
     pub newest_rules: u32,
     /// Ended jobs that are due wait so long for company before they move to the history together.
     pub cut_pause_ms: u64,
+    /// Whether the surroundings send the ends in the outbox; a leader without it closes the outbox.
+    pub sends_ends: bool,
     /// Applied bytes between two snapshots.
     pub snapshot_bytes: u64,
     /// Applied commands between two snapshots, so that a restart is bounded.
@@ -61,6 +63,7 @@ impl Settings {
             failover_expiry_ms: 60_000,
             newest_rules: scheduler::NEWEST_RULES,
             cut_pause_ms: 60_000,
+            sends_ends: false,
             snapshot_bytes: 64 << 20,
             snapshot_commands: 500_000,
         }

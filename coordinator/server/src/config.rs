@@ -89,6 +89,10 @@ pub struct Config {
     /// Ended jobs that are to move to the history wait so long for company: few large segments are read sooner than many
     /// small ones.
     pub history_pause: Duration,
+    /// Where ends of jobs and tasks are sent as events; absent: nowhere.
+    pub event_bus: Option<EventBus>,
+    /// The URL to which they are sent as spans; absent: none.
+    pub trace_endpoint: Option<String>,
     /// The newest rules that this member follows. Older ones than this release knows keep the way back to the release
     /// before open: the grid stays at them as long as one member does.
     pub newest_rules: u32,
@@ -96,6 +100,24 @@ pub struct Config {
     pub log: String,
     /// How it is logged.
     pub log_format: LogFormat,
+}
+
+impl Config {
+    /// Whether ends of jobs and tasks are sent anywhere.
+    pub fn sends_ends(&self) -> bool {
+        self.event_bus.is_some() || self.trace_endpoint.is_some()
+    }
+}
+
+/// A bus of Amazon EventBridge.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EventBus {
+    /// Its ARN.
+    pub arn: String,
+    /// The region in the ARN.
+    pub region: String,
+    /// Where EventBridge is asked.
+    pub url: String,
 }
 
 /// How soon a silent leader is replaced.
@@ -170,6 +192,8 @@ impl fmt::Debug for Config {
             .field("snapshot_bytes", &self.snapshot_bytes)
             .field("log_entries_kept", &self.log_entries_kept)
             .field("history_pause", &self.history_pause)
+            .field("event_bus", &self.event_bus)
+            .field("trace_endpoint", &self.trace_endpoint)
             .field("newest_rules", &self.newest_rules)
             .field("log", &self.log)
             .field("log_format", &self.log_format)

@@ -3,13 +3,14 @@
 
 use std::{
     collections::VecDeque,
-    sync::{Condvar, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError},
     time::{Duration, Instant},
 };
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, call_request};
 use proto::v1::{MemberStatus, StreamJobsRequest, WorkerMessage, worker_message};
+use scheduler::{Archive, Segment, State};
 use tokio::sync::oneshot;
 
 /// Calls of clients that may wait, and their bytes.
@@ -20,6 +21,9 @@ const WORKER_MESSAGES: usize = 131_072;
 const WORKER_BYTES: usize = 128 << 20;
 /// Messages of the bounded lanes that one round of the core takes.
 const ROUND: usize = 4_096;
+
+/// Segments of the history, decoded; absent when no member that can be reached has one of them.
+pub type Archives = Option<Vec<Arc<Archive>>>;
 
 /// One thing for the core thread to do.
 pub enum Message {
@@ -33,6 +37,10 @@ pub enum Message {
     Stream { call: CallId, message: StreamJobsRequest },
     /// Waits for the digest after `digest_index` (0: the newest).
     MemberStatus { digest_index: u64, answer: oneshot::Sender<MemberStatus> },
+    /// Asks for a clone of the state.
+    State { answer: oneshot::Sender<State> },
+    /// Asks for segments of the history.
+    Archives { segments: Vec<(u32, Segment)>, answer: oneshot::Sender<Archives> },
 }
 
 /// Which lane a call's messages take; all take the same, so that they stay in order.
@@ -145,6 +153,24 @@ impl Inbox {
         let mut lanes = self.lanes();
         lanes.consensus.push_back(Message::MemberStatus { digest_index, answer });
         self.wake(lanes, None);
+    }
+
+    /// Asks for a clone of the state, as far as it is applied here.
+    pub fn ask_state(&self) -> oneshot::Receiver<State> {
+        self.ask(|answer| Message::State { answer })
+    }
+
+    /// Asks for segments of the history; the core's thread only passes the question on.
+    pub fn ask_archives(&self, segments: Vec<(u32, Segment)>) -> oneshot::Receiver<Archives> {
+        self.ask(|answer| Message::Archives { segments, answer })
+    }
+
+    fn ask<T>(&self, question: impl FnOnce(oneshot::Sender<T>) -> Message) -> oneshot::Receiver<T> {
+        let (answer, answered) = oneshot::channel();
+        let mut lanes = self.lanes();
+        lanes.consensus.push_back(question(answer));
+        self.wake(lanes, None);
+        answered
     }
 
     /// Adds a call or a worker's message of about so many bytes, if there is room.

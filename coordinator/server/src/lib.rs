@@ -15,6 +15,7 @@ pub mod anew;
 pub mod backups;
 pub mod config;
 pub mod ending;
+pub mod events;
 pub mod identity;
 pub mod issuing;
 pub mod member;

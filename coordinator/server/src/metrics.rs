@@ -64,6 +64,7 @@ const GAUGES: &[(&str, &str, Value)] = &[
     ("outputs_unpublished", "Tasks whose outputs are being published", |member| {
         member.figures().backlog.unpublished_outputs
     }),
+    ("events_unsent", "Ends of jobs and tasks that wait to be sent", |member| member.figures().backlog.unsent_ends),
     ("sessions", "Sessions of workers", |member| member.figures().sessions),
     ("sessions_attached", "Sessions whose worker is connected", |member| member.figures().attached_sessions),
     ("wall_clock_off_seconds", "By how much this machine's clock differs from that of the grid", |member| {
@@ -77,6 +78,7 @@ const COUNTERS: &[(&str, &str, Value)] = &[
     ("entries_proposed", "Entries proposed since the start", |member| member.figures().proposed_entries),
     ("commands_applied", "Commands applied since the start", |member| member.figures().applied_commands),
     ("commands_rejected", "Commands that the rules rejected", |member| member.figures().rejected_commands),
+    ("events_dropped", "Ends that found the outbox full", |member| member.figures().backlog.dropped_ends),
     ("read_rounds", "Rounds that confirmed leadership for reads", |member| member.figures().read_rounds),
     ("tasks_granted", "Tasks granted to workers by this leader", |member| member.figures().granted_tasks),
     ("wall_clock_jumps", "How often this machine's clock was set to another time", |member| {

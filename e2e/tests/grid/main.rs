@@ -11,6 +11,7 @@ mod dependencies;
 mod dev;
 mod disks;
 mod doctor;
+mod event_bridge;
 mod exit_codes;
 mod explaining;
 mod fleets;

@@ -6,7 +6,7 @@ use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 
 use super::{
-    Config, Election, Invalid, LogFormat,
+    Config, Election, EventBus, Invalid, LogFormat,
     keys::{AwsRole, Keys, LargestWorker},
     sources::missing,
 };
@@ -106,6 +106,8 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         },
         log_entries_kept: keys.log_entries_kept,
         history_pause: pause("history_pause", &keys.history_pause)?,
+        event_bus: event_bus(keys.event_bus, service("event_endpoint", keys.event_endpoint)?)?,
+        trace_endpoint: service("trace_endpoint", keys.trace_endpoint)?,
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
         log: match tracing_subscriber::EnvFilter::try_new(&keys.log) {
             Ok(_) => keys.log,
@@ -233,6 +235,31 @@ fn pause(field: &'static str, text: &str) -> Result<Duration, Invalid> {
     match humantime::parse_duration(text) {
         Ok(pause) if pause <= LONGEST_PAUSE => Ok(pause),
         _ => Err(word(field, text, "write a time of at most one day, e.g. `60s`")),
+    }
+}
+
+fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<EventBus>, Invalid> {
+    let Some(arn) = arn.filter(|arn| !arn.is_empty()) else {
+        return endpoint.map_or(Ok(None), |url| Err(word("event_endpoint", &url, "set `event_bus`, too")));
+    };
+    if let ["arn", _, "events", region, _, bus] = arn.split(':').collect::<Vec<_>>()[..]
+        && bus.strip_prefix("event-bus/").is_some_and(|name| (1..=256).contains(&name.len()))
+        && let Some(host) = storage::caller::host_of("events", region)
+    {
+        let url = endpoint.unwrap_or_else(|| format!("https://{host}/"));
+        return Ok(Some(EventBus { region: region.to_owned(), url, arn }));
+    }
+    Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
+}
+
+/// The URL of a service that [`fetch`] will agree to ask.
+fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, Invalid> {
+    let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
+    match fetch::Service::at(&url) {
+        Ok(_) => Ok(Some(url)),
+        Err(failure) => {
+            Err(Invalid::Value { field, problem: failure.to_string(), hint: "http:// is for this machine alone" })
+        }
     }
 }
 

@@ -178,6 +178,15 @@ pub(super) struct Keys {
     /// Ended jobs that are to move to the history wait so long for company.
     #[arg(long, value_name = "TIME", default_value = "60s")]
     pub history_pause: String,
+    /// The bus of Amazon EventBridge that gets an event when a job ends; the same on every coordinator.
+    #[arg(long, value_name = "ARN")]
+    pub event_bus: Option<String>,
+    /// URL of EventBridge, where it isn't the region's own: a VPC endpoint.
+    #[arg(long, value_name = "URL")]
+    pub event_endpoint: Option<String>,
+    /// The OpenTelemetry collector that gets a trace of each job, e.g. http://127.0.0.1:4318/v1/traces
+    #[arg(long, value_name = "URL")]
+    pub trace_endpoint: Option<String>,
     /// Stay at these rules, so that the release before can still take over [default: the newest].
     #[arg(long, value_name = "N")]
     pub newest_rules: Option<u32>,

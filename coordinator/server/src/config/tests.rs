@@ -69,6 +69,16 @@ fn the_history_has_a_pause_and_the_newest_rules_unless_something_else_is_said() 
 }
 
 #[test]
+fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
+    assert!(!check(GOOD, &[]).unwrap().sends_ends());
+    let config = check(GOOD, &["--event-bus", "arn:aws:events:eu-west-3:123456789012:event-bus/lab"]).unwrap();
+    assert_eq!(config.event_bus.unwrap().url, "https://events.eu-west-3.amazonaws.com/");
+    refused(GOOD, &["--event-bus", "default"], &["event_bus", "arn:aws:events:REGION"]);
+    refused(GOOD, &["--event-endpoint", "http://127.0.0.1:1"], &["set `event_bus`"]);
+    refused(GOOD, &["--trace-endpoint", "http://example.org/v1/traces"], &["trace_endpoint", "https://"]);
+}
+
+#[test]
 fn an_unknown_key_is_named_with_its_line() {
     refused(&GOOD.replace("ca =", "caa ="), &[], &["caa", "line 6"]);
     refused(&GOOD.replace("cpu_milli", "cpus"), &[], &["cpus", "line 12"]);

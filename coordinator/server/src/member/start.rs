@@ -110,6 +110,7 @@ pub(super) fn start(
     core_settings.snapshot_commands = config.snapshot_commands;
     core_settings.snapshot_bytes = config.snapshot_bytes;
     core_settings.newest_rules = config.newest_rules;
+    core_settings.sends_ends = config.sends_ends();
     core_settings.cut_pause_ms = config.history_pause.as_millis() as u64;
     core_settings.grid_prefix = config.grid_prefix.clone();
     core_settings.disk = format!("{} on `{}`", config.data_dir.display(), config.name);

@@ -203,6 +203,8 @@ impl Thread {
             Message::Worker { call, message } => core.step(Input::Worker { call, message }, now, wall),
             Message::Stream { call, message } => core.step(Input::Stream { call, message }, now, wall),
             Message::MemberStatus { digest_index, answer } => self.statuses.push((digest_index, answer)),
+            Message::State { answer } => drop(answer.send(core.state().clone())),
+            Message::Archives { segments, answer } => self.parts.history.read_for(answer, segments),
         }
     }
 

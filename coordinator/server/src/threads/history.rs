@@ -11,11 +11,12 @@ use std::{
 
 use bytes::Bytes;
 use scheduler::{Segment, Segments};
+use tokio::sync::oneshot;
 
 use crate::{
     ending::Ending,
     history::{Counts, Fetcher, Files},
-    inbox::Inbox,
+    inbox::{Archives, Inbox},
 };
 
 /// What the threads need.
@@ -66,7 +67,12 @@ impl History {
 
     /// Answers the core with the decoded segments.
     pub fn read(&self, ticket: u64, segments: Vec<(u32, Segment)>) {
-        let _ = self.reader.send(reading::Message::Read { ticket, segments });
+        let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Core(ticket), segments });
+    }
+
+    /// The same for another part of the process than the core.
+    pub fn read_for(&self, answer: oneshot::Sender<Archives>, segments: Vec<(u32, Segment)>) {
+        let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Other(answer), segments });
     }
 }
 

@@ -11,24 +11,36 @@ use std::{
 use bytes::Bytes;
 use coordinator_core::Input;
 use scheduler::{Archive, Segment};
+use tokio::sync::oneshot;
 use tracing::{error, warn};
 
 use super::{Parts, keeping};
-use crate::history::{Expected, Recent};
+use crate::{
+    history::{Expected, Recent},
+    inbox::Archives,
+};
 
 /// One thing for the thread to do.
 pub enum Message {
-    /// Read these and answer the core.
-    Read { ticket: u64, segments: Vec<(u32, Segment)> },
+    /// Read these and answer.
+    Read { asker: Asker, segments: Vec<(u32, Segment)> },
     /// What the other members gave of what was not here, in the order in which it is missing.
     Fetched { reading: Reading, fetched: Vec<Option<Bytes>> },
     /// End the thread.
     Stop,
 }
 
-/// One question of the core's.
+/// Who gets the answer.
+pub enum Asker {
+    /// The core, under this ticket.
+    Core(u64),
+    /// Another part of the process.
+    Other(oneshot::Sender<Archives>),
+}
+
+/// One question.
 pub struct Reading {
-    ticket: u64,
+    asker: Asker,
     segments: Vec<(u32, Expected)>,
     /// One for each segment, once it was found.
     found: Vec<Option<Arc<Archive>>>,
@@ -41,7 +53,7 @@ pub fn start(parts: Parts, keeper: Sender<keeping::Message>) -> std::io::Result<
     let handle = super::super::spawn("archives", move || {
         for message in inbox {
             match message {
-                Message::Read { ticket, segments } => thread.read(ticket, &segments),
+                Message::Read { asker, segments } => thread.read(asker, &segments),
                 Message::Fetched { reading, fetched } => thread.fetched(reading, fetched),
                 Message::Stop => return,
             }
@@ -59,10 +71,10 @@ struct Thread {
 }
 
 impl Thread {
-    fn read(&mut self, ticket: u64, segments: &[(u32, Segment)]) {
+    fn read(&mut self, asker: Asker, segments: &[(u32, Segment)]) {
         let segments: Vec<_> = segments.iter().map(|(number, segment)| (*number, Expected::from(segment))).collect();
         let found = segments.iter().map(|(number, expected)| self.find(*number, expected)).collect();
-        let reading = Reading { ticket, segments, found };
+        let reading = Reading { asker, segments, found };
         let missing = reading.missing();
         if missing.is_empty() {
             return self.answer(reading);
@@ -119,7 +131,10 @@ impl Thread {
 
     fn answer(&self, reading: Reading) {
         let archives = reading.found.into_iter().collect();
-        self.parts.core.push(Input::HistoryRead { ticket: reading.ticket, archives });
+        match reading.asker {
+            Asker::Core(ticket) => self.parts.core.push(Input::HistoryRead { ticket, archives }),
+            Asker::Other(answer) => drop(answer.send(archives)),
+        }
     }
 }
 

@@ -1,0 +1,33 @@
+//! The leader opens or closes the outbox as its settings say, and writes to the log how far its ends were sent.
+
+use proto::internal::{SetOutbox, command::Command};
+use scheduler::OUTBOX_RULES;
+
+use crate::{core::desk::Desk, proposals::Waiter};
+
+/// Between two proposals. A proposal that was lost is made again after it; a repeat changes nothing.
+const PAUSE_MS: u64 = 250;
+
+/// How far this coordinator has sent the outbox.
+#[derive(Debug, Default)]
+pub(crate) struct Sent {
+    position: u64,
+    not_before_ms: u64,
+}
+
+impl Sent {
+    /// All ends below this position were sent. That stays true in every later term.
+    pub(crate) fn advance(&mut self, position: u64) {
+        self.position = self.position.max(position);
+    }
+
+    /// Proposes what the replicated outbox doesn't know yet.
+    pub(crate) fn tend(&mut self, desk: &mut Desk) {
+        let (outbox, open) = (desk.state().outbox(), desk.settings().sends_ends);
+        let differs = outbox.is_open() != open || self.position > outbox.first();
+        if differs && desk.now_ms() >= self.not_before_ms && desk.state().rules_version() >= OUTBOX_RULES {
+            self.not_before_ms = desk.now_ms() + PAUSE_MS;
+            desk.propose_urgent(Command::SetOutbox(SetOutbox { open, sent: self.position }), Waiter::Nobody);
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! A stand-in for `PutEvents` of Amazon EventBridge, and for a collector of traces at the same address.
+
+use std::{
+    io::{BufRead, BufReader, Read, Write},
+    net::{TcpListener, TcpStream},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    thread,
+};
+
+use serde_json::{Value, json};
+
+/// What the service has seen, and how it answers.
+#[derive(Debug, Default)]
+pub struct Received {
+    /// Whether every request for events is refused. Otherwise every third entry is throttled.
+    pub down: bool,
+    /// Requests that were refused as a whole.
+    pub refused: usize,
+    /// The `detail` of each event that was taken.
+    pub events: Vec<Value>,
+    /// The spans that were posted to `/v1/traces`.
+    pub spans: Vec<Value>,
+    entries: usize,
+}
+
+/// The service, at an address of its own.
+#[derive(Debug)]
+pub struct EventBridge {
+    url: String,
+    received: Arc<Mutex<Received>>,
+}
+
+impl EventBridge {
+    /// The one bus that it has.
+    pub const BUS: &str = "arn:aws:events:eu-west-3:123456789012:event-bus/lab";
+
+    /// Serves until the test's process ends.
+    pub fn start() -> Self {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let received = Arc::new(Mutex::default());
+        let served = Arc::clone(&received);
+        thread::spawn(move || listener.incoming().flatten().for_each(|stream| serve(&stream, &served)));
+        Self { url, received }
+    }
+
+    /// Where it listens.
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Nothing is answered while this is held.
+    pub fn received(&self) -> MutexGuard<'_, Received> {
+        self.received.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Received {
+    fn answer(&mut self, head: &str, body: &Value) -> (u16, Value) {
+        if head.starts_with("POST /v1/traces ") {
+            self.spans.extend_from_slice(body["resourceSpans"][0]["scopeSpans"][0]["spans"].as_array().unwrap());
+            return (200, json!({}));
+        }
+        let entries = body["Entries"].as_array().unwrap();
+        assert!(head.contains("/eu-west-3/events/aws4_request") && head.contains("AWSEvents.PutEvents"), "{head}");
+        assert!((1..=10).contains(&entries.len()), "{body}");
+        if self.down {
+            self.refused += 1;
+            return (500, json!({"__type": "InternalException"}));
+        }
+        let receipts: Vec<Value> = entries.iter().map(|entry| self.take(entry)).collect();
+        (200, json!({"Entries": receipts}))
+    }
+
+    fn take(&mut self, entry: &Value) -> Value {
+        assert_eq!(entry["EventBusName"], EventBridge::BUS);
+        self.entries += 1;
+        if self.entries.is_multiple_of(3) {
+            return json!({"ErrorCode": "ThrottlingException", "ErrorMessage": "Rate exceeded"});
+        }
+        self.events.push(serde_json::from_str(entry["Detail"].as_str().unwrap()).unwrap());
+        json!({"EventId": self.entries.to_string()})
+    }
+}
+
+/// Answers one request, and hangs up.
+fn serve(stream: &TcpStream, received: &Mutex<Received>) {
+    let (mut reader, mut head) = (BufReader::new(stream), String::new());
+    while reader.read_line(&mut head).is_ok_and(|read| read > 2) {}
+    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
+    // A coordinator may be killed in the middle of a request.
+    let Ok(body) = serde_json::from_reader(reader.take(length.unwrap_or(0))) else { return };
+    let (status, answer) = received.lock().unwrap_or_else(PoisonError::into_inner).answer(&head, &body);
+    let text = answer.to_string();
+    let _ = write!(&*stream, "HTTP/1.1 {status} \r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len());
+}
