@@ -49,6 +49,13 @@ enum Command {
     },
     /// Try what comes from outside with random bytes: requests, ranges, placeholders, the keeper's messages
     Fuzz(fuzz::Options),
+    /// Check on a deployed grid what no emulator of AWS can; asks before it starts machines, for a few cents
+    #[command(disable_help_flag = true)]
+    AwsSmoke {
+        /// --name GRID, --pool POOL, --yes, --help
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Build two wheels: the Python package, and the programs for `pip install`
     Wheel {
         /// Where to put them
@@ -115,6 +122,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
             process::replace(simulate)
         }
         Command::Fuzz(options) => fuzz::run(&workspace, &interrupt, &options),
+        Command::AwsSmoke { arguments } => python::aws_smoke(&workspace, &interrupt, &arguments),
         Command::Wheel { into } => wheel::run(&workspace, &interrupt, &into),
         Command::Package { into } => package::run(&workspace, &interrupt, &into),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),

@@ -107,6 +107,17 @@ pub fn bench(workspace: &Workspace, interrupt: &Interrupt, name: &str, output: &
     process::replace(figures)
 }
 
+/// `cargo xtask aws-smoke`: `terraform/smoke.py`, with what it needs.
+pub fn aws_smoke(workspace: &Workspace, interrupt: &Interrupt, arguments: &[String]) -> anyhow::Result<ExitCode> {
+    let environment = Environment::open(&workspace.target.join("xtask/aws-smoke"), interrupt)?;
+    if !process::run(&mut environment.pip(["install", "boto3>=1.42"]), interrupt)? {
+        bail!("pip can't install boto3");
+    }
+    let mut smoke = environment.command([]);
+    smoke.arg(workspace.root.join("terraform/smoke.py")).args(arguments);
+    process::replace(smoke)
+}
+
 /// Where a program is.
 pub fn on_path(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH")?;
