@@ -24,10 +24,11 @@ else:
 AUTHORITY = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 # EC2's own bound of user data.
 MOST_BYTES = 16 << 10
+BUS = "arn:aws:events:eu-central-1:123456789012:event-bus/default"
 # What each asks for, beside image and authority.
 GRIDS: dict[str, dict[str, Any]] = {
     ".": {"region": "eu-central-1"},
-    "examples/production": {"emails": ["ops@example.org"]},
+    "examples/production": {"emails": ["ops@example.org"], "event_bus_arn": BUS},
     "examples/several-pools": {"image_arm64": "ami-0123456789abcdef1"},
 }
 # These have little that the others haven't: a plan is enough.
@@ -105,6 +106,14 @@ def test_machines_are_told_what_they_understand(grid: Grid) -> None:
         named = {Path(value).name for value in told["config"].values() if str(value).startswith("/etc/millgrid/")}
         assert named <= {*told["files"], *told.get("secrets", {})}, "each file that is named is written"
     assert roles.count("coordinator") == 3 and "worker" in roles
+
+
+@pytest.mark.parametrize("name, count", [(".", 0), ("examples/production", 3)])
+def test_coordinators_send_events_where_a_bus_is_named(grids: dict[str, Grid], name: str, count: int) -> None:
+    assert [told["config"].get("event_bus") for told in grids[name].told()].count(BUS) == count
+    policies = [json.loads(one["policy"])["Statement"] for one in grids[name].resources("aws_iam_role_policy")]
+    rights = [one["Resource"] for policy in policies for one in policy if "events:PutEvents" in one["Action"]]
+    assert rights == [[BUS]] * count
 
 
 def test_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:

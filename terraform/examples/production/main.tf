@@ -23,6 +23,12 @@ variable "emails" {
   description = "Who is written to when something is wrong."
 }
 
+variable "event_bus_arn" {
+  type        = string
+  default     = null
+  description = "The bus of EventBridge that gets the ends of jobs."
+}
+
 module "grid" {
   source = "../../modules/grid"
 
@@ -33,6 +39,7 @@ module "grid" {
   client_cidrs        = ["10.0.0.0/12"]
   shared_files        = {}
   emails              = var.emails
+  event_bus_arn       = var.event_bus_arn
   watchmen            = { guard_duty = true, config = true, security_hub = true }
   keep_data           = true
   deletion_protection = true

@@ -72,6 +72,7 @@ module "iam" {
   slots                = keys(local.slots)
   bucket_arn           = module.storage.bucket_arn
   kms_key_arn          = module.storage.kms_key_arn
+  event_bus_arn        = var.event_bus_arn
   permissions_boundary = var.permissions_boundary
   pools = {
     for name, pool in var.pools : name => {
@@ -102,7 +103,7 @@ module "coordinators" {
   domain        = local.domain
   grid_prefix   = "s3://${module.storage.bucket}/grid/"
   worker_roles  = module.iam.worker_roles
-  config        = var.coordinators.config
+  config        = merge(var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn }, var.coordinators.config)
   files         = local.logging["coordinators"]
   client_cidrs  = local.client_cidrs
   metrics_cidrs = var.coordinators.metrics_cidrs

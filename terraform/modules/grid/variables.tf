@@ -117,6 +117,17 @@ variable "shared_files" {
   description = "A file system that all workers see, and where; null: none."
 }
 
+variable "event_bus_arn" {
+  type        = string
+  default     = null
+  description = "The bus of EventBridge that gets an event when a job ends (docs/events.md); null: none."
+
+  validation {
+    condition     = var.event_bus_arn == null || can(regex("^arn:[a-z-]+:events:[a-z0-9-]+:[0-9]{12}:event-bus/[A-Za-z0-9._/-]+$", var.event_bus_arn))
+    error_message = "Write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME."
+  }
+}
+
 variable "emails" {
   type        = set(string)
   default     = []

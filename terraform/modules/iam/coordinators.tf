@@ -87,6 +87,22 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
+  dynamic "statement" {
+    for_each = var.event_bus_arn[*]
+
+    content {
+      sid       = "Events"
+      actions   = ["events:PutEvents"]
+      resources = [statement.value]
+
+      condition {
+        test     = "ForAllValues:StringEquals"
+        variable = "events:source"
+        values   = ["millgrid"]
+      }
+    }
+  }
+
   statement {
     sid       = "OwnHooks"
     actions   = ["autoscaling:CompleteLifecycleAction", "autoscaling:RecordLifecycleActionHeartbeat"]

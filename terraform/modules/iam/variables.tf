@@ -18,6 +18,12 @@ variable "kms_key_arn" {
   description = "By which the bucket is encrypted."
 }
 
+variable "event_bus_arn" {
+  type        = string
+  default     = null
+  description = "The bus of EventBridge to which coordinators may send events; null: none."
+}
+
 variable "pools" {
   type = map(object({
     read         = optional(list(string), [])
