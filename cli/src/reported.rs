@@ -1,7 +1,7 @@
 //! What running tasks have reported by `progress` and `notify`, for the verbs that show it. It is an extra: where the leader
 //! doesn't tell it in time, they go on without.
 
-use std::{convert::Infallible, future::pending, time::Duration};
+use std::{convert::Infallible, future::pending, io::Write, time::Duration};
 
 use proto::v1::{Job, ListProgressRequest, Progress, Task};
 use tokio::time::{sleep, timeout};
@@ -49,7 +49,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
         for one in now.iter().filter(|one| !before.contains(*one)) {
             if progress::has_terminal() {
                 // The line takes the place of the bar, which is drawn below it at its next change.
-                eprint!("\r\x1b[2K");
+                let _ = std::io::stderr().write_all(b"\r\x1b[2K");
             }
             scope.note(&format!("job {}: {}", one.job_id, view::progress::Progress::from(one).words()));
         }

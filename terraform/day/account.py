@@ -38,10 +38,11 @@ class Account:
         self.endpoints = Endpoints(self.groups, hardware.gateway, self.bucket, home)
         interfaces = {slot: plan.one("network_interface", tags={"Name": f"lab-{slot}"}) for slot in SLOTS}
         slots = {f"{slot}.lab.internal": self.groups.slot_address(one) for slot, one in interfaces.items()}
-        addresses = {"grid.lab.internal": hardware.gateway, **slots}
+        front = hardware.add_address(plan.one("subnet", id=plan.one("lb")["subnets"][0])["cidr_block"])
+        addresses = {"grid.lab.internal": front, **slots}
         names = {record["name"]: addresses[record["name"]] for record in plan.all("route53_record")}
         hardware.bake(options.programs, names | self.endpoints.names, home / "aws-ca.pem")
-        self.balancer = Balancer(hardware.gateway, plan.one("lb_target_group"), list(slots.values()))
+        self.balancer = Balancer(front, plan.one("lb_target_group"), list(slots.values()))
 
         self.s3, self.ec2, self.auto_scaling = (boto3.client(name) for name in ["s3", "ec2", "autoscaling"])
         self.s3.create_bucket(Bucket=self.bucket, CreateBucketConfiguration={"LocationConstraint": REGION})

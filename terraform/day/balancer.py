@@ -22,7 +22,7 @@ class Balancer:
     """Passes each connection to a healthy target; to any target when none is healthy, as AWS's does."""
 
     def __init__(self, address: str, group: Resource, targets: list[str]) -> None:
-        self._group, self._check = group, group["health_check"][0]
+        self._address, self._group, self._check = address, group, group["health_check"][0]
         self._healthy = dict.fromkeys(targets, False)
         self._contrary = dict.fromkeys(targets, 0)
         listener = socket.create_server((address, group["port"]))
@@ -34,7 +34,7 @@ class Balancer:
         return sum(self._healthy.values())
 
     def _connect(self, target: str, port: int, caller: tuple[str, int] | None) -> socket.socket:
-        connection = socket.create_connection((target, port), timeout=5)
+        connection = socket.create_connection((target, port), timeout=5, source_address=(self._address, 0))
         # AWS sends the header with health checks, too.
         if self._group["proxy_protocol_v2"]:
             source, source_port = caller or connection.getsockname()

@@ -36,6 +36,12 @@ class Hardware:
         self.image = self.memory / "image"
         self._disks: dict[str, int] = {}
 
+    def add_address(self, subnet: str) -> str:
+        """Gives this process an address in a subnet."""
+        address = str(ipaddress.ip_network(subnet)[4])
+        run("ip", "address", "add", address, "dev", "vpc")
+        return address
+
     def bake(self, programs: Path, names: dict[str, str], authority: Path) -> None:
         """Makes the image of `packer/`'s files. `names` resolve in it and here; it trusts `authority` for AWS."""
         shutil.copytree(HERE.parents[1] / "packer/files", self.image)

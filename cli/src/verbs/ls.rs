@@ -116,9 +116,11 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         return Ok(0);
     }
     let mut part = Part::new(scope.output);
-    let mut pages = pages(grid, request, limit.unwrap_or(usize::MAX));
+    let mut pages = pages(grid.clone(), request, limit.unwrap_or(usize::MAX));
     while let Some(jobs) = pages.recv().await {
-        part.add(&jobs?.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
+        let mut jobs = jobs?;
+        reported::fill(&grid, &mut jobs).await;
+        part.add(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
     }
     part.end()?;
     Ok(0)

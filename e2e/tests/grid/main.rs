@@ -16,6 +16,7 @@ mod dev;
 mod disks;
 mod doctor;
 mod examples;
+mod event_bridge;
 mod exit_codes;
 mod explaining;
 mod fleets;

@@ -82,6 +82,7 @@ module "iam" {
   slots                = keys(local.slots)
   bucket_arn           = module.storage.bucket_arn
   kms_key_arn          = module.storage.kms_key_arn
+  event_bus_arn        = var.event_bus_arn
   permissions_boundary = var.permissions_boundary
   pools = {
     for name, pool in var.pools : name => {
@@ -112,7 +113,7 @@ module "coordinators" {
   domain        = local.domain
   grid_prefix   = "s3://${module.storage.bucket}/grid/"
   worker_roles  = module.iam.worker_roles
-  config        = var.coordinators.config
+  config        = merge(var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn }, var.coordinators.config)
   files         = local.logging["coordinators"]
   client_cidrs  = local.client_cidrs
   proxy_cidrs   = [for zone in local.zones : local.load_balancer_subnets[zone].cidr_block]
