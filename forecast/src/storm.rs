@@ -50,6 +50,7 @@ pub fn storm(seed: u64) -> Storm {
         max: 1 + chance.below(12) as u32,
         idle_ms: chance.below(10) * MINUTE_MS,
         boot_ms: (1 + chance.below(180)) * 1_000,
+        backlog_ms: if seed % 5 == 4 { 10 * MINUTE_MS } else { 0 },
         machine: Capacity { cpu_milli: 4_000, memory_mib: 16_384, ..Capacity::default() },
         spot_loss: 0.3 * chance.share(),
         seed,
@@ -91,7 +92,7 @@ fn weather(world: &mut World) -> Result<(), Stuck> {
         world.advance()?;
     }
     let end_ms = world.now_ms + HOUR_MS;
-    while world.now_ms < end_ms && !world.machines.is_empty() {
+    while world.now_ms < end_ms {
         world.advance()?;
     }
     Ok(())

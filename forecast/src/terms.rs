@@ -13,6 +13,8 @@ pub struct Terms {
     pub idle_ms: u64,
     /// How long one takes to start.
     pub boot_ms: u64,
+    /// Work that may be queued for each machine before the pool starts another one.
+    pub backlog_ms: u64,
     /// What each has. Without memory, none is reserved.
     pub machine: Capacity,
     /// Which share of the machines is taken back within an hour, 0 to below 1.

@@ -8,7 +8,7 @@ mod talk;
 
 use std::collections::BTreeMap;
 
-use coordinator_core::{CallId, FleetDone, FleetOrder, Input};
+use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 use proto::internal::call_request::Request;
 use proto::v1::{
     Cause, CreateQueueRequest, IndexRange, JobSpec, Placement, PoolSettings, QueueSettings, Resources, SetPoolRequest,
@@ -84,8 +84,20 @@ pub(crate) enum Event {
     Minute,
     /// Another leader takes over.
     Elect,
+    /// The leader of this term is lost, unless it was already.
+    Depose(u64),
     /// Several machines are gone at once, without a word.
     Storm,
+}
+
+impl Event {
+    /// Whether it comes by the clock, so that it is no reason to ask the core more often.
+    fn is_routine(&self) -> bool {
+        match self {
+            Self::Carry(order, _) | Self::Done(FleetDone { order, .. }, _) => order.task == FleetTask::List,
+            _ => matches!(self, Self::Renew | Self::Minute),
+        }
+    }
 }
 
 /// The grid and all around it.
@@ -116,6 +128,8 @@ pub(crate) struct World<'t> {
     asked: BTreeMap<CallId, Option<usize>>,
     unsubmitted: usize,
     progress_ms: u64,
+    /// The longest run time in the trace.
+    longest_ms: u64,
     pub outcome: Outcome,
     refused: Option<String>,
 }
@@ -150,6 +164,7 @@ impl<'t> World<'t> {
             asked: BTreeMap::new(),
             unsubmitted: trace.jobs().len(),
             progress_ms: BEGIN_MS,
+            longest_ms: trace.jobs().iter().map(|job| job.run_ms).max().unwrap_or_default(),
             outcome: Outcome::default(),
             refused: None,
         };
@@ -183,7 +198,7 @@ impl<'t> World<'t> {
     }
 
     fn make_pool(&mut self) {
-        let Terms { min, max, idle_ms, boot_ms, machine, .. } = *self.terms;
+        let Terms { min, max, idle_ms, boot_ms, backlog_ms, machine, .. } = *self.terms;
         let span = |ms: u64| {
             let (seconds, nanos) = ((ms / 1_000) as i64, (ms % 1_000) as i32 * 1_000_000);
             Some(prost_types::Duration { seconds, nanos })
@@ -195,7 +210,8 @@ impl<'t> World<'t> {
             boot: span(boot_ms),
             machine: Some(machine),
             groups: self.faults.group().into_iter().collect(),
-            prices: Vec::new(),
+            backlog: span(backlog_ms),
+            ..PoolSettings::default()
         };
         let (name, settings) = (POOL.to_owned(), Some(settings));
         self.ask(Request::SetPool(SetPoolRequest { name, settings, create: true, ..SetPoolRequest::default() }), None);
@@ -235,7 +251,7 @@ impl<'t> World<'t> {
         self.leader.set_time(self.now_ms);
         let mut has_happened = false;
         while let Some(event) = self.due() {
-            has_happened |= !matches!(event, Event::Renew | Event::Minute);
+            has_happened |= !event.is_routine();
             self.happen(event);
         }
         self.settle();
@@ -246,9 +262,10 @@ impl<'t> World<'t> {
             return Err(Stuck::Refused(why));
         }
         let is_idle = backlog.queued_tasks > 0 && backlog.leased_tasks == 0;
-        if is_idle && self.now_ms > self.progress_ms + PATIENCE_MS {
+        let patience_ms = PATIENCE_MS + if is_idle { 0 } else { self.longest_ms };
+        if backlog.unended_jobs > 0 && self.now_ms > self.progress_ms + patience_ms {
             let since_seconds = (self.progress_ms - BEGIN_MS) / 1_000;
-            return Err(Stuck::Waiting { waiting: backlog.queued_tasks, since_seconds });
+            return Err(Stuck::Waiting { waiting: backlog.queued_tasks + backlog.leased_tasks, since_seconds });
         }
         Ok(())
     }
@@ -289,6 +306,8 @@ impl<'t> World<'t> {
             Event::Done(..) => {}
             Event::Minute => self.track(),
             Event::Elect => self.elect(),
+            Event::Depose(term) if term == self.leader.term() => self.elect(),
+            Event::Depose(_) => {}
             Event::Storm => self.storm(),
         }
     }

@@ -13,6 +13,7 @@ fn terms() -> Terms {
         max: 10,
         idle_ms: 300_000,
         boot_ms: 60_000,
+        backlog_ms: 0,
         machine: Capacity { cpu_milli: 2_000, memory_mib: 4_096, ..Capacity::default() },
         spot_loss: 0.0,
         seed: 7,
@@ -91,6 +92,24 @@ fn a_task_that_fits_no_machine_is_left_out() {
 
 #[test]
 fn on_bad_days_nothing_is_killed_left_over_or_forgotten() {
-    let broken: Vec<_> = (0..10).map(|seed| (seed, storm(seed))).filter(|(_, day)| !day.is_weathered()).collect();
+    // On day 36 elections once multiplied; on days 61 and 69 each of them began the idle time anew.
+    let broken: Vec<_> =
+        (0..10).chain([36, 61, 69]).map(|seed| (seed, storm(seed))).filter(|(_, day)| !day.is_weathered()).collect();
     assert!(broken.is_empty(), "{broken:?}");
+}
+
+#[test]
+fn a_backlog_saves_machines_but_no_task_waits_for_ever() {
+    let patient = |rows| play(&trace(rows), &Terms { backlog_ms: 1_200_000, ..terms() }, Policy::Pool).unwrap();
+    let burst = "0,16,1,0,600\n";
+    assert_eq!((played(burst, Policy::Pool).machines, patient(burst).machines), (8, 4));
+    // The only machine is busy for a day.
+    let waits_ms = patient("0,1,2,0,86400\n100,1,1,0,10\n").waits_ms;
+    assert!(waits_ms[0] < 61_500 && (7_200_000..7_300_000).contains(&waits_ms[1]), "{waits_ms:?}");
+}
+
+#[test]
+fn a_trickle_of_short_tasks_keeps_one_machine() {
+    let rows: String = (0..50).map(|number| format!("{},1,1,0,20\n", number * 40)).collect();
+    assert_eq!(played(&rows, Policy::Pool).machines, 1);
 }

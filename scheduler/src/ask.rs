@@ -30,7 +30,7 @@ pub(crate) struct Constraint {
 }
 
 /// The label by which a pool is asked for.
-const POOL: &str = "pool";
+pub(crate) const POOL: &str = "pool";
 
 impl Ask {
     /// What a task needs by default.
@@ -47,6 +47,11 @@ impl Ask {
     /// The first constraint that a worker doesn't meet.
     pub fn unmet(&self, about: &About) -> Option<&Constraint> {
         self.constraints.iter().find(|one| !one.preferred && !one.holds(about))
+    }
+
+    /// What a task takes of this worker when it is empty; `None` if it can't run there.
+    pub fn shape_on(&self, about: &About) -> Option<&Shape> {
+        self.shapes.iter().find(|shape| shape.fits(&about.capacity)).filter(|_| self.unmet(about).is_none())
     }
 
     /// How many of its preferences a worker meets.

@@ -47,7 +47,7 @@ pub use history::{Archive, Detail, Segment, Segments};
 pub use job::Gone;
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};
-pub use plan::{Cursor, Plan, plan, plan_with};
+pub use plan::{Cursor, Demand, Plan, plan, plan_with};
 pub use pools::{GroupTerms, MachineView, PoolTerms};
 pub use rejection::{Code, Rejection};
 pub use requests::Note;

@@ -26,6 +26,7 @@ use proto::{
 };
 
 pub(crate) use self::lanes::rank_of;
+pub use self::machines::Demand;
 use self::{
     lanes::{Head, Lane},
     spread::Spread,
@@ -118,6 +119,8 @@ struct Planner<'s> {
     /// What is asked for so that nothing which waits could slip past it.
     unpassable: BTreeSet<&'s Ask>,
     reservations: Vec<Reserved>,
+    /// Whether room was kept on any worker; until then no job has to look for it.
+    keeps_room: bool,
     steps: usize,
     tasks: usize,
     grants: Vec<GrantRun>,
@@ -154,14 +157,15 @@ impl<'s> Planner<'s> {
             spreads: BTreeMap::new(),
             unpassable: BTreeSet::new(),
             reservations: Vec::new(),
+            keeps_room: false,
             steps: budget,
             tasks: limits::GRANTS_IN_AN_ENTRY,
             grants: Vec::new(),
         }
     }
 
-    fn add_workers(&mut self, joining: &'s [About]) {
-        for (about, session) in joining.iter().zip(self.state.next_session()..) {
+    fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s About>) {
+        for (about, session) in joining.into_iter().zip(self.state.next_session()..) {
             self.capacity.add(&about.capacity);
             let elastic = self.state.pools.contains_key(&*about.pool);
             self.workers.push(Worker { elastic, ..Worker::new(session, about) });
@@ -274,7 +278,7 @@ impl<'s> Planner<'s> {
 
     /// Finds room for `wanted` tasks of a head; for how many there was.
     fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
-        let mut granted = u64::from(wanted > 0 && self.use_reservation(head));
+        let mut granted = u64::from(wanted > 0 && self.keeps_room && self.use_reservation(head));
         for alternative in 0..head.bucket.ask.shapes.len() {
             let shape = head.bucket.ask.shapes[alternative];
             let key = (&*head.bucket.queue, &*head.bucket.ask, alternative);

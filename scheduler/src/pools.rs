@@ -5,15 +5,15 @@
 //! is *retired*. That isn't undone, and only then may it be stopped. Which worker is on which machine is said by the worker
 //! itself (its name, or the label `machine`), or, for machines of an Auto Scaling group, by the fleet that started it.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::OrdMap;
 use proto::{
-    internal::{SetPool, state_header},
+    internal::{OpenSession, SetPool, state_header},
     v1::{MachineGroup, MachinePrice},
 };
 
-use crate::{State, limits, queue::take, session::About, shape::Shape};
+use crate::{State, limits, queue::take, rules::POOL_LABEL_RULES, session::About, shape::Shape};
 
 mod views;
 
@@ -38,11 +38,19 @@ pub(crate) struct Pool {
     pub max: u32,
     pub idle_ms: u64,
     pub boot_ms: u64,
+    pub backlog_ms: u64,
+    /// A scaling policy of AWS starts the machines.
+    pub metrics: bool,
+    /// Workers get these when they join.
+    pub labels: Arc<BTreeMap<String, String>>,
     /// Never empty, and in the order in which they are tried.
     pub groups: Vec<Group>,
     /// By type: what a machine costs in an hour, in millionths.
     pub prices: OrdMap<Arc<str>, u64>,
     pub machines: OrdMap<Arc<str>, Machine>,
+    /// By machine: log time of its stop. A start that was still under way may have brought the machine back, so it is stopped
+    /// once more later. Machines of groups aren't here: the group's list shows them.
+    pub stopped: OrdMap<Arc<str>, u64>,
 }
 
 /// Machines that have the same.
@@ -53,6 +61,8 @@ pub(crate) struct Group {
     pub machine: Option<Shape>,
     /// That of the last machine which joined.
     pub instance_type: Arc<str>,
+    /// The labels of that machine's worker, without [`VARYING_LABELS`].
+    pub labels: Arc<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -69,7 +79,9 @@ pub(crate) struct Machine {
 }
 
 /// Of a worker: the machine that it is on, where its name isn't that.
-const MACHINE_LABEL: &str = "machine";
+pub(crate) const MACHINE_LABEL: &str = "machine";
+/// Labels of a worker that say nothing about the next machine of its group.
+const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, "zone"];
 /// Of a worker: the type of its machine.
 pub(crate) const TYPE_LABEL: &str = "instance_type";
 
@@ -106,9 +118,13 @@ impl Pool {
             max: 0,
             idle_ms: IDLE_MS,
             boot_ms: BOOT_MS,
+            backlog_ms: 0,
+            metrics: false,
+            labels: Arc::default(),
             groups: vec![Group::default()],
             prices: OrdMap::new(),
             machines: OrdMap::new(),
+            stopped: OrdMap::new(),
         }
     }
 
@@ -117,6 +133,17 @@ impl Pool {
         take(&mut self.max, set.max);
         take(&mut self.idle_ms, set.idle_ms);
         take(&mut self.boot_ms, set.boot_ms);
+        take(&mut self.backlog_ms, set.backlog_ms);
+        take(&mut self.metrics, set.metrics);
+        for (name, value) in &set.labels {
+            let labels = Arc::make_mut(&mut self.labels);
+            if value.is_empty() {
+                labels.remove(name)
+            } else {
+                labels.insert(name.clone(), value.clone())
+            };
+            self.groups.iter_mut().for_each(|group| _ = Arc::make_mut(&mut group.labels).remove(name));
+        }
         if !set.groups.is_empty() {
             let group = |name: &String| {
                 let known = self.group(name).cloned();
@@ -134,9 +161,12 @@ impl Pool {
         self.groups.iter().find(|group| &*group.name == name)
     }
 
-    /// What a machine has, or may have.
-    pub fn shape_of(&self, machine: &Machine) -> Shape {
-        self.group(&machine.group).map_or(LARGEST, Group::shape)
+    /// The worker that the next machine of a group is expected to have; `name` is the pool's.
+    pub fn next_worker(&self, name: &str, group: &Group) -> About {
+        let mut labels = (*group.labels).clone();
+        labels.extend((*self.labels).clone());
+        let capacity = Some(group.shape().into());
+        About { labels, ..About::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0) }
     }
 
     /// Machines that are to stay.
@@ -156,7 +186,7 @@ impl Pool {
     }
 
     /// The worker of a machine has joined: what it has is what the next ones of its group will have, and so is how long it took.
-    pub fn learn(&mut self, name: &str, about: &About, now_ms: u64) {
+    pub fn learn(&mut self, name: &str, about: &About, now_ms: u64, rules: u32) {
         let Some(machine) = self.machines.get_mut(name).filter(|machine| !machine.joined) else { return };
         machine.joined = true;
         let took_ms = now_ms.saturating_sub(machine.since_ms);
@@ -167,6 +197,11 @@ impl Pool {
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
             group.machine = Some(about.capacity);
             group.instance_type = about.labels.get(TYPE_LABEL).map(|name| name.as_str().into()).unwrap_or_default();
+            if rules >= POOL_LABEL_RULES {
+                let mut labels = about.labels.clone();
+                labels.retain(|name, _| !VARYING_LABELS.contains(&name.as_str()));
+                group.labels = Arc::new(labels);
+            }
         }
     }
 }
@@ -189,6 +224,7 @@ fn group(group: &Group) -> MachineGroup {
         name: group.name.to_string(),
         machine: group.machine.map(Into::into),
         instance_type: group.instance_type.to_string(),
+        labels: (*group.labels).clone(),
     }
 }
 
@@ -215,6 +251,10 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         max: pool.max,
         idle_ms: pool.idle_ms,
         boot_ms: pool.boot_ms,
+        backlog_ms: pool.backlog_ms,
+        metrics: pool.metrics,
+        labels: (*pool.labels).clone(),
+        stopped: pool.stopped.iter().map(|(name, at_ms)| (name.to_string(), *at_ms)).collect(),
         groups: pool.groups.iter().map(group).collect(),
         machines: pool.machines.iter().map(machine).collect(),
         prices: pool.prices.iter().map(price).collect(),
@@ -226,6 +266,7 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         name: one.name.into(),
         machine: one.machine.as_ref().map(Shape::from),
         instance_type: one.instance_type.into(),
+        labels: Arc::new(one.labels),
     };
     let machine = |one: state_header::Machine| {
         let worker = (!one.worker.is_empty()).then(|| one.worker.into());
@@ -237,6 +278,10 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         max: written.max,
         idle_ms: written.idle_ms,
         boot_ms: written.boot_ms,
+        backlog_ms: written.backlog_ms,
+        metrics: written.metrics,
+        labels: Arc::new(written.labels),
+        stopped: written.stopped.into_iter().map(|(name, at_ms)| (Arc::<str>::from(name), at_ms)).collect(),
         groups: written.groups.into_iter().map(group).collect(),
         prices: written.prices.iter().map(read_price).collect(),
         machines: written.machines.into_iter().map(machine).collect(),

@@ -45,6 +45,8 @@ pub const ACCESS_RULES: u32 = 4;
 pub(crate) const QUOTA_RULES: u32 = 5;
 /// The first version that knows pools whose machines come and go.
 pub(crate) const POOL_RULES: u32 = 5;
+/// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
+pub(crate) const POOL_LABEL_RULES: u32 = 6;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

@@ -13,7 +13,7 @@ use proto::v1::{
 use crate::{
     failure::Failure,
     globals::Format,
-    grammar::{duration, numbers, resources},
+    grammar::{duration, numbers, pairs, resources},
     scope::Scope,
     submission::build::proto_duration,
     view::pool::Pool,
@@ -74,6 +74,15 @@ struct Change {
     /// How long a machine takes to start [new pools: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
     boot: Option<Duration>,
+    /// Work that may be queued for each machine before another is started: longer waits, fuller machines [new pools: 0]
+    #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
+    backlog: Option<Duration>,
+    /// A label that its workers get, so that it grows for jobs that ask for it; `KEY=` removes one; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
+    label: Vec<(String, String)>,
+    /// Who starts machines [new pools: direct]
+    #[arg(long)]
+    mode: Option<Mode>,
     /// An Auto Scaling group that its machines come from; named several times, they are tried in this order
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
@@ -94,6 +103,14 @@ struct Change {
     scratch: Option<u64>,
 }
 
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Mode {
+    /// The grid
+    Direct,
+    /// A scaling policy of the pool's group, by metrics that the grid sends to CloudWatch
+    Metrics,
+}
+
 impl Change {
     fn settings(&self) -> PoolSettings {
         let machine = self.cpus.map(|cpu_milli| Capacity {
@@ -108,7 +125,18 @@ impl Change {
             micros_an_hour: *micros_an_hour,
         };
         let (groups, prices) = (self.group.clone(), self.price.iter().map(price).collect());
-        PoolSettings { min: self.min, max: self.max, idle, boot, machine, groups, prices }
+        PoolSettings {
+            min: self.min,
+            max: self.max,
+            idle,
+            boot,
+            machine,
+            groups,
+            prices,
+            backlog: self.backlog.map(proto_duration),
+            labels: self.label.iter().cloned().collect(),
+            metrics: self.mode.map(|mode| mode == Mode::Metrics),
+        }
     }
 }
 

@@ -1,6 +1,6 @@
 //! A pool.
 
-use std::fmt::Write;
+use std::{collections::BTreeMap, fmt::Write};
 
 use proto::v1;
 use serde::Serialize;
@@ -10,6 +10,9 @@ use super::{
     times::{Moment, age, moment, seconds},
     worker::{cpus, memory},
 };
+
+/// The mode in which AWS starts the machines.
+const METRICS: &str = "metrics";
 
 /// A pool as JSON has it.
 #[derive(Debug, Serialize)]
@@ -26,6 +29,9 @@ pub struct Pool {
     idle_seconds: f64,
     boot_seconds: f64,
     decisions: Vec<Decision>,
+    backlog_seconds: f64,
+    labels: BTreeMap<String, String>,
+    mode: &'static str,
 }
 
 /// Machines of one kind.
@@ -62,7 +68,7 @@ impl From<&v1::Pool> for Pool {
                 gpus,
                 scratch_gib,
                 price: price.map(|price| price.micros_an_hour as f64 / 1e6),
-                spot: false,
+                spot: group.labels.get("lifecycle").is_some_and(|lifecycle| lifecycle == "spot"),
             }
         };
         let decision = |one: &v1::PoolDecision| Decision {
@@ -84,6 +90,9 @@ impl From<&v1::Pool> for Pool {
             idle_seconds: seconds(pool.idle.as_ref()).unwrap_or_default(),
             boot_seconds: seconds(pool.boot.as_ref()).unwrap_or_default(),
             decisions: pool.decisions.iter().map(decision).collect(),
+            backlog_seconds: seconds(pool.backlog.as_ref()).unwrap_or_default(),
+            labels: pool.labels.clone(),
+            mode: if pool.metrics { METRICS } else { "direct" },
         }
     }
 }
@@ -107,6 +116,16 @@ impl Pool {
             self.boot_seconds,
             self.idle_seconds
         );
+        if self.backlog_seconds > 0.0 {
+            let _ =
+                write!(text, "\n  it grows when more than {} s of work wait for each machine", self.backlog_seconds);
+        }
+        if self.mode == METRICS {
+            text += "\n  metrics mode: the scaling policy of its group starts the machines";
+        }
+        for (name, value) in &self.labels {
+            let _ = write!(text, "\n  label {name}={value}");
+        }
         for Decision { time, from, to, reason } in self.decisions.iter().rev() {
             let _ = write!(text, "\n  {:>8} ago  {from} -> {to}  {reason}", age(*time));
         }

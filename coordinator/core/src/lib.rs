@@ -50,7 +50,7 @@ pub use audit::Audited;
 pub use calls::share;
 pub use core::{Core, Figures, allows, answered_anywhere, roles_of};
 pub use observer::Work;
-pub use pools::{FleetDone, FleetOrder, FleetTask};
+pub use pools::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
 pub use replay::replay;
 pub use settings::Settings;
 

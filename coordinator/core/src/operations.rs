@@ -56,7 +56,8 @@ pub(crate) fn set_license(asker: &Asker, mut asked: v1::SetLicenseRequest) -> Co
 pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let v1::SetPoolRequest { name, settings, create, .. } = asked;
-    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices } = settings.unwrap_or_default();
+    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics } =
+        settings.unwrap_or_default();
     let (idle_ms, boot_ms) = (duration_ms(idle.as_ref(), "idle")?, duration_ms(boot.as_ref(), "boot")?);
     Ok(Command::SetPool(SetPool {
         request,
@@ -70,6 +71,9 @@ pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<C
         removed: false,
         groups,
         prices,
+        backlog_ms: duration_ms(backlog.as_ref(), "backlog")?,
+        labels,
+        metrics,
     }))
 }
 

@@ -7,20 +7,24 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use proto::internal::{RetireMachine, command::Command};
+use proto::internal::{RetireMachine, Tick, command::Command};
 use proto::v1::{self, PoolDecision};
 use scheduler::{MachineView, PoolTerms};
 
 use crate::{core::desk::Desk, proposals::Waiter};
 
 mod fleet;
+mod metrics;
 mod need;
 mod words;
 
-pub use fleet::{FleetDone, FleetOrder, FleetTask};
+pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask};
+pub use metrics::PoolMetrics;
 
 /// Between two looks at all pools.
 const LOOK_MS: u64 = 500;
+/// While a machine waits for a time, the log gets an entry at least so often.
+const TICK_MS: u64 = 15_000;
 /// Decisions that are kept of a pool.
 const DECISIONS: usize = 20;
 /// A new leader waits so long for workers that it doesn't hear of yet before it asks for others.
@@ -30,12 +34,13 @@ const HEARING_MS: u64 = 10_000;
 #[derive(Debug, Default)]
 pub(crate) struct Pools {
     orders: fleet::Orders,
-    /// By machine: since when its worker has nothing, local time.
+    /// By machine: since when its worker has nothing, log time.
     idle_since_ms: BTreeMap<String, u64>,
     by_name: BTreeMap<String, Known>,
     looked_ms: u64,
-    /// Which group is looked at next for whether it is to grow.
-    turn: usize,
+    /// Log time of the last tick that was proposed here.
+    ticked_ms: u64,
+    round: need::Round,
     /// Of the first look.
     since_ms: Option<u64>,
 }
@@ -53,6 +58,10 @@ struct Known {
     short_since_ms: Option<u64>,
     /// The number of the first machine that was asked for last.
     asked: u64,
+    /// In metrics mode: the machines that AWS is asked to add.
+    lacking: u32,
+    /// In metrics mode: when the metrics are published next, local time.
+    publish_ms: u64,
 }
 
 /// A pool at one look.
@@ -61,6 +70,8 @@ struct Look {
     name: String,
     terms: PoolTerms,
     machines: Vec<MachineView>,
+    /// Machines whose stop is due to be confirmed.
+    stopped: Vec<MachineView>,
 }
 
 impl Pools {
@@ -73,30 +84,38 @@ impl Pools {
         let since_ms = *self.since_ms.get_or_insert(desk.now_ms());
         let unheard = heard.len() < desk.state().sessions().count();
         let hears_all = !unheard || desk.now_ms() >= since_ms + HEARING_MS;
-        let looks: Vec<Look> = desk.state().pool_names().into_iter().filter_map(|name| look(desk, name)).collect();
+        let mut looks: Vec<Look> = desk.state().pool_names().into_iter().filter_map(|name| look(desk, name)).collect();
         for look in &looks {
             self.carry_out(desk, look);
             self.shrink(desk, look);
         }
-        // It takes some plans: one group at a time. When it could use machines, those before it are asked first, so that none
-        // grows for what an earlier one can do.
-        let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
-        let groups: Vec<(&Look, &str)> = groups.collect();
-        if hears_all && !groups.is_empty() {
-            let turn = self.turn % groups.len();
-            self.turn = turn + 1;
-            if let Some(lack) = self.lack(desk, heard, groups[turn]) {
-                let earlier = groups[..turn].iter().find_map(|group| Some((*group, self.lack(desk, heard, *group)?)));
-                let (group, lack) = earlier.unwrap_or((groups[turn], lack));
-                self.grow(desk, group, lack);
-                self.turn = 0;
-            }
+        self.keep_time(desk, &looks);
+        if hears_all {
+            looks.sort_by_key(Look::expense);
+            self.grow_one(desk, heard, &looks);
         }
-        let there: BTreeSet<&str> =
-            looks.iter().flat_map(|look| &look.machines).map(|machine| machine.name.as_str()).collect();
+        for look in looks.iter().filter(|look| look.terms.metrics) {
+            self.publish(desk, look);
+        }
+        let machines = looks.iter().flat_map(|look| look.machines.iter().chain(&look.stopped));
+        let there: BTreeSet<&str> = machines.map(|machine| machine.name.as_str()).collect();
         self.orders.keep(&there);
         self.idle_since_ms.retain(|machine, _| there.contains(machine.as_str()));
         self.by_name.retain(|name, _| desk.state().pool_terms(name).is_some());
+    }
+
+    /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
+    /// machine idle or overdue for long enough.
+    fn keep_time(&mut self, desk: &mut Desk, looks: &[Look]) {
+        let waits = |look: &Look| {
+            let may_shrink = look.count() > look.terms.min;
+            look.kept().any(|machine| !machine.joined || (machine.idle && may_shrink))
+                || !desk.state().stopped_before(&look.name, u64::MAX).is_empty()
+        };
+        if desk.log_ms() >= self.ticked_ms.max(desk.state().time_ms()) + TICK_MS && looks.iter().any(waits) {
+            self.ticked_ms = desk.log_ms();
+            desk.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+        }
     }
 
     /// Lets a machine go that is of no use; another one is asked for if it is needed.
@@ -134,6 +153,17 @@ impl Look {
         self.machines.iter().filter(|machine| !machine.retired)
     }
 
+    /// Orders pools by the price of a machine. Those without a price come last, and among them those with gpus.
+    fn expense(&self) -> (u64, u32) {
+        let gpus = self.terms.groups.iter().filter_map(|group| group.machine).map(|machine| machine.gpus).max();
+        (self.terms.price.unwrap_or(u64::MAX), gpus.unwrap_or_default())
+    }
+
+    /// Machines that have something to do, or start.
+    fn taken(&self) -> u32 {
+        self.kept().filter(|machine| !machine.idle).count() as u32
+    }
+
     fn count(&self) -> u32 {
         self.kept().count() as u32
     }
@@ -141,7 +171,8 @@ impl Look {
 
 fn look(desk: &Desk, name: String) -> Option<Look> {
     let (terms, machines) = (desk.state().pool_terms(&name)?, desk.state().machines(&name));
-    Some(Look { name, terms, machines })
+    let stopped = desk.state().stopped_before(&name, desk.log_ms().saturating_sub(fleet::CONFIRM_MS));
+    Some(Look { name, terms, machines, stopped })
 }
 
 fn retire(desk: &mut Desk, machine: &str, reason: &str) {

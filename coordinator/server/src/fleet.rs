@@ -9,6 +9,8 @@
 //! For pools with Auto Scaling groups `MILLGRID_MACHINE_GROUP` names the one, and lines `worker NAME` on standard output are
 //! read: after `start` the name under which the machine's worker will join, which `stop` finds in `MILLGRID_MACHINE_WORKER`;
 //! after `list POOL` those of all machines that the group has.
+//!
+//! For pools in metrics mode `publish POOL` finds the figures in `MILLGRID_POOL_NEEDED`, `_PRESENT` and `_QUEUED`.
 
 use std::{
     pin::pin,
@@ -17,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use coordinator_core::{FleetDone, FleetOrder, FleetTask, Input};
+use coordinator_core::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, Input};
 use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
@@ -34,8 +36,8 @@ use crate::inbox::Inbox;
 
 /// Calls at one time.
 const AT_ONCE: usize = 8;
-/// Until a call has to have ended.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Until a call has to have begun, and from then until it has to have ended.
+const PATIENCE: Duration = Duration::from_millis(FLEET_CALL_MS);
 /// What it printed is read for so long after its end.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// Bytes of what is kept of its last words.
@@ -59,25 +61,27 @@ pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<FleetOrder> {
     tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(AT_ONCE));
         while let Some(order) = orders.recv().await {
-            let place = Arc::clone(&places).acquire_owned().await.expect("it is never closed");
-            let (fleet, core) = (Arc::clone(&fleet), Arc::clone(&core));
-            tokio::spawn(async move {
-                core.push(Input::Fleet(carry_out(&fleet, order).await));
-                drop(place);
-            });
+            let (fleet, core, places) = (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
+            tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, order).await)) });
         }
     });
     sender
 }
 
-async fn carry_out(fleet: &Fleet, order: FleetOrder) -> FleetDone {
+async fn carry_out(fleet: &Fleet, places: &Semaphore, order: FleetOrder) -> FleetDone {
+    let place = match order.task {
+        // Metrics are worthless when they are late.
+        FleetTask::Publish(_) => None,
+        FleetTask::Start | FleetTask::Stop | FleetTask::List => Some(timeout(PATIENCE, places.acquire()).await),
+    };
     let result = match &fleet.command {
+        _ if matches!(place, Some(Err(_))) => Err(format!("`fleet_command` was busy for {} s", PATIENCE.as_secs())),
         Some(command) => run(command_of(command, &order).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await,
         None => Err("this coordinator's configuration has no `fleet_command`".to_owned()),
     };
     let FleetOrder { task, pool, group, machine, .. } = &order;
     match &result {
-        Ok(_) if *task == FleetTask::List => {}
+        Ok(_) if matches!(task, FleetTask::List | FleetTask::Publish(_)) => {}
         Ok(workers) => info!(?task, pool, group, machine, ?workers, "machine started or stopped"),
         Err(error) => warn!(?task, pool, group, machine, error, "the fleet couldn't do it"),
     }
@@ -89,6 +93,7 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
         FleetTask::Start => "start",
         FleetTask::Stop => "stop",
         FleetTask::List => "list",
+        FleetTask::Publish(_) => "publish",
     };
     let has = order.capacity;
     let cpus = format!("{}.{:03}", has.cpu_milli / 1_000, has.cpu_milli % 1_000);
@@ -107,6 +112,12 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
+    if let FleetTask::Publish(metrics) = order.task {
+        process
+            .env("MILLGRID_POOL_NEEDED", metrics.needed.to_string())
+            .env("MILLGRID_POOL_PRESENT", metrics.present.to_string())
+            .env("MILLGRID_POOL_QUEUED", metrics.queued.to_string());
+    }
     process
 }
 

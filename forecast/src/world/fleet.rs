@@ -60,8 +60,8 @@ impl World<'_> {
     pub(super) fn ordered(&mut self, order: FleetOrder) {
         let term = self.leader.term();
         if self.faults.loses_leader(&mut self.chance) {
-            // What it decided is in the log, and nobody was told.
-            return self.after(0, Event::Elect);
+            // What it decided is in the log, and nobody was told. An election for each lost order would multiply without end.
+            return self.after(0, Event::Depose(term));
         }
         if self.faults.repeats(&mut self.chance) {
             let late_ms = self.faults.late_ms(&mut self.chance);
@@ -78,6 +78,7 @@ impl World<'_> {
             _ if fault == Some(Fault::Undone) => Vec::new(),
             FleetTask::Start => self.start(&order),
             FleetTask::Stop => self.stop(&order),
+            FleetTask::Publish(_) => Vec::new(),
             FleetTask::List => self.machines.values().map(|machine| machine.worker.clone()).collect(),
         };
         let result = if fault.is_none() { Ok(done) } else { Err("the fleet has a bad day".to_owned()) };
@@ -125,6 +126,8 @@ impl World<'_> {
     pub(super) fn elect(&mut self) {
         self.settle();
         self.leader.elect();
+        // Workers must learn that their streams are gone before they report on them: these keep no copy to send again.
+        self.settle();
     }
 
     /// Some machines are gone at once, without a word.

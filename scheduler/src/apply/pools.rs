@@ -4,19 +4,24 @@ use std::sync::Arc;
 
 use proto::internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartMachines};
 
-use super::{Step, cancel::cut, queues::admit_name};
+use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Outcome, Rejection, State,
+    ask::POOL,
     job::{Fact, Lease},
     limits,
     outcome::SessionEnd,
-    pools::{Machine, Pool, TYPE_LABEL, pool_of},
+    pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
+    rules::POOL_LABEL_RULES,
     session::About,
     shape::Shape,
 };
 
 impl State {
     pub(crate) fn admit_pool(&self, set: &SetPool) -> Result<(), Rejection> {
+        if set.backlog_ms.is_some() || set.metrics.is_some() || !set.labels.is_empty() {
+            self.admit_since(POOL_LABEL_RULES)?;
+        }
         let (name, known) = (&*set.name, self.pools.get(&*set.name));
         let Some(known) = known else {
             if !set.create {
@@ -35,12 +40,12 @@ impl State {
                 let message = format!("there are {} pools, the most there may be", self.pools.len());
                 return Err(Rejection::exhausted("TOO_MANY_POOLS", "name", message).hint("delete one that isn't used"));
             }
-            if set.max.is_none() || (set.machine.is_none() && set.groups.is_empty()) {
-                return Err(Rejection::invalid(
-                    "max",
-                    "a new pool needs a maximum, and what each machine has or its group",
-                )
-                .hint("e.g. `--max 10 --cpus 8 --mem 32G`, or `--max 10 --group NAME` with an Auto Scaling group"));
+            if set.max.is_none() {
+                return Err(Rejection::invalid("max", "a new pool needs a maximum").hint("e.g. `--max 10`"));
+            }
+            if set.machine.is_none() && set.groups.is_empty() {
+                return Err(Rejection::invalid("machine", "a new pool needs the size of its machines, or their group")
+                    .hint("e.g. `--cpus 8 --mem 32G`, or `--group NAME` with an Auto Scaling group"));
             }
             self.admit_groups(set)?;
             return admit_terms(set, &Pool::new());
@@ -57,6 +62,14 @@ impl State {
         }
         self.admit_groups(set)?;
         admit_terms(set, known)
+    }
+
+    /// A worker that joins, with the labels of its pool. They override its own, since machines are started on their promise.
+    pub(super) fn with_pool_labels(&self, mut about: About) -> About {
+        if let Some(pool) = self.pools.get(&*about.pool) {
+            about.labels.extend((*pool.labels).clone());
+        }
+        about
     }
 
     fn admit_groups(&self, set: &SetPool) -> Result<(), Rejection> {
@@ -112,6 +125,23 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     if too_long(set.idle_ms) || too_long(set.boot_ms) {
         return Err(Rejection::invalid("idle", "a machine idles, and starts, for a day at most"));
     }
+    if too_long(set.backlog_ms) {
+        return Err(Rejection::invalid("backlog", "the backlog of a machine is a day at most"));
+    }
+    admit_labels(&set.labels)?;
+    if let Some(name) = [POOL, MACHINE_LABEL].into_iter().find(|name| set.labels.contains_key(*name)) {
+        return Err(
+            Rejection::invalid("labels", format!("the label `{name}` is set by the grid")).hint("choose another name")
+        );
+    }
+    let mut after = before.clone();
+    after.set(set);
+    admit_labels(&after.labels)?;
+    // Several groups would each grow for the same tasks.
+    if after.metrics && !matches!(&*after.groups, [only] if !only.name.is_empty()) {
+        return Err(Rejection::invalid("mode", "a pool in metrics mode has exactly one Auto Scaling group")
+            .hint("name it with `--group NAME`, or use `--mode direct`"));
+    }
     Ok(())
 }
 
@@ -149,7 +179,7 @@ impl Step<'_> {
 
     /// A worker that joins may be that of a machine. Whether it gets nothing, since that goes.
     pub(super) fn join_machine(&mut self, about: &About) -> bool {
-        let State { pools, indexes, sessions, time_ms, next_machine, .. } = &mut *self.state;
+        let State { pools, indexes, sessions, time_ms, next_machine, rules, .. } = &mut *self.state;
         let Some(pool) = pools.get_mut(&*about.pool) else { return false };
         let known = pool.machine_of(about);
         let name = known.as_deref().unwrap_or(about.pool_machine());
@@ -158,6 +188,7 @@ impl Step<'_> {
         let is_late = about.names_machine() && number.is_some_and(|number: u64| number < *next_machine);
         if is_late && !pool.machines.contains_key(name) {
             // It was stopped and forgotten before it had started: it has to be stopped again.
+            pool.stopped.remove(name);
             pool.machines.insert(name.into(), Machine { since_ms: *time_ms, retired: true, ..Machine::default() });
         }
         let Some(machine) = pool.machines.get_mut(name) else { return false };
@@ -167,7 +198,7 @@ impl Step<'_> {
         // Two can't be one machine: the first is.
         if holder.is_none_or(|holder| !machine.has(name, &holder.about)) {
             machine.worker = Some(about.worker.clone());
-            pool.learn(name, about, *time_ms);
+            pool.learn(name, about, *time_ms, *rules);
         }
         is_retired
     }
@@ -175,7 +206,7 @@ impl Step<'_> {
     /// The fleet knows by which name the worker of a machine will come, or has found a machine that nobody asked for: a group
     /// may replace one by itself.
     pub fn name_machine(&mut self, named: &NameMachine) -> Outcome {
-        let State { pools, indexes, sessions, time_ms, next_machine, .. } = &mut *self.state;
+        let State { pools, indexes, sessions, time_ms, next_machine, rules, .. } = &mut *self.state;
         let Some(pool) = pools.get_mut(&*named.pool) else { return Outcome::Count(0) };
         let worker: Arc<str> = named.worker.as_str().into();
         let is_it = |machine: &Machine| machine.worker.as_ref() == Some(&worker) && !machine.group.is_empty();
@@ -202,7 +233,7 @@ impl Step<'_> {
         machine.retired |= found.retired;
         let session = indexes.workers.get(&worker).and_then(|id| sessions.get(id));
         if let Some(about) = session.map(|session| session.about.clone()).filter(|about| about.pool == named.pool) {
-            pool.learn(&name, &about, *time_ms);
+            pool.learn(&name, &about, *time_ms, *rules);
         }
         Outcome::Count(1)
     }
@@ -228,10 +259,21 @@ impl Step<'_> {
 
     pub fn forget_machine(&mut self, forget: &ForgetMachine) -> Outcome {
         let name = &*forget.machine;
+        if forget.confirmed {
+            let stopped = pool_of(name).and_then(|pool| self.state.pools.get_mut(pool)?.stopped.remove(name));
+            return Outcome::Count(stopped.is_some().into());
+        }
         let known = pool_of(name).and_then(|pool| self.state.pools.get(pool)?.machines.get(name));
         let Some(known) = known.filter(|machine| machine.retired) else { return Outcome::Count(0) };
         let session = self.state.session_on(name, known);
+        let is_in_doubt = known.group.is_empty() && self.state.rules >= POOL_LABEL_RULES;
         let pool = pool_of(name).and_then(|pool| self.state.pools.get_mut(pool)).expect("it was found");
+        if is_in_doubt {
+            if pool.stopped.len() >= limits::MACHINES as usize {
+                return Outcome::Count(0);
+            }
+            pool.stopped.insert(name.into(), self.state.time_ms);
+        }
         pool.machines.remove(name);
         if let Some(id) = session {
             self.end_session(id, SessionEnd::Expired("its machine was stopped".to_owned()));

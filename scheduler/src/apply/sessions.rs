@@ -155,7 +155,7 @@ impl Step<'_> {
         if let Some(old) = self.state.indexes.workers.get(open.worker.as_str()).copied() {
             self.end_session(old, SessionEnd::Replaced(id));
         }
-        let about = About::of(open, self.state.wall_ms);
+        let about = self.state.with_pool_labels(About::of(open, self.state.wall_ms));
         let worker = about.worker.clone();
         // One that is about to be stopped may join anew, and gets nothing.
         let retired = self.join_machine(&about);

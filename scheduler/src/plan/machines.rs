@@ -1,75 +1,99 @@
-//! How many more machines of a pool the work that waits could use: by the plan that there would be if they were there.
+//! How many more machines of a pool the queued work could use, by the plan that there would be if they were there.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, iter::repeat_n};
 
-use proto::internal::OpenSession;
+use proto::internal::GrantRun;
 
-use super::{Cursor, plan_with};
-use crate::{State, job::Job};
+use super::{Cursor, Planner};
+use crate::{State, job::Job, session::About};
 
-/// Steps of one such plan.
+/// Steps of one such plan, beside one look at each worker.
 const BUDGET: usize = 10_000;
-/// Jobs of which it is looked how much work they are; there are enough of them then.
-const WEIGHED_JOBS: usize = 1_000;
-/// What a task takes of which nothing is known, without a time limit: 10 minutes.
+/// Lines, and jobs in them, whose work is added up.
+const WEIGHED: usize = 1_000;
+/// The assumed run time of a task of which nothing is known: 10 minutes.
 const UNKNOWN_MS: u64 = 600_000;
 
+/// What the queued tasks ask of one group of a pool.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct Demand {
+    /// For each further machine that would start something at once: when its first job was submitted, by the wall clock.
+    pub machines: Vec<i64>,
+    /// What the answer cost, in steps of the planner.
+    pub steps: usize,
+}
+
 impl State {
-    /// So many machines of a pool's group, `most` at most, would have something to start at once beside all workers that are
-    /// `heard` and all machines that start. Fewer would start as much. Of a group whose machines nobody has seen yet one is enough.
-    pub fn useful_machines(&self, heard: &BTreeSet<u64>, pool: &str, group: &str, most: u32) -> u32 {
-        let Some(group) = self.pools.get(pool).and_then(|pool| pool.group(group)) else { return 0 };
-        let most = if group.machine.is_none() { most.min(1) } else { most };
-        let machine = OpenSession {
-            worker: format!("{pool}-0"),
-            pool: pool.to_owned(),
-            capacity: Some(group.shape().into()),
-            ..OpenSession::default()
-        };
-        let booting = self.booting();
-        let started = |count: u32| -> u64 {
-            let more = std::iter::repeat_n(&machine, count as usize);
-            let joining: Vec<OpenSession> = booting.iter().chain(more).cloned().collect();
-            let plan = plan_with(self, heard, &joining, &Cursor::default(), BUDGET);
-            let runs = plan.grants.iter().filter(|run| !run.ahead).filter_map(|run| run.tasks);
-            runs.map(|tasks| u64::from(tasks.count)).sum()
-        };
-        let all = started(most);
-        if most == 0 || started(0) == all {
-            return 0;
+    /// The machines of a pool's group, `most` at most, that would start a task for which neither the workers that are `heard`
+    /// nor the machines that boot have room. A group whose size is unknown is asked for one machine.
+    ///
+    /// The cost is that of two plans at most, however many tasks are queued.
+    pub fn demand(&self, heard: &BTreeSet<u64>, name: &str, group: &str, most: u32) -> Demand {
+        let found = self.pools.get(name).and_then(|pool| Some((pool, pool.group(group)?)));
+        let Some((pool, group)) = found else { return Demand::default() };
+        let most = if group.machine.is_none() { most.min(1) } else { most } as usize;
+        let (booting, next) = (self.booting(), pool.next_worker(name, group));
+        let booting = booting.iter().flat_map(|(about, count)| repeat_n(about, *count));
+        let first_new = self.next_session() + booting.clone().count() as u64;
+        // The planner fills machines of pools one after the other, and takes the new ones last.
+        let (grants, mut steps) = self.grants_with(heard, booting.clone().chain(repeat_n(&next, most)));
+        let mut used = BTreeSet::new();
+        let firsts = grants.iter().filter(|run| run.session >= first_new && used.insert(run.session));
+        let mut firsts: Vec<&Job> = firsts.filter_map(|run| self.jobs.get(run.job_id)).collect();
+        // A job with a choice may take a new machine although it has room elsewhere.
+        if firsts.iter().any(|job| job.terms.ask.shapes.len() > 1 || job.terms.ask.liking(&next) > 0) {
+            let (without, more_steps) = self.grants_with(heard, booting);
+            steps += more_steps;
+            firsts.truncate(tasks(&grants).saturating_sub(tasks(&without)));
         }
-        // The least that start as much: 0 isn't enough, and `most` is.
-        let (mut few, mut enough) = (0, most);
-        while enough - few > 1 {
-            let middle = few + (enough - few) / 2;
-            if started(middle) == all { enough = middle } else { few = middle }
-        }
-        enough
+        Demand { machines: firsts.iter().map(|job| job.created_ms).collect(), steps }
     }
 
-    /// For how long one machine of a pool's group would have work with all that waits and fits there, about, in milliseconds.
-    pub fn work_for_a_machine(&self, pool: &str, group: &str) -> u64 {
-        let Some(group) = self.pools.get(pool).and_then(|pool| pool.group(group)) else { return 0 };
-        let machine = group.shape();
-        let jobs = self.indexes.ready.values().flat_map(|line| line.iter()).take(WEIGHED_JOBS);
-        let work = |(_, id): (i32, u64)| {
-            let job = self.jobs.get(id)?;
-            let shape = job.terms.ask.shapes.iter().find(|shape| shape.fits(&machine))?;
-            let at_once = shape.times(&machine).max(1);
-            Some(u64::from(job.counts.pending).saturating_mul(self.run_time(job)) / at_once)
-        };
-        jobs.filter_map(work).fold(0, u64::saturating_add)
+    /// The grants of a plan with more workers, and its steps.
+    fn grants_with<'s>(
+        &'s self,
+        heard: &BTreeSet<u64>,
+        joining: impl Iterator<Item = &'s About>,
+    ) -> (Vec<GrantRun>, usize) {
+        let mut planner = Planner::new(self, heard, 0);
+        planner.add_workers(joining);
+        let budget = BUDGET + planner.workers.len();
+        planner.steps = budget;
+        planner.take_up_reservations();
+        planner.fill(&Cursor::default());
+        (planner.grants, planner.workers.len() + budget - planner.steps)
     }
 
-    /// How long a task of a job takes, by what others took.
-    fn run_time(&self, job: &Job) -> u64 {
-        let limit = match job.terms.ask.time_limit_ms {
-            0 => UNKNOWN_MS,
-            limit => limit.min(UNKNOWN_MS),
-        };
-        match (job.runs.run_ms, u64::from(job.runs.ends)) {
-            (_, 0) => limit,
-            (run_ms, ends) => (run_ms / ends).max(1),
-        }
+    /// The queued tasks that a machine of a pool's group could run, and the milliseconds that it would need for them alone.
+    /// The first 1,000 jobs are counted.
+    pub fn work_for_a_machine(&self, name: &str, group: &str, log_ms: u64) -> (u64, u64) {
+        let next = self.pools.get(name).and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
+        let Some(next) = next else { return (0, 0) };
+        let lines = self.indexes.ready.iter().take(WEIGHED).filter_map(|(bucket, line)| {
+            let at_once = bucket.ask.shape_on(&next)?.times(&next.capacity).max(1);
+            let jobs = line.iter().filter_map(move |(_, id)| Some((self.jobs.get(id)?, at_once)));
+            (!self.queues.get(&bucket.queue)?.paused).then_some(jobs)
+        });
+        lines.flatten().take(WEIGHED).fold((0, 0), |(tasks, work_ms): (u64, u64), (job, at_once)| {
+            let pending = u64::from(job.counts.pending);
+            (tasks + pending, work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once))
+        })
+    }
+}
+
+fn tasks(grants: &[GrantRun]) -> usize {
+    grants.iter().filter_map(|run| run.tasks).map(|tasks| tasks.count as usize).sum()
+}
+
+/// How long a task of a job takes: the mean of those that ended, and before that at least as long as its first one has run.
+fn run_time(job: &Job, log_ms: u64) -> u64 {
+    if let Some(mean_ms) = { job.runs.run_ms }.checked_div(job.runs.ends.into()) {
+        return mean_ms.max(1);
+    }
+    let first = job.records.get_min().and_then(|(_, record)| record.lease());
+    let guess_ms = first.map_or(0, |lease| log_ms.saturating_sub(lease.granted_ms)).max(UNKNOWN_MS);
+    match job.terms.ask.time_limit_ms {
+        0 => guess_ms,
+        limit_ms => limit_ms.min(guess_ms),
     }
 }

@@ -27,6 +27,7 @@ impl<'s> Planner<'s> {
         let state = self.state;
         for (name, queue) in &state.queues {
             let Some(Reservation { job, sessions }) = &queue.reservation else { continue };
+            self.keeps_room = true;
             let good = sessions.iter().map(|session| self.still_good(queue, name, *job, *session));
             match good.collect::<Option<Vec<_>>>() {
                 Some(kept) => kept.into_iter().for_each(|(worker, kept)| self.workers[worker].kept = Some(kept)),
@@ -91,6 +92,7 @@ impl<'s> Planner<'s> {
         self.steps = self.steps.saturating_sub(self.workers.len());
         if let Some((worker, kept)) = self.soonest(ask, head.turn.1) {
             self.workers[worker].kept = Some(kept);
+            self.keeps_room = true;
         }
     }
 

@@ -1,17 +1,14 @@
 //! Pools as others see them.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
-use proto::{
-    internal::OpenSession,
-    v1::{self, Capacity},
-};
+use proto::v1::{self, Capacity};
 
 use super::{Group, Machine, Pool, group, price};
-use crate::{Pool as Ceiling, State, view::duration};
+use crate::{Pool as Ceiling, State, session::About, view::duration};
 
 /// A machine of a pool, for whoever looks after them.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MachineView {
     /// Used once.
     pub name: String,
@@ -29,6 +26,8 @@ pub struct MachineView {
     pub session: Option<u64>,
     /// Its worker has nothing.
     pub idle: bool,
+    /// Log time at which a task last succeeded there or tasks began to fail; 0 if neither has happened.
+    pub worked_ms: u64,
 }
 
 /// What was set of a pool.
@@ -42,6 +41,12 @@ pub struct PoolTerms {
     pub idle_ms: u64,
     /// How long one takes to start.
     pub boot_ms: u64,
+    /// Work that may be queued for each machine before another one is started.
+    pub backlog_ms: u64,
+    /// The need is published, and a scaling policy of AWS starts the machines.
+    pub metrics: bool,
+    /// The lowest price of a machine, in millionths an hour.
+    pub price: Option<u64>,
     /// Where machines come from, in the order in which they are tried.
     pub groups: Vec<GroupTerms>,
     /// Number of the next machine, of whichever pool.
@@ -82,10 +87,19 @@ impl State {
 
     /// What was set of a pool.
     pub fn pool_terms(&self, name: &str) -> Option<PoolTerms> {
-        let Pool { min, max, idle_ms, boot_ms, groups, .. } = self.pools.get(name)?;
+        let &Pool { min, max, idle_ms, boot_ms, backlog_ms, metrics, ref groups, ref prices, .. } =
+            self.pools.get(name)?;
         let terms = |group: &Group| GroupTerms { name: group.name.to_string(), machine: group.machine.map(Into::into) };
         let groups = groups.iter().map(terms).collect();
-        Some(PoolTerms { min: *min, max: *max, idle_ms: *idle_ms, boot_ms: *boot_ms, groups, next: self.next_machine })
+        let price = prices.values().min().copied();
+        Some(PoolTerms { min, max, idle_ms, boot_ms, backlog_ms, metrics, price, groups, next: self.next_machine })
+    }
+
+    /// Machines of a pool that were stopped before this log time, and whose stop isn't confirmed yet.
+    pub fn stopped_before(&self, pool: &str, time_ms: u64) -> Vec<MachineView> {
+        let stopped = self.pools.get(pool).into_iter().flat_map(|pool| &pool.stopped);
+        let view = |name: &str| MachineView { name: name.to_owned(), retired: true, ..MachineView::default() };
+        stopped.filter(|(_, at_ms)| **at_ms < time_ms).map(|(name, _)| view(name)).collect()
     }
 
     /// The machines of a pool, by name.
@@ -93,7 +107,8 @@ impl State {
         let machines = self.pools.get(pool).into_iter().flat_map(|pool| &pool.machines);
         let view = |(name, machine): (&Arc<str>, &Machine)| {
             let session = self.session_on(name, machine);
-            let holds = session.and_then(|id| self.sessions.get(&id)).map(|session| &session.holds);
+            let living = session.and_then(|id| self.sessions.get(&id));
+            let (holds, health) = living.map(|session| (&session.holds, &session.health)).unzip();
             MachineView {
                 name: name.to_string(),
                 group: machine.group.to_string(),
@@ -102,25 +117,24 @@ impl State {
                 joined: machine.joined,
                 retired: machine.retired,
                 session,
+                worked_ms: health.map_or(0, |health| health.succeeded_ms.unwrap_or(0).max(health.failing_since_ms)),
                 idle: holds.is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
             }
         };
         machines.map(view).collect()
     }
 
-    /// The machines of all pools that were asked for and have no worker yet, as workers that are going to join.
-    pub(crate) fn booting(&self) -> Vec<OpenSession> {
+    /// The workers that are expected to join, and how many of each kind.
+    pub(crate) fn booting(&self) -> Vec<(About, usize)> {
         let mut booting = Vec::new();
         for (name, pool) in &self.pools {
             let starts = |name, machine: &Machine| !machine.retired && self.session_on(name, machine).is_none();
-            let starting = pool.machines.iter().filter(|(name, machine)| starts(name, machine));
-            let joining = |(machine_name, machine): (&Arc<str>, &Machine)| OpenSession {
-                worker: machine_name.to_string(),
-                pool: name.to_string(),
-                capacity: Some(pool.shape_of(machine).into()),
-                ..OpenSession::default()
-            };
-            booting.extend(starting.map(joining));
+            let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
+            for (_, machine) in pool.machines.iter().filter(|(name, machine)| starts(name, machine)) {
+                *counts.entry(&machine.group).or_default() += 1;
+            }
+            let expected = |(group, count)| Some((pool.next_worker(name, pool.group(group)?), count));
+            booting.extend(counts.into_iter().filter_map(expected));
         }
         booting
     }
@@ -137,6 +151,9 @@ impl State {
             idle: Some(duration(pool.idle_ms)),
             boot: Some(duration(pool.boot_ms)),
             groups: pool.groups.iter().map(group).collect(),
+            backlog: Some(duration(pool.backlog_ms)),
+            labels: (*pool.labels).clone(),
+            metrics: pool.metrics,
             needed: 0,
             desired: pool.kept(),
             present: count(|one| !one.retired && one.session.is_some()),
@@ -154,10 +171,9 @@ impl State {
         known.iter().cloned().chain(own).collect()
     }
 
-    /// Whether a task of a job would have room on an empty machine of a pool.
-    pub fn fits_machine(&self, job: u64, pool: &str) -> bool {
-        let (Some(job), Some(pool)) = (self.jobs.get(job), self.pools.get(pool)) else { return false };
-        let shapes = &job.terms.ask.shapes;
-        pool.groups.iter().any(|group| shapes.iter().any(|shape| shape.fits(&group.shape())))
+    /// Whether a new machine of a pool could run a task of a job.
+    pub fn fits_machine(&self, job: u64, name: &str) -> bool {
+        let (Some(job), Some(pool)) = (self.jobs.get(job), self.pools.get(name)) else { return false };
+        pool.groups.iter().any(|group| job.terms.ask.shape_on(&pool.next_worker(name, group)).is_some())
     }
 }

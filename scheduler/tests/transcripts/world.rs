@@ -286,6 +286,9 @@ impl World {
                 max: line.number("max").map(|count| count as u32),
                 idle_ms: line.get("idle").map(milliseconds),
                 boot_ms: line.get("boot").map(milliseconds),
+                backlog_ms: line.get("backlog").map(milliseconds),
+                labels: pairs(line.get("labels")),
+                metrics: line.flag("metrics").then_some(true),
                 machine: line.number("cpu").map(|cpus| Capacity { cpu_milli: cpus * 1_000, ..Capacity::default() }),
                 create: line.flag("new"),
                 removed: line.flag("removed"),
@@ -312,7 +315,7 @@ impl World {
                 C::NameMachine(NameMachine { pool, group, machine, worker: text("worker") })
             }
             "retire" => C::RetireMachine(RetireMachine { machine: name(line), reason: "idle".to_owned() }),
-            "forget" => C::ForgetMachine(ForgetMachine { machine: name(line) }),
+            "forget" => C::ForgetMachine(ForgetMachine { machine: name(line), confirmed: line.flag("confirmed") }),
             "secret" => {
                 let text = |key: &str| line.get(key).unwrap_or_default().to_owned();
                 let grant = Some(SecretGrant { source: text("source"), owner: text("of"), queue: text("queue") });
@@ -469,8 +472,11 @@ impl World {
             "useful" => {
                 let heard = state.sessions().map(|session| session.id).collect();
                 let (pool, group) = (line.get("pool").unwrap_or_default(), line.get("group").unwrap_or_default());
-                let useful = state.useful_machines(&heard, pool, group, line.number("most").unwrap_or(9) as u32);
-                format!("{useful} machines, work for {} ms of one", state.work_for_a_machine(pool, group))
+                let useful = state.demand(&heard, pool, group, line.number("most").unwrap_or(9) as u32).machines.len();
+                format!(
+                    "{useful} machines, work for {} ms of one",
+                    state.work_for_a_machine(pool, group, state.time_ms()).1
+                )
             }
             "pools" => {
                 let pool = state.pool(line.get("name").unwrap_or_default());

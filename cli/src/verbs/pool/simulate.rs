@@ -59,6 +59,9 @@ pub struct Args {
     /// How long a machine takes to start [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
     boot: Option<Duration>,
+    /// Work that may be queued for each machine before another is started [default: 0]
+    #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
+    backlog: Option<Duration>,
     /// Cpus of each machine
     #[arg(long, value_name = "N", value_parser = resources::cpu_milli)]
     cpus: Option<u64>,
@@ -151,6 +154,7 @@ fn terms(args: &Args, pool: Option<&v1::Pool>) -> Result<Terms, Failure> {
         max,
         idle_ms: span(args.idle, pool.and_then(|pool| pool.idle), IDLE),
         boot_ms: span(args.boot, pool.and_then(|pool| pool.boot), BOOT),
+        backlog_ms: span(args.backlog, pool.and_then(|pool| pool.backlog), Duration::ZERO),
         machine: Capacity { cpu_milli, memory_mib, ..Capacity::default() },
         spot_loss: args.spot_loss.unwrap_or_default(),
         seed: 1,

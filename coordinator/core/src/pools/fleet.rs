@@ -6,9 +6,16 @@ use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use proto::v1::Capacity;
 use scheduler::MachineView;
 
-use super::{Look, Pools};
+use super::{Look, PoolMetrics, Pools};
 use crate::{Output, core::desk::Desk, proposals::Waiter};
 
+/// A fleet begins an order within so many milliseconds or not at all, and ends it within as many again.
+pub const FLEET_CALL_MS: u64 = 60_000;
+/// A stop is repeated after so long. Every start of that machine has ended by then, also one that a deposed leader ordered
+/// before it noticed.
+pub(super) const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
+/// Starts and stops that the fleet hasn't answered; more would only grow old in its queue.
+const UNANSWERED: usize = 16;
 /// When a machine couldn't be started, its group is asked for no other for so long.
 const REST_MS: u64 = 30_000;
 /// A machine that couldn't be stopped is stopped again after so long.
@@ -25,13 +32,13 @@ const FOUND_AT_ONCE: usize = 500;
 /// What a fleet is asked to do.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FleetOrder {
-    /// Which of the three.
+    /// What is to be done.
     pub task: FleetTask,
     /// Of which pool.
     pub pool: String,
     /// Of which Auto Scaling group; empty where there is none.
     pub group: String,
-    /// Used once, also when it is started or stopped again. Empty for a list.
+    /// Used once, also when it is started or stopped again. Empty for a list and for metrics.
     pub machine: String,
     /// Under which name its worker joins, if the fleet has said so; else empty.
     pub worker: String,
@@ -48,6 +55,8 @@ pub enum FleetTask {
     Stop,
     /// Names the workers of all machines that a group has, and of which it may not be known that they have begun.
     List,
+    /// Hands the metrics of a pool to the scaling policy of its group.
+    Publish(PoolMetrics),
 }
 
 /// What became of an order.
@@ -64,6 +73,8 @@ pub struct FleetDone {
 pub(super) struct Orders {
     /// By machine.
     by_machine: BTreeMap<String, Order>,
+    /// Orders in [`Stage::Asked`], counted anew for each pool at each look.
+    unanswered: usize,
     /// By machine: since when its worker is gone, local time.
     lost_since_ms: BTreeMap<String, u64>,
     /// By pool: when its groups were asked last for what they have, local time and log time.
@@ -101,8 +112,13 @@ impl Orders {
 impl Pools {
     /// Has the fleet do what the log says of the machines of a pool.
     pub(super) fn carry_out(&mut self, desk: &mut Desk, look: &Look) {
+        self.orders.unanswered =
+            self.orders.by_machine.values().filter(|order| matches!(order.stage, Stage::Asked)).count();
         for machine in &look.machines {
-            self.look_after(desk, look, machine);
+            self.look_after(desk, look, machine, false);
+        }
+        for machine in &look.stopped {
+            self.look_after(desk, look, machine, true);
         }
         let asked_ms = self.orders.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
         let is_due = asked_ms == 0 || desk.now_ms() >= asked_ms + COMPARE_MS;
@@ -116,7 +132,8 @@ impl Pools {
         }
     }
 
-    fn look_after(&mut self, desk: &mut Desk, look: &Look, machine: &MachineView) {
+    /// `confirms`: the machine was stopped before, and this stop is its last.
+    fn look_after(&mut self, desk: &mut Desk, look: &Look, machine: &MachineView, confirms: bool) {
         let (name, starts, count) = (&machine.name, !machine.retired, look.machines.len() as u32);
         let (pool, boot_ms) = (look.name.as_str(), look.terms.boot_ms);
         if starts && machine.session.is_some() {
@@ -149,13 +166,15 @@ impl Pools {
                 }
             }
             Some(Stage::Done(_)) => {
-                let forget = ForgetMachine { machine: name.clone() };
+                let forget = ForgetMachine { machine: name.clone(), confirmed: confirms };
                 desk.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
             }
             Some(Stage::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
             // The fleet has said which worker it is, and starts it.
             None if starts && machine.worker.is_some() => {}
+            Some(Stage::Failed { .. }) | None if self.orders.unanswered >= UNANSWERED => {}
             Some(Stage::Failed { .. }) | None => {
+                self.orders.unanswered += 1;
                 self.orders.by_machine.insert(name.clone(), Order { starts, stage: Stage::Asked });
                 let task = if starts { FleetTask::Start } else { FleetTask::Stop };
                 tell(desk, look, task, &machine.group, Some(machine));
@@ -167,6 +186,17 @@ impl Pools {
     pub(crate) fn done(&mut self, desk: &mut Desk, done: FleetDone) {
         let FleetDone { order, result } = done;
         let Some(look) = super::look(desk, order.pool.clone()) else { return };
+        if let FleetTask::Publish(_) = order.task {
+            if let Err(why) = result {
+                self.decide(
+                    desk,
+                    &look.name,
+                    (look.count(), look.count()),
+                    format!("metrics can't be published: {why}"),
+                );
+            }
+            return;
+        }
         if order.task == FleetTask::List {
             if let Ok(workers) = result {
                 self.compare(desk, &look, &order.group, &workers);
@@ -213,7 +243,7 @@ impl Pools {
     }
 }
 
-fn tell(desk: &mut Desk, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
+pub(super) fn tell(desk: &mut Desk, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
     let known = look.terms.groups.iter().find(|one| one.name == group);
     let (name, worker) = machine.map_or((None, None), |machine| (Some(&machine.name), machine.worker.as_ref()));
     desk.output(Output::Fleet(FleetOrder {

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::internal::{StartMachines, command::Command};
-use scheduler::MachineView;
+use scheduler::Demand;
 
 use super::{Look, Pools, retire};
 use crate::{core::desk::Desk, proposals::Waiter};
@@ -14,55 +14,93 @@ const LEAST_BOOT_MS: u64 = 1_000;
 const LEAST_IDLE_MS: u64 = 5_000;
 /// Machines that a pool asks for at one look: it is soon looked at again.
 const AT_ONCE: u32 = 500;
+/// A look turns to no further group after so many steps of the planner.
+const LOOK_STEPS: usize = 2_000;
+/// A job that has waited for so many times the pool's backlog gets machines, whatever the estimates say.
+const OVERDUE_BACKLOGS: u64 = 6;
+
+/// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
+#[derive(Debug, Default)]
+pub(super) struct Round {
+    /// The position of the next group.
+    next: usize,
+    /// The round before found a lack, and this one offers the work to the cheaper groups first.
+    is_repeated: bool,
+    /// Steps of the planner in this look.
+    steps: usize,
+}
 
 /// Machines that a group is to get.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct Lack {
+struct Lack {
     more: u32,
     /// So many of them for tasks that wait.
     wanted: u32,
 }
 
 impl Pools {
-    /// How many machines of a group what waits could use, if they are worth their start.
-    pub(super) fn lack(&mut self, desk: &Desk, heard: &BTreeSet<u64>, (look, group): (&Look, &str)) -> Option<Lack> {
-        let Look { name, terms, machines } = look;
+    /// Grows the first group that lacks machines.
+    pub(super) fn grow_one(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, looks: &[Look]) {
+        let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
+        let Round { next: first, is_repeated, .. } = std::mem::take(&mut self.round);
+        for (next, (look, group)) in groups.enumerate().skip(first) {
+            if self.round.steps >= LOOK_STEPS {
+                self.round = Round { next, is_repeated, steps: 0 };
+                return;
+            }
+            let lack = self.lack(desk, heard, (look, group));
+            if look.terms.metrics {
+                self.ask_policy(desk, look, lack.map_or(0, |lack| lack.more));
+            } else if let Some(lack) = lack {
+                // The work may have come after the earlier groups had their turn.
+                if first > 0 && !is_repeated {
+                    self.round.is_repeated = true;
+                } else {
+                    self.grow(desk, (look, group), lack);
+                }
+                return;
+            }
+        }
+    }
+
+    /// How many machines of a group the queued tasks could use, if they are worth their start.
+    fn lack(&mut self, desk: &Desk, heard: &BTreeSet<u64>, (look, group): (&Look, &str)) -> Option<Lack> {
+        let Look { name, terms, machines, .. } = look;
         let (state, now_ms, count) = (desk.state(), desk.now_ms(), look.count());
-        let is_taken = |machine: &&MachineView| machine.session.is_none() || !machine.idle;
         let known = self.by_name.entry(name.clone()).or_default();
-        known.taken = look.kept().filter(is_taken).count() as u32;
+        known.taken = look.taken();
         known.rests.retain(|_, (until_ms, _)| now_ms < *until_ms);
         // Those too that are still to be stopped take room.
         let room = terms.max.saturating_sub(machines.len() as u32);
-        let useful = match state.backlog().queued_tasks {
-            _ if room == 0 => 0,
-            // Outputs that nobody is there to publish.
-            0 => u32::from(count == 0 && heard.is_empty() && state.has_orphans()),
-            _ => state.useful_machines(heard, name, group, room.min(AT_ONCE)),
+        let demand = match room == 0 || state.backlog().queued_tasks == 0 {
+            true => Demand::default(),
+            false => state.demand(heard, name, group, room.min(AT_ONCE)),
         };
+        self.round.steps += demand.steps;
+        let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
+        let useful = (demand.machines.len() as u32).max(needs_publisher.into()).min(room);
         known.useful.retain(|group, _| terms.groups.iter().any(|one| one.name == *group));
         known.useful.insert(group.to_owned(), useful);
         let is_short = known.useful.values().any(|useful| *useful > 0);
         known.short_since_ms = if is_short { known.short_since_ms.or(Some(now_ms)) } else { None };
         let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
-        // What has waited for two starts is worth one, whatever was thought of how long it takes.
+        // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
         let waited = known.short_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(2 * boot_ms));
-        let worth = match useful {
-            0 => 0,
-            _ if waited => u32::MAX,
-            _ => {
-                let work_ms = state.work_for_a_machine(name, group);
-                let machines = u32::try_from(work_ms.div_ceil(boot_ms)).unwrap_or(u32::MAX);
-                machines.saturating_sub(count).max(u32::from(count == 0))
-            }
-        };
+        let is_overdue =
+            |submit_ms: &&i64| waited && desk.wall_ms().abs_diff(**submit_ms) >= OVERDUE_BACKLOGS * terms.backlog_ms;
+        let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(count == 0));
+        if worth < useful {
+            let (_, work_ms) = state.work_for_a_machine(name, group, desk.log_ms());
+            let machines = u32::try_from(work_ms.div_ceil(boot_ms.max(terms.backlog_ms))).unwrap_or(u32::MAX);
+            worth = worth.max(machines.saturating_sub(count));
+        }
         let wanted = useful.min(worth);
         let more = wanted.max(terms.min.saturating_sub(count)).min(room);
         (more > 0 && !known.rests.contains_key(group)).then_some(Lack { more, wanted })
     }
 
     /// Asks for them.
-    pub(super) fn grow(&mut self, desk: &mut Desk, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
+    fn grow(&mut self, desk: &mut Desk, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
         // The same again if it was lost: then it counts once.
@@ -80,7 +118,8 @@ impl Pools {
 
     /// Lets machines go that have had nothing to do for long enough.
     pub(super) fn shrink(&mut self, desk: &mut Desk, look: &Look) {
-        let (terms, now_ms, count) = (&look.terms, desk.now_ms(), look.count());
+        let (terms, now_ms, count) = (&look.terms, desk.log_ms(), look.count());
+        let is_first_look = self.since_ms == Some(desk.now_ms());
         let (least, idle_ms) = if count > terms.max { (terms.max, 0) } else { (terms.min, terms.idle_ms) };
         let patience_ms = idle_ms.max(LEAST_IDLE_MS);
         let mut idle = Vec::new();
@@ -89,7 +128,12 @@ impl Pools {
                 self.idle_since_ms.remove(&machine.name);
                 continue;
             }
-            let since_ms = *self.idle_since_ms.entry(machine.name.clone()).or_insert(now_ms);
+            // A new leader goes by the log, or each election would start the wait anew. The log doesn't date every kind of end,
+            // so the least wait is kept.
+            let logged_ms = machine.worked_ms.max(machine.since_ms + terms.boot_ms);
+            let earliest_ms = if is_first_look { (now_ms + LEAST_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
+            let since_ms =
+                *self.idle_since_ms.entry(machine.name.clone()).or_insert(logged_ms.clamp(earliest_ms, now_ms));
             if now_ms >= since_ms.saturating_add(patience_ms) {
                 idle.push((since_ms, &machine.name));
             }

@@ -1,5 +1,7 @@
 //! What pools do about a job that waits for room.
 
+use std::fmt::Write;
+
 use proto::v1::{Explanation, Reason, WaitReason};
 
 use super::Pools;
@@ -10,7 +12,7 @@ impl Pools {
     pub(crate) fn explain(&self, desk: &Desk, explanation: &mut Explanation) {
         use WaitReason as R;
         let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
-        let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch];
+        let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch, R::Constraint, R::WorkerDraining];
         if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason())) {
             return;
         }
@@ -27,10 +29,20 @@ impl Pools {
             } else if let Some((_, why)) = why {
                 let detail = format!("pool `{name}` can't start a machine now: {why}");
                 (R::NoCapacity, detail, "it tries again by itself".to_owned())
+            } else if pool.metrics && self.by_name.get(&name).is_some_and(|known| known.lacking > 0) {
+                let detail = format!("pool `{name}` waits for its group's scaling policy to start machines");
+                (R::ScalingUp, detail, format!("`millgrid pool show {name}` says if its metrics can't be published"))
             } else if pool.desired >= pool.max {
                 let detail = format!("pool `{name}` has all of its {} machines", pool.max);
                 (R::PoolAtMax, detail, format!("`millgrid pool set {name} --max N` lets it have more"))
             } else {
+                if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
+                    let seconds = backlog.seconds;
+                    let _ = write!(
+                        explanation.summary,
+                        "; pool `{name}` grows when {seconds} s of work wait for each machine"
+                    );
+                }
                 continue;
             };
             explanation.summary.push_str("; ");

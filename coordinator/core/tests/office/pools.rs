@@ -3,8 +3,9 @@
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, ExplainJobRequest, IndexRange, JobSpec, OpenSession, PoolSettings, Role,
-    SetPoolRequest, SubmitJobRequest, TaskArray, WaitReason, WorkerMessage, worker_message::Message as Up,
+    AttemptKey, Capacity, Cause, Ended, ExplainJobRequest, IndexRange, JobSpec, MachinePrice, OpenSession,
+    PoolSettings, Role, SetPoolRequest, SubmitJobRequest, TaskArray, WaitReason, WorkerMessage,
+    worker_message::Message as Up,
 };
 
 use crate::office::Office;
@@ -183,4 +184,91 @@ fn a_group_and_the_log_are_compared() {
     let all = orders(&mut office, 12_000);
     let stop = all.into_iter().find(|order| order.task == FleetTask::Stop).expect("nothing is to be done");
     assert_eq!((&*stop.machine, &*stop.worker), ("cpu-1", "i-1"));
+}
+
+fn change_leader(office: &mut Office) {
+    office.step(Input::Role { term: crate::office::TERM, leading: false });
+    office.elect();
+    office.take_office();
+}
+
+fn set(office: &mut Office, name: &str, settings: PoolSettings) {
+    let create = office.core.state().pool(name).is_none();
+    let request =
+        SetPoolRequest { name: name.to_owned(), settings: Some(settings), create, ..SetPoolRequest::default() };
+    office.ask(1, Request::SetPool(request));
+    assert_eq!(office.refused, []);
+}
+
+#[test]
+fn a_machine_is_stopped_again_once_no_start_can_be_under_way_whoever_leads() {
+    let mut office = office();
+    submit(&mut office, 1);
+    assert_eq!(pass(&mut office, 1_000).0, ["cpu-1"]);
+    set(&mut office, "cpu", PoolSettings { max: Some(0), ..PoolSettings::default() });
+    assert_eq!(pass(&mut office, 50_000).1, ["cpu-1"], "it never joined, and its start is still unanswered");
+    done(&mut office, "cpu-1", false, None);
+    pass(&mut office, 1_000);
+    assert_eq!(machines(&office), [], "it takes no room meanwhile");
+    change_leader(&mut office);
+    assert_eq!(pass(&mut office, 120_000).1, strings(&[]));
+    assert_eq!(pass(&mut office, 40_000).1, ["cpu-1"]);
+    done(&mut office, "cpu-1", false, None);
+    pass(&mut office, 1_000);
+    change_leader(&mut office);
+    assert_eq!(pass(&mut office, 200_000).1, strings(&[]));
+}
+
+#[test]
+fn the_cheapest_pool_that_fits_grows_first_and_the_next_when_it_is_at_its_maximum() {
+    let mut office = office();
+    for (name, micros_an_hour, cpu_milli) in [("dear", 3, 1_000), ("fair", 2, 1_000), ("tiny", 1, 500)] {
+        let prices = vec![MachinePrice { instance_type: name.to_owned(), micros_an_hour }];
+        let machine = Some(Capacity { cpu_milli, ..MACHINE });
+        set(&mut office, name, PoolSettings { max: Some(2), machine, prices, ..PoolSettings::default() });
+    }
+    submit(&mut office, 3);
+    assert_eq!(pass(&mut office, 3_000).0, ["fair-1", "fair-2", "dear-3"]);
+}
+
+#[test]
+fn in_metrics_mode_the_need_is_published_and_the_grid_only_stops_machines() {
+    let (groups, machine, metrics) = (strings(&["asg"]), Some(MACHINE), Some(true));
+    let mut office = office_with(PoolSettings { groups, machine, metrics, ..PoolSettings::default() });
+    let published = |orders: &[FleetOrder]| -> Vec<(u32, u32, u64)> {
+        let figures = orders.iter().filter_map(|order| match order.task {
+            FleetTask::Publish(metrics) => Some((metrics.needed, metrics.present, metrics.queued)),
+            FleetTask::Start => panic!("{order:?}"),
+            FleetTask::Stop | FleetTask::List => None,
+        });
+        figures.collect()
+    };
+    assert_eq!(published(&orders(&mut office, 1_000)), [(0, 0, 0)]);
+    submit(&mut office, 2);
+    assert_eq!(published(&orders(&mut office, 30_000)), [(2, 0, 2); 3]);
+    assert!(reasons(&mut office, 3).contains(&WaitReason::ScalingUp));
+    change_leader(&mut office);
+    let first = orders(&mut office, 0);
+    assert_eq!(published(&first), [(2, 0, 2)], "at once");
+    let list = first.into_iter().find(|order| order.task == FleetTask::List).expect("the group is asked");
+    answer(&mut office, list, Ok(&["i-1", "i-2", "i-3"]));
+    (1..=3).for_each(|number| join(&mut office, 10 + number, &format!("i-{number}")));
+    let then = orders(&mut office, 12_000);
+    assert_eq!(published(&then)[0], (2, 3, 0));
+    assert!(then.iter().any(|order| order.task == FleetTask::Stop && order.worker == "i-3"), "{then:?}");
+}
+
+#[test]
+fn an_idle_machine_goes_although_no_leader_lasts_for_its_idle_time() {
+    let mut office = office();
+    let idle = Some(prost_types::Duration { seconds: 60, nanos: 0 });
+    set(&mut office, "cpu", PoolSettings { min: Some(1), idle, ..PoolSettings::default() });
+    pass(&mut office, 1_000);
+    join(&mut office, 11, "cpu-1");
+    set(&mut office, "cpu", PoolSettings { min: Some(0), ..PoolSettings::default() });
+    let term_of_stop = (0..8).position(|_| {
+        change_leader(&mut office);
+        pass(&mut office, 20_000).1 == ["cpu-1"]
+    });
+    assert!(matches!(term_of_stop, Some(3 | 4)), "{term_of_stop:?}");
 }
