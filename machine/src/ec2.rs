@@ -12,9 +12,10 @@ use aws_config::SdkConfig;
 use aws_smithy_xml::decode::XmlDecodeError;
 use storage::NotProven;
 
+use crate::query::{self, Form};
+
 /// Of the API.
 const VERSION: &str = "2016-11-15";
-const CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Codes of refusals that are none a moment later: too many calls, or something that EC2 hasn't heard of itself yet.
 const PASSING: [&str; 9] = [
@@ -168,21 +169,35 @@ impl Ec2 {
 
     /// The volumes of a zone that have a tag.
     pub async fn volumes(&self, zone: &str, tag: &str, value: &str) -> Result<Vec<Volume>, Failure> {
-        let mut form = Form::new("DescribeVolumes");
+        let mut form = Form::new(VERSION, "DescribeVolumes");
         form.filter(1, "availability-zone", &[zone]).filter(2, &format!("tag:{tag}"), &[value]);
         self.ask(form, answers::volumes).await
     }
 
+    /// The volumes of a zone that have a tag, with any value, and are attached nowhere.
+    pub async fn unattached_volumes(&self, zone: &str, tag: &str) -> Result<Vec<Volume>, Failure> {
+        let mut form = Form::new(VERSION, "DescribeVolumes");
+        form.filter(1, "availability-zone", &[zone]).filter(2, "tag-key", &[tag]).filter(3, "status", &["available"]);
+        self.ask(form, answers::volumes).await
+    }
+
+    /// Deletes a volume. EC2 refuses that while it is attached.
+    pub async fn delete_volume(&self, volume: &str) -> Result<(), Failure> {
+        let mut form = Form::new(VERSION, "DeleteVolume");
+        form.add("VolumeId", volume);
+        self.ask(form, answers::nothing).await
+    }
+
     /// These instances, without those that EC2 doesn't know, or no longer.
     pub async fn instances(&self, ids: &[&str]) -> Result<BTreeMap<String, Instance>, Failure> {
-        let mut form = Form::new("DescribeInstances");
+        let mut form = Form::new(VERSION, "DescribeInstances");
         form.filter(1, "instance-id", ids);
         self.ask(form, answers::instances).await
     }
 
     /// Makes a volume, and says which.
     pub async fn create_volume(&self, new: &NewVolume) -> Result<String, Failure> {
-        let mut form = Form::new("CreateVolume");
+        let mut form = Form::new(VERSION, "CreateVolume");
         form.add("AvailabilityZone", &new.zone).add("Size", new.size_gib).add("VolumeType", &new.kind);
         form.add("Encrypted", true).add("ClientToken", &new.token);
         let options = [("Iops", new.iops), ("Throughput", new.throughput)];
@@ -202,28 +217,28 @@ impl Ec2 {
 
     /// Gives a volume to an instance.
     pub async fn attach_volume(&self, volume: &str, instance: &str, device: &str) -> Result<(), Failure> {
-        let mut form = Form::new("AttachVolume");
+        let mut form = Form::new(VERSION, "AttachVolume");
         form.add("VolumeId", volume).add("InstanceId", instance).add("Device", device);
         self.ask(form, answers::nothing).await
     }
 
     /// Takes a volume from an instance, if that lets it go: never by force.
     pub async fn detach_volume(&self, volume: &str, instance: &str) -> Result<(), Failure> {
-        let mut form = Form::new("DetachVolume");
+        let mut form = Form::new(VERSION, "DetachVolume");
         form.add("VolumeId", volume).add("InstanceId", instance);
         self.ask(form, answers::nothing).await
     }
 
     /// Adds a tag to a volume.
     pub async fn tag_volume(&self, volume: &str, key: &str, value: &str) -> Result<(), Failure> {
-        let mut form = Form::new("CreateTags");
+        let mut form = Form::new(VERSION, "CreateTags");
         form.add("ResourceId.1", volume).add("Tag.1.Key", key).add("Tag.1.Value", value);
         self.ask(form, answers::nothing).await
     }
 
     /// Has a volume deleted with the instance that it is attached to.
     pub async fn end_with_instance(&self, instance: &str, device: &str) -> Result<(), Failure> {
-        let mut form = Form::new("ModifyInstanceAttribute");
+        let mut form = Form::new(VERSION, "ModifyInstanceAttribute");
         form.add("InstanceId", instance).add("BlockDeviceMapping.1.DeviceName", device);
         form.add("BlockDeviceMapping.1.Ebs.DeleteOnTermination", true);
         self.ask(form, answers::nothing).await
@@ -231,10 +246,7 @@ impl Ec2 {
 
     async fn ask<T>(&self, form: Form, read: fn(&[u8]) -> Result<T, XmlDecodeError>) -> Result<T, Failure> {
         let call = form.call;
-        let signed = self.service.sign(&[("content-type", CONTENT_TYPE)], form.finish()).await?;
-        let headers: Vec<(&str, &str)> = signed.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let ec2 = fetch::Service::at(&signed.url)?;
-        let answer = ec2.send(&signed.url, &headers, signed.body.clone().into(), PATIENCE).await?;
+        let answer = query::send::<Failure>(&self.service, form, PATIENCE).await?;
         if answer.status == fetch::StatusCode::OK {
             return read(&answer.body).map_err(|why| Failure::Unreadable { call, why });
         }
@@ -243,36 +255,5 @@ impl Ec2 {
             // A gateway before it speaks for itself.
             Ok(_) | Err(_) => Err(answer.succeeded().expect_err("it isn't 200").into()),
         }
-    }
-}
-
-/// The fields of a call.
-struct Form {
-    call: &'static str,
-    fields: form_urlencoded::Serializer<'static, String>,
-}
-
-impl Form {
-    fn new(call: &'static str) -> Self {
-        let mut fields = form_urlencoded::Serializer::new(String::new());
-        fields.append_pair("Action", call).append_pair("Version", VERSION);
-        Self { call, fields }
-    }
-
-    fn add(&mut self, key: &str, value: impl ToString) -> &mut Self {
-        self.fields.append_pair(key, &value.to_string());
-        self
-    }
-
-    fn filter(&mut self, number: usize, name: &str, values: &[&str]) -> &mut Self {
-        self.add(&format!("Filter.{number}.Name"), name);
-        for (index, value) in (1..).zip(values) {
-            self.add(&format!("Filter.{number}.Value.{index}"), value);
-        }
-        self
-    }
-
-    fn finish(mut self) -> String {
-        self.fields.finish()
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! `start` launches one instance by the group's own template and names it; asked again for the same machine, AWS names the same
 //! instance. `stop` ends an instance and lowers the group's desired capacity by it, so that it isn't replaced. `list` names what
-//! the group has. Nothing else changes the group: how many there are is decided by the grid alone.
+//! the group has. `publish` sends the metrics of a pool in metrics mode, whose group grows by a scaling policy instead.
 
 use std::{env, time::Duration};
 
@@ -15,7 +15,7 @@ use aws_sdk_autoscaling::{
 use backon::{ConstantBuilder, Retryable};
 use sha2::{Digest, Sha256};
 
-use crate::aws;
+use crate::{aws, metrics};
 
 /// The coordinators end a call after a minute; by then it has to say why.
 const PATIENCE: Duration = Duration::from_secs(50);
@@ -33,7 +33,7 @@ pub struct Options {
     verb: Verb,
     /// Of which pool
     pool: String,
-    /// To which machine; not for `list`
+    /// To which machine; not for `list` and `publish`
     machine: Option<String>,
 }
 
@@ -42,6 +42,7 @@ enum Verb {
     Start,
     Stop,
     List,
+    Publish,
 }
 
 /// Does what a coordinator asks for, and prints `worker ID` for each instance that is meant.
@@ -49,10 +50,12 @@ pub async fn run(args: Options) -> anyhow::Result<()> {
     let said = |name: &str| env::var(format!("MILLGRID_{name}")).ok().filter(|value| !value.is_empty());
     let group = said("MACHINE_GROUP");
     let group = group.with_context(|| format!("pool `{}` has no group; name it with `pool set --group`", args.pool))?;
-    let client = Client::new(&aws::patient_config(LAUNCH).await);
+    let config = aws::patient_config(LAUNCH).await;
+    let client = Client::new(&config);
     let work = async {
         match args.verb {
             Verb::List => list(&client, &group).await,
+            Verb::Publish => metrics::publish(config, &group).await.map(|()| Vec::new()),
             Verb::Stop => match said("MACHINE_WORKER") {
                 Some(instance) => stop(&client, &instance).await.map(|()| Vec::new()),
                 // It was never heard that it began. If it did, it is in the group's list, and is stopped by that name.

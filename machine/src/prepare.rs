@@ -169,6 +169,9 @@ impl Preparation {
         let token = format!("{}-{}", self.facts.instance, boot.split('-').next().unwrap_or_default());
         let new = NewVolume { zone: self.facts.zone.clone(), token, ..new };
         let volume = volumes::settle(&ec2, &self.facts.instance, purpose, &new, self.patience).await?;
+        if purpose.ends_with_machine {
+            volumes::delete_orphans(&ec2, &new.zone).await;
+        }
         let disk = disks::of_volume(&self.host, &volume).await?;
         files::put(&self.host, &note, &format!("{} {volume}\n", purpose.value), PUBLIC, None)?;
         Ok(disk.path(&self.host))

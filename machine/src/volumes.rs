@@ -3,12 +3,14 @@
 //! [`next`] says what is to be done, given what there is; [`settle`] does it and looks again. A machine that dies
 //! anywhere in between leaves a volume that the next one finds by its tag.
 
+mod orphans;
 mod step;
 
 use std::{collections::BTreeSet, time::Duration};
 
 use tokio::time::{Instant, sleep};
 
+pub use orphans::delete_orphans;
 pub use step::{Step, USED, next};
 
 use crate::ec2::{Ec2, Failure, NewVolume, Volume, VolumeState};

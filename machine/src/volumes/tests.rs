@@ -64,3 +64,22 @@ async fn a_refusal_names_the_permission() {
     let problem = find(&aws, &of_slot(), PATIENCE).await.unwrap_err().to_string();
     assert!(problem.contains("allow ec2:DescribeVolumes to the machine's role"), "{problem}");
 }
+
+#[tokio::test]
+async fn only_scratch_volumes_of_machines_that_are_gone_are_deleted() {
+    let aws = Aws::start();
+    for state in ["terminated", "running", "stopped"] {
+        let instance = format!("i-{state}");
+        aws.state().volumes.push(FakeVolume::new(state, &[(SCRATCH, &instance)]));
+        aws.state().instances.insert(instance, state.to_owned());
+    }
+    aws.state().volumes.extend([
+        FakeVolume::new("forgotten", &[(SCRATCH, "i-0")]),
+        FakeVolume::new("attached", &[(SCRATCH, "i-0")]).of("i-running"),
+        FakeVolume::new("slot", &[(SCRATCH, "i-0"), (SLOT, "lab/c1")]),
+        FakeVolume::new("foreign", &[]),
+    ]);
+    orphans::sweep(&Ec2::at(&aws.url).await, ZONE).await.unwrap();
+    let left: Vec<String> = aws.state().volumes.iter().map(|volume| volume.id.clone()).collect();
+    assert_eq!(left, ["running", "stopped", "attached", "slot", "foreign"]);
+}

@@ -80,6 +80,7 @@ module "iam" {
       write        = concat(["${module.storage.bucket}/jobs/"], pool.write)
       kms_key_arns = pool.kms_key_arns
       secrets      = pool.secrets
+      metrics_mode = pool.metrics_mode
       own_volume   = pool.scratch_gib > 0
       access_point = contains(keys(local.sharing), name) ? {
         file_system_arn = module.storage.file_system.arn
@@ -151,6 +152,7 @@ module "pool" {
   image            = coalesce(each.value.image, var.image)
   instance_types   = each.value.instance_types
   spot             = each.value.spot
+  metrics_mode     = each.value.metrics_mode
   max_size         = each.value.max_size
   instance_profile = module.iam.worker_profiles[each.key]
   endpoint         = local.endpoint

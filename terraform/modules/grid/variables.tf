@@ -33,6 +33,7 @@ variable "pools" {
     instance_types = list(string)
     max_size       = number
     spot           = optional(bool, false)
+    metrics_mode   = optional(bool, false)
     image          = optional(string)
     root           = optional(object({ device = optional(string, "/dev/xvda"), gib = optional(number, 100) }), {})
     scratch_gib    = optional(number, 0)

@@ -109,6 +109,22 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
+  dynamic "statement" {
+    for_each = anytrue([for pool in values(var.pools) : pool.metrics_mode]) ? [1] : []
+
+    content {
+      sid       = "PoolMetrics"
+      actions   = ["cloudwatch:PutMetricData"]
+      resources = ["*"]
+
+      condition {
+        test     = "StringEquals"
+        variable = "cloudwatch:namespace"
+        values   = ["Millgrid/Pools"]
+      }
+    }
+  }
+
   # LaunchInstances asks for these two in the caller's name. They start nothing by themselves, without ec2:RunInstances.
   statement {
     sid       = "LaunchTemplates"

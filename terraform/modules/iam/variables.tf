@@ -24,6 +24,7 @@ variable "pools" {
     write        = optional(list(string), [])
     kms_key_arns = optional(list(string), [])
     secrets      = optional(list(string), [])
+    metrics_mode = optional(bool, false)
     own_volume   = optional(bool, false)
     access_point = optional(object({ file_system_arn = string, arn = string }))
   }))
@@ -31,7 +32,7 @@ variable "pools" {
   description = <<-TEXT
     For each pool what its workers reach beside the logs of the grid: folders as `BUCKET/PREFIX/`, to read or to read and write; keys of such
     buckets; parameters of Systems Manager that jobs may have as secrets, as `/PATH`; whether they make a scratch volume; and the access point of
-    the shared file system.
+    the shared file system. With `metrics_mode` the coordinators may publish metrics of pools.
   TEXT
 
   validation {

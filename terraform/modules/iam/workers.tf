@@ -97,7 +97,7 @@ data "aws_iam_policy_document" "worker" {
     resources = ["${local.groups}/${var.name}-${each.key}"]
   }
 
-  # A scratch volume, which is deleted with its machine.
+  # A scratch volume, which is deleted with its machine, or by a later one if its own ended too early.
   dynamic "statement" {
     for_each = each.value.own_volume ? [1] : []
 
@@ -135,7 +135,7 @@ data "aws_iam_policy_document" "worker" {
 
     content {
       sid       = "UseVolume"
-      actions   = ["ec2:AttachVolume", "ec2:CreateTags"]
+      actions   = ["ec2:AttachVolume", "ec2:CreateTags", "ec2:DeleteVolume"]
       resources = ["${local.ec2}:volume/*"]
 
       condition {

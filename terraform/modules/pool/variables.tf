@@ -49,6 +49,12 @@ variable "spot" {
   description = "Whether all machines are spot instances. The grid starts each by a call that knows no mixture."
 }
 
+variable "metrics_mode" {
+  type        = bool
+  default     = false
+  description = "Whether a scaling policy starts the machines, by the grid's metrics. Make the pool with `millgrid pool create --mode metrics` then."
+}
+
 variable "max_size" {
   type        = number
   description = "The most machines at one time, those that are being stopped included."

@@ -107,7 +107,8 @@ fn carry_out(fields: &Fields, state: &mut State) -> Result<String, &'static str>
             volume.state = "in-use".to_owned();
             volume.attachment = Some((field("InstanceId"), field("Device"), "attaching".to_owned(), false));
         }
-        ("AttachVolume", _) => return Err("VolumeInUse"),
+        ("DeleteVolume", None) => state.volumes.retain(|volume| volume.id != id),
+        ("AttachVolume" | "DeleteVolume", _) => return Err("VolumeInUse"),
         ("DetachVolume", Some(attachment)) if !fields.contains_key("Force") => attachment.2 = "detaching".to_owned(),
         _ => return Err("IncorrectState"),
     }
@@ -138,6 +139,11 @@ fn filter<'a>(fields: &'a Fields, name: &str) -> Vec<&'a str> {
 
 fn list(fields: &Fields, state: &mut State) -> String {
     assert_eq!(filter(fields, "availability-zone"), [super::ZONE]);
+    if fields.values().any(|value| value == "tag-key") {
+        let (tag, states) = (filter(fields, "tag-key")[0], filter(fields, "status"));
+        let found = state.volumes.iter().filter(|one| one.tags.contains_key(tag) && states.contains(&&*one.state));
+        return format!("<volumeSet>{}</volumeSet>", found.map(FakeVolume::show).collect::<String>());
+    }
     let tag = fields.values().find_map(|value| value.strip_prefix("tag:")).unwrap();
     let wanted = filter(fields, &format!("tag:{tag}"));
     let mut text = "<volumeSet>".to_owned();

@@ -11,7 +11,7 @@ variables {
   kms_key_arn = "arn:aws:kms:eu-central-1:123456789012:key/1"
   pools = {
     cpu = { read = ["reference/"], write = ["lab-bucket/jobs/", "results/cpu/"], secrets = ["/lab/db"] }
-    big = { own_volume = true }
+    big = { own_volume = true, metrics_mode = true }
   }
 }
 
@@ -36,6 +36,15 @@ run "rights_are_named_one_by_one" {
       ]
     ]))
     error_message = "Only what AWS knows no resources for is allowed for all of them."
+  }
+}
+
+run "metrics_mode_lets_coordinators_publish" {
+  command = plan
+
+  assert {
+    condition     = contains(data.aws_iam_policy_document.coordinator["c1"].statement[*].sid, "PoolMetrics")
+    error_message = "Without metrics the pool would never grow."
   }
 }
 

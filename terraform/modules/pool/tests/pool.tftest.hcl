@@ -75,6 +75,19 @@ run "all_machines_are_of_one_kind" {
   }
 }
 
+run "in_metrics_mode_aws_only_scales_out" {
+  command = plan
+
+  variables {
+    metrics_mode = true
+  }
+
+  assert {
+    condition     = one(aws_autoscaling_policy.reservation).target_tracking_configuration[0].disable_scale_in
+    error_message = "AWS doesn't know which machines have tasks."
+  }
+}
+
 run "what_cannot_be_is_refused" {
   command = plan
 

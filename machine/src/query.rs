@@ -1,0 +1,52 @@
+//! Calls in AWS's query protocol: a form, signed and posted.
+
+use std::time::Duration;
+
+use storage::NotProven;
+
+const CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
+
+/// Sends a call once. A refusal is an answer like any other.
+pub async fn send<E>(service: &storage::Service, form: Form, patience: Duration) -> Result<fetch::Answer, E>
+where
+    E: From<NotProven> + From<fetch::Failure>,
+{
+    let signed = service.sign(&[("content-type", CONTENT_TYPE)], form.finish()).await?;
+    let headers: Vec<(&str, &str)> = signed.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+    Ok(fetch::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.clone().into(), patience).await?)
+}
+
+/// The fields of a call.
+pub struct Form {
+    /// The name of the action.
+    pub call: &'static str,
+    fields: form_urlencoded::Serializer<'static, String>,
+}
+
+impl Form {
+    /// A call of this version of an API, without fields yet.
+    pub fn new(version: &str, call: &'static str) -> Self {
+        let mut fields = form_urlencoded::Serializer::new(String::new());
+        fields.append_pair("Action", call).append_pair("Version", version);
+        Self { call, fields }
+    }
+
+    /// Adds a field.
+    pub fn add(&mut self, key: &str, value: impl ToString) -> &mut Self {
+        self.fields.append_pair(key, &value.to_string());
+        self
+    }
+
+    /// Adds one of EC2's filters, which are numbered from 1.
+    pub fn filter(&mut self, number: usize, name: &str, values: &[&str]) -> &mut Self {
+        self.add(&format!("Filter.{number}.Name"), name);
+        for (index, value) in (1..).zip(values) {
+            self.add(&format!("Filter.{number}.Value.{index}"), value);
+        }
+        self
+    }
+
+    fn finish(mut self) -> String {
+        self.fields.finish()
+    }
+}

@@ -1,0 +1,39 @@
+//! Scratch volumes whose machine ended after it had made them and before it had tied them to its own end.
+
+use std::time::Duration;
+
+use super::{SCRATCH, SLOT};
+use crate::ec2::{Ec2, Failure};
+
+/// Volumes that one machine looks at; the next machine takes the rest.
+const AT_ONCE: usize = 100;
+/// The longest that a boot is held up.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Deletes the orphans of a zone. A failure is only logged, since this machine works without.
+pub async fn delete_orphans(ec2: &Ec2, zone: &str) {
+    match tokio::time::timeout(PATIENCE, sweep(ec2, zone)).await {
+        Ok(Ok(())) => {}
+        Ok(Err(failure)) => tracing::warn!("orphaned scratch volumes may be left: {failure}"),
+        Err(_) => tracing::warn!("orphaned scratch volumes may be left: EC2 takes too long"),
+    }
+}
+
+pub(super) async fn sweep(ec2: &Ec2, zone: &str) -> Result<(), Failure> {
+    let volumes = ec2.unattached_volumes(zone, SCRATCH).await?;
+    let scratch = volumes.iter().filter(|volume| !volume.tags.contains_key(SLOT));
+    let made = scratch.filter_map(|volume| Some((&*volume.id, &**volume.tags.get(SCRATCH)?)));
+    let (ids, makers): (Vec<&str>, Vec<&str>) = made.filter(|(_, maker)| maker.starts_with("i-")).take(AT_ONCE).unzip();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    let instances = ec2.instances(&makers).await?;
+    for (id, maker) in ids.into_iter().zip(makers) {
+        // EC2 forgets an instance about an hour after its end.
+        if instances.get(maker).is_none_or(|instance| instance.state == "terminated") {
+            ec2.delete_volume(id).await?;
+            tracing::info!("deleted {id}, the scratch volume of {maker}, which is gone");
+        }
+    }
+    Ok(())
+}
