@@ -7,6 +7,7 @@ pub mod access;
 pub mod audit;
 pub mod backup;
 pub mod cluster;
+pub mod cost;
 pub mod explanation;
 pub mod finding;
 pub mod forecast;

@@ -1,5 +1,7 @@
 //! `millgrid ls`
 
+mod sums;
+
 use std::time::{Duration, SystemTime};
 
 use proto::v1::{JobState, ListJobsRequest};
@@ -42,6 +44,9 @@ pub struct Args {
     /// Everyone's jobs, ended ones too
     #[arg(long)]
     all: bool,
+    /// With --cost: sums by `owner`, `queue` or `label:KEY` instead of jobs
+    #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with = "limit")]
+    by: Option<sums::By>,
     /// Show what each costs so far, and all together: an estimate by the prices of pools
     #[arg(long)]
     cost: bool,
@@ -62,6 +67,9 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         created_after: since.map(Into::into),
         ..ListJobsRequest::default()
     };
+    if let Some(by) = &args.by {
+        return sums::run(request, by, scope).await;
+    }
     let grid = scope.grid()?;
     let table = matches!(scope.output.format(), Format::Table | Format::Wide);
     let limit = args.limit.map(|limit| limit as usize);

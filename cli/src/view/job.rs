@@ -178,7 +178,7 @@ impl Row for Job {
 impl Job {
     /// Its cost for people.
     pub fn price(&self) -> String {
-        or_dash(self.cost.map(|cost| if cost < 0.01 { format!("{cost:.4}") } else { format!("{cost:.2}") }))
+        super::cost::amount(self.cost)
     }
 }
 

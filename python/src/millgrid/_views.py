@@ -127,6 +127,8 @@ class JobInfo(_Html):
     start_time: datetime.datetime | None
     end_time: datetime.datetime | None
     failures: tuple[FailureGroup, ...]
+    #: An estimate: its share of machines for as long as it ran, by the prices of pools; none without a price.
+    cost: float | None = None
 
     @property
     def ended(self) -> bool:
@@ -145,6 +147,7 @@ class JobInfo(_Html):
             job.id, job.name, word(jobs.JobState, job.state) or "", job.held, job.queue, job.owner, dict(job.labels),
             job.priority, job.task_count, TaskCounts.of(job.tasks), _exit_code(job), word(jobs.Cause, job.cause),
             job.reason, moment(job, "create_time"), moment(job, "start_time"), moment(job, "end_time"), failures,
+            job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None,
         )  # fmt: skip
 
 

@@ -1,0 +1,58 @@
+//! `millgrid ls --cost --by`: the cost of jobs, added up by owner, queue or label.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use proto::v1::{self, ListJobsRequest};
+
+use crate::{failure::Failure, scope::Scope, view::cost::Sum};
+
+/// What the jobs of one sum have in common.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum By {
+    Owner,
+    Queue,
+    Label(String),
+}
+
+impl By {
+    /// The value of `--by`.
+    pub fn parse(text: &str) -> Result<Self, &'static str> {
+        match (text, text.strip_prefix("label:")) {
+            ("owner", _) => Ok(Self::Owner),
+            ("queue", _) => Ok(Self::Queue),
+            (_, Some(key)) if !key.is_empty() => Ok(Self::Label(key.to_owned())),
+            _ => Err("write `owner`, `queue` or `label:KEY`, e.g. `label:team`"),
+        }
+    }
+
+    fn name_of(&self, job: &v1::Job) -> Option<String> {
+        match self {
+            Self::Owner => Some(job.owner.clone()),
+            Self::Queue => Some(job.queue.clone()),
+            Self::Label(key) => job.labels.get(key).cloned(),
+        }
+    }
+}
+
+/// Shows the sums of all jobs that are selected, the largest first.
+pub async fn run(mut request: ListJobsRequest, by: &By, scope: &Scope) -> Result<u8, Failure> {
+    let grid = scope.grid()?;
+    let mut sums: BTreeMap<Option<String>, Sum> = BTreeMap::new();
+    request.page_size = 1_000;
+    loop {
+        let page = grid.jobs().list(request.clone()).await?;
+        for job in &page.jobs {
+            sums.entry(by.name_of(job)).or_insert_with_key(|name| Sum::new(name.clone())).add(job);
+        }
+        if page.next_page_token.is_empty() {
+            break;
+        }
+        request.page_token = page.next_page_token;
+    }
+    let mut sums: Vec<Sum> = sums.into_values().collect();
+    sums.sort_by_key(|sum| Reverse(sum.nanos));
+    scope.output.rows(&sums)?;
+    let more = if request.all { "" } else { "; `--all` adds ended jobs and everyone's" };
+    scope.note(&format!("an estimate, by the prices of pools{more}"));
+    Ok(0)
+}
