@@ -58,6 +58,7 @@ async fn sample(grid: &client::Grid, job_id: u64, index: u64) -> Option<Vec<Stri
             job_id,
             index,
             stream,
+            copies: true,
             stdout_offset: offset,
             stderr_offset: offset,
             ..Default::default()

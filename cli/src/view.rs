@@ -8,6 +8,7 @@ pub mod audit;
 pub mod backup;
 pub mod cluster;
 pub mod config;
+pub mod cost;
 pub mod event;
 pub mod explanation;
 pub mod finding;

@@ -41,7 +41,7 @@ pub(crate) struct Constraint {
 }
 
 /// The label by which a pool is asked for.
-const POOL: &str = "pool";
+pub(crate) const POOL: &str = "pool";
 /// A worker with this label gets tasks of that queue and of no other.
 pub const QUEUE_LABEL: &str = "millgrid/queue";
 
@@ -62,6 +62,11 @@ impl Ask {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
         let of_another = about.labels.get(QUEUE_LABEL).is_some_and(|queue| **queue != *self.queue);
         constraint.map(Unmet::Constraint).or(of_another.then_some(Unmet::Queue))
+    }
+
+    /// What a task takes of this worker when it is empty; `None` if it can't run there.
+    pub fn shape_on(&self, about: &About) -> Option<&Shape> {
+        self.shapes.iter().find(|shape| shape.fits(&about.capacity)).filter(|_| self.unmet(about).is_none())
     }
 
     /// How many of its preferences a worker meets.

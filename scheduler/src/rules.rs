@@ -10,7 +10,8 @@
 //!   named by steps, ticks that end so much at most, and braces in names of jobs that stay as written.
 //! - **4**: tokens, roles and revocations.
 //! - **5**: quotas of owners, who may have which secret, and pools.
-//! - **6**: jobs that are removed, and attempts that ask for another one.
+//! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
+//!   backlog, metrics mode and confirmed stops.
 
 use proto::internal::RaiseRules;
 
@@ -55,6 +56,8 @@ const RETRY_RULES: u32 = 6;
 pub(crate) const POOL_RULES: u32 = 5;
 /// The first version in which jobs can be removed.
 pub(crate) const REMOVAL_RULES: u32 = 6;
+/// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
+pub(crate) const POOL_LABEL_RULES: u32 = 6;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

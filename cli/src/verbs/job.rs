@@ -1,7 +1,7 @@
 //! `millgrid job`
 
-mod fetch;
 mod events;
+mod fetch;
 mod report;
 mod set;
 

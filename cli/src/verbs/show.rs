@@ -7,8 +7,7 @@ use crate::{
     globals::Format,
     grammar::selector::Selector,
     output::{self, Part},
-    review,
-    reported,
+    reported, review,
     scope::{self, Scope},
     view::{self, job::Job, task::Task},
 };

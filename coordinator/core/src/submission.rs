@@ -7,8 +7,8 @@ use prost::Message;
 use proto::internal::Refusal;
 use proto::internal::{Dependency, JobSubmission, dependency::On};
 use proto::ranges::Effort;
-use proto::{limits, secrets};
 use proto::v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray};
+use proto::{limits, secrets};
 
 use crate::{
     calls::Asker,

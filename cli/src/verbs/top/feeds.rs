@@ -92,6 +92,7 @@ async fn follow_log(grid: &Grid, job_id: u64, index: u64, model: &RefCell<Model>
         stdout_offset,
         stderr_offset,
         follow: true,
+        copies: true,
         ..Default::default()
     });
     while let Some(piece) = logs.next().await? {
