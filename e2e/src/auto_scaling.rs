@@ -1,5 +1,5 @@
 //! A stand-in for Amazon EC2 Auto Scaling: the three calls that the grid makes, as their documents say. Whoever holds it starts
-//! and ends a worker for each instance.
+//! and ends a worker for each instance. It also takes CloudWatch's `PutMetricData`, and scales out as target tracking would.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -33,6 +33,8 @@ struct Groups {
     empty: BTreeSet<String>,
     changes: Vec<Change>,
     count: usize,
+    /// Calls since the start; every seventh is throttled.
+    calls: usize,
 }
 
 /// The service, at an address of its own.
@@ -62,9 +64,10 @@ impl AutoScaling {
     }
 
     /// What programs find AWS by.
-    pub fn variables(&self) -> [(&'static str, &str); 5] {
+    pub fn variables(&self) -> [(&'static str, &str); 6] {
         [
             ("AWS_ENDPOINT_URL_AUTO_SCALING", &self.url),
+            ("AWS_ENDPOINT_URL_CLOUDWATCH", &self.url),
             ("AWS_REGION", "eu-central-1"),
             ("AWS_ACCESS_KEY_ID", "AKIATEST"),
             ("AWS_SECRET_ACCESS_KEY", "secret"),
@@ -89,7 +92,8 @@ impl AutoScaling {
     /// Takes an instance back, as AWS does with a spot instance: its group replaces it.
     pub fn take_back(&self, instance: &str) {
         let mut groups = self.groups();
-        let group = groups.instances.remove(instance).unwrap();
+        // The grid may have been faster.
+        let Some(group) = groups.instances.remove(instance) else { return };
         groups.changes.push(Change::Ended(instance.to_owned()));
         groups.begin(&group);
     }
@@ -97,6 +101,11 @@ impl AutoScaling {
     /// What has happened since the last call.
     pub fn changes(&self) -> Vec<Change> {
         std::mem::take(&mut self.groups().changes)
+    }
+
+    /// How many launches were asked for by `LaunchInstances`.
+    pub fn launches(&self) -> usize {
+        self.groups().launches.len()
     }
 
     /// The instances that run, and how many there are to be.
@@ -119,6 +128,7 @@ impl Groups {
         let said = |name: &str| form.get(name).map(String::as_str).unwrap_or_default();
         match said("Action") {
             "DescribeAutoScalingGroups" => Ok(self.describe(said("AutoScalingGroupNames.member.1"))),
+            "PutMetricData" => self.track(form).ok_or_else(|| "no reservation of a known group".to_owned()),
             "LaunchInstances" => self.launch(said("AutoScalingGroupName"), said("ClientToken"), form),
             "TerminateInstanceInAutoScalingGroup" => {
                 let id = said("InstanceId");
@@ -132,6 +142,20 @@ impl Groups {
             }
             other => Err(format!("`{other}` isn't known here")),
         }
+    }
+
+    /// A policy with the target 100 for `CapacityReservation`, which never scales in.
+    fn track(&mut self, form: &BTreeMap<String, String>) -> Option<String> {
+        let (key, _) = form.iter().find(|(_, value)| *value == "CapacityReservation")?;
+        let field = |name: &str| form.get(&key.replace("MetricName", name));
+        let (group, percent) = (field("Dimensions.member.1.Value")?, field("Value")?.parse::<f64>().ok()?);
+        let before = *self.desired.get(group)?;
+        if percent > 100.0 {
+            let desired = ((before as f64 * percent / 100.0).ceil() as usize).max(1);
+            (before..desired).for_each(|_| _ = self.begin(group));
+            self.desired.insert(group.clone(), desired);
+        }
+        Some(String::new())
     }
 
     fn describe(&self, name: &str) -> String {
@@ -174,12 +198,12 @@ impl Groups {
 /// Answers one request, and hangs up.
 fn serve(stream: &TcpStream, groups: &Mutex<Groups>) {
     let mut reader = BufReader::new(stream);
-    let (mut line, mut length, mut is_signed) = (String::new(), 0, false);
+    let (mut line, mut length, mut signature) = (String::new(), 0, String::new());
     while reader.read_line(&mut line).is_ok_and(|read| read > 0) && line != "\r\n" {
         let (name, value) = line.split_once(':').unwrap_or_default();
         match name.to_ascii_lowercase().as_str() {
             "content-length" => length = value.trim().parse().unwrap(),
-            "authorization" => is_signed = value.contains("/eu-central-1/autoscaling/aws4_request"),
+            "authorization" => value.clone_into(&mut signature),
             _ => {}
         }
         line.clear();
@@ -188,20 +212,27 @@ fn serve(stream: &TcpStream, groups: &Mutex<Groups>) {
     if length == 0 || reader.read_exact(&mut body).is_err() {
         return;
     }
-    // No name or value here has a letter that would be escaped.
+    // No name or value that is read here has a letter that would be escaped.
     let pairs = std::str::from_utf8(&body).unwrap().split('&').filter_map(|pair| pair.split_once('='));
     let form: BTreeMap<String, String> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let action = form.get("Action").cloned().unwrap_or_default();
-    let answer = match is_signed {
-        true => groups.lock().unwrap_or_else(PoisonError::into_inner).answer(&form),
-        false => Err("the request isn't signed".to_owned()),
+    let service = if action == "PutMetricData" { "monitoring" } else { "autoscaling" };
+    let mut groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
+    groups.calls += 1;
+    let answer = if !signature.contains(&format!("/eu-central-1/{service}/aws4_request")) {
+        Err(("IncompleteSignature", "the request isn't signed".to_owned()))
+    } else if groups.calls.is_multiple_of(7) && service == "autoscaling" {
+        Err(("Throttling", "Rate exceeded".to_owned()))
+    } else {
+        groups.answer(&form).map_err(|message| ("ValidationError", message))
     };
+    drop(groups);
     let (status, text) = match answer {
         Ok(result) => {
             ("200 OK", format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"))
         }
-        Err(message) => {
-            let error = format!("<Type>Sender</Type><Code>ValidationError</Code><Message>{message}</Message>");
+        Err((code, message)) => {
+            let error = format!("<Type>Sender</Type><Code>{code}</Code><Message>{message}</Message>");
             ("400 Bad Request", format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"))
         }
     };
