@@ -111,7 +111,7 @@ impl Pool {
         let Self { name, min, max, needed, present, starting, draining, .. } = self;
         let mut text = format!(
             "pool {name}: {present} machines of {min} to {max}, {starting} starting, {draining} going; the work could use \
-             {needed}\n  each has {}; one starts in {} s and goes when it was idle for {} s",
+             {needed}\n  each has {}; one starts in {:.0} s and goes when it was idle for {} s",
             self.machine(),
             self.boot_seconds,
             self.idle_seconds

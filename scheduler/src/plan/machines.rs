@@ -8,7 +8,7 @@ use super::{Cursor, Planner};
 use crate::{State, job::Job, session::About};
 
 /// Steps of one such plan, beside one look at each worker.
-const BUDGET: usize = 10_000;
+const BUDGET: usize = 6_000;
 /// Lines, and jobs in them, whose work is added up.
 const WEIGHED: usize = 1_000;
 /// The assumed run time of a task of which nothing is known: 10 minutes.

@@ -266,8 +266,10 @@ fn an_idle_machine_goes_although_no_leader_lasts_for_its_idle_time() {
     pass(&mut office, 1_000);
     join(&mut office, 11, "cpu-1");
     set(&mut office, "cpu", PoolSettings { min: Some(0), ..PoolSettings::default() });
-    let term_of_stop = (0..8).position(|_| {
+    assert!(machines(&office)[0].2, "it has joined");
+    let term_of_stop = (0..8).position(|term| {
         change_leader(&mut office);
+        join(&mut office, 12 + term, "cpu-1");
         pass(&mut office, 20_000).1 == ["cpu-1"]
     });
     assert!(matches!(term_of_stop, Some(3 | 4)), "{term_of_stop:?}");
