@@ -86,7 +86,7 @@ impl Pools {
         let hears_all = !unheard || desk.now_ms() >= since_ms + HEARING_MS;
         let mut looks: Vec<Look> = desk.state().pool_names().into_iter().filter_map(|name| look(desk, name)).collect();
         for look in &looks {
-            self.carry_out(desk, look);
+            self.carry_out(desk, look, heard);
             self.shrink(desk, look);
         }
         self.keep_time(desk, &looks);

@@ -104,6 +104,10 @@ impl Orders {
         self.lost_since_ms.retain(|machine, _| there.contains(machine.as_str()));
     }
 
+    fn is_stopped(&self, machine: &str) -> bool {
+        self.by_machine.get(machine).is_some_and(|order| !order.starts && matches!(order.stage, Stage::Done(_)))
+    }
+
     fn is_starting(&self, machine: &str) -> bool {
         self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, Stage::Asked))
     }
@@ -111,11 +115,16 @@ impl Orders {
 
 impl Pools {
     /// Has the fleet do what the log says of the machines of a pool.
-    pub(super) fn carry_out(&mut self, desk: &mut Desk, look: &Look) {
+    pub(super) fn carry_out(&mut self, desk: &mut Desk, look: &Look, heard: &BTreeSet<u64>) {
         self.orders.unanswered =
             self.orders.by_machine.values().filter(|order| matches!(order.stage, Stage::Asked)).count();
         for machine in &look.machines {
-            self.look_after(desk, look, machine, false);
+            // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
+            // another session, as a worker that nobody has retired, and get tasks.
+            let lingers = !machine.group.is_empty() && machine.session.is_some_and(|session| heard.contains(&session));
+            if !(lingers && self.orders.is_stopped(&machine.name)) {
+                self.look_after(desk, look, machine, false);
+            }
         }
         for machine in &look.stopped {
             self.look_after(desk, look, machine, true);

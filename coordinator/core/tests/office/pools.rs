@@ -184,6 +184,15 @@ fn a_group_and_the_log_are_compared() {
     let all = orders(&mut office, 12_000);
     let stop = all.into_iter().find(|order| order.task == FleetTask::Stop).expect("nothing is to be done");
     assert_eq!((&*stop.machine, &*stop.worker), ("cpu-1", "i-1"));
+    // The instance lives on for a while, and stays retired for as long as its worker is heard.
+    let renew = WorkerMessage { message: Some(Up::Renew(Default::default())) };
+    office.step(Input::Worker { call: CallId(11), message: renew });
+    answer(&mut office, stop, Ok(&[]));
+    orders(&mut office, 2_000);
+    assert_eq!(machines(&office).len(), 1);
+    office.step(Input::Hangup { call: CallId(11) });
+    orders(&mut office, 8_000);
+    assert_eq!(machines(&office), []);
 }
 
 fn change_leader(office: &mut Office) {
