@@ -162,7 +162,7 @@ pub struct Role {
 
 /// How a replica stands in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum RaftRole {
     /// Proposes and replicates.
     Leader,
     /// Follows, or looks for a leader.
@@ -181,7 +181,7 @@ pub struct Status {
     /// The current term.
     pub term: u64,
     /// What it is.
-    pub standing: Standing,
+    pub standing: RaftRole,
     /// The leader's id, as far as known.
     pub leader: Option<u64>,
     /// The highest index known to be committed.

@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::{Row, or_dash};
+use super::{Row, money, or_dash};
 
 /// The jobs of one owner, of one queue, or with one value of a label.
 #[derive(Debug, Default, Serialize)]
@@ -36,18 +36,13 @@ impl Sum {
     }
 }
 
-/// A cost for people.
-pub fn amount(cost: Option<f64>) -> String {
-    or_dash(cost.map(|cost| if cost < 0.01 { format!("{cost:.4}") } else { format!("{cost:.2}") }))
-}
-
 impl Row for Sum {
     fn headers(_wide: bool) -> Vec<&'static str> {
         vec!["NAME", "COST", "JOBS", "PRICED"]
     }
 
     fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![self.id(), amount(self.cost), self.jobs.to_string(), self.priced_jobs.to_string()]
+        vec![self.id(), or_dash(self.cost.map(money)), self.jobs.to_string(), self.priced_jobs.to_string()]
     }
 
     fn columns() -> &'static [&'static str] {

@@ -37,7 +37,7 @@ const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
 /// What this leader knows of all sessions. It dies with leadership.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
-    standings: BTreeMap<u64, Standing>,
+    standings: BTreeMap<u64, Liveness>,
     /// Streams of workers, attached to a session or about to be.
     streams: BTreeMap<CallId, Stream>,
     /// When the certificate of each stream's worker ends, in seconds since the Unix epoch; for people.
@@ -52,7 +52,7 @@ pub(crate) struct Sessions {
 }
 
 #[derive(Debug)]
-struct Standing {
+struct Liveness {
     /// When the session is given up unless it renews: local time.
     expires_ms: u64,
     /// When it last renewed in this term, if it did.
@@ -68,7 +68,7 @@ struct Standing {
     attached: Option<Attached>,
 }
 
-impl Standing {
+impl Liveness {
     fn new(expires_ms: u64, silent_ms: u64, notes: Notes) -> Self {
         Self {
             expires_ms,
@@ -126,7 +126,7 @@ impl Sessions {
     /// Every session of the state gets the time a new leader grants, from now.
     pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
         let (expires_ms, silent_ms) = (now_ms + settings.failover_expiry_ms, now_ms + settings.silent_after_ms);
-        let standing = |session: &SessionView| Standing::new(expires_ms, silent_ms, Notes::noted(session, now_ms));
+        let standing = |session: &SessionView| Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms));
         let standings = state.sessions().map(|session| (session.id, standing(&session))).collect();
         Self { standings, ..Self::default() }
     }
@@ -169,7 +169,7 @@ impl Sessions {
 
     /// An entry began a session.
     pub(crate) fn began(&mut self, session: u64, now_ms: u64) {
-        self.standings.insert(session, Standing::new(now_ms, now_ms, Notes::default()));
+        self.standings.insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
     }
 
     /// The stream of a session and what it has had.

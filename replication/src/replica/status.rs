@@ -3,7 +3,7 @@
 use raft::{ProgressState, StateRole};
 
 use super::{Replica, guard};
-use crate::{Follower, FollowerState, Standing, Status};
+use crate::{Follower, FollowerState, RaftRole, Status};
 
 impl Replica {
     /// Where this replica stands, for `cluster status` and metrics.
@@ -12,10 +12,10 @@ impl Replica {
         let storage = self.node.store();
         let learner = raft.prs().conf().learners().contains(&self.id);
         let standing = match raft.state {
-            StateRole::Leader => Standing::Leader,
-            StateRole::Candidate | StateRole::PreCandidate => Standing::Candidate,
-            StateRole::Follower if learner => Standing::Learner,
-            StateRole::Follower => Standing::Follower,
+            StateRole::Leader => RaftRole::Leader,
+            StateRole::Candidate | StateRole::PreCandidate => RaftRole::Candidate,
+            StateRole::Follower if learner => RaftRole::Learner,
+            StateRole::Follower => RaftRole::Follower,
         };
         Status {
             id: self.id,

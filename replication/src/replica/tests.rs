@@ -5,7 +5,7 @@ use proptest::prelude::*;
 use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
 use super::{Refused, Replica};
-use crate::{Input, Outputs, Proposal, Recovered, Settings, Standing, Trailing, Write};
+use crate::{Input, Outputs, Proposal, RaftRole, Recovered, Settings, Trailing, Write};
 
 fn recovered(last: u64) -> Recovered {
     Recovered {
@@ -51,7 +51,7 @@ fn lead(replica: &mut Replica) {
     for _ in 0..200 {
         replica.step(Input::Tick).unwrap();
         answer(replica);
-        if replica.status().standing == Standing::Leader {
+        if replica.status().standing == RaftRole::Leader {
             return;
         }
     }

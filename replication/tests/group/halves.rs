@@ -1,7 +1,7 @@
 //! The group in two halves while a lost disk is replaced, and the lost one comes back. Each half has one of the members that
 //! stay, and one of the two disks that have the third member's name: if both count, both halves elect a leader and go on.
 
-use replication::{Configuration, Crash, Input, Proposal, Standing};
+use replication::{Configuration, Crash, Input, Proposal, RaftRole};
 
 use crate::{member::Plant, world::World};
 
@@ -99,5 +99,5 @@ fn members(world: &mut World, member: u64) -> &Configuration {
 
 fn leads(world: &mut World, member: u64) -> bool {
     let running = world.member(member).running.as_ref().expect("it runs");
-    running.replica.status().standing == Standing::Leader
+    running.replica.status().standing == RaftRole::Leader
 }

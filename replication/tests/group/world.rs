@@ -217,7 +217,7 @@ impl World {
         let voters: Vec<u64> = self.members.iter().filter(|member| !member.is_ghost).map(|member| member.id).collect();
         self.members.iter().filter_map(|member| member.running.as_ref()).any(|running| {
             let members = running.replica.configuration();
-            running.replica.status().standing == replication::Standing::Leader
+            running.replica.status().standing == replication::RaftRole::Leader
                 && members.voters.iter().collect::<BTreeSet<_>>() == voters.iter().collect()
                 && members.voters_outgoing.is_empty()
         })

@@ -6,7 +6,7 @@ use proto::{
     internal::{Configuration, HardState, PeerMessage},
     v1::Member,
 };
-use replication::{Election, Input, Recovered, Replica, Settings, SnapshotMetadata, Standing};
+use replication::{Election, Input, RaftRole, Recovered, Replica, Settings, SnapshotMetadata};
 
 /// So many ticks are a second.
 const SECOND: u64 = 20;
@@ -59,7 +59,7 @@ impl Group {
     pub fn lead(&mut self, id: u64) -> String {
         for _ in 0..60 * SECOND {
             let leads = |(other, replica): &(&u64, &Replica)| {
-                !self.lost.contains(other) && replica.status().standing == Standing::Leader
+                !self.lost.contains(other) && replica.status().standing == RaftRole::Leader
             };
             if let Some(leader) = self.replicas.iter().find(leads).map(|(leader, _)| *leader) {
                 self.leader = leader;

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::internal::SnapshotMetadata;
-use replication::{Configuration, Place, Standing, Unchanged};
+use replication::{Configuration, Place, RaftRole, Unchanged};
 
 use super::{Event, World};
 use crate::network::Place as At;
@@ -153,7 +153,7 @@ impl World {
         }
         let changing = !members.learners.is_empty() || !members.voters_outgoing.is_empty();
         let process = self.members[member].process.as_ref();
-        let leads = process.is_some_and(|process| process.replica.status().standing == Standing::Leader);
+        let leads = process.is_some_and(|process| process.replica.status().standing == RaftRole::Leader);
         if leads && changing && !self.peaceful && self.random.chance(250) {
             let boot = self.members[member].boot;
             self.after(0, Event::Renewal(Renewal::LeaderDies { member, boot }));

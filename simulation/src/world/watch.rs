@@ -26,11 +26,11 @@ pub(super) struct Watch {
     /// The leader whose calm it is, as (member, boot, term).
     leader: Option<(usize, u64, u64)>,
     calm_since_us: u64,
-    workers: Vec<Standing>,
+    workers: Vec<Observed>,
 }
 
 #[derive(Debug, Default, Clone, Copy)]
-struct Standing {
+struct Observed {
     /// When a renewal of it last came to a leader, or the opening of a stream, which is as good.
     renewed_us: u64,
     well_since_us: u64,
@@ -40,7 +40,7 @@ struct Standing {
 
 impl Watch {
     pub(super) fn new(workers: usize) -> Self {
-        Self { workers: vec![Standing::default(); workers], ..Self::default() }
+        Self { workers: vec![Observed::default(); workers], ..Self::default() }
     }
 
     pub(super) fn renewed(&mut self, worker: usize, now_us: u64) {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{AttemptKey, Ended, Manifest, ManifestEntry, Report, ReportItem, Role, report_item::Item};
 use worker_core::{
-    End, Exit, Key, Standing, Task,
+    End, Exit, KeptSession, Key, Task,
     keeper::{Deed, Now, Order, Signal, Table},
 };
 
@@ -125,7 +125,7 @@ impl World {
                 }
             }
             Wanted::SetSession { session, connection, deadline_ms } => {
-                let standing = Standing { session, connection, deadline_ms };
+                let standing = KeptSession { session, connection, deadline_ms };
                 self.tell_keeper(worker, |keeper, now| keeper.set_session(standing, now));
             }
             Wanted::Prepare { task } => {

@@ -33,12 +33,12 @@ const MAX_BYTES: u32 = 256 << 10;
 #[derive(Debug, Clone)]
 pub struct Spools {
     tasks: Arc<PathBuf>,
-    known: Arc<Mutex<BTreeMap<Key, Stage>>>,
+    known: Arc<Mutex<BTreeMap<Key, SpoolState>>>,
 }
 
 /// Where an attempt's spools are. Not known at all: they are deleted, or never were here.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Stage {
+enum SpoolState {
     /// They may grow.
     Open,
     /// The process is gone: they are whole.
@@ -64,12 +64,12 @@ impl Spools {
 
     /// The attempt will write.
     pub fn open(&self, key: Key) {
-        self.lock().insert(key, Stage::Open);
+        self.lock().insert(key, SpoolState::Open);
     }
 
     /// The attempt writes no more: the lengths of its spools.
     pub fn close(&self, key: Key) -> (u64, u64) {
-        self.lock().insert(key, Stage::Whole);
+        self.lock().insert(key, SpoolState::Whole);
         let directory = self.directory(key);
         let length = |name| files::length(&directory.join(name)).unwrap_or(0);
         (length(STDOUT), length(STDERR))
@@ -137,7 +137,7 @@ impl Spools {
             Ok(file) => file,
             // Not started yet, or never.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                let end = stage == Stage::Whole;
+                let end = stage == SpoolState::Whole;
                 let empty = LogData { request: request.request, end, ..Default::default() };
                 return Ok(if end { Found::Data(empty) } else { Found::Nothing });
             }
@@ -149,7 +149,7 @@ impl Spools {
             Err(_) => length.saturating_sub(request.offset.unsigned_abs()),
         };
         let wanted = u64::from(request.max_bytes.clamp(1, MAX_BYTES)).min(length - offset);
-        if wanted == 0 && stage == Stage::Open {
+        if wanted == 0 && stage == SpoolState::Open {
             return Ok(Found::Nothing);
         }
         let mut data = vec![0; wanted as usize];
@@ -158,11 +158,11 @@ impl Spools {
         if !self.lock().contains_key(&key) {
             return Ok(Found::Gone);
         }
-        let end = stage == Stage::Whole && offset + wanted == length;
+        let end = stage == SpoolState::Whole && offset + wanted == length;
         Ok(Found::Data(LogData { request: request.request, offset, data: Bytes::from(data), end, gone: false }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, Stage>> {
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, SpoolState>> {
         self.known.lock().expect("nothing panics under this lock")
     }
 }

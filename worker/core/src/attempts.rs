@@ -27,7 +27,7 @@ use crate::{
 /// Where an attempt is. After a crash of the agent, what had a process goes on at `Running`, from the keeper's list;
 /// anything earlier is granted again by the coordinator.
 #[derive(Debug)]
-enum Stage {
+enum AttemptState {
     /// Granted; entered by an instruction, left when there is room, by a return or by a kill.
     Waiting { task: Arc<Task> },
     /// Its directory and its inputs are being made.
@@ -53,7 +53,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Attempt {
-    stage: Stage,
+    stage: AttemptState,
     resources: Resources,
     outputs: bool,
     checkpoint: Option<Checkpointing>,
@@ -100,7 +100,10 @@ impl Attempts {
         let unstarted = |attempt: &Attempt| {
             matches!(
                 attempt.stage,
-                Stage::Waiting { .. } | Stage::Preparing { .. } | Stage::PreparingAhead { .. } | Stage::Ordered { .. }
+                AttemptState::Waiting { .. }
+                    | AttemptState::Preparing { .. }
+                    | AttemptState::PreparingAhead { .. }
+                    | AttemptState::Ordered { .. }
             )
         };
         self.all.iter().filter(|(_, attempt)| unstarted(attempt)).map(|(key, _)| *key).collect()
@@ -113,18 +116,18 @@ impl Attempts {
 
     /// Whether the keeper was asked to start it, whatever it waits for there.
     pub(crate) fn begun(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, Stage::Spawning))
+        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
     }
 
     /// Whether the keeper was asked not to start it after all.
     pub(crate) fn withdrawn(&self, key: &Key) -> bool {
-        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, Stage::Withdrawn { .. }))
+        self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Withdrawn { .. }))
     }
 
     pub(crate) fn adopt(&mut self, process: &Adopted, now_ms: u64) {
         let stage = match process.after {
-            None => Stage::Running { start_time_ms: process.start_time_ms },
-            Some(after) => Stage::Ordered { after },
+            None => AttemptState::Running { start_time_ms: process.start_time_ms },
+            Some(after) => AttemptState::Ordered { after },
         };
         let attempt = Attempt {
             stage,
@@ -158,20 +161,20 @@ impl Attempts {
     /// Whether it has no room yet, and is still to have one.
     fn waits(&self, key: &Key) -> bool {
         self.all.get(key).is_some_and(|attempt| match attempt.stage {
-            Stage::Waiting { .. } | Stage::PreparingAhead { .. } => true,
-            Stage::Ordered { .. } => attempt.kill.is_none(),
-            Stage::Preparing { .. }
-            | Stage::Withdrawn { .. }
-            | Stage::Spawning
-            | Stage::Running { .. }
-            | Stage::StagingOut { .. }
-            | Stage::Saving { .. }
-            | Stage::Reported => false,
+            AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
+            AttemptState::Ordered { .. } => attempt.kill.is_none(),
+            AttemptState::Preparing { .. }
+            | AttemptState::Withdrawn { .. }
+            | AttemptState::Spawning
+            | AttemptState::Running { .. }
+            | AttemptState::StagingOut { .. }
+            | AttemptState::Saving { .. }
+            | AttemptState::Reported => false,
         })
     }
 }
 
-impl Stage {
+impl AttemptState {
     fn has_process(&self) -> bool {
         match self {
             Self::Ordered { .. } | Self::Withdrawn { .. } | Self::Spawning | Self::Running { .. } => true,
@@ -229,7 +232,7 @@ impl Core {
             outputs,
             checkpoint: spec.and_then(Checkpointing::of),
             limit,
-            stage: Stage::Waiting { task },
+            stage: AttemptState::Waiting { task },
             kill: None,
             kept: false,
             directory: false,
@@ -270,14 +273,14 @@ impl Core {
         if !self.slots.fits(&attempt.resources) {
             return false;
         }
-        let Stage::Waiting { task } = &attempt.stage else {
+        let AttemptState::Waiting { task } = &attempt.stage else {
             self.start_now(key);
             return true;
         };
         let task = Arc::clone(task);
         self.slots.take(&attempt.resources);
         attempt.directory = true;
-        attempt.stage = Stage::Preparing { task: Arc::clone(&task) };
+        attempt.stage = AttemptState::Preparing { task: Arc::clone(&task) };
         self.outputs.push(Output::Prepare { task });
         true
     }
@@ -299,14 +302,14 @@ impl Core {
     pub(crate) fn prepared(&mut self, key: Key, result: Result<(), Failure>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let (task, after) = match &attempt.stage {
-            Stage::Preparing { task } => (Arc::clone(task), None),
-            Stage::PreparingAhead { task, after } => (Arc::clone(task), Some(*after)),
+            AttemptState::Preparing { task } => (Arc::clone(task), None),
+            AttemptState::PreparingAhead { task, after } => (Arc::clone(task), Some(*after)),
             _ => return,
         };
         match (result, &self.session) {
             (Ok(()), Some(session)) => {
                 let session = session.id;
-                attempt.stage = after.map_or(Stage::Spawning, |after| Stage::Ordered { after });
+                attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered { after });
                 attempt.kept = true;
                 let time_limit_ms = attempt.limit.milliseconds;
                 self.outputs.push(Output::Spawn { task, session, time_limit_ms, after });
@@ -319,8 +322,8 @@ impl Core {
 
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        if matches!(attempt.stage, Stage::Spawning) {
-            attempt.stage = Stage::Running { start_time_ms };
+        if matches!(attempt.stage, AttemptState::Spawning) {
+            attempt.stage = AttemptState::Running { start_time_ms };
             self.attempts.young.push_back((self.now_ms + STARTED_AFTER_MS, key));
         }
     }
@@ -329,7 +332,7 @@ impl Core {
     pub(crate) fn report_starts(&mut self) {
         while let Some((at_ms, key)) = self.attempts.young.front().copied() {
             let running = match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
-                Some(Stage::Running { start_time_ms }) => Some(*start_time_ms),
+                Some(AttemptState::Running { start_time_ms }) => Some(*start_time_ms),
                 _ => None,
             };
             if running.is_some() && self.now_ms < at_ms {

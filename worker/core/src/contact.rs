@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Adopted, Core, Key, Output, Standing,
+    Adopted, Core, KeptSession, Key, Output,
     attempts::{Dying, Room},
     session::Session,
 };
@@ -40,7 +40,12 @@ impl Contact {
 }
 
 impl Core {
-    pub(crate) fn keeper_connected(&mut self, standing: Option<Standing>, mut processes: Vec<Adopted>, follows: bool) {
+    pub(crate) fn keeper_connected(
+        &mut self,
+        standing: Option<KeptSession>,
+        mut processes: Vec<Adopted>,
+        follows: bool,
+    ) {
         let first = self.keeper == Contact::NotYet;
         self.keeper = Contact::Here { follows };
         let inherited = standing.filter(|standing| first && self.now_ms < standing.deadline_ms);

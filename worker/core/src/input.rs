@@ -31,7 +31,7 @@ pub enum Input {
     /// The connection to the keeper stands. Nothing is done before the first one.
     KeeperConnected {
         /// The standing that the keeper holds; `None` when it has none.
-        standing: Option<Standing>,
+        standing: Option<KeptSession>,
         /// Every process that the keeper hasn't been told to forget.
         processes: Vec<Adopted>,
         /// Whether the keeper knows how to start one process after another.
@@ -133,7 +133,7 @@ pub enum Input {
 
 /// What the keeper holds of a session.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct KeptSession {
     /// The session, from 1.
     pub session: u64,
     /// The newest connection number used.

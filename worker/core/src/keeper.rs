@@ -9,7 +9,7 @@ mod ahead;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::{End, Exit, Key, Standing};
+use crate::{End, Exit, KeptSession, Key};
 
 /// Longest text about an end, bytes.
 pub const MAX_DETAIL: usize = 512;
@@ -115,7 +115,7 @@ enum Phase {
 /// The session, and every process from its order until its end is acknowledged.
 #[derive(Debug)]
 pub struct Table<T> {
-    standing: Option<Standing>,
+    standing: Option<KeptSession>,
     /// The deadline passed and was acted on.
     expired: bool,
     /// Nothing is started any more.
@@ -156,7 +156,7 @@ impl<T> Table<T> {
     // What the agent asks.
 
     /// The agent's standing, for its successor.
-    pub fn standing(&self) -> Option<Standing> {
+    pub fn standing(&self) -> Option<KeptSession> {
         self.standing
     }
 
@@ -166,7 +166,7 @@ impl<T> Table<T> {
     }
 
     /// Takes over the agent's standing; processes of another session than the new one are killed. A session of 0: none.
-    pub fn set_session(&mut self, standing: Standing, now: Now) {
+    pub fn set_session(&mut self, standing: KeptSession, now: Now) {
         self.standing = Some(standing).filter(|standing| standing.session != 0);
         self.expired = false;
         for key in self.keys(|process| standing.session == 0 || process.order.session != standing.session) {

@@ -28,7 +28,7 @@ use std::collections::BTreeMap;
 
 use attempts::{Attempts, Dying};
 use disks::Disks;
-use link::{Link, Stage};
+use link::{Link, LinkState};
 use proto::v1::{CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message};
 use publications::Publications;
 use recent::{Ended, Specs};
@@ -38,7 +38,7 @@ use slots::Slots;
 use upstream::Upstream;
 
 pub use attempts::Checkpointing;
-pub use input::{Adopted, End, Exit, Failure, Input, PublishFailure, Settings, Standing};
+pub use input::{Adopted, End, Exit, Failure, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;
 pub use output::{Output, Task};
 
@@ -178,7 +178,7 @@ impl Core {
     }
 
     /// The session that stands, and until when tasks may be started for it (`CLOCK_BOOTTIME`, milliseconds).
-    pub fn standing(&self) -> Option<Standing> {
+    pub fn standing(&self) -> Option<KeptSession> {
         self.session.as_ref().map(Session::standing)
     }
 
@@ -200,7 +200,7 @@ impl Core {
     fn received(&mut self, stream: u64, message: CoordinatorMessage) {
         use coordinator_message::Message;
         let Some(message) = message.message else { return };
-        if let Stage::Opening { stream: opening, sent_ms } = self.link.stage
+        if let LinkState::Opening { stream: opening, sent_ms } = self.link.stage
             && stream == opening
         {
             match message {

@@ -4,7 +4,7 @@ use crate::timing::{RECONNECT_LEAST_MS, RECONNECT_MOST_MS, UNANSWERED_MS};
 
 /// Where the newest stream stands. A crash of the agent leaves nothing of it: the next one starts at `Idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Stage {
+pub(crate) enum LinkState {
     /// There is none; one is opened at `at_ms`.
     Idle { at_ms: u64 },
     /// The driver connects; left when it says how that went, or when it takes too long.
@@ -17,7 +17,7 @@ pub(crate) enum Stage {
 
 #[derive(Debug)]
 pub(crate) struct Link {
-    pub(crate) stage: Stage,
+    pub(crate) stage: LinkState,
     newest: u64,
     failures: u32,
     elsewhere: bool,
@@ -26,31 +26,33 @@ pub(crate) struct Link {
 
 impl Link {
     pub(crate) fn new(jitter: u64) -> Self {
-        Self { stage: Stage::Idle { at_ms: 0 }, newest: 0, failures: 0, elsewhere: false, jitter }
+        Self { stage: LinkState::Idle { at_ms: 0 }, newest: 0, failures: 0, elsewhere: false, jitter }
     }
 
     /// The stream that exists, in whichever stage.
     pub(crate) fn stream(&self) -> Option<u64> {
         match self.stage {
-            Stage::Idle { .. } => None,
-            Stage::Connecting { stream, .. } | Stage::Opening { stream, .. } | Stage::Open { stream } => Some(stream),
+            LinkState::Idle { .. } => None,
+            LinkState::Connecting { stream, .. } | LinkState::Opening { stream, .. } | LinkState::Open { stream } => {
+                Some(stream)
+            }
         }
     }
 
     /// The stream over which the session goes on.
     pub(crate) fn open(&self) -> Option<u64> {
         match self.stage {
-            Stage::Open { stream } => Some(stream),
-            Stage::Idle { .. } | Stage::Connecting { .. } | Stage::Opening { .. } => None,
+            LinkState::Open { stream } => Some(stream),
+            LinkState::Idle { .. } | LinkState::Connecting { .. } | LinkState::Opening { .. } => None,
         }
     }
 
     /// Begins a stream when one is due: its number, and whether another coordinator is wanted.
     pub(crate) fn connect_if_due(&mut self, now_ms: u64) -> Option<(u64, bool)> {
         match self.stage {
-            Stage::Idle { at_ms } if at_ms <= now_ms => {
+            LinkState::Idle { at_ms } if at_ms <= now_ms => {
                 self.newest += 1;
-                self.stage = Stage::Connecting { stream: self.newest, since_ms: now_ms };
+                self.stage = LinkState::Connecting { stream: self.newest, since_ms: now_ms };
                 Some((self.newest, std::mem::take(&mut self.elsewhere)))
             }
             _ => None,
@@ -59,7 +61,7 @@ impl Link {
 
     /// Notes that the session stands: the next failure is the first again.
     pub(crate) fn opened(&mut self, stream: u64) {
-        self.stage = Stage::Open { stream };
+        self.stage = LinkState::Open { stream };
         self.failures = 0;
     }
 
@@ -71,7 +73,7 @@ impl Link {
         };
         self.failures = self.failures.saturating_add(1);
         self.elsewhere |= elsewhere;
-        self.stage = Stage::Idle { at_ms: now_ms + delay_ms.max(least_ms) };
+        self.stage = LinkState::Idle { at_ms: now_ms + delay_ms.max(least_ms) };
     }
 
     /// Doubles from [`RECONNECT_LEAST_MS`] with the doublings, and differs between workers by up to a half.
@@ -88,15 +90,15 @@ impl Link {
 
     fn give_up_ms(&self) -> Option<u64> {
         match self.stage {
-            Stage::Connecting { since_ms, .. } => Some(since_ms + UNANSWERED_MS),
-            Stage::Opening { sent_ms, .. } => Some(sent_ms + UNANSWERED_MS),
-            Stage::Idle { .. } | Stage::Open { .. } => None,
+            LinkState::Connecting { since_ms, .. } => Some(since_ms + UNANSWERED_MS),
+            LinkState::Opening { sent_ms, .. } => Some(sent_ms + UNANSWERED_MS),
+            LinkState::Idle { .. } | LinkState::Open { .. } => None,
         }
     }
 
     pub(crate) fn timer_ms(&self) -> Option<u64> {
         match self.stage {
-            Stage::Idle { at_ms } => Some(at_ms),
+            LinkState::Idle { at_ms } => Some(at_ms),
             _ => self.give_up_ms(),
         }
     }

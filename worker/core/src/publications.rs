@@ -12,7 +12,7 @@ use crate::{
 /// Entered by an instruction; left when the report of its end is acknowledged, or with the session. After a crash of
 /// the agent the coordinator asks again, and completing again changes nothing.
 #[derive(Debug)]
-enum Stage {
+enum PublicationState {
     /// The driver completes them.
     Working,
     /// S3 asked for patience.
@@ -23,7 +23,7 @@ enum Stage {
 
 #[derive(Debug)]
 struct Publication {
-    stage: Stage,
+    stage: PublicationState,
     tries: u32,
     manifest: Manifest,
     index: u64,
@@ -33,7 +33,7 @@ struct Publication {
 #[derive(Debug, Default)]
 pub(crate) struct Publications {
     all: BTreeMap<Key, Publication>,
-    /// Those at [`Stage::Waiting`], by the time of their next try.
+    /// Those at [`PublicationState::Waiting`], by the time of their next try.
     again: BTreeSet<(u64, Key)>,
 }
 
@@ -65,7 +65,7 @@ impl Core {
         // An agent that was restarted doesn't know that this end was accepted, and may be uploading once more.
         self.end_was_accepted(key);
         let publication = Publication {
-            stage: Stage::Working,
+            stage: PublicationState::Working,
             tries: 0,
             manifest: manifest.clone(),
             index: publish.task_index,
@@ -77,7 +77,7 @@ impl Core {
 
     pub(crate) fn publish_ended(&mut self, key: Key, result: Result<Vec<String>, PublishFailure>) {
         let Some(publication) = self.publications.all.get_mut(&key) else { return };
-        if !matches!(publication.stage, Stage::Working) {
+        if !matches!(publication.stage, PublicationState::Working) {
             return;
         }
         let item = match result {
@@ -88,12 +88,12 @@ impl Core {
             Err(PublishFailure::Passing { .. }) => {
                 let delay_ms = (PUBLISH_AGAIN_LEAST_MS << publication.tries.min(20)).min(PUBLISH_AGAIN_MOST_MS);
                 publication.tries += 1;
-                publication.stage = Stage::Waiting;
+                publication.stage = PublicationState::Waiting;
                 self.publications.again.insert((self.now_ms + delay_ms, key));
                 return;
             }
         };
-        publication.stage = Stage::Reported;
+        publication.stage = PublicationState::Reported;
         self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(item) }, self.now_ms);
     }
 
@@ -110,8 +110,8 @@ impl Core {
         {
             self.publications.again.remove(&(at_ms, key));
             let Some(publication) = self.publications.all.get_mut(&key) else { continue };
-            if matches!(publication.stage, Stage::Waiting) {
-                publication.stage = Stage::Working;
+            if matches!(publication.stage, PublicationState::Waiting) {
+                publication.stage = PublicationState::Working;
                 let manifest = publication.manifest.clone();
                 self.outputs.push(Output::Publish { key, manifest, index: publication.index });
             }
@@ -120,7 +120,7 @@ impl Core {
 
     pub(crate) fn drop_publication(&mut self, key: Key) {
         if let Some(publication) = self.publications.all.remove(&key)
-            && matches!(publication.stage, Stage::Working)
+            && matches!(publication.stage, PublicationState::Working)
         {
             self.outputs.push(Output::BreakOffPublish { key });
         }

@@ -13,7 +13,7 @@ use crate::{
 /// How far it has come. A crash of the agent begins it anew from the notice, which the driver keeps: what was ordered
 /// already is ordered again.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Stage {
+enum ReclaimState {
     /// What runs goes on.
     Noticed,
     /// What runs was asked to stop.
@@ -26,7 +26,7 @@ enum Stage {
 
 #[derive(Debug)]
 pub(crate) struct Reclaim {
-    stage: Stage,
+    stage: ReclaimState,
     stop_ms: u64,
     kill_ms: u64,
     ends_ms: u64,
@@ -40,23 +40,23 @@ impl Reclaim {
         let margin_ms = RECLAIM_MARGIN_MS.min(notice_ms / RECLAIM_MARGIN_SHARE);
         let kill_ms = ends_ms - margin_ms;
         let stop_ms = kill_ms.saturating_sub(RECLAIM_GRACE_MS).max(now_ms);
-        Self { stage: Stage::Noticed, stop_ms, kill_ms, ends_ms, told: None }
+        Self { stage: ReclaimState::Noticed, stop_ms, kill_ms, ends_ms, told: None }
     }
 
     pub(crate) fn timer_ms(&self) -> Option<u64> {
         match self.stage {
-            Stage::Noticed => Some(self.stop_ms),
-            Stage::Stopping => Some(self.kill_ms),
-            Stage::Killed => Some(self.ends_ms),
-            Stage::Left => None,
+            ReclaimState::Noticed => Some(self.stop_ms),
+            ReclaimState::Stopping => Some(self.kill_ms),
+            ReclaimState::Killed => Some(self.ends_ms),
+            ReclaimState::Left => None,
         }
     }
 
     /// Another keeper, or another connection to it: it may not have heard what it was told.
     pub(crate) fn order_again(&mut self) {
         self.stage = match self.stage {
-            Stage::Left => Stage::Left,
-            Stage::Noticed | Stage::Stopping | Stage::Killed => Stage::Noticed,
+            ReclaimState::Left => ReclaimState::Left,
+            ReclaimState::Noticed | ReclaimState::Stopping | ReclaimState::Killed => ReclaimState::Noticed,
         };
     }
 }
@@ -75,7 +75,7 @@ impl Core {
         let Some(reclaim) = &mut self.reclaim else { return };
         let before = reclaim.stage;
         // One step after another, so that one that was slept through is made up for.
-        for (stage, at_ms) in [(Stage::Stopping, reclaim.stop_ms), (Stage::Killed, reclaim.kill_ms)] {
+        for (stage, at_ms) in [(ReclaimState::Stopping, reclaim.stop_ms), (ReclaimState::Killed, reclaim.kill_ms)] {
             if reclaim.stage < stage && at_ms <= now_ms {
                 reclaim.stage = stage;
             }
@@ -88,10 +88,10 @@ impl Core {
         for key in self.attempts.take_unstarted() {
             self.give_back(key);
         }
-        if before < Stage::Stopping && after >= Stage::Stopping {
+        if before < ReclaimState::Stopping && after >= ReclaimState::Stopping {
             self.reclaim_running();
         }
-        if before < Stage::Killed && after >= Stage::Killed {
+        if before < ReclaimState::Killed && after >= ReclaimState::Killed {
             self.kill_reclaimed();
         }
     }
@@ -99,7 +99,7 @@ impl Core {
     /// Goes, once everything else is said that is to be said now.
     pub(crate) fn leave_if_due(&mut self) {
         if let Some(reclaim) = self.reclaim.as_mut().filter(|reclaim| reclaim.ends_ms <= self.now_ms)
-            && std::mem::replace(&mut reclaim.stage, Stage::Left) != Stage::Left
+            && std::mem::replace(&mut reclaim.stage, ReclaimState::Left) != ReclaimState::Left
         {
             self.outputs.push(Output::Leave);
         }

@@ -12,8 +12,8 @@ use proto::v1::{
 };
 
 use crate::{
-    Core, Key, Output, Standing,
-    link::Stage,
+    Core, KeptSession, Key, Output,
+    link::LinkState,
     timing::{SHORT_SESSION_MS, UNANSWERED_MS},
 };
 
@@ -38,7 +38,7 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub(crate) fn adopt(standing: Standing, now_ms: u64) -> Self {
+    pub(crate) fn adopt(standing: KeptSession, now_ms: u64) -> Self {
         Self {
             id: standing.session,
             connection: standing.connection,
@@ -53,8 +53,8 @@ impl Session {
         }
     }
 
-    pub(crate) fn standing(&self) -> Standing {
-        Standing { session: self.id, connection: self.connection, deadline_ms: self.deadline_ms }
+    pub(crate) fn standing(&self) -> KeptSession {
+        KeptSession { session: self.id, connection: self.connection, deadline_ms: self.deadline_ms }
     }
 
     pub(crate) fn timer_ms(&self, open: bool) -> u64 {
@@ -119,10 +119,10 @@ impl Core {
 
     /// Says who we are: a new worker, or one that goes on.
     pub(crate) fn stream_opened(&mut self, stream: u64) {
-        if !matches!(self.link.stage, Stage::Connecting { stream: newest, .. } if newest == stream) {
+        if !matches!(self.link.stage, LinkState::Connecting { stream: newest, .. } if newest == stream) {
             return;
         }
-        self.link.stage = Stage::Opening { stream, sent_ms: self.now_ms };
+        self.link.stage = LinkState::Opening { stream, sent_ms: self.now_ms };
         let resume = self.session.as_mut().map(|session| {
             session.connection += 1;
             session.unanswered.clear();
@@ -279,7 +279,7 @@ impl Core {
 
     /// The keeper holds what a restarted agent needs, and kills by itself when the deadline passes.
     pub(crate) fn tell_keeper(&mut self) {
-        if let Some(Standing { session, connection, deadline_ms }) = self.standing() {
+        if let Some(KeptSession { session, connection, deadline_ms }) = self.standing() {
             self.outputs.push(Output::SetSession { session, connection, deadline_ms });
         }
     }

@@ -1,7 +1,7 @@
 //! What a keeper decides, moment by moment.
 
 use worker_core::{
-    End, Exit, Key, Standing,
+    End, Exit, KeptSession, Key,
     keeper::{Deed, Now, Order, Signal, Table},
 };
 
@@ -14,7 +14,7 @@ fn at(boot_ms: u64) -> Now {
 /// A process that runs from 0 on, for 20 s at most and with a grace of 5 s, in a session until 30 s.
 fn running() -> Table<()> {
     let mut table = Table::new(1_000);
-    table.set_session(Standing { session: 3, connection: 1, deadline_ms: 30_000 }, at(0));
+    table.set_session(KeptSession { session: 3, connection: 1, deadline_ms: 30_000 }, at(0));
     let order =
         Order { key: KEY, session: 3, after: None, time_limit_ms: 20_000, grace_ms: 5_000, weight: 1, what: () };
     table.order(order, at(0));

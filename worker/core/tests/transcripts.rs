@@ -11,7 +11,7 @@ use proto::v1::{
     acknowledged, coordinator_message::Message, report_item::Item, worker_message,
 };
 use worker_core::{
-    Adopted, Checkpointing, Core, End, Exit, Failure, Input, Key, Output, PublishFailure, Settings, Standing,
+    Adopted, Checkpointing, Core, End, Exit, Failure, Input, KeptSession, Key, Output, PublishFailure, Settings,
 };
 
 #[test]
@@ -87,7 +87,7 @@ impl Player {
             "tick" => Input::Tick,
             // With `follows` it knows how to start one process after another.
             "keeper" => Input::KeeperConnected {
-                standing: named.contains_key("session").then(|| Standing {
+                standing: named.contains_key("session").then(|| KeptSession {
                     session: number("session"),
                     connection: number("connection"),
                     deadline_ms: number("deadline"),

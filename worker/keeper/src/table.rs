@@ -15,7 +15,7 @@ use std::{
 use bytes::Bytes;
 use prost::Message;
 use worker_core::{
-    End, Key, Standing,
+    End, KeptSession, Key,
     keeper::{self, Deed, MAX_DETAIL, Now, Signal},
 };
 
@@ -141,7 +141,7 @@ impl Table {
 
     /// An agent connected: everything there is to know, and from now on all that happens.
     pub fn welcome(&mut self) {
-        let Standing { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
+        let KeptSession { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
         let processes = self.core.processes().map(listed).collect();
         let keeper_pid = std::process::id();
         self.unsent = Some(Vec::new());
@@ -167,7 +167,7 @@ impl Table {
     pub fn hear_agent(&mut self, message: FromAgent, now: Now) {
         match message {
             FromAgent::SetSession(SetSession { session, connection, deadline_ms }) => {
-                self.core.set_session(Standing { session, connection, deadline_ms }, now);
+                self.core.set_session(KeptSession { session, connection, deadline_ms }, now);
             }
             FromAgent::Spawn(spawn) => self.order(spawn, now),
             FromAgent::Withdraw(Withdraw { key: Some(key) }) => self.core.withdraw(key.into()),

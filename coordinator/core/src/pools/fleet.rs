@@ -73,7 +73,7 @@ pub struct FleetDone {
 pub(super) struct Orders {
     /// By machine.
     by_machine: BTreeMap<String, Order>,
-    /// Orders in [`Stage::Asked`], counted anew for each pool at each look.
+    /// Orders in [`OrderState::Asked`], counted anew for each pool at each look.
     unanswered: usize,
     /// By machine: since when its worker is gone, local time.
     lost_since_ms: BTreeMap<String, u64>,
@@ -84,11 +84,11 @@ pub(super) struct Orders {
 #[derive(Debug, Clone)]
 struct Order {
     starts: bool,
-    stage: Stage,
+    stage: OrderState,
 }
 
 #[derive(Debug, Clone)]
-enum Stage {
+enum OrderState {
     Asked,
     /// With the name of the worker, where the fleet knows it.
     Done(Option<String>),
@@ -105,11 +105,11 @@ impl Orders {
     }
 
     fn is_stopped(&self, machine: &str) -> bool {
-        self.by_machine.get(machine).is_some_and(|order| !order.starts && matches!(order.stage, Stage::Done(_)))
+        self.by_machine.get(machine).is_some_and(|order| !order.starts && matches!(order.stage, OrderState::Done(_)))
     }
 
     fn is_starting(&self, machine: &str) -> bool {
-        self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, Stage::Asked))
+        self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked))
     }
 }
 
@@ -117,7 +117,7 @@ impl Pools {
     /// Has the fleet do what the log says of the machines of a pool.
     pub(super) fn carry_out(&mut self, desk: &mut Desk, look: &Look, heard: &BTreeSet<u64>) {
         self.orders.unanswered =
-            self.orders.by_machine.values().filter(|order| matches!(order.stage, Stage::Asked)).count();
+            self.orders.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
             // another session, as a worker that nobody has retired, and get tasks.
@@ -167,24 +167,24 @@ impl Pools {
             return self.replace(desk, (pool, count), name, "its worker never joined");
         }
         match self.orders.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
-            Some(Stage::Asked) => {}
-            Some(Stage::Done(worker)) if starts => {
+            Some(OrderState::Asked) => {}
+            Some(OrderState::Done(worker)) if starts => {
                 // Again until it is in the log.
                 if let Some(worker) = worker.clone().filter(|_| machine.worker.is_none()) {
                     name_machine(desk, look, &machine.group, name, worker);
                 }
             }
-            Some(Stage::Done(_)) => {
+            Some(OrderState::Done(_)) => {
                 let forget = ForgetMachine { machine: name.clone(), confirmed: confirms };
                 desk.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
             }
-            Some(Stage::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
+            Some(OrderState::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
             // The fleet has said which worker it is, and starts it.
             None if starts && machine.worker.is_some() => {}
-            Some(Stage::Failed { .. }) | None if self.orders.unanswered >= UNANSWERED => {}
-            Some(Stage::Failed { .. }) | None => {
+            Some(OrderState::Failed { .. }) | None if self.orders.unanswered >= UNANSWERED => {}
+            Some(OrderState::Failed { .. }) | None => {
                 self.orders.unanswered += 1;
-                self.orders.by_machine.insert(name.clone(), Order { starts, stage: Stage::Asked });
+                self.orders.by_machine.insert(name.clone(), Order { starts, stage: OrderState::Asked });
                 let task = if starts { FleetTask::Start } else { FleetTask::Stop };
                 tell(desk, look, task, &machine.group, Some(machine));
             }
@@ -217,12 +217,12 @@ impl Pools {
         let Some(known) = known else { return };
         let why = match result {
             Ok(workers) => {
-                known.stage = Stage::Done(workers.into_iter().next());
+                known.stage = OrderState::Done(workers.into_iter().next());
                 return;
             }
             Err(why) => why,
         };
-        known.stage = Stage::Failed { again_ms: now_ms + AGAIN_MS };
+        known.stage = OrderState::Failed { again_ms: now_ms + AGAIN_MS };
         if starts {
             let known = self.by_name.entry(look.name.clone()).or_default();
             known.rests.insert(order.group.clone(), (now_ms + REST_MS, why.clone()));

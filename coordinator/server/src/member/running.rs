@@ -11,7 +11,7 @@ use coordinator_core::{Figures, refusal};
 use proto::Timestamp;
 use proto::internal::Refusal;
 use proto::v1::{self, MemberStatus};
-use replication::{Configuration, Input, Replica, SnapshotFiles, Standing, Status, Unchanged};
+use replication::{Configuration, Input, RaftRole, Replica, SnapshotFiles, Status, Unchanged};
 use tokio::{
     sync::{oneshot, watch},
     time::timeout,
@@ -311,9 +311,9 @@ impl Running {
         let status = self.replica_status();
         let applied_index = self.applied_index();
         let role = match status.standing {
-            Standing::Leader => "leader",
-            Standing::Follower | Standing::Candidate => "follower",
-            Standing::Learner => "learner",
+            RaftRole::Leader => "leader",
+            RaftRole::Follower | RaftRole::Candidate => "follower",
+            RaftRole::Learner => "learner",
         };
         Ok(MemberStatus {
             id: self.id(),

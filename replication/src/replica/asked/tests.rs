@@ -2,7 +2,7 @@
 
 use proto::internal::{Configuration, HardState, LogEntry, PeerMessage};
 
-use crate::{Input, Outputs, Proposal, ReadReady, Recovered, Replica, Settings, Standing, Write};
+use crate::{Input, Outputs, Proposal, RaftRole, ReadReady, Recovered, Replica, Settings, Write};
 
 const APPEND: u32 = 3;
 const ASKED: u32 = 15;
@@ -64,7 +64,7 @@ fn leader(voters: u64, members: &[u64]) -> Replica {
             }
             answers.into_iter().for_each(|message| replica.step(Input::Message(message)).unwrap());
         }
-        if replica.status().standing == Standing::Leader {
+        if replica.status().standing == RaftRole::Leader {
             return replica;
         }
     }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use worker_core::{Adopted, Checkpointing, End, Input, Standing};
+use worker_core::{Adopted, Checkpointing, End, Input, KeptSession};
 use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event};
@@ -83,7 +83,7 @@ impl Agent {
     }
 
     pub(super) fn welcome(&mut self, welcome: Welcome) {
-        let standing = (welcome.session != 0).then_some(Standing {
+        let standing = (welcome.session != 0).then_some(KeptSession {
             session: welcome.session,
             connection: welcome.connection,
             deadline_ms: welcome.deadline_ms,

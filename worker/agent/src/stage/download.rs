@@ -148,7 +148,8 @@ impl Stage {
                     }
                     Ok(None) if bytes.len() == length => return Ok(bytes),
                     Ok(None) => break format!("{} bytes came instead of {length}", bytes.len()),
-                    Err(error) => break error.to_string(),
+                    // The error itself says no more than "streaming error".
+                    Err(error) => break anyhow::Error::new(error).root_cause().to_string(),
                 }
             };
             // An error behind the last byte is a wrong checksum.

@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use proto::v1::{Resources, Returned, report_item::Item};
 
-use super::{Attempt, Attempts, Stage};
+use super::{Attempt, AttemptState, Attempts};
 use crate::{Core, Key, Output, Task};
 
 /// What an attempt occupies of the machine.
@@ -43,7 +43,7 @@ impl Successors {
     }
 }
 
-impl Stage {
+impl AttemptState {
     pub(super) fn room(&self) -> Room {
         match self {
             Self::Waiting { .. } | Self::Reported => Room::None,
@@ -62,7 +62,7 @@ impl Stage {
 impl Attempt {
     /// Whether its end frees at once what it holds, for one that asks for the same.
     fn precedes(&self, resources: &Resources) -> bool {
-        matches!(self.stage, Stage::Spawning | Stage::Running { .. })
+        matches!(self.stage, AttemptState::Spawning | AttemptState::Running { .. })
             && self.kill.is_none()
             && !self.outputs
             && self.checkpoint.is_none()
@@ -85,7 +85,7 @@ impl Attempts {
     fn next_in_line(&self) -> Option<(Key, &Attempt, &Arc<Task>)> {
         self.waiting.iter().chain(self.ahead.iter().map(|(_, key)| key)).find_map(|key| {
             let attempt = self.all.get(key)?;
-            let Stage::Waiting { task } = &attempt.stage else { return None };
+            let AttemptState::Waiting { task } = &attempt.stage else { return None };
             Some((*key, attempt, task))
         })
     }
@@ -115,7 +115,7 @@ impl Core {
             self.attempts.successors.insert(after, key);
             if let Some(attempt) = self.attempts.all.get_mut(&key) {
                 attempt.directory = true;
-                attempt.stage = Stage::PreparingAhead { task: Arc::clone(&task), after };
+                attempt.stage = AttemptState::PreparingAhead { task: Arc::clone(&task), after };
             }
             self.outputs.push(Output::Prepare { task });
         }
@@ -141,9 +141,9 @@ impl Core {
     /// The room it awaited is its own, in the moment in which the keeper starts it.
     fn succeed(&mut self, key: Key) {
         if let Some(attempt) = self.attempts.all.get_mut(&key) {
-            attempt.stage = match std::mem::replace(&mut attempt.stage, Stage::Reported) {
-                Stage::PreparingAhead { task, .. } => Stage::Preparing { task },
-                Stage::Ordered { .. } | Stage::Withdrawn { .. } => Stage::Spawning,
+            attempt.stage = match std::mem::replace(&mut attempt.stage, AttemptState::Reported) {
+                AttemptState::PreparingAhead { task, .. } => AttemptState::Preparing { task },
+                AttemptState::Ordered { .. } | AttemptState::Withdrawn { .. } => AttemptState::Spawning,
                 stage => unreachable!("{key} awaits no room: {stage:?}"),
             };
         } else if let Some(dying) = self.dying.get_mut(&key) {
@@ -155,7 +155,7 @@ impl Core {
     pub(super) fn start_now(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let Room::Awaited(predecessor) = attempt.stage.room() else { return };
-        let ordered = matches!(attempt.stage, Stage::Ordered { .. });
+        let ordered = matches!(attempt.stage, AttemptState::Ordered { .. });
         self.slots.take(&attempt.resources);
         self.attempts.successors.remove(predecessor);
         self.succeed(key);
@@ -175,19 +175,21 @@ impl Core {
     pub(crate) fn give_back(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         match &attempt.stage {
-            Stage::Waiting { .. } => {}
-            Stage::Preparing { .. } | Stage::PreparingAhead { .. } => self.outputs.push(Output::BreakOff { key }),
-            Stage::Ordered { after } => {
-                attempt.stage = Stage::Withdrawn { after: *after };
+            AttemptState::Waiting { .. } => {}
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
+                self.outputs.push(Output::BreakOff { key })
+            }
+            AttemptState::Ordered { after } => {
+                attempt.stage = AttemptState::Withdrawn { after: *after };
                 self.outputs.push(Output::Withdraw { key });
                 return;
             }
-            Stage::Withdrawn { .. }
-            | Stage::Spawning
-            | Stage::Running { .. }
-            | Stage::StagingOut { .. }
-            | Stage::Saving { .. }
-            | Stage::Reported => return,
+            AttemptState::Withdrawn { .. }
+            | AttemptState::Spawning
+            | AttemptState::Running { .. }
+            | AttemptState::StagingOut { .. }
+            | AttemptState::Saving { .. }
+            | AttemptState::Reported => return,
         }
         self.report(key, Item::Returned(Returned {}));
     }

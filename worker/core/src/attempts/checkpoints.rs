@@ -5,7 +5,7 @@
 
 use proto::v1::{Cause, Ended, JobSpec};
 
-use super::Stage;
+use super::AttemptState;
 use crate::{Core, End, Exit, Failure, Key, Output};
 
 const SIGTERM: i32 = 15;
@@ -34,7 +34,7 @@ pub(super) fn ended_in_order(exit: &Exit) -> bool {
 impl Core {
     pub(crate) fn checkpoint_saved(&mut self, key: Key, result: Result<(), Failure>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let Stage::Saving { exit, kill } = &mut attempt.stage else { return };
+        let AttemptState::Saving { exit, kill } = &mut attempt.stage else { return };
         let (mut exit, kill) = (std::mem::take(exit), *kill);
         let Err(failure) = result else { return self.report_exit(key, exit, kill) };
         let asked = |job: Checkpointing| exit.exit_code != 0 && u32::try_from(exit.exit_code) == Ok(job.requeue_exit);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
 
-use super::{Dying, Stage, checkpoints::ended_in_order, stops::may_be_retried};
+use super::{AttemptState, Dying, checkpoints::ended_in_order, stops::may_be_retried};
 use crate::{Core, End, Exit, Failure, Key, Output, timing::DETAIL_BYTES};
 
 impl Core {
@@ -21,7 +21,7 @@ impl Core {
         if !attempt.stage.has_process() {
             return;
         }
-        let withdrawn = matches!(attempt.stage, Stage::Withdrawn { .. }) && exit.end == End::NotStarted;
+        let withdrawn = matches!(attempt.stage, AttemptState::Withdrawn { .. }) && exit.end == End::NotStarted;
         if withdrawn && attempt.kill.is_none_or(may_be_retried) {
             attempt.kept = false;
             return self.report(key, Item::Returned(Returned {}));
@@ -35,10 +35,10 @@ impl Core {
         };
         let success = kill.is_none() && exit.end == End::ExitCode && exit.exit_code == 0 && exit.lost_bytes == 0;
         if success && attempt.outputs {
-            attempt.stage = Stage::StagingOut { exit };
+            attempt.stage = AttemptState::StagingOut { exit };
             self.outputs.push(Output::StageOut { key });
         } else if !success && attempt.checkpoint.is_some() && ended_in_order(&exit) && self.disks.full().is_empty() {
-            attempt.stage = Stage::Saving { exit, kill };
+            attempt.stage = AttemptState::Saving { exit, kill };
             self.outputs.push(Output::SaveCheckpoint { key });
         } else {
             self.report_exit(key, exit, kill);
@@ -47,7 +47,7 @@ impl Core {
 
     pub(crate) fn staged_out(&mut self, key: Key, result: Result<Manifest, Failure>) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let Stage::StagingOut { exit } = &mut attempt.stage else { return };
+        let AttemptState::StagingOut { exit } = &mut attempt.stage else { return };
         let exit = std::mem::take(exit);
         self.report_staging(key, exit, result);
     }
@@ -107,7 +107,7 @@ impl Core {
     /// Ends an attempt that has no exit to tell of.
     pub(super) fn end_with(&mut self, key: Key, failure: Failure) {
         let start_time_ms = match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {
-            Some(Stage::Running { start_time_ms }) => *start_time_ms,
+            Some(AttemptState::Running { start_time_ms }) => *start_time_ms,
             _ => 0,
         };
         let ended = self.disks.blamed(Ended { start_time_ms, ..unstarted(failure, self.wall_ms) });
@@ -125,7 +125,7 @@ impl Core {
     fn free_slot(&mut self, key: Key) -> bool {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return false };
         let (room, resources) = (attempt.stage.room(), attempt.resources);
-        attempt.stage = Stage::Reported;
+        attempt.stage = AttemptState::Reported;
         self.leave_room(key, room, &resources);
         true
     }
@@ -149,7 +149,7 @@ impl Core {
     /// Its end was accepted, before this agent's time: what we do for it is in vain.
     pub(crate) fn end_was_accepted(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get(&key) else { return };
-        if matches!(attempt.stage, Stage::StagingOut { .. }) {
+        if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
             let (room, resources) = (attempt.stage.room(), attempt.resources);
             self.outputs.push(Output::BreakOff { key });
             self.leave_room(key, room, &resources);
@@ -163,24 +163,27 @@ impl Core {
         self.ended.insert(key);
         let room = attempt.stage.room();
         match attempt.stage {
-            Stage::Waiting { .. } => {}
-            Stage::Preparing { .. } | Stage::PreparingAhead { .. } => {
+            AttemptState::Waiting { .. } => {}
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.outputs.push(Output::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.outputs.push(Output::Discard { key, logs: false });
             }
-            Stage::Ordered { .. } | Stage::Withdrawn { .. } | Stage::Spawning | Stage::Running { .. } => {
+            AttemptState::Ordered { .. }
+            | AttemptState::Withdrawn { .. }
+            | AttemptState::Spawning
+            | AttemptState::Running { .. } => {
                 // Its slot is free when it is dead, which its exit will tell.
                 self.outputs.push(Output::Stop { key, immediately: true });
                 self.dying.insert(key, Dying { room, resources: attempt.resources });
             }
-            Stage::StagingOut { .. } | Stage::Saving { .. } => {
+            AttemptState::StagingOut { .. } | AttemptState::Saving { .. } => {
                 self.outputs.push(Output::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.forget.push(key);
                 self.outputs.push(Output::Discard { key, logs: false });
             }
-            Stage::Reported => {
+            AttemptState::Reported => {
                 if attempt.kept {
                     self.forget.push(key);
                 }

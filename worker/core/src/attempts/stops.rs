@@ -2,7 +2,7 @@
 
 use proto::v1::{Cause, Kill, Resources};
 
-use super::{Attempt, Stage, ends::unstarted, limits::Limit};
+use super::{Attempt, AttemptState, ends::unstarted, limits::Limit};
 use crate::{Core, Failure, Key, Output};
 
 impl Core {
@@ -19,7 +19,7 @@ impl Core {
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             // Its grant never arrived, or died with our predecessor. Whoever waits for its end gets one.
             let attempt = Attempt {
-                stage: Stage::Reported,
+                stage: AttemptState::Reported,
                 resources: Resources::default(),
                 outputs: false,
                 checkpoint: None,
@@ -34,25 +34,28 @@ impl Core {
         };
         let first = attempt.kill.replace(cause).is_none();
         match &mut attempt.stage {
-            Stage::Waiting { .. } => self.end_with(key, failure()),
-            Stage::Preparing { .. } | Stage::PreparingAhead { .. } => {
+            AttemptState::Waiting { .. } => self.end_with(key, failure()),
+            AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
                 self.outputs.push(Output::BreakOff { key });
                 self.end_with(key, failure());
             }
-            Stage::Ordered { .. } | Stage::Withdrawn { .. } | Stage::Spawning | Stage::Running { .. } => {
+            AttemptState::Ordered { .. }
+            | AttemptState::Withdrawn { .. }
+            | AttemptState::Spawning
+            | AttemptState::Running { .. } => {
                 if first {
                     self.outputs.push(Output::Stop { key, immediately: false });
                 }
             }
-            Stage::StagingOut { exit } => {
+            AttemptState::StagingOut { exit } => {
                 let exit = std::mem::take(exit);
                 self.outputs.push(Output::BreakOff { key });
                 self.report_exit(key, exit, Some(cause));
             }
             // The save goes on: a `retry` begins from it.
-            Stage::Saving { kill, .. } => *kill = Some(cause),
+            AttemptState::Saving { kill, .. } => *kill = Some(cause),
             // Decided already: the end went before.
-            Stage::Reported => {}
+            AttemptState::Reported => {}
         }
     }
 
@@ -71,16 +74,22 @@ impl Core {
         for key in self.attempts.keys().collect::<Vec<_>>() {
             let Some(attempt) = self.attempts.all.get_mut(&key) else { continue };
             match &mut attempt.stage {
-                Stage::Ordered { .. } | Stage::Withdrawn { .. } | Stage::Spawning | Stage::Running { .. } => {
+                AttemptState::Ordered { .. }
+                | AttemptState::Withdrawn { .. }
+                | AttemptState::Spawning
+                | AttemptState::Running { .. } => {
                     self.outputs.push(Output::Stop { key, immediately: true });
                 }
-                Stage::StagingOut { exit } => {
+                AttemptState::StagingOut { exit } => {
                     let exit = std::mem::take(exit);
                     self.outputs.push(Output::BreakOff { key });
                     self.report_exit(key, exit, Some(Cause::SpotReclaimed));
                 }
-                Stage::Saving { .. } => self.break_off_saving(key),
-                Stage::Waiting { .. } | Stage::Preparing { .. } | Stage::PreparingAhead { .. } | Stage::Reported => {}
+                AttemptState::Saving { .. } => self.break_off_saving(key),
+                AttemptState::Waiting { .. }
+                | AttemptState::Preparing { .. }
+                | AttemptState::PreparingAhead { .. }
+                | AttemptState::Reported => {}
             }
         }
     }
