@@ -53,7 +53,7 @@ fn compare_all(folder: &Path) -> bool {
         return false;
     }
     println!(
-        "thrifty: --idle 0 --backlog {}s, fitted to bench/traces; it decides the exit code\n",
+        "thrifty: --idle 0 --backlog {}s, fitted to bench/traces; the default pool decides the exit code\n",
         THRIFTY_BACKLOG_MS / 1_000
     );
     println!("{:<14}{:<18}{:>10}{:>10}{:>10}", "trace", "", "mean wait", "95% wait", "hours");
@@ -99,7 +99,7 @@ fn compare(path: &Path) -> bool {
         println!("{name:<14}{who:<18}{mean:>8.1} s{most:>8.0} s{:>10.1}", one.machine_hours());
     }
     let [default, thrifty, tracking, _] = outcomes;
-    let [_, is_met] = [("default", default), ("thrifty", thrifty)].map(|(who, pool)| {
+    let [is_met, _] = [("default", default), ("thrifty", thrifty)].map(|(who, pool)| {
         let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
         let cost = pool.machine_hours() / tracking.machine_hours();
         let is_met = wait <= MOST_WAIT && cost <= 1.0;

@@ -52,7 +52,7 @@ pub struct Args {
     #[arg(long)]
     all: bool,
     /// With --cost: sums by `owner`, `queue` or `label:KEY` instead of jobs
-    #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with = "limit")]
+    #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]
     by: Option<sums::By>,
     /// Show what each costs so far, and all together: an estimate by the prices of pools
     #[arg(long)]

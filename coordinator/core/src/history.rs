@@ -40,11 +40,11 @@ pub(crate) struct History {
     /// Since when something is due and waits for company.
     due_since_ms: Option<u64>,
     /// What the others said: how far they have segments, and which rules they follow.
-    others: BTreeMap<u64, MemberReport>,
+    others: BTreeMap<u64, Peer>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct MemberReport {
+struct Peer {
     held: u32,
     newest_rules: u32,
 }
@@ -118,7 +118,7 @@ impl History {
 
     /// Another member said how it stands.
     pub(crate) fn note(&mut self, member: u64, held: u32, newest_rules: u32) {
-        self.others.insert(member, MemberReport { held, newest_rules });
+        self.others.insert(member, Peer { held, newest_rules });
     }
 
     /// A job that has left, as it was brought for a call.
@@ -202,7 +202,7 @@ impl History {
     }
 
     /// What is known of these members, but for this one.
-    fn others<'a>(&'a self, desk: &'a Desk, members: &'a [u64]) -> impl Iterator<Item = Option<&'a MemberReport>> {
+    fn others<'a>(&'a self, desk: &'a Desk, members: &'a [u64]) -> impl Iterator<Item = Option<&'a Peer>> {
         let mine = desk.settings().member;
         members.iter().filter(move |member| **member != mine).map(|member| self.others.get(member))
     }
@@ -210,14 +210,14 @@ impl History {
     /// Whether every member is known to follow this version of the rules.
     fn all_follow(&self, desk: &Desk, version: u32) -> bool {
         let settings = desk.settings();
-        let follows = |other: Option<&MemberReport>| other.is_some_and(|standing| standing.newest_rules >= version);
+        let follows = |other: Option<&Peer>| other.is_some_and(|peer| peer.newest_rules >= version);
         settings.newest_rules >= version && self.others(desk, &settings.members).all(follows)
     }
 
     /// The highest segment up to which a majority has all; of those that voted before, too, while members change.
     fn held_by_majority(&self, desk: &Desk) -> u32 {
         let held = |members: &[u64]| {
-            let others = self.others(desk, members).map(|other| other.map_or(0, |standing| standing.held));
+            let others = self.others(desk, members).map(|other| other.map_or(0, |peer| peer.held));
             let mut held: Vec<u32> = others.chain([self.held.through()]).collect();
             held.sort_unstable_by(|one, other| other.cmp(one));
             held[held.len() / 2]
