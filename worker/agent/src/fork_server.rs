@@ -16,7 +16,7 @@ use proto::v1::{JobSpec, LocalFile, Resources};
 use worker_core::Failure;
 use worker_keeper::protocol::{Sandbox, SetForkServer};
 
-use crate::{blobs::Blobs, files, room};
+use crate::{blobs::Blobs, files, removal, room};
 
 /// Below the state directory: a folder for each server, with its files and what it writes.
 pub const FOLDER: &str = "servers";
@@ -136,10 +136,7 @@ impl ForkServer {
 
 /// Removes the files of servers of earlier times; those that run have read theirs.
 pub fn sweep(state_dir: &Path) -> io::Result<()> {
-    match fs::remove_dir_all(state_dir.join(FOLDER)) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(()),
-    }
+    removal::remove_tree(&state_dir.join(FOLDER))
 }
 
 #[cfg(test)]

@@ -19,6 +19,7 @@ mod machine;
 mod prepare;
 mod pythons;
 mod record;
+mod removal;
 mod room;
 mod sandbox;
 mod saver;

@@ -32,7 +32,7 @@ use worker_keeper::protocol;
 
 use crate::{
     config::Config,
-    inside,
+    inside, removal,
     sweeper::{HOME, SCRIPT, WORK},
     users::HOMES,
 };
@@ -151,10 +151,7 @@ pub fn show(path: &Path, user: u32) -> io::Result<()> {
 /// said about files to come. Its spools stay.
 pub fn take_back(directory: &Path) -> io::Result<()> {
     for name in [WORK, HOME] {
-        match fs::remove_dir_all(directory.join(name)) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {}
-        }
+        removal::remove_tree(&directory.join(name))?;
     }
     lchown(directory, None, Some(0))?;
     fs::create_dir(directory.join(WORK))

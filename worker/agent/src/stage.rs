@@ -118,8 +118,6 @@ struct Inner {
     cache_dir: PathBuf,
     transfers: Semaphore,
     requests: Semaphore,
-    /// Apart from the others: a slow server of a stranger holds up nothing that comes from S3.
-    downloads: Semaphore,
 }
 
 impl Stage {
@@ -143,17 +141,7 @@ impl Stage {
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
         let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
-        Ok(Stage {
-            inner: Arc::new(Inner {
-                access,
-                client,
-                cache,
-                cache_dir,
-                transfers,
-                requests,
-                downloads: Semaphore::new(MAX_REQUESTS),
-            }),
-        })
+        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests }) })
     }
 
     /// Stores a small object.

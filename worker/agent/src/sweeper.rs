@@ -19,7 +19,7 @@ use std::{
     time::Duration,
 };
 
-use crate::{files, room};
+use crate::{files, removal, room};
 
 /// Names in an attempt's directory.
 pub const WORK: &str = "work";
@@ -124,7 +124,7 @@ impl Sweeper {
         }
         fs::create_dir(directory).or_else(|error| match error.kind() {
             // Left by an agent that died while it prepared the same attempt: begin anew.
-            io::ErrorKind::AlreadyExists => fs::remove_dir_all(directory).and_then(|()| fs::create_dir(directory)),
+            io::ErrorKind::AlreadyExists => remove(directory).and_then(|()| fs::create_dir(directory)),
             _ => Err(error),
         })?;
         fs::create_dir(directory.join(WORK))
@@ -192,10 +192,7 @@ fn empty_folder(folder: &Path) -> io::Result<()> {
 
 fn remove(directory: &Path) -> io::Result<()> {
     // A task that was just killed may still have been writing: once more for what came meanwhile.
-    fs::remove_dir_all(directory).or_else(|_| fs::remove_dir_all(directory)).or_else(|error| match error.kind() {
-        io::ErrorKind::NotFound => Ok(()),
-        _ => Err(error),
-    })
+    removal::remove_tree(directory).or_else(|_| removal::remove_tree(directory))
 }
 
 /// Brings a directory to the state that [`Sweeper::make`] gives out, if that is cheap: nothing in it but an empty

@@ -22,7 +22,7 @@ use walkdir::WalkDir;
 
 use crate::{
     config::Config,
-    files,
+    files, removal,
     room::{self, Rights, Room},
 };
 
@@ -85,10 +85,8 @@ impl Users {
             Some(owners) => owners,
             None => {
                 // Other owners will have these numbers.
-                match fs::remove_dir_all(state_dir.join(HOMES)) {
-                    Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-                    _ => Owners { range, users: BTreeMap::new() },
-                }
+                removal::remove_tree(&state_dir.join(HOMES))?;
+                Owners { range, users: BTreeMap::new() }
             }
         };
         // Anywhere, so that after a restart, too, it takes long until one is used again.

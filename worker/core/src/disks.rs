@@ -4,6 +4,14 @@ use proto::v1::{Cause, Ended};
 
 use crate::{Core, attempts::clip, timing::FULL_DISK_RETURN_MS};
 
+/// How the detail of an exit begins when the keeper has killed the task for what it wrote.
+pub const OVER_LIMIT: &str = "killed: ";
+
+/// The bytes that are to stay free on a disk of this size: a twentieth, 1 GiB at most. Below that the keeper kills a task.
+pub fn disk_reserve(disk_bytes: u64) -> u64 {
+    (disk_bytes / 20).min(1 << 30)
+}
+
 /// What the driver said last. A crash of the agent leaves nothing of it: the next driver looks again.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
@@ -22,7 +30,8 @@ impl Disks {
     pub(crate) fn blamed(&self, ended: Ended) -> Ended {
         let how = match ended.cause() {
             Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
-            Cause::Signal => format!("signal {}", ended.signal),
+            // A task that has filled the disk itself gets no free attempt to fill the next one.
+            Cause::Signal if !ended.detail.starts_with(OVER_LIMIT) => format!("signal {}", ended.signal),
             Cause::StageIn if ended.retryable => ended.detail.clone(),
             _ => return ended,
         };
@@ -57,5 +66,18 @@ impl Core {
 
     pub(crate) fn disks_timer_ms(&self) -> Option<u64> {
         (!self.disks.full.is_empty() && self.attempts.some_wait()).then_some(self.disks.return_ms)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_disk_excuses_every_task_but_the_one_that_filled_it() {
+        let disks = Disks { full: "/".to_owned(), return_ms: 0 };
+        let killed = |detail: String| Ended { cause: Cause::Signal.into(), signal: 9, detail, ..Ended::default() };
+        assert_eq!(disks.blamed(killed(String::new())).cause(), Cause::WorkerLost);
+        assert_eq!(disks.blamed(killed(format!("{OVER_LIMIT}its log"))).cause(), Cause::Signal);
     }
 }

@@ -170,6 +170,8 @@ pub struct Exit {
     pub exit_code: i32,
     /// The signal that ended it, or 0.
     pub signal: i32,
+    /// Whether the keeper sent SIGKILL, perhaps only to what outlived the main process and its grace.
+    pub killed: bool,
     /// Milliseconds since the Unix epoch; 0: never started.
     pub start_time_ms: i64,
     /// Milliseconds since the Unix epoch.

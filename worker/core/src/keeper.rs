@@ -336,6 +336,7 @@ impl<T> Table<T> {
         let Some(process) = self.processes.get(&key) else { return };
         let exit = Exit {
             end: process.reason.unwrap_or(exit.end),
+            killed: process.signal == Some(Signal::Kill),
             start_time_ms: process.start_time_ms,
             run_ms: now.boot_ms.saturating_sub(process.start_boot_ms),
             ..exit

@@ -38,6 +38,7 @@ use slots::Slots;
 use upstream::Upstream;
 
 pub use attempts::Checkpointing;
+pub use disks::{OVER_LIMIT, disk_reserve};
 pub use input::{Adopted, End, Exit, Failure, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;
 pub use output::{Output, Task};

@@ -15,6 +15,7 @@ use rustix::{
     fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat, statvfs},
     path::Arg,
 };
+use worker_core::{OVER_LIMIT, disk_reserve};
 
 use crate::{
     clock::now,
@@ -30,8 +31,6 @@ const INTERVAL: Duration = Duration::from_millis(250);
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 /// Walking through folders takes at most one part in so many of the time.
 const PACE: u32 = 20;
-/// A disk is nearly full with less than a twentieth free, or less than this if that is smaller.
-const RESERVE_BYTES: u64 = 1 << 30;
 /// The agent has so long to delete the files of a killed task before another one is blamed for a full disk.
 const RESPITE: Duration = Duration::from_secs(10);
 /// The log of a fork server begins anew at this length.
@@ -64,7 +63,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
         }
         let start = Instant::now();
         if scratch_due <= start {
-            tasks.iter().filter_map(|(task, disk)| Some((*task, large_scratch(disk)?))).for_each(kill);
+            tasks.iter().filter_map(|(task, disk)| Some((*task, large_scratch(task, disk)?))).for_each(kill);
             scratch_due = start + start.elapsed() * PACE;
         }
     }
@@ -81,16 +80,19 @@ fn long_log(disk: &Disk) -> Option<String> {
     let bytes: u64 = disk.logs.iter().flat_map(fs::symlink_metadata).map(|log| log.len()).sum();
     (bytes.div_ceil(1 << 20) > disk.log_mib).then(|| {
         format!(
-            "killed: its log is longer than {} MiB, the worker's `task_log_size`; write to a file and use --out",
+            "{OVER_LIMIT}its log is longer than {} MiB, the worker's `task_log_size`; write to a file and use --out",
             disk.log_mib
         )
     })
 }
 
-fn large_scratch(disk: &Disk) -> Option<String> {
-    (disk.scratch_mib > 0 && used_bytes(&disk.scratch) >> 20 > disk.scratch_mib).then(|| {
+fn large_scratch(task: &Watched, disk: &Disk) -> Option<String> {
+    let device = device_of(&disk.scratch).filter(|_| disk.scratch_mib > 0)?;
+    // On the disk of the task's directory a file without a name may have been anywhere; `blame` counts it there.
+    let deleted = if device_of(&disk.directory) == Some(device) { 0 } else { deleted_bytes(task, device) };
+    (used_bytes(&disk.scratch).saturating_add(deleted) >> 20 > disk.scratch_mib).then(|| {
         format!(
-            "killed: its scratch directory holds more than the {} MiB that it asked for; raise --scratch",
+            "{OVER_LIMIT}its scratch directory holds more than the {} MiB that it asked for; raise --scratch",
             disk.scratch_mib
         )
     })
@@ -100,19 +102,26 @@ fn large_scratch(disk: &Disk) -> Option<String> {
 fn blame<'a>(tasks: &[(&'a Watched, &Disk)]) -> Option<(&'a Watched, String)> {
     let unreserved = |(task, disk): &(&'a Watched, &Disk)| {
         let space = statvfs(&disk.directory).ok()?;
-        let reserve = RESERVE_BYTES.min(space.f_blocks.saturating_mul(space.f_frsize) / 20);
+        let reserve = disk_reserve(space.f_blocks.saturating_mul(space.f_frsize));
         if space.f_bavail.saturating_mul(space.f_frsize) >= reserve {
             return None;
         }
-        let device = fs::metadata(&disk.directory).ok()?.dev();
+        let device = device_of(&disk.directory)?;
         let bytes = used_bytes(&disk.directory).saturating_add(deleted_bytes(task, device));
-        let unused_scratch = disk.scratch_mib.saturating_mul(1 << 20).saturating_sub(used_bytes(&disk.scratch));
-        Some((*task, bytes.saturating_sub(unused_scratch))).filter(|(_, bytes)| *bytes > reserve)
+        let (scratch, reserved) = match device_of(&disk.scratch) == Some(device) {
+            true => (used_bytes(&disk.scratch), disk.scratch_mib.saturating_mul(1 << 20)),
+            false => (0, 0),
+        };
+        Some((*task, bytes.saturating_add(scratch).saturating_sub(reserved))).filter(|(_, bytes)| *bytes > reserve)
     };
     let (task, _) = tasks.iter().filter_map(unreserved).max_by_key(|(_, bytes)| *bytes)?;
-    let reason = "killed: the worker's disk is nearly full, and this task holds the most of it without a reservation; \
+    let reason = "the worker's disk is nearly full, and this task holds the most of it without a reservation; \
                   ask for space with --scratch";
-    Some((task, reason.to_owned()))
+    Some((task, format!("{OVER_LIMIT}{reason}")))
+}
+
+fn device_of(path: &str) -> Option<u64> {
+    Some(fs::metadata(path).ok()?.dev())
 }
 
 /// The size of the files on this device that a task has open and that have no name any more.

@@ -43,6 +43,7 @@ impl From<protocol::Exited> for Exit {
             max_memory_kib: exited.max_memory_kib,
             detail: exited.detail,
             lost_bytes: exited.lost_bytes,
+            killed: exited.killed,
             ..Self::default()
         }
     }
@@ -63,5 +64,6 @@ pub(crate) fn exited(key: Key, exit: Exit) -> protocol::Exited {
         max_memory_kib: exit.max_memory_kib,
         detail: exit.detail,
         lost_bytes: exit.lost_bytes,
+        killed: exit.killed,
     }
 }

@@ -191,11 +191,17 @@ impl Claim<'_> {
 /// Refuses what would fill the disk that a file is on, before the other tasks there notice.
 pub(super) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
-    let free = space.f_bavail.saturating_mul(space.f_frsize);
+    // Staging stops short of the reserve, at which the keeper would kill a running task for it.
+    let margin = worker_core::disk_reserve(space.f_blocks.saturating_mul(space.f_frsize)) * 5 / 4;
+    let free = space.f_bavail.saturating_mul(space.f_frsize).saturating_sub(margin);
     if bytes <= free {
         return Ok(());
     }
-    let why = format!("it needs {} MiB, and the worker's disk has {} MiB free", bytes.div_ceil(1 << 20), free >> 20);
+    let why = format!(
+        "it needs {} MiB, and the worker's disk has {} MiB free for inputs",
+        bytes.div_ceil(1 << 20),
+        free >> 20
+    );
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 

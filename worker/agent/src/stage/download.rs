@@ -109,7 +109,9 @@ impl Stage {
                 let bytes = self.part(object, head, start).await?;
                 staging::arrived(bytes.len() as u64);
                 let file = file.clone();
-                let written = tokio::task::spawn_blocking(move || file.write_all_at(&bytes, start)).await;
+                let write =
+                    move || check_room(&file, bytes.len() as u64).and_then(|()| file.write_all_at(&bytes, start));
+                let written = tokio::task::spawn_blocking(write).await;
                 written
                     .map_err(io::Error::other)
                     .and_then(|written| written)

@@ -3,9 +3,13 @@
 use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
 use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, object::ObjectUrl, place, web};
+
+/// Downloads from the web of one attempt at a time. A bound for the whole worker would let one job's slow server hold up all.
+const DOWNLOADS: usize = 4;
 
 impl Stage {
     /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
@@ -21,8 +25,9 @@ impl Stage {
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await?;
+        let downloads = Semaphore::new(DOWNLOADS);
         stream::iter(objects.into_iter().flatten())
-            .map(|wanted| self.bring(directory, wanted))
+            .map(|wanted| self.bring(directory, wanted, &downloads))
             .buffer_unordered(MAX_REQUESTS)
             .try_collect()
             .await
@@ -52,12 +57,15 @@ impl Stage {
         Ok(found)
     }
 
-    async fn bring(&self, directory: &Path, wanted: Wanted) -> Result<(), StageFailure> {
+    async fn bring(&self, directory: &Path, wanted: Wanted, downloads: &Semaphore) -> Result<(), StageFailure> {
         let Wanted { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = match &source {
             Source::Object(object, etag) => self.fetch(object, etag.as_deref()).await?,
-            Source::Web(source) => self.fetch_from_web(source).await?,
+            Source::Web(source) => {
+                let _permit = downloads.acquire().await.expect("the semaphore is never closed");
+                self.fetch_from_web(source).await?
+            }
         };
         let (directory, target) = (directory.to_owned(), path.clone());
         // The claim is held so long: nobody evicts what is being placed.

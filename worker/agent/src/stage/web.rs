@@ -29,7 +29,6 @@ impl Stage {
             retryable: failure.may_pass(),
             ..StageFailure::permanent(name, &failure)
         };
-        let _permit = self.inner.downloads.acquire().await.expect("the semaphore is never closed");
         let mut download = Download::begin(url, self.inner.cache.limit).await.map_err(web)?;
         staging::expect(download.length().unwrap_or_default());
         // Room is made for what arrives, not for what a stranger announces.

@@ -9,6 +9,8 @@ use super::AttemptState;
 use crate::{Core, End, Exit, Failure, Key, Output};
 
 const SIGTERM: i32 = 15;
+/// How a shell ends whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
+const CRASH_CODES: [i32; 6] = [132, 134, 135, 136, 137, 139];
 
 /// What the core knows of a job that has a checkpoint.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,6 +31,8 @@ impl Checkpointing {
 pub(super) fn ended_in_order(exit: &Exit) -> bool {
     matches!(exit.end, End::ExitCode | End::Signal | End::TimeLimit | End::Stopped)
         && matches!(exit.signal, 0 | SIGTERM)
+        && !CRASH_CODES.contains(&exit.exit_code)
+        && !exit.killed
 }
 
 impl Core {
@@ -61,5 +65,18 @@ impl Core {
         if succeeded && self.attempts.all.get(&key).is_some_and(|attempt| attempt.checkpoint.is_some()) {
             self.outputs.push(Output::DeleteCheckpoints { key });
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crash_or_a_kill_behind_a_shell_saves_nothing() {
+        let stopped = Exit { end: End::Stopped, signal: SIGTERM, ..Exit::default() };
+        assert!(ended_in_order(&stopped) && ended_in_order(&Exit { exit_code: 85, ..Exit::default() }));
+        assert!(!ended_in_order(&Exit { killed: true, ..stopped }));
+        assert!(!ended_in_order(&Exit { exit_code: 139, ..Exit::default() }));
     }
 }
