@@ -74,10 +74,19 @@ macro_rules! commands {
         }
 
         impl State {
+            /// Refuses a command that a member of an older release could not read: it must not even be proposed.
+            pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
+                self.admit_since(match command {
+                    Command::SetPool(set) if pools::has_newer_fields(set) => crate::rules::POOL_LABEL_RULES,
+                    $(Command::$command(_) => $rules,)*
+                })
+            }
+
             /// Refuses what the present rules don't know, and what the command's own check refuses.
             fn admit_new(&self, command: &Command) -> Result<(), Rejection> {
+                self.admit_kind(command)?;
                 match command {
-                    $(Command::$command(asked) => self.admit_since($rules).and_then(|()| self.$admit(asked)),)*
+                    $(Command::$command(asked) => self.$admit(asked),)*
                 }
             }
         }

@@ -226,7 +226,13 @@ impl Indexes {
     /// the next time.
     pub fn drop_unused_terms(&mut self) {
         let unused: Vec<_> = self.left_terms.iter().filter(|terms| Arc::strong_count(terms) == 2).cloned().collect();
-        for terms in unused {
+        unused.into_iter().for_each(|terms| self.drop_if_unused(terms));
+    }
+
+    /// Drops the terms of one job that has left, unless another job or a snapshot has them.
+    pub fn drop_if_unused(&mut self, terms: Arc<Terms>) {
+        // The two tables and the argument.
+        if Arc::strong_count(&terms) == 3 {
             self.left_terms.remove(&terms);
             self.terms.remove(&terms);
             // The table and these terms.

@@ -226,11 +226,7 @@ pub(crate) fn set_hold(asker: &Asker, request_id: String, job_id: u64, hold: boo
 }
 
 pub(crate) fn remove(desk: &mut Desk, asker: &Asker, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
-    let (state, job_id) = (desk.state(), asked.job_id);
-    // A job whose submit is still on its way has no owner yet, so the caller's rights to it were not checked.
-    if state.whose(job_id).is_none() && state.gone(job_id).is_none() && !state.was_removed(job_id) {
-        return Err(refusal::job_not_found(job_id));
-    }
+    let job_id = asked.job_id;
     // Without a word of its own, the content would equal that of a cancel or a retry.
     let content = v1::RemoveJobRequest { request_id: "remove".to_owned(), job_id };
     let request = Some(stamp_as(asker, asked.request_id, &content));

@@ -331,6 +331,10 @@ impl Watches {
                 desk.finish(call, Err(refusal::job_not_found(job)));
                 continue;
             }
+            // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
+            if watcher.changed_jobs.iter().any(|job| desk.state().was_removed(*job)) {
+                watcher.forget(now_ms);
+            }
             if std::mem::take(&mut watcher.anew) {
                 let bytes = send_reset(desk, history, call, &watcher.wanted, index);
                 watcher.untaken.sent(bytes, now_ms);

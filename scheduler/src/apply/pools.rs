@@ -7,7 +7,7 @@ use proto::internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartM
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Outcome, Rejection, State,
-    ask::POOL,
+    ask::{POOL, QUEUE_LABEL},
     job::{Fact, Lease},
     limits,
     outcome::SessionEnd,
@@ -17,11 +17,13 @@ use crate::{
     shape::Shape,
 };
 
+/// Whether a command sets what the first rules with pools don't know.
+pub(super) fn has_newer_fields(set: &SetPool) -> bool {
+    set.backlog_ms.is_some() || set.metrics.is_some() || !set.labels.is_empty()
+}
+
 impl State {
     pub(crate) fn admit_pool(&self, set: &SetPool) -> Result<(), Rejection> {
-        if set.backlog_ms.is_some() || set.metrics.is_some() || !set.labels.is_empty() {
-            self.admit_since(POOL_LABEL_RULES)?;
-        }
         let (name, known) = (&*set.name, self.pools.get(&*set.name));
         let Some(known) = known else {
             if !set.create {
@@ -129,7 +131,7 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
         return Err(Rejection::invalid("backlog", "the backlog of a machine is a day at most"));
     }
     admit_labels(&set.labels)?;
-    if let Some(name) = [POOL, MACHINE_LABEL].into_iter().find(|name| set.labels.contains_key(*name)) {
+    if let Some(name) = [POOL, MACHINE_LABEL, QUEUE_LABEL].into_iter().find(|name| set.labels.contains_key(*name)) {
         return Err(
             Rejection::invalid("labels", format!("the label `{name}` is set by the grid")).hint("choose another name")
         );

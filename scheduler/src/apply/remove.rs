@@ -49,8 +49,9 @@ impl Step<'_> {
             Some(job) => {
                 history.void(id);
                 history.set_free(*rules, id, job, false);
+                let terms = Arc::clone(&job.terms);
                 self.leave(id, Cut::NOWHERE);
-                self.state.indexes.drop_unused_terms();
+                self.state.indexes.drop_if_unused(terms);
             }
             None => jobs.remove_from_history(id),
         }

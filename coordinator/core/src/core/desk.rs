@@ -146,11 +146,12 @@ impl Desk {
 
     /// Proposes a command behind those that wait.
     ///
-    /// A caller's command that is malformed or beyond a limit is refused here and never replicated. Other rejections depend on
-    /// entries that may still be on their way, so the log decides them.
+    /// A caller's command that is too new for a member, malformed or beyond a limit is refused here and never replicated.
+    /// Other rejections depend on entries that may still be on their way, so the log decides them.
     pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
+        self.state.admit_kind(&command).map_err(|rejection| refusal::rejected(&rejection))?;
         // A command that is too large for an entry is refused for its size, with a better hint.
-        if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_))
+        if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_))
             && let Err(rejection) = self.state.admit(&command)
             && rejection.code == Code::InvalidArgument
             && command.encoded_len() <= limits::COMMAND_BYTES

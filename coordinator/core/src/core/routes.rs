@@ -16,7 +16,7 @@ use crate::{
     queries,
     reads::Reader,
     refusal,
-    rights::{Need, Rights},
+    rights::{Deed, Need, Rights},
     task_calls, watches,
 };
 
@@ -254,7 +254,7 @@ impl Core {
             Ok(asked) => asked,
             Err(refused) => return self.desk.finish(call, Err(refused)),
         };
-        if row(&request).1 == Kind::Write && !self.needs_history(&asker.caller, &request) {
+        if row(&request).1 == Kind::Write && !self.needs_read(&asker.caller, &request) {
             self.take_up(asker, request);
         } else {
             self.desk.read(Reader::Query { asker, request });
@@ -315,13 +315,25 @@ impl Core {
         {
             audit::note_refusal(&mut self.desk, caller, call_name(request), &need.jobs(), refused);
         }
-        checked
+        checked?;
+        self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
-    /// Whether it takes a look into the history to know if the caller may do this.
-    fn needs_history(&self, caller: &Caller, request: &Request) -> bool {
+    /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
+    /// right behind somebody else's submit.
+    fn future_job(&self, need: &Need) -> Option<u64> {
+        let Need::Jobs(Deed::Stop | Deed::Change, jobs) = need else { return None };
+        let state = self.desk.state();
+        jobs.iter()
+            .copied()
+            .find(|&job| state.whose(job).is_none() && state.gone(job).is_none() && !state.was_removed(job))
+    }
+
+    /// Whether it takes a confirmed read, perhaps of the history, to know if the caller may do this.
+    fn needs_read(&self, caller: &Caller, request: &Request) -> bool {
         let is_gone = |job: &u64| self.desk.state().gone(*job).is_some();
-        caller.grant.is_some() && caller.role() == Role::Client && need_of(request).jobs().iter().any(is_gone)
+        let is_elsewhere = |need: Need| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
+        caller.grant.is_some() && caller.role() == Role::Client && is_elsewhere(need_of(request))
     }
 
     /// Refuses a call that the caller's role may not make.

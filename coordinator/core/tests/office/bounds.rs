@@ -56,6 +56,26 @@ impl Office {
 }
 
 #[test]
+fn a_command_that_an_older_member_cannot_read_takes_no_entry() {
+    let mut office = submitted(5, vec![range(0, 9, 1)]);
+    let before = office.index;
+    office.ask(2, Request::RemoveJob(proto::v1::RemoveJobRequest { request_id: String::new(), job_id: 1 }));
+    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("RULES_TOO_OLD", before));
+}
+
+#[test]
+fn a_user_cannot_aim_a_command_at_the_job_that_is_submitted_next() {
+    let mut office = led(NEWEST_RULES);
+    let mut caller = Caller { name: "eve".to_owned(), role: Role::Client.into(), ..Caller::default() };
+    let role = proto::v1::RoleBinding { role: proto::v1::UserRole::Submitter.into(), ..Default::default() };
+    caller.grant.get_or_insert_default().roles.push(role);
+    let request = Request::HoldJob(HoldJobRequest { request_id: String::new(), job_id: 1 });
+    let before = office.index;
+    office.step(Input::Open { call: CallId(1), caller, request });
+    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("NOT_FOUND", before));
+}
+
+#[test]
 fn a_command_beyond_a_limit_is_refused_without_an_entry() {
     let mut office = led(NEWEST_RULES);
     let retried = |retries| {
