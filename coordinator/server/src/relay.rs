@@ -1,12 +1,13 @@
 //! The way of a front's calls to the leader: one stream for all of them, with each caller's identity.
 
 mod service;
+mod waiting;
 
 use std::{
     collections::HashMap,
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,6 +28,7 @@ use tracing::debug;
 
 pub use service::{Down, RelayedCalls, Relays};
 
+use self::waiting::Waiting;
 use crate::{
     accounts::Account,
     calls::{Answers, Call, Delivery, Way, leader_changed},
@@ -34,9 +36,6 @@ use crate::{
     leadership::Leadership,
 };
 
-/// Frames that may wait for the network, and their bytes; with more, new calls are refused and worker streams break.
-const WAITING_FRAMES: usize = 16_384;
-const WAITING_BYTES: usize = 64 << 20;
 /// A leader that doesn't take the stream by then is tried again.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
@@ -46,32 +45,9 @@ pub struct Link {
     /// Whose term it belongs to.
     pub term: u64,
     up: mpsc::UnboundedSender<(RelayUp, usize)>,
-    waiting: Arc<Waiting>,
+    waiting: Arc<Mutex<Waiting>>,
     next: AtomicU64,
     calls: Mutex<Open>,
-}
-
-/// What waits for the network.
-#[derive(Default)]
-struct Waiting {
-    frames: AtomicUsize,
-    bytes: AtomicUsize,
-}
-
-impl Waiting {
-    fn is_full(&self) -> bool {
-        self.frames.load(Ordering::Relaxed) >= WAITING_FRAMES || self.bytes.load(Ordering::Relaxed) >= WAITING_BYTES
-    }
-
-    fn add(&self, bytes: usize) {
-        self.frames.fetch_add(1, Ordering::Relaxed);
-        self.bytes.fetch_add(bytes, Ordering::Relaxed);
-    }
-
-    fn sent(&self, bytes: usize) {
-        self.frames.fetch_sub(1, Ordering::Relaxed);
-        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
-    }
 }
 
 #[derive(Default)]
@@ -96,13 +72,13 @@ impl Link {
         request: call_request::Request,
         account: &Arc<Account>,
     ) -> Result<Call, NotSent> {
-        if self.waiting.is_full() {
+        if !lock(&self.waiting).takes_call() {
             return Err(NotSent::Full);
         }
         let call = self.next.fetch_add(1, Ordering::Relaxed);
         let (sender, answers) = Call::channel(account);
         {
-            let mut open = self.open_calls();
+            let mut open = lock(&self.calls);
             if open.broken {
                 return Err(NotSent::Broken(Box::new((caller, request))));
             }
@@ -116,7 +92,7 @@ impl Link {
 
     /// A worker's next message; false when too much waits.
     pub fn worker(&self, call: u64, message: WorkerMessage) -> bool {
-        if self.waiting.is_full() {
+        if !lock(&self.waiting).takes_message(call) {
             return false;
         }
         self.send(call, relay_up::Frame::Worker(message))
@@ -124,7 +100,7 @@ impl Link {
 
     /// The next message of a stream of submits; given back while too much waits.
     pub fn stream(&self, call: u64, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
-        if self.waiting.is_full() {
+        if !lock(&self.waiting).takes_message(call) {
             return Err(Box::new(message));
         }
         self.send(call, relay_up::Frame::Stream(message));
@@ -138,7 +114,7 @@ impl Link {
 
     /// The caller has gone.
     pub fn hang_up(&self, call: u64) {
-        if self.open_calls().sinks.remove(&call).is_some() {
+        if lock(&self.calls).sinks.remove(&call).is_some() {
             self.send(call, relay_up::Frame::Hangup(relay_up::Hangup {}));
         }
     }
@@ -146,7 +122,7 @@ impl Link {
     fn send(&self, call: u64, frame: relay_up::Frame) -> bool {
         let frame = RelayUp { call, frame: Some(frame) };
         let bytes = frame.encoded_len();
-        self.waiting.add(bytes);
+        lock(&self.waiting).add(&frame, bytes);
         self.up.send((frame, bytes)).is_ok()
     }
 
@@ -159,7 +135,7 @@ impl Link {
             Some(relay_down::Frame::Finish(finish)) => (Delivery::End(finish.refusal.map(Box::new)), true),
             None => return,
         };
-        let mut open = self.open_calls();
+        let mut open = lock(&self.calls);
         let delivered = open.sinks.get(&down.call).is_none_or(|sink| sink.deliver(delivery));
         if last || !delivered {
             open.sinks.remove(&down.call);
@@ -172,17 +148,17 @@ impl Link {
 
     /// Fails every call that is open.
     fn break_off(&self) {
-        let mut open = self.open_calls();
+        let mut open = lock(&self.calls);
         open.broken = true;
         for (_, sink) in open.sinks.drain() {
             // Full: its receiver is told that it has read too little, and comes again all the same.
             sink.deliver(Delivery::End(Some(Box::new(leader_changed()))));
         }
     }
+}
 
-    fn open_calls(&self) -> MutexGuard<'_, Open> {
-        self.calls.lock().unwrap_or_else(PoisonError::into_inner)
-    }
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Keeps a link to whoever leads, until `leadership` ends. What it sends is `None` while there is no link.
@@ -217,10 +193,10 @@ pub async fn keep_link(
 
 async fn open(channels: &Channels, leader: u64, term: u64) -> Option<(Arc<Link>, tonic::Streaming<RelayDown>)> {
     let (up, frames) = mpsc::unbounded_channel();
-    let waiting = Arc::<Waiting>::default();
+    let waiting = Arc::<Mutex<Waiting>>::default();
     let counter = Arc::clone(&waiting);
     let frames = UnboundedReceiverStream::new(frames).map(move |(frame, bytes)| {
-        counter.sent(bytes);
+        lock(&counter).sent(&frame, bytes);
         frame
     });
     let mut client = RelayServiceClient::new(channels.relay(leader)?)
