@@ -191,11 +191,12 @@ def test_ten_thousand_small_calls_share_tasks(client: millgrid.Client) -> None:
 def test_a_call_that_waits_on_the_grid_is_taken_back(client: millgrid.Client, tmp_path: Path) -> None:
     with client.executor() as executor:
         running = [executor.submit(wait_for, str(tmp_path / "go")) for _ in range(2)]
-        done, _ = cf.wait(running, timeout=0.01)
-        waiting = executor.submit(record, str(tmp_path / "log"), "ran")
         while not all(future.running() for future in running):
             assert not any(future.done() for future in running)
             time.sleep(0.01)
+        # Only now are both workers known to be busy.
+        waiting = executor.submit(record, str(tmp_path / "log"), "ran")
+        assert not cf.wait([waiting], timeout=0.1).done
         assert not running[0].cancel() and not running[0].cancelled()
         assert waiting.cancel() and waiting.cancelled() and waiting.done()
         assert waiting.cancel(), "as often as one likes"

@@ -1,7 +1,7 @@
-#!/bin/sh
+#!/usr/bin/env bash
 # Boots systemd in new namespaces, on a copy of this machine with the image on top. Usage: boot.sh FOLDER IMAGE LOG
-set -eu
-cd "$1" && mkdir written work root
+set -euo pipefail
+cd "$1"; mkdir written work root
 mount -t overlay overlay -o "lowerdir=$2:/,upperdir=written,workdir=work" root
 mount -t proc proc root/proc
 # Settings of the kernel are the real machine's.
@@ -12,9 +12,9 @@ mount --bind block root/sys/block
 mount --bind dev root/dev
 (cd /dev && cp -a null zero full random urandom tty fd stdin stdout stderr "$1/dev")
 mkdir dev/pts dev/shm && mount -t devpts -o ptmxmode=666 devpts root/dev/pts && ln -s pts/ptmx dev/ptmx
-for folder in tmp run dev/shm; do mount -t tmpfs tmpfs root/$folder; done
+for folder in tmp run dev/shm; do mount -t tmpfs tmpfs "root/$folder"; done
 touch root/var/log/units.log && mount --bind "$3" root/var/log/units.log
-cd root && pivot_root . mnt && umount --lazy /mnt && mount --make-rshared /
+cd root; pivot_root . mnt; umount --lazy /mnt; mount --make-rshared /
 # The units of the image, and none of this machine's.
 exec env -i container=other SYSTEMD_UNIT_PATH=/etc/systemd/image SYSTEMD_GENERATOR_PATH=/nowhere \
     /lib/systemd/systemd --unit=multi-user.target --log-target=null

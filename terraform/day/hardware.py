@@ -96,7 +96,7 @@ class Machine:
         enter = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', cgroup, "nsenter", f"--net=/run/netns/{name}"]
         unshare = ["unshare", "--mount", "--pid", "--ipc", "--uts", "--cgroup", "--kill-child"]
         with open(log, "ab") as output:
-            boot = ["sh", HERE / "boot.sh", self._folder, hardware.image, log]
+            boot = ["bash", HERE / "boot.sh", self._folder, hardware.image, log]
             self._process = subprocess.Popen([*enter, *unshare, *boot], stdout=output, stderr=output)
 
     def attach(self, volume: str) -> None:

@@ -87,7 +87,10 @@ class Day:
     def zone(self) -> None:
         """the leader's zone is cut off until its workers are given up, then comes back"""
         self._load()
-        zone = self._coordinator(ask("cluster", "status")["leader"]).zone
+        zone = self.groups.of(POOL)[0].zone
+        slot = next(slot for slot in SLOTS if self._coordinator(slot).zone == zone)
+        if ask("cluster", "status")["leader"] != slot:
+            run("millgrid", "cluster", "transfer-leader", slot)
         with self.groups.lock:
             self.groups.closed.add(zone)
             cut = {id for id, instance in self.groups.instances.items() if instance.zone == zone}

@@ -104,6 +104,7 @@ fn install(surroundings: &Surroundings, environment: &Environment, sources: &Pat
     }
     let mut needs = environment.command(["-m", "uv", "pip", "install", "--quiet", "--native-tls", "--python"]);
     needs.arg(&environment.python).arg("--requirement").arg(sources.join("requirements.txt"));
+    needs.arg("--overrides").arg(sources.join("overrides.txt"));
     plain(surroundings, "infrastructure-packages", needs)
 }
 
