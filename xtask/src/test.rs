@@ -10,19 +10,16 @@ use std::{
     fs,
     path::PathBuf,
     process::ExitCode,
-    thread,
     time::{Duration, Instant},
 };
 
 use anyhow::{Context, bail};
 
-use self::steps::{COMPUTING, FIRST, Step, Surroundings, WAITING};
+use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
 const NEED_PROGRAMS: [&str; 5] = ["units", "e2e", "python", "simulation", "release"];
-/// As `nice` counts.
-const LOWEST_PRIORITY: i32 = 19;
 
 /// What to run.
 #[derive(clap::Args)]
@@ -52,7 +49,7 @@ impl Tally {
 
 /// Runs the steps; the last line is `N passed, N failed`.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
-    let names: Vec<&str> = [FIRST, WAITING, COMPUTING].into_iter().flatten().map(|step| step.name).collect();
+    let names: Vec<&str> = STEPS.iter().map(|step| step.name).collect();
     if let Some(name) = options.only.iter().find(|name| !names.contains(&name.as_str())) {
         bail!("there is no step `{name}`; there are: {}", names.join(", "));
     }
@@ -62,19 +59,8 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     }
     let logs = logs(workspace)?;
     let surroundings = Surroundings { workspace, interrupt, logs: &logs, filter: options.filter.as_deref() };
-    let run = |steps: &[Step]| in_turn(&surroundings, steps.iter().filter(|step| chosen(step.name)));
     let start = Instant::now();
-    let mut total = run(FIRST)?;
-    let (waiting, computing) = thread::scope(|scope| {
-        let computing = scope.spawn(|| {
-            // On Linux this holds for the calling thread and what it starts.
-            rustix::process::setpriority_process(None, LOWEST_PRIORITY)?;
-            run(COMPUTING)
-        });
-        (run(WAITING), computing.join().expect("steps don't panic"))
-    });
-    total.add(&waiting?);
-    total.add(&computing?);
+    let total = in_turn(&surroundings, STEPS.iter().filter(|step| chosen(step.name)))?;
     println!("all steps in {}", seconds(start.elapsed()));
     println!("{} passed, {} failed", total.passed, total.failed);
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })

@@ -31,31 +31,22 @@ pub struct Step {
     pub run: fn(&Surroundings) -> anyhow::Result<Tally>,
 }
 
-/// The steps that need the machine for themselves, in the order of how soon they tell something.
-pub const FIRST: &[Step] = &[
+/// In the order of how soon they tell something. One runs at a time: tests of real processes measure times.
+pub const STEPS: &[Step] = &[
     Step { name: "tidy", about: "layers, purity, length, leftovers", run: tidy },
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },
+    Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
     Step { name: "build", about: "the programs and their tests", run: build },
     Step { name: "units", about: "the tests of every crate", run: units },
-];
-
-/// The steps that mostly wait for processes and timers.
-pub const WAITING: &[Step] = &[
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
     Step { name: "python", about: "the Python package: types, and its tests against real processes", run: python::run },
     Step { name: "infrastructure", about: "Terraform and Packer, without AWS", run: infrastructure::run },
-];
-
-/// The steps that only compute. They run beside [`WAITING`], with the processor time that is left. Clippy is last because it
-/// holds cargo's lock, which `e2e` needs for a moment at its start.
-pub const COMPUTING: &[Step] = &[
     Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation },
     Step { name: "release", about: "a release, packed and unpacked", run: release::run },
-    Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
 ];
 
 /// No command may hang a build for ever. The longest, which compiles everything, takes half of this on two idle cores.
-const LIMIT: Duration = Duration::from_secs(60 * 60);
+const LIMIT: Duration = Duration::from_secs(40 * 60);
 
 /// More of a failed step's output than this is only in its file.
 const MOST_LINES: usize = 400;
