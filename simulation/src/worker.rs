@@ -39,8 +39,8 @@ pub(crate) struct Worker {
     pub(crate) forgetful: bool,
     /// Those that live.
     pub(crate) processes: BTreeMap<Key, Process>,
-    /// Whether its keeper knows how to; those of earlier releases don't.
-    pub(crate) follows: bool,
+    /// How many processes its keeper can hold behind a running one; those of earlier releases one or none.
+    pub(crate) follows: usize,
 }
 
 /// A task's process.
@@ -74,7 +74,7 @@ impl Worker {
             due_ms: None,
             forgetful: false,
             processes: BTreeMap::new(),
-            follows: number % 4 != 3,
+            follows: [worker_core::keeper::CHAIN, worker_core::keeper::CHAIN, 1, 0][number % 4],
         }
     }
 

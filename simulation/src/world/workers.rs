@@ -140,7 +140,7 @@ impl World {
                 self.after(delay_us, Event::Tell { worker, incarnation, input });
             }
             Wanted::Spawn { task, session, time_limit_ms, after } => {
-                let waits = self.workers[worker].follows && self.plant != Some(Plant::KeeperHurries);
+                let waits = self.workers[worker].follows > 0 && self.plant != Some(Plant::KeeperHurries);
                 let (key, after) = (task.key, after.filter(|_| waits));
                 let order = Order { key, session, after, time_limit_ms, grace_ms: GRACE_MS, weight: 0, what: task };
                 self.tell_keeper(worker, |keeper, now| keeper.order(order, now));

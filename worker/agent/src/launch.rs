@@ -325,16 +325,14 @@ fn plain(value: &serde_json::Value) -> String {
 
 /// Keeps the last of entries with the same name, as the user's own come last.
 fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
-    let name = |entry: &Bytes| entry.iter().position(|byte| *byte == b'=').unwrap_or(entry.len());
-    let repeated = |position: usize| {
-        let entry = &entries[position];
-        let name_len = name(entry);
-        entries[position + 1..].iter().any(|later| name(later) == name_len && later[..name_len] == entry[..name_len])
-    };
-    if !(0..entries.len()).any(repeated) {
-        return entries;
+    let names = entries.iter().map(|entry| entry.split(|byte| *byte == b'=').next());
+    let mut names: Vec<_> = names.zip(0_usize..).collect();
+    names.sort_unstable();
+    let mut is_last = vec![true; entries.len()];
+    for pair in names.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
+        is_last[pair[0].1] = false;
     }
-    (0..entries.len()).filter(|position| !repeated(*position)).map(|position| entries[position].clone()).collect()
+    entries.into_iter().zip(is_last).filter_map(|(entry, is_last)| is_last.then_some(entry)).collect()
 }
 
 fn entry(name: &str, value: &[u8]) -> Bytes {

@@ -72,7 +72,10 @@ impl Places {
 pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Result<Ready, Failure> {
     let values = Values::new(task)?;
     let work = places.directory.join(WORK);
-    sweeper.make(&places.directory).map_err(|error| system("make the task's directory", &error))?;
+    let is_bare = is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
+    let heir = places.room.as_ref().filter(|_| is_bare && sweeper.inherit(&places.directory));
+    let made = heir.map_or_else(|| sweeper.make(&places.directory), |room| room.pass_on(&places.directory));
+    made.map_err(|error| system("make the task's directory", &error))?;
     let scratch = if task.resources.scratch_gib > 0 {
         fs::create_dir_all(&places.scratch).map_err(|error| system("make the task's scratch directory", &error))?;
         places.scratch.as_path()
@@ -88,7 +91,7 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
         }
     };
     let launch = plan.launch(&values, &work, scratch, script.as_deref(), places.room.as_ref())?;
-    if is_plain(plan) {
+    if is_plain(plan) && heir.is_none() {
         places.hand_over(task)?;
     }
     Ok(Ready { launch, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)? })

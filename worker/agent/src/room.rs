@@ -26,7 +26,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::fs::Mode;
+use rustix::fs::{Dir, Mode, OFlags, flistxattr, fstat};
 use walkdir::WalkDir;
 use worker_keeper::protocol;
 
@@ -100,6 +100,12 @@ impl Room {
         all.into_iter().map(Bytes::from).collect()
     }
 
+    /// Gives the task a directory that [is unused](is_unused) and belonged to another task.
+    pub fn pass_on(&self, directory: &Path) -> io::Result<()> {
+        lchown(directory, None, Some(self.user))?;
+        [WORK, HOME].iter().try_for_each(|name| lchown(directory.join(name), Some(self.user), Some(self.user)))
+    }
+
     /// Gives the task its directory, and its scratch directory if it has one. While nothing of it runs.
     pub fn hand_over(&self, directory: &Path, scratch: Option<&Path>) -> io::Result<()> {
         match fs::create_dir(&self.home) {
@@ -154,7 +160,22 @@ pub fn take_back(directory: &Path) -> io::Result<()> {
         removal::remove_tree(&directory.join(name))?;
     }
     lchown(directory, None, Some(0))?;
-    fs::create_dir(directory.join(WORK))
+    fs::create_dir(directory.join(WORK))?;
+    fs::set_permissions(directory, fs::symlink_metadata(directory.join(WORK))?.permissions())
+}
+
+/// Whether a task has left its working directory and its home as it got them: empty, private, and without extended
+/// attributes such as a default ACL.
+pub fn is_unused(directory: &Path) -> bool {
+    let is_unused = |name| -> io::Result<bool> {
+        let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::NOATIME | OFlags::CLOEXEC;
+        let folder = rustix::fs::open(directory.join(name), flags, Mode::empty())?;
+        Ok(fstat(&folder)?.st_mode & 0o7777 == 0o700
+            && flistxattr(&folder, &mut [0_u8; 0])? == 0
+            // The first two are `.` and `..`.
+            && Dir::new(folder)?.take(3).collect::<Result<Vec<_>, _>>()?.len() == 2)
+    };
+    [HOME, WORK].into_iter().all(|name| is_unused(name).unwrap_or(false))
 }
 
 /// This thread with the rights of a task's user, as far as files go, until this is dropped. What a task has left is read so:

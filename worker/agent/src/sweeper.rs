@@ -19,6 +19,8 @@ use std::{
     time::Duration,
 };
 
+use rustix::fs::{AtFlags, Dir, DirEntry, unlinkat};
+
 use crate::{files, removal, room};
 
 /// Names in an attempt's directory.
@@ -55,7 +57,15 @@ const BACKGROUND: i32 = 10;
 #[derive(Debug, Clone)]
 pub struct Sweeper {
     dirt: mpsc::Sender<Dirt>,
-    spares: Arc<Mutex<Vec<PathBuf>>>,
+    spares: Arc<Mutex<Vec<Spare>>>,
+}
+
+/// An empty directory for an attempt to come.
+#[derive(Debug)]
+struct Spare {
+    path: PathBuf,
+    /// Its working directory and its home still belong to the user of the last task.
+    is_handed_over: bool,
 }
 
 /// What is to be deleted.
@@ -72,7 +82,7 @@ impl Sweeper {
     /// `tasks` for attempts to come.
     pub fn start(tasks: PathBuf) -> io::Result<Self> {
         let (dirt, received) = mpsc::channel();
-        let spares: Arc<Mutex<Vec<PathBuf>>> = Arc::default();
+        let spares: Arc<Mutex<Vec<Spare>>> = Arc::default();
         let kept = Arc::clone(&spares);
         thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
             // Of this thread alone, as Linux has it: whatever starts or ends a task goes first.
@@ -114,11 +124,23 @@ impl Sweeper {
         let _ = self.dirt.send(Dirt::Files(directory.join(WORK)));
     }
 
+    /// Gives an attempt the empty directory that a task of the same job has left, still owned by that task's user; whether
+    /// there was one. The caller must write nothing into it, and must [pass it on](room::Room::pass_on).
+    ///
+    /// Other jobs get new folders: a descriptor of the old ones, sent to a process that lives on, would list their files.
+    pub fn inherit(&self, directory: &Path) -> bool {
+        // A directory's name is `JOB.ORDINAL.ATTEMPT`.
+        let is_of_job = |spare: &mut Spare| spare.is_handed_over && spare.path.file_prefix() == directory.file_prefix();
+        let spare = lock(&self.spares).pop_if(is_of_job);
+        spare.is_some_and(|spare| fs::rename(spare.path, directory).is_ok())
+    }
+
     /// Makes an attempt's directory with an empty working directory in it.
     pub fn make(&self, directory: &Path) -> io::Result<()> {
         let spare = lock(&self.spares).pop();
         if let Some(spare) = spare
-            && fs::rename(spare, directory).is_ok()
+            && fs::rename(spare.path, directory).is_ok()
+            && (!spare.is_handed_over || room::take_back(directory).is_ok())
         {
             return Ok(());
         }
@@ -131,7 +153,7 @@ impl Sweeper {
     }
 }
 
-fn lock(spares: &Mutex<Vec<PathBuf>>) -> MutexGuard<'_, Vec<PathBuf>> {
+fn lock(spares: &Mutex<Vec<Spare>>) -> MutexGuard<'_, Vec<Spare>> {
     spares.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
@@ -147,13 +169,13 @@ impl Maker {
     }
 
     /// Makes some; nothing once there are enough, or none can be made.
-    fn make_some(mut self, spares: &Mutex<Vec<PathBuf>>) -> Option<Self> {
+    fn make_some(mut self, spares: &Mutex<Vec<Spare>>) -> Option<Self> {
         for _ in 0..SOME {
             if lock(spares).len() >= SPARES || self.made >= SPARES {
                 return None;
             }
             match self.make() {
-                Ok(directory) => lock(spares).push(directory),
+                Ok(path) => lock(spares).push(Spare { path, is_handed_over: false }),
                 Err(error) => {
                     tracing::warn!("can't make directories ahead in {}: {error}", self.tasks.display());
                     return None;
@@ -178,9 +200,10 @@ impl Maker {
     }
 }
 
-fn sweep(directory: &Path, spares: &Mutex<Vec<PathBuf>>) -> io::Result<()> {
-    if lock(spares).len() < SPARES && clean(directory).unwrap_or(false) {
-        lock(spares).push(directory.to_owned());
+fn sweep(directory: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
+    let is_wanted = lock(spares).len() < SPARES;
+    if is_wanted && let Ok(Some(spare)) = clean(directory) {
+        lock(spares).push(spare);
         return Ok(());
     }
     remove(directory)
@@ -197,53 +220,58 @@ fn remove(directory: &Path) -> io::Result<()> {
 
 /// Brings a directory to the state that [`Sweeper::make`] gives out, if that is cheap: nothing in it but an empty
 /// folder that is writable for us, and empty spools.
-fn clean(directory: &Path) -> io::Result<bool> {
+fn clean(directory: &Path) -> io::Result<Option<Spare>> {
     let work = directory.join(WORK);
-    if fs::symlink_metadata(&work)?.uid() != fs::symlink_metadata(directory)?.uid() {
-        room::take_back(directory)?;
-        fs::set_permissions(directory, fs::symlink_metadata(&work)?.permissions())?;
-    }
     let (outer, inner) = (fs::symlink_metadata(directory)?, fs::symlink_metadata(&work)?);
-    let unchanged = inner.is_dir() && inner.mode() == outer.mode() && inner.mode() & 0o700 == 0o700;
-    if !unchanged || !remove_files(&work)? {
-        return Ok(false);
+    let has_own_user = inner.uid() != outer.uid();
+    let is_handed_over = has_own_user && room::is_unused(directory);
+    if !has_own_user {
+        let unchanged = inner.is_dir() && inner.mode() == outer.mode() && inner.mode() & 0o700 == 0o700;
+        if !unchanged || !remove_files(&work)? {
+            return Ok(None);
+        }
+    } else if !is_handed_over {
+        room::take_back(directory)?;
     }
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         match entry.file_name().to_str() {
             Some(WORK) => {}
+            Some(HOME) if is_handed_over => {}
+            // Tasks write through pipes, so the keeper never opened a spool that is empty.
+            Some(STDOUT | STDERR) if entry.metadata().is_ok_and(|spool| spool.len() == 0 && is_intact(&spool)) => {}
             Some(STDOUT | STDERR) => {
                 if !empty(&entry.path())? {
                     fs::remove_file(entry.path())?;
                 }
             }
-            _ => return Ok(false),
+            _ => return Ok(None),
         }
     }
-    Ok(true)
+    Ok(Some(Spare { path: directory.to_owned(), is_handed_over }))
 }
 
 /// Removes the files of a folder; not if there is more in it than a few of them.
 fn remove_files(folder: &Path) -> io::Result<bool> {
     // A task may have put a link in its place, to a folder of somebody else's files.
     let opened = files::directory(folder)?;
-    let folder = PathBuf::from(format!("/proc/self/fd/{}", opened.as_raw_fd()));
-    let entries: Vec<fs::DirEntry> = fs::read_dir(folder)?.take(FILES + 1).collect::<io::Result<_>>()?;
-    for entry in &entries {
-        if entries.len() > FILES || entry.file_type()?.is_dir() {
-            return Ok(false);
-        }
-        fs::remove_file(entry.path())?;
-    }
-    Ok(true)
+    let is_dots = |entry: &DirEntry| matches!(entry.file_name().to_bytes(), b"." | b"..");
+    let entries = Dir::read_from(&opened)?.filter(|entry| !entry.as_ref().is_ok_and(is_dots));
+    let entries: Vec<DirEntry> = entries.take(FILES + 1).collect::<Result<_, _>>()?;
+    let remove = |entry: &DirEntry| unlinkat(&opened, entry.file_name(), AtFlags::empty()).is_ok();
+    Ok(entries.len() <= FILES && entries.iter().all(remove))
+}
+
+/// Whether a spool is a file with one name, and with the mode that it was made with.
+fn is_intact(spool: &fs::Metadata) -> bool {
+    spool.is_file() && spool.nlink() == 1 && spool.mode() & 0o7777 & !SPOOL_MODE == 0 && spool.mode() & 0o600 == 0o600
 }
 
 /// Empties a spool; not if another name leads to it, or anybody has it open.
 fn empty(spool: &Path) -> io::Result<bool> {
     let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(spool)?;
     let facts = file.metadata()?;
-    let untouched = facts.mode() & 0o7777 & !SPOOL_MODE == 0 && facts.mode() & 0o600 == 0o600;
-    if !facts.is_file() || facts.nlink() != 1 || !untouched {
+    if !is_intact(&facts) {
         return Ok(false);
     }
     // SAFETY: a descriptor that we own, and plain numbers.
@@ -289,13 +317,44 @@ mod tests {
             sweep(&folder.path().join("absent"), &spares).unwrap();
         }
         let spare = folder.path().join("plain");
-        let sweeper = Sweeper { dirt, spares: Arc::new(Mutex::new(vec![spare.clone()])) };
+        let sweeper =
+            Sweeper { dirt, spares: Arc::new(Mutex::new(vec![Spare { path: spare.clone(), is_handed_over: false }])) };
         sweeper.make(&folder.path().join("next")).unwrap();
         assert!(!spare.exists() && folder.path().join("next/work").is_dir());
         let left = folder.path().join("next").join(WORK).join("left");
         fs::write(&left, "").unwrap();
         sweeper.make(&folder.path().join("next")).unwrap();
         assert!(!left.exists(), "what a dead agent left isn't found by a task");
+    }
+
+    #[test]
+    fn only_a_task_of_the_same_job_inherits_folders_and_only_unused_ones() {
+        use std::os::unix::fs::PermissionsExt;
+        if !rustix::process::geteuid().is_root() {
+            return eprintln!("skipped: only root gives files away");
+        }
+        let check = |next: &str, task: fn(&Path), is_inherited: bool| {
+            let tasks = tempfile::tempdir().unwrap();
+            let (first, next) = (tasks.path().join("1.0.1"), tasks.path().join(next));
+            let sweeper = Sweeper { dirt: mpsc::channel().0, spares: Arc::default() };
+            sweeper.make(&first).unwrap();
+            room::Room::of_task(70_001, &first).hand_over(&first, None).unwrap();
+            task(&first);
+            sweep(&first, &sweeper.spares).unwrap();
+            assert_eq!(sweeper.inherit(&next), is_inherited);
+            let group = |name| fs::metadata(next.join(name)).ok().map(|folder| folder.gid());
+            if is_inherited {
+                room::Room::of_task(70_002, &next).pass_on(&next).unwrap();
+                assert_eq!(["", WORK, HOME].map(group), [Some(70_002); 3]);
+            } else {
+                sweeper.make(&next).unwrap();
+                assert_eq!(["", WORK, HOME].map(group), [Some(0), Some(0), None]);
+            }
+        };
+        check("1.1.1", |_| (), true);
+        check("11.0.1", |_| (), false);
+        check("1.1.1", |task| fs::write(task.join("home/.left"), "").unwrap(), false);
+        check("1.1.1", |task| fs::set_permissions(task.join(WORK), fs::Permissions::from_mode(0o777)).unwrap(), false);
     }
 
     #[test]
@@ -311,8 +370,8 @@ mod tests {
         let made = std::mem::take(&mut *lock(&spares));
         assert_eq!((made.len(), fs::read_dir(tasks.path()).unwrap().count()), (SPARES, SPARES));
         // They are what a used one is after it was swept.
-        for directory in &made {
-            assert!(clean(directory).unwrap());
+        for Spare { path: directory, .. } in &made {
+            assert!(clean(directory).unwrap().is_some());
             assert!(fs::read_dir(directory.join(WORK)).unwrap().next().is_none(), "{}", directory.display());
             assert!(directory.join(STDOUT).exists() && directory.join(STDERR).exists());
         }
@@ -331,7 +390,7 @@ mod tests {
         assert!(fs::read_dir(&work).unwrap().next().is_none());
         assert_eq!(fs::read(directory.join(STDOUT)).unwrap(), b"y");
         sweep(&directory, &spares).unwrap();
-        assert_eq!(lock(&spares).pop().as_deref(), Some(&*directory));
+        assert_eq!(lock(&spares).pop().unwrap().path, directory);
         for number in 0..=FILES {
             fs::write(work.join(number.to_string()), "").unwrap();
         }
@@ -345,9 +404,9 @@ mod tests {
         let folder = tempfile::tempdir().unwrap();
         let directory = folder.path().join("1.0.1");
         fs::create_dir_all(directory.join(WORK)).unwrap();
-        assert!(clean(&directory).unwrap());
+        assert!(clean(&directory).unwrap().is_some());
         fs::set_permissions(directory.join(WORK), fs::Permissions::from_mode(0o500)).unwrap();
-        assert!(!clean(&directory).unwrap());
+        assert!(clean(&directory).unwrap().is_none());
     }
 
     #[test]

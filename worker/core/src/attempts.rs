@@ -76,6 +76,8 @@ pub(crate) struct Attempts {
     /// Running and not reported as such yet, with the time of that report.
     young: VecDeque<(u64, Key)>,
     pub(crate) successors: Successors,
+    /// The job of the task that ended last, if that task succeeded within [`crate::timing::TINY_MS`].
+    tiny_job: Option<u64>,
     /// Ends of those whose long logs are still being read; they are reported when that is done.
     unproven: BTreeMap<Key, Ended>,
 }
@@ -300,6 +302,10 @@ impl Core {
     }
 
     pub(crate) fn prepared(&mut self, key: Key, result: Result<(), Failure>) {
+        // The keeper may have dropped the predecessor from its chain already, and would then start this attempt at once.
+        if self.follows_leaver(&key) {
+            return self.give_back(key);
+        }
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let (task, after) = match &attempt.stage {
             AttemptState::Preparing { task } => (Arc::clone(task), None),

@@ -15,8 +15,8 @@ pub(crate) enum Contact {
     NotYet,
     /// Connected.
     Here {
-        /// It knows how to start one process after another.
-        follows: bool,
+        /// How many processes the keeper can hold behind a running one.
+        follows: usize,
     },
     /// It was here; its successor, or itself, is awaited.
     Gone,
@@ -27,8 +27,8 @@ impl Contact {
         matches!(self, Self::Here { .. })
     }
 
-    pub(crate) fn follows(self) -> bool {
-        self == Self::Here { follows: true }
+    pub(crate) fn follows(self) -> usize {
+        if let Self::Here { follows } = self { follows } else { 0 }
     }
 
     pub(crate) fn lost(self) -> Self {
@@ -44,7 +44,7 @@ impl Core {
         &mut self,
         standing: Option<KeptSession>,
         mut processes: Vec<Adopted>,
-        follows: bool,
+        follows: usize,
     ) {
         let first = self.keeper == Contact::NotYet;
         self.keeper = Contact::Here { follows };

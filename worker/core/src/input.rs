@@ -34,8 +34,8 @@ pub enum Input {
         standing: Option<KeptSession>,
         /// Every process that the keeper hasn't been told to forget.
         processes: Vec<Adopted>,
-        /// Whether the keeper knows how to start one process after another.
-        follows: bool,
+        /// How many processes the keeper can hold behind a running one: [`crate::keeper::CHAIN`], or fewer in older releases.
+        follows: usize,
     },
     /// The connection to the keeper broke; another `KeeperConnected` follows.
     KeeperLost,

@@ -14,6 +14,9 @@ use crate::{End, Exit, KeptSession, Key};
 /// Longest text about an end, bytes.
 pub const MAX_DETAIL: usize = 512;
 
+/// The most processes that an agent orders behind a running one, each after the one before.
+pub const CHAIN: usize = 12;
+
 /// One moment, by the two clocks of a machine.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {

@@ -4,6 +4,8 @@
 pub const UNANSWERED_MS: u64 = 7_000;
 /// A task granted ahead that found no room for so long is returned.
 pub const AHEAD_PATIENCE_MS: u64 = 500;
+/// While the tasks of a job end within this time, several of them are ordered behind each running one.
+pub const TINY_MS: u64 = 10;
 /// Starts older than this are reported; shorter tasks carry their start in their end.
 pub const STARTED_AFTER_MS: u64 = 500;
 /// Unacknowledged items are sent again when no acknowledgement came for so long: a change of leader behind the

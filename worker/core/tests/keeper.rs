@@ -90,3 +90,19 @@ fn what_waits_for_another_starts_after_its_end_and_not_after_the_deadline() {
         assert_eq!(table.next_order(at(ms)).is_some(), expected);
     }
 }
+
+#[test]
+fn a_chain_closes_the_gaps_of_processes_that_are_stopped_or_withdrawn() {
+    let mut table = running();
+    let key = |ordinal| Key { ordinal, ..KEY };
+    for ordinal in 1..=4 {
+        let (key, after) = (key(ordinal), Some(key(ordinal - 1)));
+        table.order(Order { key, session: 3, after, time_limit_ms: 0, grace_ms: 0, weight: 1, what: () }, at(1));
+    }
+    table.withdraw(key(1));
+    table.end(key(2), End::Stopped, Signal::Ask, at(2));
+    assert_eq!((table.orders(), table.has_chain(KEY, 2), table.has_chain(KEY, 3)), (0, true, false));
+    table.ended(KEY, Exit::default(), at(3));
+    assert_eq!(table.next_order(at(3)).map(|(key, _)| key), Some(key(3)));
+    assert_eq!(table.orders(), 0);
+}

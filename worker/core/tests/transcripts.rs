@@ -92,7 +92,7 @@ impl Player {
                     connection: number("connection"),
                     deadline_ms: number("deadline"),
                 }),
-                follows: has("follows"),
+                follows: if has("chains") { 3 } else { has("follows").into() },
                 processes: keys.iter().map(|key| adopted(*key, named.get(key.to_string().as_str()).copied())).collect(),
             },
             "keeper-lost" => Input::KeeperLost,

@@ -2,7 +2,8 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, Write},
+    mem::MaybeUninit,
     os::{
         fd::OwnedFd,
         unix::fs::OpenOptionsExt,
@@ -229,14 +230,14 @@ impl Keeper<'_> {
     /// Reads what is there, and does it. Fails when the connection is of no further use.
     fn listen(&mut self) -> io::Result<()> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
-        let mut chunk = [0; CHUNK];
+        let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK];
         loop {
-            match connection.stream.read(&mut chunk) {
-                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(length) => connection.frames.buffer().put_slice(&chunk[..length]),
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(()),
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(error),
+            match rustix::io::read(&connection.stream, &mut chunk) {
+                Ok(([], _)) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok((read, _)) => connection.frames.buffer().put_slice(read),
+                Err(rustix::io::Errno::AGAIN) => return Ok(()),
+                Err(rustix::io::Errno::INTR) => continue,
+                Err(error) => return Err(error.into()),
             }
             let now = now();
             let mut table = self.shared.lock();

@@ -61,7 +61,9 @@ pub(crate) struct Shared {
 
 /// What can wait is sent so much later at the latest: a short process's start goes out with its end, at the cost
 /// of one waking of the main thread and one of the agent instead of two.
-const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 2_000_000 };
+const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
+/// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
+const SHORT_CHAIN: usize = 4;
 
 impl Shared {
     pub fn new(table: Table, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, Failure> {
@@ -126,12 +128,13 @@ impl Shared {
         let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
         let mut table = self.lock();
         let now = now();
+        let can_wait = left.iter().all(|left| table.core.has_chain(left.key, SHORT_CHAIN)) && !left.is_empty();
         left.into_iter().for_each(|left| table.ended(left, now));
         let orders = table.core.orders();
         drop(table);
         // First: a processor without a task is worse than an end that is told a little later.
         self.wake_spawners(orders);
-        self.wake();
+        if can_wait { self.wake_soon() } else { self.wake() }
     }
 
     /// Readable after [`Shared::wake`].

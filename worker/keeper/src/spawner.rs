@@ -40,7 +40,7 @@ fn next(shared: &Shared) -> Order {
             return order;
         }
         if table.has_unsent() {
-            shared.wake();
+            shared.wake_soon();
         }
         table = shared.ordered.wait(table).expect("a panic ends the process");
     }

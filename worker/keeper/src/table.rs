@@ -152,6 +152,7 @@ impl Table {
             keeper_pid,
             processes,
             follows: true,
+            chains: true,
             rooms: true,
             sandboxes: true,
         }));

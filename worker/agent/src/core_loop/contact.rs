@@ -125,6 +125,7 @@ impl Agent {
         }
         self.keep_left();
         self.sweep_leftovers();
-        self.step(Input::KeeperConnected { standing, processes, follows: welcome.follows });
+        let follows = if welcome.chains { worker_core::keeper::CHAIN } else { welcome.follows.into() };
+        self.step(Input::KeeperConnected { standing, processes, follows });
     }
 }

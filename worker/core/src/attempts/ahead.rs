@@ -1,5 +1,6 @@
 //! Orders ahead: the next of what waits is ordered to start when a running one has ended, and takes its room then. The
-//! keeper starts it in that moment, without asking here.
+//! keeper starts it in that moment, without asking here. Tiny tasks form a chain, each behind the one before, so that
+//! agent and keeper wake each other once for several of them.
 //!
 //! *Invariant*: an attempt that awaits a room holds none; it is the only one that awaits that room, and gets it in the
 //! step in which it is left.
@@ -62,7 +63,7 @@ impl AttemptState {
 impl Attempt {
     /// Whether its end frees at once what it holds, for one that asks for the same.
     fn precedes(&self, resources: &Resources) -> bool {
-        matches!(self.stage, AttemptState::Spawning | AttemptState::Running { .. })
+        matches!(self.stage, AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. })
             && self.kill.is_none()
             && !self.outputs
             && self.checkpoint.is_none()
@@ -90,10 +91,22 @@ impl Attempts {
         })
     }
 
-    /// One whose room nobody awaits.
-    fn predecessor(&self, resources: &Resources) -> Option<Key> {
-        let free =
-            |(key, attempt): &(&Key, &Attempt)| attempt.precedes(resources) && !self.successors.0.contains_key(key);
+    /// The attempt that this one is being prepared to follow.
+    fn prepared_after(&self, key: &Key) -> Option<Key> {
+        if let AttemptState::PreparingAhead { after, .. } = self.all.get(key)?.stage { Some(after) } else { None }
+    }
+
+    /// An attempt whose room nobody awaits, and behind which a chain would be no longer than `length`.
+    fn predecessor(&self, resources: &Resources, length: usize) -> Option<Key> {
+        let before = |key: &Key| match self.all.get(key)?.stage.room() {
+            Room::Awaited(before) => Some(before),
+            Room::None | Room::Held => None,
+        };
+        let free = |(key, attempt): &(&Key, &Attempt)| {
+            attempt.precedes(resources)
+                && !self.successors.0.contains_key(key)
+                && std::iter::successors(Some(**key), before).nth(length).is_none()
+        };
         self.all.iter().find(free).map(|(key, _)| *key)
     }
 }
@@ -101,16 +114,14 @@ impl Attempts {
 impl Core {
     /// Prepares what stands first in line, as far as there are rooms to await.
     pub(super) fn prepare_ahead(&mut self) {
-        if !self.keeper.follows() {
-            return;
-        }
-        // Everyone who is awaited holds a room.
-        while self.attempts.successors.0.len() < self.slots.taken() {
-            let Some((key, attempt, task)) = self.attempts.next_in_line() else { return };
-            if !attempt.is_plain(task) {
+        while let Some((key, attempt, task)) = self.attempts.next_in_line() {
+            let most = self.keeper.follows();
+            let length = if self.attempts.tiny_job == Some(key.job) { most } else { most.min(1) };
+            // Each chain begins at an attempt that holds a room.
+            if self.attempts.successors.0.len() >= self.slots.taken() * length || !attempt.is_plain(task) {
                 return;
             }
-            let Some(after) = self.attempts.predecessor(&attempt.resources) else { return };
+            let Some(after) = self.attempts.predecessor(&attempt.resources, length) else { return };
             let task = Arc::clone(task);
             self.attempts.successors.insert(after, key);
             if let Some(attempt) = self.attempts.all.get_mut(&key) {
@@ -127,6 +138,9 @@ impl Core {
             Room::None => {}
             Room::Awaited(predecessor) => {
                 self.attempts.successors.remove(predecessor);
+                if let Some(successor) = self.attempts.successors.remove(key) {
+                    self.move_up(successor, predecessor);
+                }
             }
             Room::Held => {
                 self.slots.give(resources);
@@ -135,6 +149,29 @@ impl Core {
                     self.succeed(successor);
                 }
             }
+        }
+    }
+
+    /// Whether an attempt is being prepared to follow one that was withdrawn or stopped before its turn.
+    pub(super) fn follows_leaver(&self, key: &Key) -> bool {
+        self.attempts.prepared_after(key).is_some_and(|after| match self.attempts.all.get(&after) {
+            Some(attempt) => attempt.stage.room() != Room::Held && !self.attempts.waits(&after),
+            None => self.dying.get(&after).is_some_and(|dying| dying.room != Room::Held),
+        })
+    }
+
+    /// Closes a gap in a chain, as the keeper does.
+    fn move_up(&mut self, key: Key, predecessor: Key) {
+        self.attempts.successors.insert(predecessor, key);
+        if let Some(
+            AttemptState::PreparingAhead { after, .. }
+            | AttemptState::Ordered { after }
+            | AttemptState::Withdrawn { after },
+        ) = self.attempts.all.get_mut(&key).map(|attempt| &mut attempt.stage)
+        {
+            *after = predecessor;
+        } else if let Some(dying) = self.dying.get_mut(&key) {
+            dying.room = Room::Awaited(predecessor);
         }
     }
 

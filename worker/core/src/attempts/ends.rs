@@ -4,7 +4,10 @@ use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
 
 use super::{AttemptState, Dying, checkpoints::ended_in_order, stops::may_be_retried};
-use crate::{Core, End, Exit, Failure, Key, Output, timing::DETAIL_BYTES};
+use crate::{
+    Core, End, Exit, Failure, Key, Output,
+    timing::{DETAIL_BYTES, TINY_MS},
+};
 
 impl Core {
     pub(crate) fn exited(&mut self, key: Key, exit: Exit) {
@@ -34,6 +37,7 @@ impl Core {
             kill => kill,
         };
         let success = kill.is_none() && exit.end == End::ExitCode && exit.exit_code == 0 && exit.lost_bytes == 0;
+        self.attempts.tiny_job = (success && exit.run_ms <= TINY_MS).then_some(key.job);
         if success && attempt.outputs {
             attempt.stage = AttemptState::StagingOut { exit };
             self.outputs.push(Output::StageOut { key });

@@ -30,13 +30,20 @@ impl<T> Table<T> {
         }
     }
 
-    /// A process has ended, or won't be: those that waited for it are ordered, and it waits itself no more.
+    /// Whether at least so many processes wait behind this one, each for the one before.
+    pub fn has_chain(&self, key: Key, length: usize) -> bool {
+        std::iter::successors(Some(key), |key| self.next.get(key)?.first().copied()).nth(length).is_some()
+    }
+
+    /// A process has ended or won't start. Its successors start now, unless it was still waiting `after` another process:
+    /// then they wait for that one.
     pub(super) fn over(&mut self, key: Key, after: Option<Key>) {
-        if let Some(after) = after {
-            self.remove_next(after, key);
-        }
-        for next in self.next.remove(&key).unwrap_or_default() {
-            self.wait_no_more(next);
+        let successors = self.next.remove(&key).unwrap_or_default();
+        let Some(after) = after else { return successors.into_iter().for_each(|next| self.wait_no_more(next)) };
+        self.remove_next(after, key);
+        for next in successors {
+            self.processes.entry(next).and_modify(|process| process.order.after = Some(after));
+            self.next.entry(after).or_default().push(next);
         }
     }
 

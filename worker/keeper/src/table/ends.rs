@@ -32,7 +32,7 @@ pub(crate) struct Leaving {
 
 /// One of which nothing is left.
 pub(crate) struct Left {
-    key: Key,
+    pub key: Key,
     used: Reaped,
     failure: Option<(End, String)>,
     account: Account,
