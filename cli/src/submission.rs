@@ -3,6 +3,7 @@
 pub mod build;
 pub mod chunks;
 pub mod directives;
+pub mod image;
 pub mod job_file;
 pub mod needs;
 pub mod options;

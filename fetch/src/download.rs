@@ -2,6 +2,9 @@
 //!
 //! *Invariant*: a connection goes to a public address alone, so that a user reaches neither this machine, nor its metadata
 //! service, nor its private network. The address that is checked is the one that is connected to, for each redirect anew.
+//! The only exceptions are the [`Origin`]s that an operator has named.
+
+mod origin;
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -10,18 +13,21 @@ use http_body_util::{BodyExt, Empty};
 use hyper::{
     Request, Response, StatusCode, Uri,
     body::{Body, Incoming},
-    header::{CONTENT_RANGE, HOST, LOCATION, RANGE, USER_AGENT},
+    client::conn::http1::{self, SendRequest},
+    header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, HOST, LOCATION, RANGE, USER_AGENT, WWW_AUTHENTICATE},
 };
 use hyper_rustls::ConfigBuilderExt;
 use hyper_util::rt::TokioIo;
 use rustls::{ClientConfig, crypto::ring, pki_types::ServerName};
 use tokio::{
+    io::{AsyncRead, AsyncWrite},
     net::{TcpStream, lookup_host},
     time::{Instant, timeout, timeout_at},
 };
 use tokio_rustls::TlsConnector;
 
 use crate::innermost;
+pub use origin::Origin;
 
 const REDIRECTS: usize = 5;
 /// How often a body that breaks off is taken up again.
@@ -48,6 +54,12 @@ pub enum Failure {
     /// Neither the file nor a redirect.
     #[error("the server answers with status {0}")]
     Status(StatusCode),
+    /// The server that was asked, not one that it redirects to, wants credentials.
+    #[error("the server answers with status 401 Unauthorized")]
+    Unauthorized {
+        /// Its `WWW-Authenticate`.
+        challenge: String,
+    },
     /// Past the caller's bound, in bytes.
     #[error("it has more than the {} MiB that there is room for; copy it to S3 and stage it from there", .0 >> 20)]
     Long(u64),
@@ -66,7 +78,7 @@ impl Failure {
     /// Whether another try may fare better.
     pub fn may_pass(&self) -> bool {
         match self {
-            Self::Address | Self::NotPublic(_) | Self::Redirects | Self::Long(_) => false,
+            Self::Address | Self::NotPublic(_) | Self::Redirects | Self::Long(_) | Self::Unauthorized { .. } => false,
             Self::Status(status) => status.is_server_error() || matches!(status.as_u16(), 408 | 429),
             // TLS reports a certificate that it doesn't trust as invalid data.
             Self::Network(error) => error.kind() != io::ErrorKind::InvalidData,
@@ -86,20 +98,34 @@ pub struct Download {
     began: Instant,
 }
 
+/// What a request has besides its address.
+#[derive(Default)]
+pub struct Options {
+    /// The value of `Accept`.
+    pub accept: Option<&'static str>,
+    /// The value of `Authorization`; it follows no redirect to another server.
+    pub authorization: Option<String>,
+    /// Servers that may have private addresses, or do without TLS.
+    pub private: Vec<Origin>,
+}
+
 struct Way {
     url: String,
-    tls: TlsConnector,
+    options: Options,
+    /// Absent: this machine's certificate authorities are trusted.
+    tls: Option<TlsConnector>,
     admits: fn(IpAddr) -> bool,
 }
 
 impl Download {
     /// Asks for a file of at most `most_bytes`, trusting this machine's certificate authorities.
     pub async fn begin(url: &str, most_bytes: u64) -> Result<Self, Failure> {
-        let config = ClientConfig::builder_with_provider(ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .expect("the provider has ciphers for these versions");
-        let tls = Arc::new(config.with_native_roots()?.with_no_client_auth()).into();
-        Self::by(Way { url: url.to_owned(), tls, admits: is_public }, most_bytes).await
+        Self::begin_with(url, most_bytes, Options::default()).await
+    }
+
+    /// Like [`Self::begin`], with headers, and with exceptions from the rule of this module.
+    pub async fn begin_with(url: &str, most_bytes: u64, options: Options) -> Result<Self, Failure> {
+        Self::by(Way { url: url.to_owned(), options, tls: None, admits: is_public }, most_bytes).await
     }
 
     async fn by(way: Way, most_bytes: u64) -> Result<Self, Failure> {
@@ -147,41 +173,58 @@ impl Way {
     async fn open(&self, from: u64) -> Result<Incoming, Failure> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
-            let uri =
-                crate::parse(&url).ok().filter(|uri| uri.scheme_str() == Some("https")).ok_or(Failure::Address)?;
-            let response = timeout(SILENCE, self.get(&uri, from)).await.map_err(|_| Failure::Slow)??;
+            let is_private = self.options.private.iter().any(|origin| origin.covers(&url));
+            let uri = crate::parse(&url).ok().filter(|uri| is_private || has_tls(uri)).ok_or(Failure::Address)?;
+            let response = timeout(SILENCE, self.get(&uri, from, is_private)).await.map_err(|_| Failure::Slow)??;
             let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
             let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
             match (response.status(), header(LOCATION)) {
                 (StatusCode::OK, _) if from == 0 => return Ok(response.into_body()),
                 (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response.into_body()),
                 (status, Some(location)) if status.is_redirection() => url = joined(&uri, location),
+                (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&uri) => {
+                    return Err(Failure::Unauthorized {
+                        challenge: header(WWW_AUTHENTICATE).unwrap_or_default().to_owned(),
+                    });
+                }
                 (status, _) => return Err(Failure::Status(status)),
             }
         }
         Err(Failure::Redirects)
     }
 
-    async fn get(&self, uri: &Uri, from: u64) -> Result<Response<Incoming>, Failure> {
+    fn is_first_server(&self, uri: &Uri) -> bool {
+        crate::parse(&self.url)
+            .is_ok_and(|first| first.scheme() == uri.scheme() && first.authority() == uri.authority())
+    }
+
+    async fn get(&self, uri: &Uri, from: u64, is_private: bool) -> Result<Response<Incoming>, Failure> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let stream = self.connect(host, uri.port_u16().unwrap_or(443)).await?;
-        let name = ServerName::try_from(host.to_owned()).map_err(|_| Failure::Address)?;
-        let stream = TokioIo::new(self.tls.connect(name, stream).await?);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await?;
-        // It ends with the response's body.
-        tokio::spawn(connection);
+        let stream = self.connect(host, port(uri), is_private).await?;
+        let mut sender = if has_tls(uri) {
+            let name = ServerName::try_from(host.to_owned()).map_err(|_| Failure::Address)?;
+            handshake(self.tls.clone().map_or_else(native_tls, Ok)?.connect(name, stream).await?).await?
+        } else {
+            handshake(stream).await?
+        };
         let mut request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
             .header(HOST, authority(uri))
             .header(USER_AGENT, "millgrid");
+        if let Some(accept) = self.options.accept {
+            request = request.header(ACCEPT, accept);
+        }
+        if let Some(authorization) = self.options.authorization.as_ref().filter(|_| self.is_first_server(uri)) {
+            request = request.header(AUTHORIZATION, authorization);
+        }
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
         }
         Ok(sender.send_request(request.body(Empty::<Bytes>::new()).map_err(|_| Failure::Address)?).await?)
     }
 
-    async fn connect(&self, host: &str, port: u16) -> Result<TcpStream, Failure> {
+    async fn connect(&self, host: &str, port: u16, is_private: bool) -> Result<TcpStream, Failure> {
         let mut failure = Failure::NotPublic(host.to_owned());
-        for address in lookup_host((host, port)).await?.filter(|address| (self.admits)(address.ip())) {
+        for address in lookup_host((host, port)).await?.filter(|address| is_private || (self.admits)(address.ip())) {
             failure = match timeout(CONNECT, TcpStream::connect(address)).await {
                 Ok(Ok(stream)) => return Ok(stream),
                 Ok(Err(error)) => error.into(),
@@ -192,20 +235,45 @@ impl Way {
     }
 }
 
+fn native_tls() -> io::Result<TlsConnector> {
+    let config = ClientConfig::builder_with_provider(ring::default_provider().into())
+        .with_safe_default_protocol_versions()
+        .expect("the provider has ciphers for these versions");
+    Ok(Arc::new(config.with_native_roots()?.with_no_client_auth()).into())
+}
+
+async fn handshake(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+) -> hyper::Result<SendRequest<Empty<Bytes>>> {
+    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+    // It ends with the response's body.
+    tokio::spawn(connection);
+    Ok(sender)
+}
+
+fn has_tls(uri: &Uri) -> bool {
+    uri.scheme_str() == Some("https")
+}
+
+fn port(uri: &Uri) -> u16 {
+    uri.port_u16().unwrap_or(if has_tls(uri) { 443 } else { 80 })
+}
+
 fn authority(uri: &Uri) -> &str {
     uri.authority().map_or("", |authority| authority.as_str())
 }
 
 /// Where a redirect from `base` leads.
 fn joined(base: &Uri, location: &str) -> String {
+    let scheme = base.scheme_str().unwrap_or("https");
     if location.split(['/', '?']).next().is_some_and(|first| first.contains(':')) {
         location.to_owned()
     } else if location.starts_with("//") {
-        format!("https:{location}")
+        format!("{scheme}:{location}")
     } else if location.starts_with('/') {
-        format!("https://{}{location}", authority(base))
+        format!("{scheme}://{}{location}", authority(base))
     } else {
-        format!("https://{}{}/{location}", authority(base), base.path().rsplit_once('/').unwrap_or_default().0)
+        format!("{scheme}://{}{}/{location}", authority(base), base.path().rsplit_once('/').unwrap_or_default().0)
     }
 }
 

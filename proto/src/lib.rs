@@ -6,6 +6,7 @@
 
 pub mod entry;
 pub mod grant;
+pub mod image;
 pub mod inside;
 pub mod limits;
 pub mod outputs;

@@ -54,7 +54,9 @@ pub use pools::{GroupTerms, MachineView, PoolTerms};
 pub use proto::limits;
 pub use rejection::{Code, Rejection};
 pub use requests::Note;
-pub use rules::{ACCESS_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES, SECRET_RULES};
+pub use rules::{
+    ACCESS_RULES, IMAGE_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES, SECRET_RULES,
+};
 pub use snapshot::Malformed;
 pub use state::State;
 pub use view::{Backlog, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView};

@@ -164,6 +164,10 @@ impl Pool {
     /// The worker that the next machine of a group is expected to have; `name` is the pool's.
     pub fn next_worker(&self, name: &str, group: &Group) -> About {
         let mut labels = (*group.labels).clone();
+        if labels.is_empty() {
+            // No worker of the group was seen yet. A job with an image must be able to start the first.
+            labels.insert(proto::image::LABEL.to_owned(), "on".to_owned());
+        }
         labels.extend((*self.labels).clone());
         let capacity = Some(group.shape().into());
         About { labels, ..About::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0) }

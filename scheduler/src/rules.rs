@@ -12,6 +12,7 @@
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
+//! - **7**: images, and their digests with the ends of attempts.
 
 use proto::internal::RaiseRules;
 
@@ -20,7 +21,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 6;
+pub const NEWEST_RULES: u32 = 7;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
@@ -40,6 +41,8 @@ pub(crate) const SHARE_RULES: u32 = 3;
 pub(crate) const LOG_TIME_RULES: u32 = 3;
 /// The first version that keeps what proves the logs of an attempt.
 pub const PROOF_RULES: u32 = 3;
+/// The first version that knows images.
+pub const IMAGE_RULES: u32 = 7;
 /// The first version in which only `{{name}}` stands for other braces than those that are written.
 pub(crate) const BRACES_RULES: u32 = 3;
 /// The first version that knows checkpoints and requeues.

@@ -86,7 +86,7 @@ pub fn assemble(
         notes = std::mem::take(&mut script.notes);
     }
     add_optional_outputs(&mut options)?;
-    if script.is_none() && command.first().is_none_or(String::is_empty) {
+    if script.is_none() && command.first().map_or(options.image.reference.is_none(), String::is_empty) {
         return Err(Failure::usage("", "no command is given")
             .hint("put it behind `--`, e.g. `millgrid submit -- echo hello`, or name a script"));
     }
@@ -139,6 +139,7 @@ pub fn assemble(
         env: variables(options.env)?,
         secrets: options.secret.into_iter().collect(),
         chdir: options.chdir.unwrap_or_default(),
+        image: options.image.into_spec()?,
         resources: Some(Resources {
             cpu_milli: options.cpus.unwrap_or(DEFAULT_CPU_MILLI),
             memory_mib: options.mem.unwrap_or_default(),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::builder::FalseyValueParser;
 
-use super::{needs::Needs, retrying::Retrying, rows::source::Sweeping};
+use super::{image::Image, needs::Needs, retrying::Retrying, rows::source::Sweeping};
 use crate::grammar::{
     array::{self, Array},
     duration,
@@ -123,6 +123,9 @@ pub struct Options {
     /// Directory on the worker to start in [default: the attempt's own]
     #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR")]
     pub chdir: Option<String>,
+    /// The image to run in.
+    #[command(flatten)]
+    pub image: Image,
 }
 
 impl Options {
@@ -192,6 +195,7 @@ impl Options {
             at_most_once: self.at_most_once || script.at_most_once,
             hold: self.hold || script.hold,
             chdir: self.chdir.or(script.chdir),
+            image: self.image.over(script.image),
         }
     }
 }

@@ -50,7 +50,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     // What is staged lies in the attempt's own directory, so that a task with it starts there.
     let staged =
         !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if scope.config.dev && spec.chdir.is_empty() && !staged {
+    if scope.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
         spec.chdir = current_directory()?;
     }
     mirror(built, args.request_id, !reads_stdin, scope).await

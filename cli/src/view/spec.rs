@@ -15,6 +15,7 @@ use crate::grammar::{duration, words::Word};
 #[derive(Debug, Serialize)]
 pub struct Spec {
     command: Vec<String>,
+    image: Option<Image>,
     resources: Resources,
     alternatives: Vec<Resources>,
     constraints: Vec<Constraint>,
@@ -34,6 +35,14 @@ pub struct Spec {
     checkpoint: Option<Checkpoint>,
     requeue_exit: Option<u32>,
     after: Vec<Dependency>,
+}
+
+#[derive(Debug, Serialize)]
+struct Image {
+    reference: String,
+    secret: Option<String>,
+    user: Option<String>,
+    entrypoint: Option<String>,
 }
 
 #[derive(Debug, Serialize)]
@@ -104,6 +113,12 @@ impl From<&v1::JobSpec> for Spec {
         let span = |span: &Option<prost_types::Duration>| seconds(span.as_ref()).filter(|seconds| *seconds > 0.0);
         Self {
             command: spec.command.clone(),
+            image: spec.image.clone().map(|v1::Image { reference, secret, user, entrypoint }| Image {
+                reference,
+                secret: some(secret),
+                user: some(user),
+                entrypoint,
+            }),
             resources: spec.resources.unwrap_or_default().into(),
             alternatives: spec.alternatives.iter().map(|one| (*one).into()).collect(),
             constraints: spec.constraints.iter().map(constraint).collect(),
@@ -144,6 +159,7 @@ impl Spec {
                 lines.push((name, words.join(", ")));
             }
         };
+        line("image", self.image.iter().map(|image| image.reference.clone()).collect());
         line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());
         let (preferred, required): (Vec<_>, Vec<_>) = self.constraints.iter().partition(|one| one.preferred);
         line("where", required.into_iter().map(Constraint::words).collect());

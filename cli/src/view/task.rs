@@ -25,6 +25,9 @@ pub struct Task {
     seconds: Option<f64>,
     cpu_seconds: Option<f64>,
     max_memory_mib: Option<u64>,
+    /// Of a task that ran in an image.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    image_digest: Option<String>,
     /// With `--attempts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt_list: Option<Vec<Task>>,
@@ -50,6 +53,7 @@ impl Task {
             seconds: measured.then_some(task.seconds),
             cpu_seconds: measured.then_some(task.cpu_seconds),
             max_memory_mib: measured.then_some(task.max_memory_mib),
+            image_digest: text(&task.image_digest),
             attempt_list: attempts
                 .then(|| task.attempts.iter().map(|one| Self::of_attempt(task.job_id, task.index, one)).collect()),
             detail: task.detail.clone(),
@@ -73,6 +77,7 @@ impl Task {
             seconds: measured.then_some(attempt.seconds),
             cpu_seconds: measured.then_some(attempt.cpu_seconds),
             max_memory_mib: measured.then_some(attempt.max_memory_mib),
+            image_digest: text(&attempt.image_digest),
             attempt_list: None,
             detail: attempt.detail.clone(),
         }
@@ -87,6 +92,7 @@ impl Task {
             self.cause.as_ref().map(|cause| format!("{cause}{code}")),
             self.worker.clone(),
             self.seconds.map(|seconds| format!("{seconds:.1}s")),
+            self.image_digest.clone(),
             text(&self.detail),
         ];
         format!("  {}", words.into_iter().flatten().collect::<Vec<_>>().join("   "))
@@ -121,7 +127,7 @@ impl Row for Task {
             or_dash(self.cause.as_ref()),
             or_dash(self.worker.as_ref()),
             took,
-            self.detail.clone(),
+            text(&self.detail).or_else(|| self.image_digest.clone()).unwrap_or_default(),
         ];
         if wide {
             cells.extend([
@@ -173,6 +179,7 @@ pub fn screen(task: &v1::Task) -> String {
     line("exit code", view.exit_code.map(|code| code.to_string()));
     line("detail", text(&task.detail));
     line("worker", view.worker.clone());
+    line("image", view.image_digest.clone());
     line("took", view.seconds.map(|seconds| format!("{seconds:.1}s")));
     line("cpu", view.cpu_seconds.map(|seconds| format!("{seconds:.1}s")));
     line("memory", view.max_memory_mib.map(|mib| format!("{mib}M at most")));

@@ -98,6 +98,7 @@ pub(crate) fn get_job(
         files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
         spec.env.values_mut().chain(spec.secrets.values_mut()).for_each(String::clear);
         spec.script.clear();
+        spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
     Ok(Response::Job(job))

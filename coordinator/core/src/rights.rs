@@ -218,7 +218,8 @@ impl<'c> Rights<'c> {
 
 /// Refuses a job with secrets that nobody granted to its owner or its queue.
 pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Refusal> {
-    if spec.secrets.is_empty() {
+    let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
+    if spec.secrets.is_empty() && of_image.is_none() {
         return Ok(());
     }
     if state.rules_version() < scheduler::SECRET_RULES {
@@ -226,7 +227,7 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
         return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
     }
     let (owner, queue) = (&caller.name, queue_of(spec));
-    let mut sources = spec.secrets.values();
+    let mut sources = spec.secrets.values().chain(of_image);
     let refused = sources.find(|source| !state.may_have(source, owner, queue));
     // An admin could grant it to herself.
     let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, "")) else { return Ok(()) };

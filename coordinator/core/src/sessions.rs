@@ -518,13 +518,18 @@ pub(crate) fn report_decided(
     }
 }
 
-/// Takes the proofs of logs out of a report where the rules don't know them yet, and whatever is none.
+/// Takes proofs of logs and digests of images out of a report where the rules don't know them yet, and whatever is none.
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
         if let Some(report_item::Item::Ended(ended)) = &mut item.item
             && (rules < scheduler::PROOF_RULES || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
         {
             ended.log_proof.clear();
+        }
+        if let Some(report_item::Item::Ended(ended)) = &mut item.item
+            && (rules < scheduler::IMAGE_RULES || ended.image_digest.len() != size_of::<proto::image::Digest>())
+        {
+            ended.image_digest.clear();
         }
     }
 }

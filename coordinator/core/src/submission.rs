@@ -1,5 +1,7 @@
 //! From what a submitter asks for to what the rules read, and back.
 
+mod image;
+
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -27,6 +29,10 @@ pub(crate) fn admit(
     asker: Option<&Asker>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
+    if spec.image.is_some() && desk.state().rules_version() < scheduler::IMAGE_RULES {
+        let (message, hint) = ("the grid's rules know no images yet", "upgrade all coordinators");
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, hint));
+    }
     let job = read(spec, &desk.settings().grid_prefix, asker, effort)?;
     // A member of an older release would stop at these fields.
     if (job.has_checkpoint || job.requeue_exit != 0) && !desk.state().knows_requeues() {
@@ -66,7 +72,7 @@ pub(crate) fn read(
         let message = "the tasks of an array can't share one standard input";
         return Err(invalid("takes_input", message, "give them files, `--in`, or rows, `--each-line`"));
     }
-    if spec.command.is_empty() && spec.script.is_empty() {
+    if spec.command.is_empty() && spec.script.is_empty() && spec.image.is_none() {
         return Err(invalid("command", "there is neither a command nor a script", "give one behind `--`"));
     }
     if spec.command.first().is_some_and(|program| program.is_empty() && spec.script.is_empty()) {
@@ -86,6 +92,7 @@ pub(crate) fn read(
     spec.resources = Some(asked);
     check_texts(&spec)?;
     check_placeholders(&spec)?;
+    let runs_images = image::check(&spec, grid_prefix)?;
     for input in &spec.inputs {
         check_input(input)?;
         check_place("inputs", &input.source, grid_prefix)?;
@@ -152,7 +159,7 @@ pub(crate) fn read(
             .collect(),
         blobs,
         alternatives,
-        constraints: spec.constraints.clone(),
+        constraints: spec.constraints.iter().cloned().chain(runs_images).collect(),
         licenses: spec.licenses.clone(),
         time_limit_ms,
         queue_time_limit_ms,

@@ -24,6 +24,7 @@ mod garbage;
 mod health;
 mod history;
 mod identity;
+mod images;
 mod input;
 mod inside;
 mod json;

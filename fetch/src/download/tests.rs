@@ -50,8 +50,8 @@ async fn get(path: &str, admits: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure>
     roots.add(certificate.der().clone()).unwrap();
     let client = ClientConfig::builder_with_provider(ring::default_provider().into());
     let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let mut download =
-        Download::by(Way { url, tls: Arc::new(client.with_no_client_auth()).into(), admits }, 10).await?;
+    let tls = Some(Arc::new(client.with_no_client_auth()).into());
+    let mut download = Download::by(Way { url, options: Options::default(), tls, admits }, 10).await?;
     let mut content = Vec::new();
     while let Some(bytes) = download.more().await? {
         content.extend(bytes);
@@ -96,4 +96,14 @@ fn no_form_of_an_inner_address_is_public() {
             assert_eq!(is_public(address.parse().unwrap()), expected, "{address}");
         }
     }
+}
+
+#[test]
+fn an_origin_covers_one_server() {
+    let covers = |origin, url| Origin::parse(origin).unwrap().covers(url);
+    assert!(covers("https://lab", "https://LAB:443/v2") && covers("http://lab:*", "http://lab:5000/v2"));
+    for url in ["http://lab/", "https://lab:444/", "https://lab.example/", "https://lab@other/"] {
+        assert!(!covers("https://lab", url), "{url}");
+    }
+    assert!(Origin::parse("lab:5000").or(Origin::parse("https://lab/team")).is_none());
 }

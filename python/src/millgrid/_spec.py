@@ -125,6 +125,14 @@ class Options(Needs, total=False):
     checkpoint: str
     #: Exit code by which a task asks for another attempt, e.g. 85; it costs no retry, 1000 times at most.
     requeue_exit: int
+    #: An OCI image to run in: `[REGISTRY/]NAME`, `s3://BUCKET/FOLDER` or `oci:/FOLDER`, with `:TAG` or `@sha256:HEX`.
+    image: str
+    #: The secret that holds `USER:PASSWORD` for the image's registry: `ssm:/PATH` or `file:NAME`.
+    image_secret: str
+    #: `USER[:GROUP]` inside the image, in place of the image's.
+    image_user: str
+    #: A program in place of the image's entrypoint; empty for none.
+    entrypoint: str
     #: A script that travels along; its first line says what runs it, else /bin/sh. The command's words are its
     #: arguments.
     script: str | bytes
@@ -143,12 +151,13 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         raise refuse(sorted(unknown)[0], "there is no such option", _near(sorted(unknown)[0]))
     words = command.split() if isinstance(command, str) else [str(word) for word in command]
     script = grammar.script(options.get("script", b""))
-    if not script and not (words and words[0]):
+    if not script and not (words[0] if words else "image" in options):
         raise refuse("command", "no command is given", 'e.g. `client.submit(["echo", "hello"])`, or `script=`')
     spec = needs(options, queue, options.get("env", {}))
     spec.name = options.get("name") or _default_name(words)
     spec.command.extend(words)
     spec.script = script
+    _image(spec, options)
     _tasks(spec, options, store)
     for path, source in options.get("inputs", {}).items():
         _input(spec, path, source, store)
@@ -254,6 +263,18 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
             if rule.cause == jobs.CAUSE_OUT_OF_MEMORY:
                 rule.memory_factor_milli, rule.max_memory_mib = factor, most
     spec.retry.rules.extend(rules)
+
+
+def _image(spec: jobs.JobSpec, options: Mapping[str, object]) -> None:
+    fields = {"image": "reference", "image_secret": "secret", "image_user": "user", "entrypoint": "entrypoint"}
+    for option, field in fields.items():
+        if option not in options:
+            continue
+        if "image" not in options:
+            raise refuse(option, "the job has no image", "name one with `image=`")
+        if not isinstance(options[option], str):
+            raise refuse(option, f"{options[option]!r} is no text")
+        setattr(spec.image, field, options[option])
 
 
 def _resuming(spec: jobs.JobSpec, options: Options) -> None:

@@ -167,6 +167,8 @@ class Attempt(_Html):
     seconds: float
     cpu_seconds: float
     max_memory_mib: int
+    #: `sha256:HEX` of the image that it ran in.
+    image_digest: str | None = None
 
     @classmethod
     def of(cls, one: jobs.Attempt) -> Attempt:
@@ -174,7 +176,7 @@ class Attempt(_Html):
         return cls(
             one.number, word(jobs.TaskState, one.state), _exit_code(one), one.signal, word(jobs.Cause, one.cause),
             one.detail, one.worker, moment(one, "start_time"), moment(one, "end_time"), one.seconds, one.cpu_seconds,
-            one.max_memory_mib,
+            one.max_memory_mib, one.image_digest or None,
         )  # fmt: skip
 
 
@@ -197,6 +199,8 @@ class Task(_Html):
     cpu_seconds: float
     max_memory_mib: int
     attempts: tuple[Attempt, ...] = ()
+    #: `sha256:HEX` of the image that it ran in.
+    image_digest: str | None = None
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
@@ -205,7 +209,7 @@ class Task(_Html):
             task.job_id, task.index, word(jobs.TaskState, task.state) or "", task.attempt, _exit_code(task),
             word(jobs.Cause, task.cause), task.detail, task.worker, moment(task, "create_time"),
             moment(task, "start_time"), moment(task, "end_time"), task.seconds, task.cpu_seconds, task.max_memory_mib,
-            tuple(Attempt.of(one) for one in task.attempts),
+            tuple(Attempt.of(one) for one in task.attempts), task.image_digest or None,
         )  # fmt: skip
 
 

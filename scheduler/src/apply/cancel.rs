@@ -202,6 +202,7 @@ pub(super) fn given_back(attempt: u32, wall_ms: i64) -> Fact {
         stderr_bytes: 0,
         log_bundle: 0,
         log_proof: None,
+        image: None,
         detail: "".into(),
     }
 }

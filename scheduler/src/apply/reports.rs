@@ -243,6 +243,7 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
         stderr_bytes: ended.stderr_bytes,
         log_bundle: ended.log_bundle,
         log_proof: ended.log_proof[..].try_into().ok(),
+        image: ended.image_digest[..].try_into().ok().map(proto::image::Digest),
         detail: cut(&ended.detail, limits::DETAIL_BYTES).into(),
     }
 }

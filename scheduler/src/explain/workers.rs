@@ -131,7 +131,13 @@ impl State {
         }
         for (text, workers) in constraints {
             let detail = format!("{}: not {text}", of(workers));
-            reasons.push(reason(WaitReason::Constraint, workers, detail, "add such workers, or submit it without"));
+            let advice = match text.split_once('=') {
+                Some((proto::image::LABEL, "on")) => {
+                    "an image needs a worker that runs as root, e.g. by `sudo millgrid dev` or `unshare -r millgrid dev`"
+                }
+                _ => "add such workers, or submit it without",
+            };
+            reasons.push(reason(WaitReason::Constraint, workers, detail, advice));
         }
         if of_others > 0 {
             let detail = format!("{}: for another queue alone", of(of_others));

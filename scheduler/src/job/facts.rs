@@ -4,7 +4,7 @@
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{decode_varint, encode_varint};
-use proto::v1::Cause;
+use proto::{image::Digest, v1::Cause};
 
 use super::tasks::Place;
 use crate::limits;
@@ -32,15 +32,18 @@ pub(crate) struct Fact {
     pub log_bundle: u32,
     /// From [`crate::rules::PROOF_RULES`] on, of attempts that wrote something.
     pub log_proof: Option<LogProof>,
+    /// From [`crate::rules::IMAGE_RULES`] on, of attempts that ran in an image.
+    pub image: Option<Digest>,
     pub detail: Box<str>,
 }
 
 /// What tells a stored log from any other (storage/src/proof.rs).
 pub(crate) type LogProof = [u8; limits::LOG_PROOF_BYTES];
 
-/// In the byte of an entry that says its place: a time of the start follows, a proof follows.
+/// In the byte of an entry that says its place: a time of the start follows, a proof follows, an image's digest follows.
 const STARTED: u8 = 8;
 const PROVEN: u8 = 16;
+const IN_IMAGE: u8 = 32;
 
 /// The facts of one chunk of tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -125,7 +128,8 @@ impl Facts {
         encode_varint(u64::from(fact.attempt), out);
         let started = if fact.start_ms.is_some() { STARTED } else { 0 };
         let proven = if fact.log_proof.is_some() { PROVEN } else { 0 };
-        out.put_u8(fact.place as u8 | started | proven);
+        let in_image = if fact.image.is_some() { IN_IMAGE } else { 0 };
+        out.put_u8(fact.place as u8 | started | proven | in_image);
         out.put_u8(fact.cause as u8);
         encode_varint(fact.session, out);
         encode_varint(zigzag(i64::from(fact.exit_code)), out);
@@ -141,6 +145,9 @@ impl Facts {
         encode_varint(u64::from(fact.log_bundle), out);
         if let Some(proof) = &fact.log_proof {
             out.put_slice(proof);
+        }
+        if let Some(digest) = &fact.image {
+            out.put_slice(&digest.0);
         }
         encode_varint(fact.detail.len() as u64, out);
         out.put_slice(fact.detail.as_bytes());
@@ -173,6 +180,7 @@ impl Facts {
             rest.copy_to_slice(&mut proof);
             proof
         });
+        let image = (flags & IN_IMAGE != 0).then(|| Digest([(); 32].map(|()| rest.get_u8())));
         let length = varint(&mut rest) as usize;
         let fact = Fact {
             attempt: head.attempt,
@@ -191,6 +199,7 @@ impl Facts {
             stderr_bytes,
             log_bundle,
             log_proof,
+            image,
             detail: String::from_utf8_lossy(&rest[..length]).into(),
         };
         (fact, head.before)
@@ -224,11 +233,12 @@ impl Facts {
         }
         let numbers = if rest[0] & STARTED != 0 { 12 } else { 11 };
         let proof = if rest[0] & PROVEN != 0 { size_of::<LogProof>() } else { 0 };
+        let image = if rest[0] & IN_IMAGE != 0 { size_of::<Digest>() } else { 0 };
         rest.advance(2);
         for _ in 0..numbers {
             next(&mut rest)?;
         }
-        rest = rest.get(proof..)?;
+        rest = rest.get(proof + image..)?;
         let length = next(&mut rest)?;
         if length > rest.len() as u64 || back >= u64::from(at) {
             return None;
@@ -271,6 +281,7 @@ mod tests {
             stderr_bytes: u64::MAX,
             log_bundle: 7,
             log_proof: attempt.is_multiple_of(3).then_some([attempt as u8; 12]),
+            image: attempt.is_multiple_of(5).then_some(Digest([attempt as u8; 32])),
             detail: format!("attempt {attempt} é").into(),
         }
     }

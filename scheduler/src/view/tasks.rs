@@ -181,6 +181,7 @@ impl State {
                 task.seconds = attempt.seconds;
                 task.cpu_seconds = attempt.cpu_seconds;
                 task.max_memory_mib = attempt.max_memory_mib;
+                task.image_digest = attempt.image_digest;
             }
             None => {
                 let cause = match place {
@@ -216,6 +217,7 @@ impl State {
             seconds: fact.run_ms as f64 / 1000.0,
             cpu_seconds: fact.cpu_ms as f64 / 1000.0,
             max_memory_mib: fact.max_memory_kib.div_ceil(1024),
+            image_digest: fact.image.map(|digest| digest.to_string()).unwrap_or_default(),
             stdout_bytes: fact.stdout_bytes,
             stderr_bytes: fact.stderr_bytes,
         }

@@ -16,7 +16,7 @@ use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
 use client::JoinToken;
 
-use crate::{certificate::Certificate, files, joining, machine, pythons, room, sandbox, users::TaskUsers};
+use crate::{certificate::Certificate, files, image, joining, machine, pythons, room, sandbox, users::TaskUsers};
 
 /// What is wrong with a configuration.
 #[derive(Debug, thiserror::Error)]
@@ -114,7 +114,7 @@ pub struct Keys {
     #[arg(long, value_delimiter = ',')]
     #[serde(deserialize_with = "listed")]
     sandbox_writable: Option<Vec<String>>,
-    /// Paths below `/tmp`, `/var/tmp` or `/dev/shm` that sandboxed tasks may read.
+    /// Paths below `/tmp`, `/var/tmp` or `/dev/shm` that sandboxed tasks may read, and any that tasks in images may.
     #[arg(long, value_delimiter = ',')]
     #[serde(deserialize_with = "listed")]
     sandbox_readable: Option<Vec<String>>,
@@ -124,6 +124,13 @@ pub struct Keys {
     /// The size of its log at which a sandboxed task is killed; 8G by default.
     #[arg(long)]
     task_log_size: Option<String>,
+    /// Disk space for images; a third of the state directory's disk by default.
+    #[arg(long)]
+    image_store_size: Option<String>,
+    /// Registries of images that have private addresses or no TLS, e.g. `https://registry.lab` or `http://10.0.0.5:5000`.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "listed")]
+    image_registries: Option<Vec<String>>,
     /// Directory with a file for each secret that tasks may have as `file:NAME`; `/etc/millgrid/secrets` by default.
     #[arg(long)]
     secrets_dir: Option<PathBuf>,
@@ -196,6 +203,8 @@ pub struct Config {
     pub task_users: TaskUsers,
     /// What is around them.
     pub sandbox: sandbox::Wanted,
+    /// Where their images may come from, and how many are kept.
+    pub images: image::Settings,
     /// Where the files of secrets are.
     pub secrets_dir: PathBuf,
     /// What tasks may use in all.
@@ -230,6 +239,19 @@ impl Keys {
             return Ok(wanted);
         };
         Err(Problem::Value { key, problem })
+    }
+
+    fn check_images(&self) -> Result<image::Settings, Problem> {
+        let origin = |text: &String| {
+            fetch::download::Origin::parse(text).ok_or_else(|| Problem::Value {
+                key: "image_registries",
+                problem: format!("`{text}` is no server; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
+            })
+        };
+        Ok(image::Settings {
+            store_mib: self.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
+            registries: self.image_registries.iter().flatten().map(origin).collect::<Result<_, _>>()?,
+        })
     }
 
     /// Where something else stands in place of a certificate, gets one by it.
@@ -288,6 +310,7 @@ impl Config {
 
     fn check(written: Keys) -> Result<Self, Problem> {
         let sandbox = written.check_sandbox()?;
+        let images = written.check_images()?;
         let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
         if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
             let problem = format!("`{odd}` is no https URL; write e.g. `https://127.0.0.1:7070`");
@@ -343,6 +366,7 @@ impl Config {
             scratch,
             task_users,
             sandbox,
+            images,
             secrets_dir: written.secrets_dir.unwrap_or_else(|| SECRETS.into()),
             capacity: Capacity {
                 cpu_milli: (cpus * 1000.0).round() as u64,

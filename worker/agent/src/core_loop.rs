@@ -35,7 +35,9 @@ use crate::{
     config::Config,
     connection::Coordinators,
     disks::Disks,
-    files, fork_server, inside, joining,
+    files, fork_server,
+    image::Images,
+    inside, joining,
     keeper::{self, Keeper},
     launch::Launcher,
     machine,
@@ -109,6 +111,9 @@ struct Agent {
     users: Option<Users>,
     /// None: tasks run without.
     sandbox: Option<protocol::Sandbox>,
+    images: Arc<Images>,
+    /// False for the keeper of an earlier release.
+    keeper_knows_images: bool,
     /// Fork servers that this keeper knows.
     servers_told: BTreeSet<Bytes>,
     spools: Spools,
@@ -148,6 +153,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     files::keep_private(&config.state_dir, users.is_some()).context("can't keep the state directory from others")?;
     let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
         .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
+    let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the store of images")?;
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
@@ -193,6 +199,8 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         launcher: Launcher::new(&config, secrets),
         users,
         sandbox,
+        images: Arc::new(images),
+        keeper_knows_images: false,
         servers_told: BTreeSet::new(),
         spools: Spools::new(tasks.clone()),
         sweeper: Sweeper::start(tasks)?,

@@ -7,7 +7,7 @@
 
 mod answer;
 mod secrets;
-mod socket;
+pub mod socket;
 
 use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Duration};
 

@@ -172,7 +172,7 @@ impl Plan {
         for text in &self.argv {
             argv.push(expand(text)?);
         }
-        if argv.is_empty() {
+        if argv.is_empty() && self.spec().image.is_none() {
             return Err(Malformed::NoCommand);
         }
         let task = values.task;

@@ -10,6 +10,7 @@ mod core_loop;
 mod disks;
 mod files;
 mod fork_server;
+mod image;
 mod inside;
 mod job_outputs;
 mod joining;

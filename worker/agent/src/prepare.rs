@@ -13,6 +13,7 @@ use crate::{
     connection::Coordinators,
     files,
     fork_server::ForkServer,
+    image::Pulled,
     job_outputs,
     launch::{Launch, Malformed, Plan, Values},
     room::Room,
@@ -39,6 +40,8 @@ pub struct Places {
 pub struct Ready {
     /// How to start it.
     pub launch: Launch,
+    /// Its image, if its job has one.
+    pub image: Option<Box<Pulled>>,
     /// Its outputs, with their placeholders replaced.
     pub outputs: Vec<Output>,
     /// See [`Plan::former_prefixes`].
@@ -55,6 +58,7 @@ impl From<Malformed> for Failure {
 pub fn is_plain(plan: &Plan) -> bool {
     plan.spec().inputs.is_empty()
         && plan.spec().files.is_empty()
+        && plan.spec().image.is_none()
         && plan.spec().secrets.is_empty()
         && plan.spec().checkpoint.is_none()
 }
@@ -91,7 +95,7 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
     if is_plain(plan) {
         places.hand_over(task)?;
     }
-    Ok(Ready { launch, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)? })
+    Ok(Ready { launch, image: None, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)? })
 }
 
 /// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go

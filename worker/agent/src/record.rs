@@ -1,13 +1,14 @@
 //! What the agent knows of an attempt beside what its core does, and what the keeper gives back of it after a restart.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
 use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
+use worker_keeper::protocol;
 
-use crate::{inside, launch::Launch, saver::Saver};
+use crate::{image, inside, launch::Launch, saver::Saver};
 
 /// One attempt.
 #[derive(Debug)]
@@ -18,6 +19,10 @@ pub struct Record {
     pub memo: Memo,
     /// Made by the preparation, taken by the start.
     pub launch: Option<Launch>,
+    /// Likewise, for a task with an image.
+    pub room: Option<Box<protocol::Room>>,
+    /// Keeps its image from being evicted.
+    pub image: Option<Arc<image::Entry>>,
     /// The preparation or the stage-out that is under way.
     pub working: Option<AbortHandle>,
     /// Saves its checkpoint while its process runs.
@@ -55,6 +60,8 @@ impl Record {
             directory,
             memo,
             launch: None,
+            room: None,
+            image: None,
             working: None,
             saver: None,
             logs: Logs::Spooled,
@@ -98,6 +105,12 @@ pub struct Memo {
     /// The task's index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
+    /// The SHA-256 of its image; empty without one.
+    #[prost(bytes = "bytes", tag = "300")]
+    pub image_digest: Bytes,
+    /// The name of that image's root in the store.
+    #[prost(string, tag = "301")]
+    pub image_root: String,
     /// With their placeholders replaced.
     #[prost(message, repeated, tag = "3")]
     pub outputs: Vec<v1::Output>,

@@ -121,7 +121,7 @@ impl Room {
 
 /// The words in which the keeper is told of a user and a sandbox; user 0: its own.
 pub fn around(user: u32, sandbox: Option<&protocol::Sandbox>) -> Option<protocol::Room> {
-    (user != 0).then(|| protocol::Room { user, sandbox: sandbox.cloned() })
+    (user != 0).then(|| protocol::Room { user, sandbox: sandbox.cloned(), alias: None })
 }
 
 /// Makes a folder a user's, with all that is in it and nowhere else. Nobody but this process may be able to reach it.

@@ -13,11 +13,13 @@ use crate::{
     config::Config,
     fork_server, inside, room,
     sweeper::{STDERR, STDOUT},
-    users::{HOMES, Range},
+    users::{HOMES, Range, TaskUsers},
 };
 
 /// Sockets there lead to services that act for any user, and a read-only mount doesn't close a socket.
 const SERVICES: [&str; 2] = ["/run/dbus", "/run/user"];
+/// Files by which programs in an image resolve names as the machine does.
+const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
 
 /// Whether tasks run in a sandbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
@@ -103,6 +105,40 @@ pub fn open(config: &mut Config, users: Option<Range>) -> io::Result<Option<prot
     Ok(Some(sandbox))
 }
 
+/// The sandbox of tasks with an image, but for its root. `plain` is that of other tasks: where they run without, an image
+/// still needs one, and this fails unless the machine allows it.
+pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Result<protocol::Sandbox> {
+    let wanted = &config.sandbox;
+    let grid = match config.task_users {
+        TaskUsers::Worker => inside::socket::path(&config.state_dir, false),
+        TaskUsers::Own(_) => config.state_dir.join(inside::FOLDER),
+    };
+    let shared = protocol::Network::Shared.into();
+    let mut sandbox = protocol::Sandbox {
+        writable: [config.state_dir.join("tasks"), config.scratch.clone()]
+            .iter()
+            .chain(&wanted.writable)
+            .map(text)
+            .collect(),
+        readable: wanted.readable.iter().chain([&grid]).map(text).chain(RESOLVER.map(text)).collect(),
+        max_processes: wanted.processes,
+        ..plain.cloned().unwrap_or(protocol::Sandbox { network: shared, ..Default::default() })
+    };
+    // The machine's other folders aren't there to be hidden.
+    sandbox.hidden.retain(|path| {
+        wanted
+            .writable
+            .iter()
+            .chain(&wanted.readable)
+            .chain([&config.scratch])
+            .any(|shown| Path::new(path).starts_with(shown))
+    });
+    if plain.is_none() {
+        worker_keeper::probe(&sandbox)?;
+    }
+    Ok(sandbox)
+}
+
 fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
@@ -121,6 +157,7 @@ fn describe(config: &Config, users: Range) -> protocol::Sandbox {
         first_user: users.first,
         last_user: users.last,
         max_processes: wanted.processes,
+        root: String::new(),
     }
 }
 

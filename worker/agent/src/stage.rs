@@ -21,6 +21,7 @@ mod object;
 mod output;
 mod place;
 mod publish;
+mod reading;
 mod requests;
 mod select;
 mod upload;

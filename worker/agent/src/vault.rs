@@ -1,6 +1,7 @@
 //! Secrets that jobs name and tasks get: looked up when a task starts, and kept nowhere.
 //!
-//! *Invariant*: a value goes into the environment of its task alone; no message, log or file of the grid has it.
+//! *Invariant*: a value goes into the environment of its task, or to the registry of its image; no message, log or
+//! file of the grid has it.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -30,6 +31,15 @@ pub struct Vault {
     region: Option<String>,
 }
 
+/// The secrets of one task.
+#[derive(Default)]
+pub struct Opened {
+    /// `NAME=value`.
+    pub variables: Vec<Bytes>,
+    /// The credentials for its image, which the task itself doesn't get.
+    pub registry: Option<String>,
+}
+
 /// What AWS answers, of which one is there.
 #[derive(Deserialize)]
 struct Answer {
@@ -51,31 +61,38 @@ impl Vault {
         Self { directory: config.secrets_dir.clone(), region: config.s3_region.clone() }
     }
 
-    /// The variables `NAME=value` of a task with secrets, if the grid says that it may have them.
-    pub async fn open(&self, grid: &Coordinators, task: Key, spec: &JobSpec) -> Result<Vec<Bytes>, Failure> {
-        if spec.secrets.is_empty() {
-            return Ok(Vec::new());
+    /// The secrets of a task, if the grid says that it may have them.
+    pub async fn open(&self, grid: &Coordinators, task: Key, spec: &JobSpec) -> Result<Opened, Failure> {
+        let mut opened = Opened::default();
+        let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
+        if spec.secrets.is_empty() && of_image.is_none() {
+            return Ok(opened);
         }
         let request = CheckSecretsRequest { attempt: Some(task.into()) };
         let allowed =
             grid.call(|channel| async move { WorkerSessionServiceClient::new(channel).check_secrets(request).await });
         allowed.await.map_err(|status| status.failure("its secrets"))?;
-        let mut variables = Vec::with_capacity(spec.secrets.len());
         for (name, source) in &spec.secrets {
-            let problem = |(why, retryable): (String, bool)| Failure {
-                cause: Cause::StageIn,
-                detail: format!("the secret `{source}`: {why}"),
-                retryable,
-            };
-            let value = match Source::parse(source) {
-                Some(Source::File(name)) => self.read(name).map_err(|why| (why, false)),
-                Some(Source::Parameter(name)) => self.ask(name).await,
-                None => Err(("this worker knows no such source; upgrade it".to_owned(), false)),
-            };
-            let value = value.and_then(|value| checked(value).map_err(|why| (why, false))).map_err(problem)?;
-            variables.push(format!("{name}={value}").into());
+            opened.variables.push(format!("{name}={}", self.value(source).await?).into());
         }
-        Ok(variables)
+        if let Some(source) = of_image {
+            opened.registry = Some(self.value(source).await?);
+        }
+        Ok(opened)
+    }
+
+    async fn value(&self, source: &str) -> Result<String, Failure> {
+        let problem = |(why, retryable): (String, bool)| Failure {
+            cause: Cause::StageIn,
+            detail: format!("the secret `{source}`: {why}"),
+            retryable,
+        };
+        let value = match Source::parse(source) {
+            Some(Source::File(name)) => self.read(name).map_err(|why| (why, false)),
+            Some(Source::Parameter(name)) => self.ask(name).await,
+            None => Err(("this worker knows no such source; upgrade it".to_owned(), false)),
+        };
+        value.and_then(|value| checked(value).map_err(|why| (why, false))).map_err(problem)
     }
 
     fn read(&self, name: &str) -> Result<String, String> {

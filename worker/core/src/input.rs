@@ -182,6 +182,8 @@ pub struct Exit {
     pub cpu_ms: u64,
     /// The largest resident set.
     pub max_memory_kib: u64,
+    /// The SHA-256 of the image that it ran in; empty without one.
+    pub image_digest: Bytes,
     /// For people.
     pub detail: String,
     /// So much of what it wrote could not be stored: then it has not succeeded, whatever it says itself.

@@ -15,6 +15,7 @@
 //! system call that waits. What is decided, and when, is in
 //! [`worker_core::keeper`].
 
+mod alias;
 mod cgroup;
 mod client;
 mod clock;
@@ -55,5 +56,5 @@ pub use client::Client;
 pub use clock::boottime_ms;
 pub use failure::Failure;
 pub use keeper::run;
-pub use sandbox::{Support, TEMPORARY, probe};
+pub use sandbox::{Support, TEMPORARY, mount_points, probe};
 pub use socket::connect;

@@ -6,7 +6,7 @@ use std::{ffi::CString, os::raw::c_char, ptr};
 use bytes::Bytes;
 use worker_core::End;
 
-use crate::{protocol::Spawn, room::Room};
+use crate::{alias::Alias, protocol::Spawn, room::Room};
 
 /// Where a program without a slash is looked for when the task's environment has no PATH.
 const DEFAULT_PATH: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
@@ -19,6 +19,7 @@ pub(crate) struct Prepared {
     pub environment: Strings,
     pub directory: CString,
     pub room: Room,
+    pub alias: Option<Alias>,
 }
 
 /// A null-terminated array of C strings.
@@ -56,7 +57,8 @@ impl Prepared {
         let Some(program) = spawn.argv.first().filter(|program| !program.is_empty()) else {
             return Err((End::CommandNotFound, "the command is empty".into()));
         };
-        if spawn.room.as_ref().is_some_and(|room| room.sandbox.is_some() && room.user == 0) {
+        let room = Room::of(spawn.room.as_ref());
+        if spawn.sandbox().is_some_and(|sandbox| sandbox.root.is_empty()) && !room.is_apart() {
             return Err((End::NotStarted, "a sandbox needs a user other than root".into()));
         }
         Ok(Prepared {
@@ -64,7 +66,10 @@ impl Prepared {
             arguments: Strings::new(strings(&spawn.argv, "an argument")?),
             environment: Strings::new(strings(&spawn.env, "an environment variable")?),
             directory: string(spawn.directory.as_bytes(), "the directory")?,
-            room: Room::of(spawn.room.as_ref()),
+            room,
+            alias: Alias::of(spawn.room.as_ref()).map_err(|error| {
+                (End::NotStarted, format!("cannot make a user namespace for the image's user: {error}"))
+            })?,
         })
     }
 

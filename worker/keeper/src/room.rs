@@ -9,7 +9,7 @@ use std::os::{fd::AsFd, raw::c_long};
 
 use rustix::fs::{Gid, Uid, fchown};
 
-use crate::protocol;
+use crate::{alias::Alias, protocol};
 
 /// Of files that a user of its own makes, unless the program says otherwise. The keeper's may be narrower.
 const MASK: libc::mode_t = 0o022;
@@ -62,8 +62,9 @@ impl Room {
     ///
     /// Only system calls: for a process that shares its parent's memory. Before it has another program it is the one that
     /// its parent dies with no more.
-    pub unsafe fn enter(&self) -> bool {
-        let Some(user) = self.user.map(c_long::from) else { return true };
+    pub unsafe fn enter(&self, alias: Option<&Alias>) -> bool {
+        let Some(user) = self.user else { return alias.is_none_or(Alias::enter) };
+        let [user, group] = alias.map_or([user; 2], |alias| [alias.user, alias.group]).map(c_long::from);
         if self.is_sandboxed {
             // SAFETY: a null-terminated path, and a buffer of the length given. When the machine runs out of memory, the
             // kernel kills tasks before the worker; a task may run without that.
@@ -75,7 +76,8 @@ impl Room {
         // SAFETY: plain numbers, and no groups at a null pointer.
         let entered = unsafe {
             libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) == 0
-                && libc::syscall(libc::SYS_setresgid, user, user, user) == 0
+                && alias.is_none_or(Alias::enter)
+                && libc::syscall(libc::SYS_setresgid, group, group, group) == 0
                 && libc::syscall(libc::SYS_setresuid, user, user, user) == 0
                 // Others of this user could look into the keeper's memory by way of this process. The system forbids it
                 // by itself, unless it was told not to (`fs.suid_dumpable`). A loaded program begins anew.

@@ -18,9 +18,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use cell::{Cell, Tenant};
+pub(crate) use cell::{Cell, Tenant, bound_capabilities};
 use firewall::Firewall;
-pub use mounts::TEMPORARY;
+pub use mounts::{TEMPORARY, mount_points};
 
 use crate::{
     cgroup::Hierarchy,
@@ -63,13 +63,20 @@ impl Cells {
     /// An empty cell. All signals must be blocked in the calling thread.
     pub fn take(&self, sandbox: &Sandbox, tenant: Tenant) -> io::Result<Arc<Cell>> {
         while tenant == Tenant::Task
-            && let Some((cell, _)) = self.idle().pop()
+            && let Some(cell) = self.take_idle(sandbox)
         {
-            if cell.sandbox() == sandbox && !cell.has_ended() {
+            if !cell.has_ended() {
                 return Ok(cell);
             }
         }
         Cell::build(sandbox, tenant, self.firewall(sandbox)?).map(Arc::new)
+    }
+
+    /// Cells of other images stay for their own tasks.
+    fn take_idle(&self, sandbox: &Sandbox) -> Option<Arc<Cell>> {
+        let mut idle = self.idle();
+        let newest = idle.iter().rposition(|(cell, _)| cell.sandbox() == sandbox)?;
+        Some(idle.remove(newest).0)
     }
 
     /// Keeps the cell of a task that has ended, unless the next task could find something in it.

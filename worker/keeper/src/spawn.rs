@@ -41,7 +41,8 @@ impl Stack {
         if bottom == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(Stack { bottom }) }
     }
 
-    fn top(&mut self) -> *mut c_void {
+    /// Where a new process begins it.
+    pub fn top(&mut self) -> *mut c_void {
         // SAFETY: one past the end of the mapping.
         unsafe { self.bottom.byte_add(STACK_LEN) }
     }
@@ -185,7 +186,7 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
             return (Step::Control, errno());
         }
         // Behind whatever needs the keeper's rights, and before anything that the task has named is touched.
-        if !prepared.room.enter() {
+        if !prepared.room.enter(prepared.alias.as_ref()) {
             return (Step::Room, errno());
         }
         // Who becomes another user is no longer bound.

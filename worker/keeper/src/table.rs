@@ -153,6 +153,7 @@ impl Table {
             processes,
             follows: true,
             rooms: true,
+            images: true,
             sandboxes: true,
         }));
         self.feed_on();

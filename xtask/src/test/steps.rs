@@ -2,7 +2,7 @@
 
 use std::{env, path::Path, process::Command, thread, time::Duration};
 
-use super::{Tally, infrastructure, leftovers, python, release};
+use super::{Tally, images, infrastructure, leftovers, python, release};
 use crate::{
     process::{self, Ended, Interrupt},
     tidy,
@@ -112,6 +112,7 @@ fn units(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    images::prepare(surroundings)?;
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
     let mut e2e = with_tests(surroundings.workspace, "test");
     e2e.args(["--no-fail-fast", "--test", "grid", "--test", "attacks", "--"]).args(surroundings.filter);

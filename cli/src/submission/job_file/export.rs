@@ -59,7 +59,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add_some("priority", i64::from(spec.priority));
     let command = Array::from_iter(&spec.command);
     match script {
-        "" => lines.add("command", command),
+        "" => lines.add_list("command", command),
         text => {
             lines.add("script", text);
             lines.add_list("arguments", command);
@@ -68,6 +68,12 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add_table("env", spec.env.iter().collect());
     lines.add_table("secrets", spec.secrets.iter().collect());
     lines.add_some("chdir", spec.chdir.as_str());
+    if let Some(image) = &spec.image {
+        lines.add("image", image.reference.as_str());
+        lines.add_some("image_secret", image.secret.as_str());
+        lines.add_some("image_user", image.user.as_str());
+        image.entrypoint.iter().for_each(|program| lines.add("entrypoint", program.as_str()));
+    }
     if let Some(array) = &spec.array {
         match &array.rows {
             None => lines.add("array", array::written(&array.ranges)),

@@ -17,11 +17,11 @@ use crate::{
         retrying::{self, RetryOn},
         staging::{self, Staged},
     },
-    submission::options::Options,
+    submission::{image, options::Options},
 };
 
 /// What may stand at the top, in `[defaults]` and in a job.
-pub const SHARED: [&str; 24] = [
+pub const SHARED: [&str; 28] = [
     "queue",
     "labels",
     "priority",
@@ -45,6 +45,10 @@ pub const SHARED: [&str; 24] = [
     "at_most_once",
     "hold",
     "chdir",
+    "image",
+    "image_secret",
+    "image_user",
+    "entrypoint",
     "grace",
 ];
 
@@ -103,6 +107,10 @@ pub fn set(options: &mut Options, entry: &Entry<'_>, folder: &Path) -> Result<bo
         "at_most_once" => options.at_most_once = field.flag()?,
         "hold" => options.hold = field.flag()?,
         "chdir" => options.chdir = Some(field.text()?),
+        "image" => options.image.reference = Some(field.parsed(|text| image::reference(text, folder))?),
+        "image_secret" => options.image.secret = Some(field.parsed(image::secret)?),
+        "image_user" => options.image.user = Some(field.parsed(image::user)?),
+        "entrypoint" => options.image.entrypoint = Some(field.text()?),
         _ => return Ok(false),
     }
     Ok(true)

@@ -27,7 +27,7 @@ pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "af
 const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
 /// Options by the names that they have here; a longer one stands before its beginning.
-const WORDS: [(&str, &str); 21] = [
+const WORDS: [(&str, &str); 25] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
     ("each-jsonl", "array.jsonl"),
@@ -45,6 +45,10 @@ const WORDS: [(&str, &str); 21] = [
     ("constraint", "constraints"),
     ("prefer", "prefer"),
     ("chdir", "chdir"),
+    ("image-secret", "image_secret"),
+    ("image-user", "image_user"),
+    ("image", "image"),
+    ("entrypoint", "entrypoint"),
     ("name", "name"),
     ("env", "env"),
     ("in", "inputs"),
@@ -145,7 +149,9 @@ impl<'d> Job<'d> {
             (Some(_), Some(script)) => {
                 return Err(script.wrong("a job has a command or a script; a script's arguments are `arguments`"));
             }
-            (None, None) => return Err(field.wrong("nothing says what it runs; give `command` or `script`")),
+            (None, None) if !entries.iter().any(|entry| entry.key == "image") => {
+                return Err(field.wrong("nothing says what it runs; give `command` or `script`"));
+            }
             (_, script) => script.map(|field| read_script(&field, id, folder)).transpose()?,
         };
         entries.extend(shared);

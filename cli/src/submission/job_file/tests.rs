@@ -239,6 +239,12 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             script: script.unwrap_or_default().into(),
             env,
             chdir: if hold { "/a b".to_owned() } else { String::new() },
+            image: hold.then(|| proto::v1::Image {
+                reference: "lab/tool:1".into(),
+                secret: "file:hub".into(),
+                user: "7:7".into(),
+                entrypoint: once.then(String::new),
+            }),
             resources: Some(resources),
             time_limit,
             retry: Some(RetryPolicy {

@@ -100,6 +100,7 @@ impl Agent {
         }
         // It may be another one.
         self.servers_told.clear();
+        self.keeper_knows_images = welcome.images;
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
             let Some(key) = keeper::core_key(process.key) else { continue };
@@ -114,7 +115,8 @@ impl Agent {
                 exit: None,
             };
             let directory = self.spools.directory(key);
-            self.records.entry(key).or_insert_with(|| Record::new(directory, memo));
+            let image = self.images.adopt(&memo.image_root);
+            self.records.entry(key).or_insert_with(|| Record { image, ..Record::new(directory, memo) });
             self.spools.open(key);
             let left = self.take_left(key);
             let exit = process.exited.map(|exited| self.measured(key, exited.into(), left));

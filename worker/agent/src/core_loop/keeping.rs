@@ -77,6 +77,8 @@ impl Agent {
         }
         let Some(record) = self.records.get_mut(&key) else { return exit };
         record.calls = Calls::Over;
+        record.image = None;
+        exit.image_digest = record.memo.image_digest.clone();
         let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
         exit.unproven = long && !self.grounds.grid_prefix.is_empty();
         if !long {

@@ -53,7 +53,8 @@ impl Agent {
         }
         let (stage, blobs, grid) = (self.stage.clone(), self.blobs.clone(), Arc::clone(&self.grid));
         let (state_dir, vault) = (self.config.state_dir.clone(), Vault::new(&self.config));
-        let quick = plan.spec().files.len() <= QUICK_FILES;
+        let (images, has_image) = (Arc::clone(&self.images), plan.spec().image.is_some());
+        let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -62,14 +63,15 @@ impl Agent {
                 Ok(()) => vault.open(&grid, key, plan.spec()).await,
                 Err(failure) => Err(failure),
             };
-            let ready = opened.and_then(|variables| {
-                let mut ready = made?;
-                ready.launch.add(variables);
+            let ready = async {
+                let (opened, mut ready) = (opened?, made?);
+                ready.launch.add(opened.variables);
+                ready.image = images.prepare(&task, &places, &stage, opened.registry, &mut ready.launch).await?;
                 Ok(ready)
-            });
-            Event::Prepared(key, ready)
+            };
+            Event::Prepared(key, ready.await)
         };
-        self.work_on(key, "fetches its inputs", fetch, quick);
+        self.work_on(key, if has_image { "fetches its image and inputs" } else { "fetches its inputs" }, fetch, quick);
     }
 
     /// Has this done, on the threads for staging if it has to wait for anything; `quick`: what comes before that may be
@@ -99,12 +101,21 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, outputs, former } = result?;
+        let Ready { launch, image, outputs, former } = result?;
+        if image.is_some() && !self.keeper_knows_images {
+            let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
+            return Err(prepare::system("run an image", &why));
+        }
         if let Some(record) = self.records.get_mut(&key) {
             record.working = None;
             (record.memo.outputs, record.memo.former) = (outputs, former);
             record.scratch = launch.resources.scratch_gib > 0;
             record.launch = Some(launch);
+            if let Some(image) = image {
+                record.memo.image_digest = image.digest.0.to_vec().into();
+                record.memo.image_root.clone_from(&image.root.name);
+                (record.image, record.room) = (Some(image.root), Some(Box::new(image.room)));
+            }
         }
         Ok(())
     }
@@ -134,7 +145,11 @@ impl Agent {
             fork_server,
             group,
             after: after.map(keeper::key),
-            room: room::around(record.memo.user, self.sandbox.as_ref()),
+            room: record
+                .room
+                .take()
+                .map(|room| *room)
+                .or_else(|| room::around(record.memo.user, self.sandbox.as_ref())),
             disk: self.sandbox.is_some().then(|| {
                 let scratch = self.config.scratch.join(task.key.to_string());
                 self.config.sandbox.disk(&record.directory, &scratch, launch.resources.scratch_gib)

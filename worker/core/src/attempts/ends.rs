@@ -222,6 +222,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
         run_ms: exit.run_ms,
         cpu_ms: exit.cpu_ms,
         max_memory_kib: exit.max_memory_kib,
+        image_digest: exit.image_digest,
         stdout_bytes: exit.stdout_bytes,
         stderr_bytes: exit.stderr_bytes,
         log_bundle: exit.log_bundle,

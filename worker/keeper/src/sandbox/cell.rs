@@ -124,12 +124,13 @@ fn confine(sandbox: &Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
     bound_capabilities().map_err(during("drop capabilities"))?;
     let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
     landlock::restrict(writable).map_err(during("apply Landlock"))?;
-    seccomp::install(tenant == Tenant::Server).map_err(during("install the seccomp filter"))?;
+    seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty())
+        .map_err(during("install the seccomp filter"))?;
     Ok((init, traces))
 }
 
 /// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.
-fn bound_capabilities() -> io::Result<()> {
+pub(crate) fn bound_capabilities() -> io::Result<()> {
     let none: c_long = 0;
     // SAFETY: plain numbers.
     let control = |option, value: c_long| checked(unsafe { libc::prctl(option, value, none, none, none) });

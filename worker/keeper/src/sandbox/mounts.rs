@@ -1,4 +1,4 @@
-//! The files of a sandbox: the machine's tree read-only, with private temporary folders and a minimal `/dev` on top.
+//! The files of a sandbox: the machine's tree or an image's, read-only, with private temporary folders and a minimal `/dev` on top.
 #![allow(unsafe_code)]
 
 use std::{
@@ -26,6 +26,8 @@ pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 /// Where the POSIX message queues of the sandbox are listed.
 pub(super) const QUEUES: &str = "/dev/mqueue";
 
+/// What an image gets of the machine in any case. The sandbox's init mounts its own `/proc` on top.
+const KERNEL: [&str; 2] = ["/proc", "/sys"];
 /// The entries of the machine's `/dev` that a sandbox has too, with the permissions that they have there.
 const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 /// Likewise, by the beginning of their names: GPUs, other accelerators and RDMA.
@@ -54,6 +56,13 @@ enum Layer {
     Cover,
 }
 
+/// The paths that the root of this sandbox must have, each with whether it is a folder.
+pub fn mount_points(sandbox: &Sandbox) -> Vec<(PathBuf, bool)> {
+    let own = KERNEL.into_iter().chain(TEMPORARY).map(|path| (path.into(), true));
+    let shared = sandbox.readable.iter().chain(&sandbox.writable).map(|path| (path.into(), Path::new(path).is_dir()));
+    own.chain(shared).collect()
+}
+
 /// Arranges the mounts of the calling thread's new namespace; returns the root of the tmpfs of [`TEMPORARY`].
 pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
     // The thread has had a mask of its own since it left the machine's namespace.
@@ -61,6 +70,9 @@ pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
     // Nothing that is mounted here reaches the machine, while the machine's automounts still arrive.
     mount(c"none", "/", libc::MS_REC | libc::MS_SLAVE, c"")?;
     let of_machine = layers(sandbox)?;
+    if !sandbox.root.is_empty() {
+        change_root(Path::new(&sandbox.root)).map_err(during("enter the image"))?;
+    }
     restrict(&File::open("/")?, READ_ONLY | NO_SETUID | NO_DEVICES).map_err(during("make the root read-only"))?;
     make_dev()?;
     let temporary = make_temporary()?;
@@ -78,6 +90,9 @@ pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
 fn layers(sandbox: &Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
     let mut shown: Vec<(PathBuf, u64)> = sandbox.readable.iter().map(|path| (path.into(), READ_ONLY)).collect();
     shown.extend(sandbox.writable.iter().map(|path| (path.into(), 0)));
+    if !sandbox.root.is_empty() {
+        shown.extend(KERNEL.map(|path| (path.into(), READ_ONLY)));
+    }
     for entry in fs::read_dir("/dev")?.flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         if DEVICES.contains(&&*name) || ACCELERATORS.iter().any(|start| name.starts_with(start)) {
@@ -96,6 +111,18 @@ fn layers(sandbox: &Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
     }
     layers.sort_by(|(one, _), (other, _)| one.cmp(other));
     Ok(layers)
+}
+
+/// Makes a folder the root of the calling thread, and takes the machine's tree out of its namespace.
+fn change_root(root: &Path) -> io::Result<()> {
+    let tree = copy(root, READ_ONLY)?;
+    attach(&tree, root)?;
+    rustix::process::fchdir(&tree)?;
+    // The old root ends up on top of the new one: see the notes of pivot_root(2).
+    rustix::process::pivot_root(".", ".")?;
+    // SAFETY: a null-terminated string.
+    checked(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
+    Ok(rustix::process::chdir("/")?)
 }
 
 fn make_dev() -> io::Result<()> {

@@ -53,15 +53,16 @@ const FIRST_ARGUMENT: u32 = 16;
 
 /// Filters the calls of this thread and its children. `may_make_siblings`: `CLONE_PARENT` is allowed, as a fork server needs
 /// it; without it, every process that outlives a task descends from the sandbox's init.
-pub(super) fn install(may_make_siblings: bool) -> io::Result<()> {
+/// `has_aliases`: `setns` is allowed, for a new process to enter its [`crate::alias`]; a task lacks the capability for it.
+pub(super) fn install(may_make_siblings: bool, has_aliases: bool) -> io::Result<()> {
     let known = ARCHITECTURES.iter().find(|(name, _)| *name == std::env::consts::ARCH);
-    let mut filter = filter(known.ok_or(io::ErrorKind::Unsupported)?.1, may_make_siblings);
+    let mut filter = filter(known.ok_or(io::ErrorKind::Unsupported)?.1, may_make_siblings, has_aliases);
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: the program points to as many instructions as it says, and the kernel copies them.
     checked(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &program) }).map(drop)
 }
 
-fn filter(architecture: u32, may_make_siblings: bool) -> Vec<sock_filter> {
+fn filter(architecture: u32, may_make_siblings: bool, has_aliases: bool) -> Vec<sock_filter> {
     let allow = answer(libc::SECCOMP_RET_ALLOW);
     let refuse = |errno: i32| answer(libc::SECCOMP_RET_ERRNO | errno as u32);
     let call = |number: c_long, body: &[sock_filter]| when(BPF_JEQ, number as u32, body);
@@ -76,6 +77,9 @@ fn filter(architecture: u32, may_make_siblings: bool) -> Vec<sock_filter> {
     native.extend([libc::SYS_clone, libc::SYS_unshare].iter().flat_map(|number| call(*number, &by_flags.concat())));
     native
         .extend([libc::SYS_socket, libc::SYS_socketpair].iter().flat_map(|number| call(*number, &by_family.concat())));
+    if has_aliases {
+        native.extend(call(libc::SYS_setns, &[allow]));
+    }
     native.extend(ABSENT.iter().flat_map(|number| call(*number, &[refuse(libc::ENOSYS)])));
     native.extend(FORBIDDEN.iter().flat_map(|number| call(*number, &[refuse(libc::EPERM)])));
     native.push(allow);

@@ -31,7 +31,7 @@ pub fn start() -> Option<Keeper> {
 }
 
 fn room(user: u32) -> Option<Room> {
-    Some(Room { user, sandbox: None })
+    Some(Room { user, sandbox: None, alias: None })
 }
 
 #[test]

@@ -16,7 +16,7 @@ const USER: u32 = 2_000_999_100;
 fn room(keeper: &Keeper, user: u32) -> Option<Room> {
     let writable = vec![keeper.directory().to_str().unwrap().into()];
     let sandbox = Sandbox { writable, network: Network::None.into(), max_processes: 64, ..Sandbox::default() };
-    Some(Room { user, sandbox: Some(sandbox) })
+    Some(Room { user, sandbox: Some(sandbox), alias: None })
 }
 
 fn shell(keeper: &Keeper, job: u64, user: u32, script: &str) -> Spawn {

@@ -1,0 +1,77 @@
+//! `--image`, and the options that go with it.
+
+use std::path::{Path, absolute};
+
+use proto::{image::Reference, secrets, v1};
+
+use crate::{failure::Failure, grammar::Malformed};
+
+/// The image of a job, and where the job departs from the image's configuration.
+#[derive(Debug, Clone, Default, clap::Args)]
+pub struct Image {
+    /// OCI image to run in: [REGISTRY/]NAME, or a layout at s3://BUCKET/FOLDER or oci:FOLDER; with :TAG or @sha256:HEX
+    #[arg(id = "image", long = "image", env = "MILLGRID_SUBMIT_IMAGE", hide_env = true, value_parser = |text: &str| reference(text, Path::new(".")), value_name = "IMAGE")]
+    pub reference: Option<String>,
+    /// Secret that holds USER:PASSWORD for the image's registry: ssm:/PATH or file:NAME
+    #[arg(id = "image_secret", long = "image-secret", env = "MILLGRID_SUBMIT_IMAGE_SECRET", hide_env = true, value_parser = secret, value_name = "SOURCE")]
+    pub secret: Option<String>,
+    /// User inside the image, without any privileges [default: the image's]
+    #[arg(id = "image_user", long = "image-user", env = "MILLGRID_SUBMIT_IMAGE_USER", hide_env = true, value_parser = user, value_name = "USER[:GROUP]")]
+    pub user: Option<String>,
+    /// Program that gets the command as its arguments; '' for none [default: the image's]
+    #[arg(long, env = "MILLGRID_SUBMIT_ENTRYPOINT", hide_env = true, value_name = "PROGRAM")]
+    pub entrypoint: Option<String>,
+}
+
+impl Image {
+    /// These options, with the script's where nothing was said here.
+    pub fn over(self, script: Self) -> Self {
+        Self {
+            reference: self.reference.or(script.reference),
+            secret: self.secret.or(script.secret),
+            user: self.user.or(script.user),
+            entrypoint: self.entrypoint.or(script.entrypoint),
+        }
+    }
+
+    /// The image as a spec has it.
+    pub fn into_spec(self) -> Result<Option<v1::Image>, Failure> {
+        let Self { reference, secret, user, entrypoint } = self;
+        let Some(reference) = reference else {
+            let others = [("image-secret", secret), ("image-user", user), ("entrypoint", entrypoint)];
+            return others.iter().find(|(_, value)| value.is_some()).map_or(Ok(None), |(option, _)| {
+                Err(Failure::usage(option, "the job has no image").hint("name one with `--image`"))
+            });
+        };
+        Ok(Some(v1::Image {
+            reference,
+            secret: secret.unwrap_or_default(),
+            user: user.unwrap_or_default(),
+            entrypoint,
+        }))
+    }
+}
+
+/// The value of `--image`. The relative path of a layout begins at `base`.
+pub fn reference(text: &str, base: &Path) -> Result<String, Malformed> {
+    let folder = text.strip_prefix("oci:").or(text.starts_with('.').then_some(text));
+    let text = match folder.filter(|folder| !folder.starts_with("s3://")).map(|folder| absolute(base.join(folder))) {
+        Some(Ok(path)) => format!("oci:{}", path.display()),
+        Some(Err(error)) => return Err(Malformed::new(error.to_string())),
+        None => text.to_owned(),
+    };
+    Reference::parse(&text).map_err(|why| Malformed::new(format!("{why}; {}", proto::image::HINT)))?;
+    Ok(text)
+}
+
+/// The value of `--image-secret`.
+pub fn secret(text: &str) -> Result<String, Malformed> {
+    let wrong = || Malformed::new("not a secret; write `ssm:/PATH`, or `file:NAME` for a file on the worker");
+    secrets::Source::parse(text).map(|_| text.to_owned()).ok_or_else(wrong)
+}
+
+/// The value of `--image-user`.
+pub fn user(text: &str) -> Result<String, Malformed> {
+    let wrong = || Malformed::new("not a user; write USER or USER:GROUP, by names or numbers");
+    proto::image::is_user(text).then(|| text.to_owned()).ok_or_else(wrong)
+}

@@ -1,0 +1,152 @@
+//! `--image`: tasks in OCI images from layouts and from a registry.
+
+mod making;
+
+use std::{fs, os::unix::fs::PermissionsExt};
+
+use e2e::{Grid, Machine, Options, Output, Test, text, until};
+use serde_json::json;
+
+use crate::{SOON, access::User};
+use making::{CREDENTIALS, Layout, PROGRAMS, Registry};
+
+fn run(grid: &Test, image: &str, options: &[&str], script: &str) -> Output {
+    grid.millgrid([&["run", "--image", image], options, &["--", "sh", "-ec", script]].concat())
+}
+
+fn one_worker() -> Options {
+    Options { workers: 1, cpus: 2, ..Options::default() }
+}
+
+#[test]
+fn a_task_starts_as_its_image_says_unless_its_job_says_otherwise() {
+    let Some(sandboxed) = Grid::start_sandboxed(one_worker()) else { return };
+    check_starts(&sandboxed);
+    drop(sandboxed);
+    check_starts(&Grid::start(one_worker()));
+}
+
+fn check_starts(grid: &Test) {
+    let (layout, image) = (Layout::new(grid.object("tool")), "s3://dev/tool:v1");
+    let entry = r#"mkdir etc; echo app:x:70:80::/:/bin/sh > etc/passwd
+        printf '#!/bin/sh\necho $(id -u):$(id -g) $PWD $LEVEL; exec "$@"' > entry; chmod 700 entry"#;
+    let config = json!({
+        "Entrypoint": ["/entry"], "Cmd": ["id", "-un"], "Env": ["LEVEL=1"], "User": "app", "WorkingDir": "/app",
+    });
+    let manifest = layout.image(&[&layout.layer(PROGRAMS), &layout.layer(entry)], config);
+    assert_eq!(grid.millgrid(["run", "--image", image]).ok().stdout, "70:80 /app 1\napp\n");
+    let task = grid.millgrid(["show", "1.0", "--attempts", "-o", "json"]).ok().json();
+    assert_eq!([&task["image_digest"], &task["attempt_list"][0]["image_digest"]], [&manifest["digest"]; 2]);
+
+    let pinned = format!("s3://dev/tool@{}", text(&manifest, "digest"));
+    let otherwise = ["--env", "LEVEL=2", "--chdir", "/etc", "--image-user", "root:5"];
+    assert_eq!(run(grid, &pinned, &otherwise, "exit 3").exits(3).stdout, "0:5 /etc 2\n");
+    grid.put("words", "one two");
+    let staged = ["--entrypoint", "", "--in", "s3://dev/words", "--out", "copy=s3://dev/out/"];
+    assert_eq!(run(grid, image, &staged, "cat words > copy; test -S ${MILLGRID_ENDPOINT#unix:}").ok().stdout, "");
+    assert_eq!(grid.get("out/copy").unwrap(), "one two");
+
+    grid.millgrid(["run", "--image", image, "--entrypoint", "ls"]).exits(127);
+    run(grid, image, &["--image-user", "bob"], ":").exits(125).complains(&["/etc/passwd", "bob"]);
+    run(grid, "s3://dev/tool:v2", &[], ":").exits(125).complains(&["`v2`", "v1"]);
+    run(grid, "s3://dev/.millgrid", &[], ":").exits(2);
+    run(grid, "Tool", &[], ":").exits(2).complains(&["--image", "lower-case"]);
+    grid.millgrid(["run", "--entrypoint", "sh", "--", "true"]).exits(2).complains(&["--image"]);
+    grid.check_replicas();
+}
+
+#[test]
+fn a_hostile_image_gains_nothing() {
+    let Some(grid) = Grid::start_sandboxed(one_worker()) else { return };
+    let layout = Layout::new(grid.folder().join("layout"));
+    let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
+    let links = layout.layer("for name in proc sys dev tmp var etc; do ln -s /bin $name; done; mkdir -m 777 open");
+    layout.image(&[&programs, &links], json!({ "User": "0" }));
+    let script = format!(
+        "for file in /open/new /bin/cat /etc/hosts /proc/sys/kernel/core_pattern; do test -w $file && exit 1; done
+        for file in /bin/ls /../bin/ls /proc/1/root {}/worker-1/images; do test -e $file && exit 2; done
+        echo > /tmp/own; echo > $HOME/own; cat /proc/self/status",
+        grid.state().display()
+    );
+    let status = run(&grid, &image, &[], &script).ok().stdout;
+    for line in ["Uid:\t0\t", "CapPrm:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"]
+    {
+        assert!(status.contains(line), "{line}: {status}");
+    }
+
+    let refused = |words| run(&grid, &image, &[], ":").exits(125).complains(&[words]);
+    layout.image(&[&programs, &layout.layer("mknod null c 1 3")], json!({}));
+    refused("device node");
+    let changed = layout.layer("touch a");
+    let manifest = layout.image(&[&programs, &changed], json!({}));
+    for blob in [&changed, &manifest] {
+        fs::write(layout.blob(blob), vec![0; e2e::whole(blob, "size") as usize]).unwrap();
+        refused(text(blob, "digest"));
+    }
+    layout.image(&[&programs], json!({}));
+    run(&grid, &image, &[], ":").ok();
+    fs::set_permissions(&layout.0, fs::Permissions::from_mode(0o700)).unwrap();
+    refused("Permission denied");
+}
+
+#[test]
+fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let mut machine = Machine::start_sandboxed(&grid, "small", "image_store_size = '30M'", None).unwrap();
+    let layout = Layout::new(grid.folder().join("layout"));
+    let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
+    let build = |name: &str| layout.image(&[&programs, &layout.layer(&format!("truncate -s 10M {name}"))], json!({}));
+    let manifest = build("a");
+    let script = "echo > began; until [ -e go ]; do sleep 0.05; done; test -s /a";
+    let id = grid.submit_shell(&["--image", &image, "--cpus", "0.5"], script);
+    let work = machine.state().join(format!("tasks/{id}.0.1/work"));
+    until("it runs", SOON, || work.join("began").exists());
+    machine.restart();
+    for name in ["b", "c", "d"] {
+        build(name);
+        run(&grid, &image, &["--cpus", "0.5"], &format!("test -s /{name}")).ok();
+    }
+    assert_eq!(fs::read_dir(machine.state().join("images")).unwrap().count(), 5, "three layers and two roots");
+    fs::write(work.join("go"), "").unwrap();
+    grid.wait_for_state(id, "succeeded", SOON);
+    assert_eq!(grid.task(id)["image_digest"], manifest["digest"]);
+}
+
+#[test]
+fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
+    let cache = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("xtask");
+    let (debian, program) = (cache.join("debian-root"), cache.join("image-tools/usr/bin/docker-registry"));
+    if !debian.exists() || !program.exists() {
+        return e2e::skip(
+            "a Debian root and docker-registry",
+            "`cargo xtask test --only e2e` gets them, as root on Debian",
+        );
+    }
+    let Some(grid) = Grid::start_sandboxed(one_worker()) else { return };
+    let (registry, layout) = (Registry::start(&program, grid.folder()), Layout::new(grid.folder().join("layout")));
+    let (base, top) = (layout.layer_of(&debian), layout.layer("mkdir etc; touch etc/.wh.debian_version"));
+    let first = registry.push(&layout, &layout.image(&[&base], json!({})), "1");
+    let second = registry.push(&layout, &layout.image(&[&base, &top], json!({ "User": "nobody" })), "2");
+    fs::write(grid.state().join("secrets/lab"), CREDENTIALS).unwrap();
+    let secret = ["--image-secret", "file:lab"];
+    let script = "dpkg -s bash; perl -e 1; test -e /etc/debian_version -a ! -u /bin/su; ! env | grep hunter2";
+    let id =
+        grid.submit_shell(&[&["--image", &first, "--array", "1-8", "--cpus", "0.5"], &secret[..]].concat(), script);
+    grid.wait_for_state(id, "succeeded", 4 * SOON);
+    assert_eq!(run(&grid, &second, &secret, "test ! -e /etc/debian_version; whoami").ok().stdout, "nobody\n");
+    assert_eq!(registry.downloads(&base), 1);
+    run(&grid, &format!("{first}0"), &secret, ":").exits(125).complains(&["no such image"]);
+
+    let bob = User::new(&grid, "bob", "submitter");
+    let his = |options: &[&str]| bob.millgrid(&[&["run", "--image"], options, &["--", "true"]].concat());
+    his(&[&first]).exits(125).complains(&["--image-secret"]);
+    his(&[&first, secret[0], secret[1]]).exits(4);
+    let forged = Layout::new(grid.folder().join("forged"));
+    forged.image(&[&base], json!({}));
+    his(&[&forged.reference()]).exits(125).complains(&["No such file"]);
+    grid.millgrid(["secret", "grant", "file:lab", "bob"]).ok();
+    his(&[&first, secret[0], secret[1]]).ok();
+    assert_eq!(registry.downloads(&base), 1);
+    drop(registry);
+    run(&grid, &first, &secret, ":").ok();
+}

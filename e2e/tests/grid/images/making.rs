@@ -1,0 +1,144 @@
+//! Image layouts that are built on the spot, and a real registry to push them to.
+
+use std::{
+    fs::{self, File},
+    path::{Path, PathBuf},
+    process::{Child, Command},
+};
+
+use e2e::eventually;
+use serde_json::{Value, json};
+
+use crate::SOON;
+
+/// Fills a layer with a few of this machine's programs, and their libraries.
+pub const PROGRAMS: &str = "programs='/bin/sh /bin/cat /bin/sleep /usr/bin/id'
+    cp -L --parents $programs $(ldd $programs | grep -o '/[^ ]* ' | sort -u) .";
+pub const CREDENTIALS: &str = "ann:hunter2";
+/// The same, by bcrypt.
+const HTPASSWD: &str = "ann:$2y$04$abcdefghijklmnopqrstuuV3duMsC0HpUex6N9qapiuOHHWkwRXVm";
+const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
+const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+
+pub struct Layout(pub PathBuf);
+
+impl Layout {
+    pub fn new(folder: PathBuf) -> Self {
+        fs::create_dir_all(folder.join("blobs/sha256")).unwrap();
+        Self(folder)
+    }
+
+    pub fn reference(&self) -> String {
+        format!("oci:{}", self.0.display())
+    }
+
+    /// A layer of what a script leaves in its directory.
+    pub fn layer(&self, script: &str) -> Value {
+        let folder = tempfile::tempdir().unwrap();
+        shell(folder.path(), script);
+        self.layer_of(folder.path())
+    }
+
+    pub fn layer_of(&self, folder: &Path) -> Value {
+        shell(
+            &self.0,
+            &format!("tar -cf new -I 'gzip -1' --exclude ./var/cache --exclude ./var/lib/apt -C {folder:?} ."),
+        );
+        self.add("application/vnd.oci.image.layer.v1.tar+gzip")
+    }
+
+    /// Makes the layout's image `v1`, listed behind one for another machine; returns its descriptor.
+    pub fn image(&self, layers: &[&Value], config: Value) -> Value {
+        let document = |kind, content: Value| {
+            fs::write(self.0.join("new"), content.to_string()).unwrap();
+            self.add(kind)
+        };
+        let config = json!({ "os": "linux", "architecture": ARCHITECTURE, "config": config });
+        let config = document("application/vnd.oci.image.config.v1+json", config);
+        let manifest = document(
+            MANIFEST,
+            json!({ "schemaVersion": 2, "mediaType": MANIFEST, "config": config, "layers": layers }),
+        );
+        let listed = [(config, "s390x"), (manifest.clone(), ARCHITECTURE)].map(|(mut one, architecture)| {
+            one["platform"] = json!({ "os": "linux", "architecture": architecture });
+            one["annotations"] = json!({ "org.opencontainers.image.ref.name": "v1" });
+            one
+        });
+        fs::write(self.0.join("index.json"), json!({ "schemaVersion": 2, "manifests": listed }).to_string()).unwrap();
+        manifest
+    }
+
+    pub fn blob(&self, descriptor: &Value) -> PathBuf {
+        self.0.join("blobs").join(e2e::text(descriptor, "digest").replace(':', "/"))
+    }
+
+    fn add(&self, kind: &str) -> Value {
+        let (new, digest) = (self.0.join("new"), format!("sha256:{:.64}", shell(&self.0, "sha256sum new")));
+        let descriptor = json!({ "mediaType": kind, "digest": digest, "size": new.metadata().unwrap().len() });
+        fs::rename(new, self.blob(&descriptor)).unwrap();
+        descriptor
+    }
+}
+
+/// Debian's `docker-registry`, which asks for [`CREDENTIALS`].
+pub struct Registry {
+    process: Child,
+    log: PathBuf,
+    pub host: String,
+}
+
+impl Registry {
+    pub fn start(program: &Path, folder: &Path) -> Self {
+        let (config, users, log) = (folder.join("registry.yml"), folder.join("users"), folder.join("registry.log"));
+        let settings = json!({
+            "version": "0.1",
+            "storage": { "filesystem": { "rootdirectory": folder.join("registry") } },
+            "http": { "addr": "127.0.0.1:0" },
+            "auth": { "htpasswd": { "realm": "test", "path": users } },
+        });
+        fs::write(&config, settings.to_string()).and_then(|()| fs::write(users, HTPASSWD)).unwrap();
+        let file = File::create(&log).unwrap();
+        let process =
+            Command::new(program).arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file).spawn();
+        let mut registry = Self { process: process.unwrap(), log, host: String::new() };
+        registry.host = eventually("the registry listens", SOON, || {
+            Some(fs::read_to_string(&registry.log).ok()?.split_once("listening on ")?.1.split_once('"')?.0.to_owned())
+        });
+        registry
+    }
+
+    /// Uploads an image of a layout, and returns its reference.
+    pub fn push(&self, layout: &Layout, manifest: &Value, tag: &str) -> String {
+        let (url, manifest) = (format!("http://{}/v2/lab/debian", self.host), layout.blob(manifest));
+        let script = format!(
+            r#"send() {{ curl -fsS --noproxy '*' -u {CREDENTIALS} "$@"; }}
+            for blob in *; do
+                send -I {url}/blobs/sha256:$blob && continue
+                place=$(send -i -X POST {url}/blobs/uploads/ | tr -d '\r' | sed -n 's/^Location: //p')
+                send -T $blob "$place&digest=sha256:$blob"
+            done
+            send -T {manifest:?} -H 'Content-Type: {MANIFEST}' {url}/manifests/{tag}"#
+        );
+        shell(&layout.0.join("blobs/sha256"), &script);
+        format!("{}/lab/debian:{tag}", self.host)
+    }
+
+    /// How often a blob was downloaded.
+    pub fn downloads(&self, blob: &Value) -> usize {
+        let request = format!("GET /v2/lab/debian/blobs/{} HTTP/1.1\" 200", e2e::text(blob, "digest"));
+        fs::read_to_string(&self.log).unwrap().matches(&request).count()
+    }
+}
+
+impl Drop for Registry {
+    fn drop(&mut self) {
+        let _ = self.process.kill().and_then(|()| self.process.wait());
+    }
+}
+
+#[track_caller]
+fn shell(folder: &Path, script: &str) -> String {
+    let output = Command::new("sh").args(["-euc", script]).current_dir(folder).output().unwrap();
+    assert!(output.status.success(), "{script}: {output:?}");
+    String::from_utf8(output.stdout).unwrap()
+}

@@ -1,0 +1,81 @@
+//! Why a task doesn't get its image.
+
+use std::{io, path::PathBuf};
+
+use fetch::download;
+use proto::image::Digest;
+
+use crate::stage::StageFailure;
+
+/// Each message follows the name of the image.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    #[error("this worker can't run images; start it as root")]
+    Unable,
+    #[error("{why}")]
+    Invalid { why: &'static str },
+    #[error("the registry has no such image; check its name and tag")]
+    NotFound,
+    #[error("the registry denies access; check the name, and give valid credentials with --image-secret")]
+    Denied,
+    #[error("{host} is not on the public internet; an operator can allow it in the worker's `image_registries`")]
+    NotPublic { host: String },
+    #[error("can't pull from its registry: {0}")]
+    Registry(download::Failure),
+    #[error(transparent)]
+    S3(#[from] StageFailure),
+    #[error("can't read `{path}` on the worker: {error}; name an OCI image layout that all users can read")]
+    Layout { path: PathBuf, error: io::Error },
+    /// Without the parser's message, which would quote a file that the job's owner may have no other way to read.
+    #[error("its {what} is malformed (line {line}, column {column})")]
+    Document { what: &'static str, line: usize, column: usize },
+    #[error("it has nothing for {wanted}, only for: {found}")]
+    NoMatch { wanted: String, found: String },
+    #[error("the content of {0} doesn't match that digest or its size; push or copy the image again")]
+    Corrupt(Digest),
+    #[error("a layer is no valid tar archive: {0}")]
+    Archive(io::Error),
+    #[error("the entry `{path:.200}` of a layer is refused: {why}")]
+    Entry { path: String, why: String },
+    #[error("its /{file} has no `{name}`; give numbers with --image-user")]
+    Account { file: &'static str, name: String },
+    #[error("it needs more than the {mib} MiB that the worker has for images; raise the worker's `image_store_size`")]
+    TooLarge { mib: u64 },
+    #[error("the worker has no room for it beside its running tasks; give it a larger disk or `image_store_size`")]
+    Full,
+    #[error("the worker can't fetch or store it: {0}")]
+    Io(#[from] io::Error),
+}
+
+impl Failure {
+    /// Whether another attempt, perhaps on another worker, may fare better.
+    pub fn may_pass(&self) -> bool {
+        match self {
+            Self::Registry(failure) => failure.may_pass(),
+            Self::S3(failure) => failure.retryable,
+            other => matches!(other, Self::Unable | Self::Full | Self::Io(_)),
+        }
+    }
+
+    pub fn entry(path: &[u8], why: impl ToString) -> Self {
+        Self::Entry { path: String::from_utf8_lossy(path).into_owned(), why: why.to_string() }
+    }
+}
+
+impl From<download::Failure> for Failure {
+    fn from(failure: download::Failure) -> Self {
+        match failure {
+            download::Failure::Status(status) if status == 404 => Self::NotFound,
+            download::Failure::Status(status) if status == 403 => Self::Denied,
+            download::Failure::Unauthorized { .. } => Self::Denied,
+            download::Failure::NotPublic(host) => Self::NotPublic { host },
+            other => Self::Registry(other),
+        }
+    }
+}
+
+impl From<rustix::io::Errno> for Failure {
+    fn from(error: rustix::io::Errno) -> Self {
+        Self::Io(error.into())
+    }
+}

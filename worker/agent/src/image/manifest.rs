@@ -1,0 +1,190 @@
+//! From a reference to layers and a configuration. The documents are those of the OCI image specification; Docker's schema 2
+//! has the same fields.
+
+use proto::image::{Digest, Reference};
+use serde::{Deserialize, Deserializer, de};
+use sha2::{Digest as _, Sha256};
+
+use super::{Failure, source::Source};
+
+/// Docker's own bound is 125.
+const MAX_LAYERS: usize = 256;
+const MAX_NESTED_INDEXES: usize = 3;
+/// Variables and arguments of a configuration, and their bytes.
+const MAX_WORDS: usize = 1_024;
+const MAX_WORD_BYTES: usize = 128 << 10;
+
+/// An image for this machine.
+#[derive(Debug)]
+pub struct Resolved {
+    /// Of the manifest or index that the reference names.
+    pub digest: Digest,
+    /// Lowest first, each with its size in bytes.
+    pub layers: Vec<(Digest, u64)>,
+    pub config: Config,
+}
+
+/// How the image wants its process started.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Config {
+    pub entrypoint: Option<Vec<String>>,
+    pub cmd: Option<Vec<String>>,
+    pub env: Option<Vec<String>>,
+    user: Option<String>,
+    working_dir: Option<String>,
+}
+
+/// A manifest or, without `config`, an index.
+#[derive(Deserialize)]
+struct Manifest {
+    manifests: Option<Vec<Descriptor>>,
+    config: Option<Descriptor>,
+    layers: Option<Vec<Descriptor>>,
+}
+
+#[derive(Deserialize)]
+struct Descriptor {
+    #[serde(deserialize_with = "digest")]
+    digest: Digest,
+    size: u64,
+    platform: Option<Platform>,
+    annotations: Option<Annotations>,
+}
+
+#[derive(Deserialize)]
+struct Annotations {
+    #[serde(rename = "org.opencontainers.image.ref.name")]
+    name: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct Platform {
+    os: String,
+    architecture: String,
+}
+
+#[derive(Deserialize)]
+struct Configuration {
+    os: String,
+    architecture: String,
+    config: Option<Config>,
+}
+
+/// Reads the documents of an image, and verifies each against the digest that led to it.
+pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resolved, Failure> {
+    let tag = reference.tag.as_deref();
+    let mut content = match (reference.digest, source) {
+        (Some(digest), _) => verified(source, "manifests", digest).await?,
+        (None, Source::Registry(_)) => {
+            source.open(&format!("manifests/{}", tag.unwrap_or("latest"))).await?.document().await?
+        }
+        (None, _) => {
+            let index: Manifest = parse("index.json", &source.open("index.json").await?.document().await?)?;
+            let digest = for_this_machine(&tagged(index.manifests.unwrap_or_default(), tag)?)?;
+            verified(source, "manifests", digest).await?
+        }
+    };
+    let digest = Digest(Sha256::digest(&content).into());
+    for _ in 0..=MAX_NESTED_INDEXES {
+        match parse("manifest", &content)? {
+            Manifest { config: Some(config), layers, .. } => {
+                let layers: Vec<_> = layers.into_iter().flatten().map(|layer| (layer.digest, layer.size)).collect();
+                if layers.len() > MAX_LAYERS {
+                    return Err(Failure::Invalid { why: "it has more than 256 layers" });
+                }
+                let config = Config::read(&verified(source, "blobs", config.digest).await?)?;
+                return Ok(Resolved { digest, layers, config });
+            }
+            Manifest { manifests: Some(listed), .. } => {
+                content = verified(source, "manifests", for_this_machine(&listed)?).await?;
+            }
+            Manifest { .. } => break,
+        }
+    }
+    Err(Failure::Invalid { why: "it leads to no manifest of OCI or of Docker's schema 2; push it with a newer tool" })
+}
+
+async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec<u8>, Failure> {
+    let content = source.content(kind, digest).await?.document().await?;
+    if Digest(Sha256::digest(&content).into()) == digest { Ok(content) } else { Err(Failure::Corrupt(digest)) }
+}
+
+/// The entries of a layout's index with this tag. A layout with a single tag, or none, needs none in the reference.
+fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descriptor>, Failure> {
+    if tag.is_none() && listed.iter().all(|one| one.tag() == listed[0].tag()) {
+        return Ok(listed);
+    }
+    let (tag, found) =
+        (tag.unwrap_or("latest"), listed.iter().filter_map(Descriptor::tag).collect::<Vec<_>>().join(", "));
+    listed.retain(|one| one.tag() == Some(tag));
+    if listed.is_empty() { Err(Failure::NoMatch { wanted: format!("the tag `{tag}`"), found }) } else { Ok(listed) }
+}
+
+fn for_this_machine(listed: &[Descriptor]) -> Result<Digest, Failure> {
+    let wanted = this_machine();
+    let platform = |one: &Descriptor| one.platform.as_ref().map(Platform::name);
+    match listed.iter().find(|one| platform(one).is_none_or(|name| name == wanted)) {
+        Some(one) => Ok(one.digest),
+        None => {
+            Err(Failure::NoMatch { wanted, found: listed.iter().filter_map(platform).collect::<Vec<_>>().join(", ") })
+        }
+    }
+}
+
+/// The sandbox exists for these two architectures.
+fn this_machine() -> String {
+    if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" }.to_owned()
+}
+
+impl Descriptor {
+    /// Some tools write the whole reference into the annotation.
+    fn tag(&self) -> Option<&str> {
+        self.annotations.as_ref()?.name.as_ref()?.rsplit(':').next()
+    }
+}
+
+impl Platform {
+    fn name(&self) -> String {
+        format!("{}/{}", self.os, self.architecture)
+    }
+}
+
+impl Config {
+    fn read(content: &[u8]) -> Result<Self, Failure> {
+        let Configuration { os, architecture, config } = parse("configuration", content)?;
+        let (wanted, found) = (this_machine(), Platform { os, architecture }.name());
+        if found != wanted {
+            return Err(Failure::NoMatch { wanted, found });
+        }
+        let config = config.unwrap_or_default();
+        let lists = [&config.entrypoint, &config.cmd, &config.env].into_iter().flatten().flatten();
+        let words = lists.chain(&config.user).chain(&config.working_dir);
+        if words.clone().count() > MAX_WORDS || words.map(String::len).sum::<usize>() > MAX_WORD_BYTES {
+            return Err(Failure::Invalid { why: "its command and environment have more than 1024 entries or 128 KiB" });
+        }
+        Ok(config)
+    }
+
+    /// Empty when the image names none.
+    pub fn user(&self) -> &str {
+        self.user.as_deref().unwrap_or_default()
+    }
+
+    /// Relative to the root. Empty when the image names none; builders write `/` for that.
+    pub fn directory(&self) -> &str {
+        self.working_dir.as_deref().unwrap_or_default().trim_start_matches('/')
+    }
+}
+
+pub fn parse<T: de::DeserializeOwned>(what: &'static str, content: &[u8]) -> Result<T, Failure> {
+    serde_json::from_slice(content).map_err(|error| Failure::Document {
+        what,
+        line: error.line(),
+        column: error.column(),
+    })
+}
+
+fn digest<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
+    Digest::parse(&String::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("no SHA-256"))
+}

@@ -1,0 +1,109 @@
+//! Command, environment, user and directory of a task: as its image says, unless its job says otherwise.
+
+use std::{fs::File, io::Read, path::Path};
+
+use bytes::Bytes;
+use proto::v1::JobSpec;
+use rustix::fs::{OFlags, ResolveFlags};
+use worker_keeper::protocol::Alias;
+
+use super::{Failure, manifest::Resolved, root};
+use crate::{files, launch::Launch};
+
+/// Docker's, for an image that has none.
+const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// Variables of the worker that describe the machine's own files.
+const OF_MACHINE: [&str; 2] = ["LANG", "MILLGRID_DEV"];
+const USERS: &str = "etc/passwd";
+const GROUPS: &str = "etc/group";
+/// No more of these two is read.
+const TABLE_BYTES: u64 = 1 << 20;
+
+/// A user of an image.
+pub struct Account {
+    pub alias: Alias,
+    name: String,
+}
+
+/// Looks `USER[:GROUP]` up in a root; `None` for an empty text. A number without an entry has group 0, as with Docker.
+pub fn account(tree: &Path, wanted: &str) -> Result<Option<Account>, Failure> {
+    if wanted.is_empty() {
+        return Ok(None);
+    }
+    let (user, group) = wanted.split_once(':').unwrap_or((wanted, ""));
+    let id = |file, name: &str, row: &[String]| {
+        let found = number(row.get(2).map_or(name, String::as_str));
+        found.or((name == "root").then_some(0)).ok_or_else(|| Failure::Account { file, name: name.to_owned() })
+    };
+    let listed = row(tree, USERS, user).unwrap_or_default();
+    let group = match group {
+        "" => listed.get(3).and_then(|text| number(text)).unwrap_or(0),
+        name => id(GROUPS, name, &row(tree, GROUPS, name).unwrap_or_default())?,
+    };
+    let name = listed.first().map_or(user, String::as_str).chars().take(256).collect();
+    Ok(Some(Account { alias: Alias { user: id(USERS, user, &listed)?, group }, name }))
+}
+
+/// The first fields of the line with this name or number.
+fn row(tree: &Path, file: &str, wanted: &str) -> Option<Vec<String>> {
+    let file =
+        root::open(&files::directory(tree).ok()?, file.as_bytes(), OFlags::RDONLY, ResolveFlags::NO_MAGICLINKS).ok()?;
+    let mut table = Vec::new();
+    File::from(file).take(TABLE_BYTES).read_to_end(&mut table).ok()?;
+    let (table, column) = (String::from_utf8_lossy(&table), if number(wanted).is_some() { 2 } else { 0 });
+    let line = table.lines().find(|line| line.split(':').nth(column) == Some(wanted))?;
+    Some(line.split(':').take(4).map(str::to_owned).collect())
+}
+
+/// The highest number means "unchanged" to the kernel.
+fn number(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+/// Changes a launch that was made for the machine. `work` is the attempt's directory; `has_home`: it has a home beside that.
+pub fn adapt(
+    launch: &mut Launch,
+    spec: &JobSpec,
+    image: &Resolved,
+    account: Option<&Account>,
+    work: &Path,
+    has_home: bool,
+) -> Result<(), Failure> {
+    let config = &image.config;
+    let mut words = match spec.image.as_ref().and_then(|wanted| wanted.entrypoint.clone()) {
+        Some(program) => vec![program],
+        None => {
+            let command = config.cmd.iter().filter(|_| launch.argv.is_empty());
+            config.entrypoint.iter().chain(command).flatten().cloned().collect()
+        }
+    };
+    // An empty word is how both jobs and Dockerfiles say that there is no entrypoint.
+    if words.first().is_some_and(String::is_empty) {
+        words.remove(0);
+    }
+    launch.argv.splice(..0, words.into_iter().map(Bytes::from));
+    if launch.argv.is_empty() {
+        return Err(Failure::Invalid { why: "neither it nor the job has a command; give one behind `--`" });
+    }
+
+    let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);
+    for name in OF_MACHINE.into_iter().filter(|name| !is_own(name)) {
+        launch.env.retain(|entry| entry.split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
+    }
+    let mut variables = vec![PATH.to_owned()];
+    variables.extend((!has_home).then(|| "HOME=/tmp".to_owned()));
+    variables
+        .extend(account.iter().flat_map(|Account { name, .. }| [format!("USER={name}"), format!("LOGNAME={name}")]));
+    variables.extend(config.env.iter().flatten().filter(|entry| !entry.starts_with("MILLGRID_")).cloned());
+    variables.extend([format!("MILLGRID_WORK={}", work.display()), format!("MILLGRID_IMAGE_DIGEST={}", image.digest)]);
+    variables.retain(|entry| entry.split_once('=').is_some_and(|(name, _)| !is_own(name)));
+    launch.add(variables.into_iter().map(Bytes::from).collect());
+
+    // Staged files lie in the attempt's directory, and commands name them by relative paths.
+    let stages =
+        !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
+    if spec.chdir.is_empty() && !stages && !config.directory().is_empty() {
+        launch.directory = format!("/{}", config.directory());
+    }
+    Ok(())
+}

@@ -1,0 +1,165 @@
+//! One task's pull: what the store lacks is fetched, by one task at a time.
+//!
+//! *Invariant*: to know the digest of a private layer is not enough to get it. Anybody can write a manifest that names any
+//! digest, so a stored layer is used only if it once came without credentials, for this owner, or from the repository whose
+//! manifest this job was allowed to read. Otherwise the job's own source has to deliver the bytes.
+
+use std::{
+    fmt::Debug,
+    io::{Seek, Write},
+    sync::{Arc, atomic::AtomicU64},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use proto::image::{Digest, Location, Reference};
+use sha2::{Digest as _, Sha256};
+
+use super::{
+    Entry, Failure, Images, blocking, layer, lock,
+    manifest::{self, Resolved},
+    root,
+    source::Source,
+    store::Draft,
+};
+use crate::{files, staging};
+
+/// Layers of one image that are downloaded at a time.
+const DOWNLOADS: usize = 3;
+/// Resolved references that are kept in memory.
+const REMEMBERED: usize = 256;
+/// In a layer's folder while it is unpacked.
+const ARCHIVE: &str = "archive";
+/// The empty file that marks a layer which came without credentials.
+const PUBLIC: &str = "public";
+
+pub struct Pull<'a> {
+    images: &'a Images,
+    source: Source<'a>,
+    reference: &'a Reference,
+    owner: &'a str,
+    credentials: Option<&'a str>,
+    /// Bytes that the image takes in the store. Work on other threads stops when this is dropped.
+    bytes: Arc<AtomicU64>,
+}
+
+impl<'a> Pull<'a> {
+    pub fn new(
+        images: &'a Images,
+        source: Source<'a>,
+        reference: &'a Reference,
+        owner: &'a str,
+        credentials: Option<&'a str>,
+    ) -> Self {
+        Self { images, source, reference, owner, credentials, bytes: Arc::default() }
+    }
+
+    /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
+    /// to the same owner with the same credentials holds.
+    pub async fn resolve(&self, job: u64) -> Result<Arc<Resolved>, Failure> {
+        let of_owner = hashed(&(self.reference, self.owner, self.credentials));
+        let of_job = format!("{of_owner}-{job}");
+        let known = |name: &str| lock(&self.images.resolved).get(name).cloned();
+        let _flight = self.images.single_flight(of_job.clone()).await;
+        if let Some(image) = known(&of_job) {
+            return Ok(image);
+        }
+        let image = match manifest::resolve(&self.source, self.reference).await {
+            Ok(image) => Arc::new(image),
+            Err(failure) if failure.may_pass() => known(&of_owner).ok_or(failure)?,
+            Err(failure) => {
+                lock(&self.images.resolved).remove(&of_owner);
+                return Err(failure);
+            }
+        };
+        let mut resolved = lock(&self.images.resolved);
+        if resolved.len() >= REMEMBERED {
+            resolved.clear();
+        }
+        resolved.extend([(of_owner, Arc::clone(&image)), (of_job, Arc::clone(&image))]);
+        Ok(image)
+    }
+
+    /// The root file system of an image.
+    pub async fn root(&self, image: &Resolved) -> Result<Arc<Entry>, Failure> {
+        let store = &self.images.store;
+        // Room for one layer must not be made by evicting another of the same image.
+        let _stored: Vec<_> = image.layers.iter().map(|(digest, _)| store.find(&layer_name(*digest))).collect();
+        let layers = stream::iter(image.layers.clone()).map(|(digest, size)| self.layer(digest, size));
+        let layers: Vec<Arc<Entry>> = layers.buffered(DOWNLOADS).try_collect().await?;
+        let (directory, mount_points) = (image.config.directory().to_owned(), self.images.mount_points.clone());
+        let name = format!("root-{}", hashed(&(&image.layers, &directory, &mount_points)));
+        let _flight = self.images.single_flight(name.clone()).await;
+        if let Some(root) = store.find(&name) {
+            return Ok(root);
+        }
+        let mut draft = store.begin(name, &self.bytes)?;
+        blocking(move || {
+            root::assemble(&mut draft, &layers, &directory, &mount_points)?;
+            draft.finish(layers)
+        })
+        .await
+    }
+
+    async fn layer(&self, digest: Digest, size: u64) -> Result<Arc<Entry>, Failure> {
+        let (store, name, location) = (&self.images.store, layer_name(digest), &self.reference.location);
+        // A slow registry holds up only the tasks that pull from it.
+        let host = if let Location::Registry { host, .. } = location { host.as_str() } else { "" };
+        let _flight = self.images.single_flight(format!("{name}-{host}")).await;
+        let marks = [PUBLIC.to_owned(), format!("owner-{}", hashed(&self.owner)), format!("from-{}", hashed(location))];
+        if let Some(layer) = store.find(&name)
+            && marks.iter().any(|mark| layer.folder.join(mark).exists())
+        {
+            layer.count_towards(&self.bytes);
+            return Ok(layer);
+        }
+        let (mut draft, archive) = self.download(store.begin(name, &self.bytes)?, digest, size).await?;
+        let permit = Arc::clone(&self.images.unpacking).acquire_owned().await;
+        let layer = blocking(move || {
+            let _permit = permit;
+            layer::unpack(archive, size, &mut draft)?;
+            std::fs::remove_file(draft.folder.join(ARCHIVE))?;
+            draft.release(size);
+            draft.finish(Vec::new())
+        })
+        .await?;
+        for mark in marks.iter().filter(|mark| (*mark == PUBLIC) == self.credentials.is_none()) {
+            files::create(&layer.folder.join(mark), 0o600)?;
+        }
+        tracing::info!(%digest, bytes = size, "pulled a layer");
+        Ok(layer)
+    }
+
+    /// No byte of a layer is parsed before all of them match its digest.
+    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<(Draft, std::fs::File), Failure> {
+        self.images.store.admit(size)?;
+        let mut body = self.source.content("blobs", digest).await?;
+        let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
+        staging::expect(size);
+        while let Some(bytes) = body.more().await? {
+            left = left.checked_sub(bytes.len() as u64).ok_or(Failure::Corrupt(digest))?;
+            staging::arrived(bytes.len() as u64);
+            (draft, file, hash) = blocking(move || {
+                draft.reserve(bytes.len() as u64)?;
+                hash.update(&bytes);
+                file.write_all(&bytes)?;
+                Ok((draft, file, hash))
+            })
+            .await?;
+        }
+        file.rewind()?;
+        if left == 0 && Digest(hash.finalize().into()) == digest {
+            Ok((draft, file))
+        } else {
+            Err(Failure::Corrupt(digest))
+        }
+    }
+}
+
+fn layer_name(digest: Digest) -> String {
+    format!("layer-{}", digest.hex())
+}
+
+/// A name for a value. Should another release print the value differently, the cost is one more pull.
+fn hashed(value: &impl Debug) -> String {
+    blake3::hash(format!("{value:?}").as_bytes()).to_hex().to_string()
+}

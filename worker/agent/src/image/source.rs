@@ -1,0 +1,106 @@
+//! The bytes of an image, from a registry or from an OCI image layout on S3 or disk.
+
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use aws_sdk_s3::primitives::ByteStream;
+use bytes::{Bytes, BytesMut};
+use fetch::download::Download;
+use proto::image::Digest;
+use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
+use tokio::{io::AsyncReadExt, time::timeout};
+
+use super::{Failure, blocking, registry::Registry};
+use crate::{room::Rights, stage::Stage};
+
+/// The size of a manifest that the distribution specification asks clients to accept.
+const DOCUMENT_BYTES: usize = 4 << 20;
+const READ_BYTES: usize = 1 << 20;
+/// Between two pieces of an object.
+const SILENCE: Duration = Duration::from_secs(60);
+
+pub enum Source<'a> {
+    Registry(Registry<'a>),
+    S3 {
+        folder: &'a str,
+        stage: &'a Stage,
+        grid_prefix: &'a str,
+    },
+    /// Read with the rights of the task's user.
+    Disk {
+        folder: &'a str,
+        user: u32,
+    },
+}
+
+/// A file on its way; nothing of it is verified.
+pub enum Body {
+    Http(Download),
+    S3(ByteStream),
+    File(tokio::fs::File),
+}
+
+impl Source<'_> {
+    /// Content by its digest. A registry keeps `manifests` and `blobs` apart, and a layout doesn't.
+    pub async fn content(&self, kind: &str, digest: Digest) -> Result<Body, Failure> {
+        match self {
+            Self::Registry(_) => self.open(&format!("{kind}/{digest}")).await,
+            Self::S3 { .. } | Self::Disk { .. } => self.open(&format!("blobs/sha256/{}", digest.hex())).await,
+        }
+    }
+
+    /// A path below the repository or the layout.
+    pub async fn open(&self, path: &str) -> Result<Body, Failure> {
+        match self {
+            Self::Registry(registry) => registry.get(path).await,
+            Self::S3 { folder, stage, grid_prefix } => {
+                Ok(Body::S3(stage.read_object(&format!("{folder}/{path}"), grid_prefix).await?))
+            }
+            Self::Disk { folder, user } => {
+                let (path, user) = (PathBuf::from(folder).join(path), *user);
+                let file = blocking(move || open_as(user, &path).map_err(|error| Failure::Layout { path, error }));
+                Ok(Body::File(file.await?.into()))
+            }
+        }
+    }
+}
+
+fn open_as(user: u32, path: &Path) -> io::Result<File> {
+    let _rights = Rights::of(user)?;
+    let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
+    // The links in /proc would lead into the sandboxes of other tasks.
+    let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?);
+    if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
+}
+
+impl Body {
+    /// The next bytes; `None` at the end.
+    pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
+        match self {
+            Self::Http(download) => Ok(download.more().await?),
+            Self::S3(stream) => {
+                Ok(timeout(SILENCE, stream.try_next()).await.map_err(io::Error::from)?.map_err(io::Error::other)?)
+            }
+            Self::File(file) => {
+                let mut bytes = BytesMut::with_capacity(READ_BYTES);
+                Ok((file.read_buf(&mut bytes).await? > 0).then(|| bytes.freeze()))
+            }
+        }
+    }
+
+    /// All of a small file.
+    pub async fn document(mut self) -> Result<Vec<u8>, Failure> {
+        let mut content = Vec::new();
+        while let Some(bytes) = self.more().await? {
+            if content.len() + bytes.len() > DOCUMENT_BYTES {
+                return Err(Failure::Invalid { why: "its index, manifest or configuration has more than 4 MiB" });
+            }
+            content.extend_from_slice(&bytes);
+        }
+        Ok(content)
+    }
+}

@@ -1,0 +1,29 @@
+//! What the tests of images need: Debian's registry, and a root made by debootstrap. Nothing is installed on the machine.
+
+use std::{fs, os::unix::fs::MetadataExt};
+
+use super::{infrastructure::made, steps::Surroundings};
+use crate::python::on_path;
+
+/// The machine's own lists of packages may be empty.
+const TOOLS: &str = r#"mkdir -p lists/partial
+lists="-o Dir::State::Lists=$PWD/lists"
+apt-get -qq $lists update
+apt-get -qq $lists download debootstrap docker-registry
+for package in *.deb; do dpkg-deb --extract "$package" .; done
+rm -r lists *.deb"#;
+
+/// The namespaces take what debootstrap mounts with them, however it ends.
+const ROOT: &str = r#"tools="$PWD/../image-tools"
+export DEBOOTSTRAP_DIR="$tools/usr/share/debootstrap"
+unshare --mount --pid --kill-child "$tools/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;
+
+/// Puts both below the target folder. Without root or apt it does nothing, and the test says that it is skipped.
+pub fn prepare(surroundings: &Surroundings) -> anyhow::Result<()> {
+    if fs::metadata("/proc/self")?.uid() == 0 && on_path("apt-get").is_some() {
+        let cache = surroundings.workspace.target.join("xtask");
+        made(surroundings, &cache.join("image-tools"), TOOLS)?;
+        made(surroundings, &cache.join("debian-root"), ROOT)?;
+    }
+    Ok(())
+}
