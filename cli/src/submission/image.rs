@@ -4,7 +4,7 @@ use std::path::{Path, absolute};
 
 use proto::{image::Reference, secrets, v1};
 
-use crate::{failure::Failure, grammar::Malformed};
+use crate::{failure::Failure, grammar::Malformed, scope::Scope};
 
 /// The image of a job, and where the job departs from the image's configuration.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -49,6 +49,17 @@ impl Image {
             user: user.unwrap_or_default(),
             entrypoint,
         }))
+    }
+}
+
+/// Tells the submitter of a job with an image when it waits only because no worker can run images.
+pub async fn note_unable_workers(job_id: u64, grid: &client::Grid, scope: &Scope) {
+    // The job was accepted, whether or not this can be found out.
+    if let Ok(answer) = grid.jobs().explain(v1::ExplainJobRequest { job_id, index: None }).await
+        && let [reason] = &answer.reasons[..]
+        && reason.reason() == v1::WaitReason::Constraint
+    {
+        scope.note(&format!("job {job_id} waits ({}): {}", reason.detail, reason.advice));
     }
 }
 

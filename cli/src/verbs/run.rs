@@ -10,6 +10,7 @@ use crate::{
     scope::{self, Scope},
     submission::{
         build::{self, Built, Words},
+        image,
         options::Options,
         send,
     },
@@ -67,7 +68,11 @@ pub async fn mirror(
     let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
     built.spec.takes_input = takes_input;
     let grid = scope.grid()?;
+    let has_image = built.spec.image.is_some();
     let job = send::send(built, request_id, &grid).await?;
+    if has_image {
+        image::note_unable_workers(job.id, &grid, scope).await;
+    }
     let _input = takes_input.then(|| Sending(tokio::spawn(input::send(grid.clone(), job.id, scope.globals.quiet))));
     if scope.globals.verbose > 0 {
         scope.note(&format!("job {}", job.id));

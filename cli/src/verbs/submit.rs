@@ -18,7 +18,7 @@ use crate::{
     scope::{self, Scope},
     submission::{
         build::{self, Words},
-        job_file,
+        image, job_file,
         options::Options,
         send, stdin,
     },
@@ -87,7 +87,11 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     if args.plan {
         return plan::show(vec![built], &[], &[0], &grid, scope).await;
     }
+    let has_image = built.spec.image.is_some();
     let job = send::send(built, args.request_id, &grid).await?;
+    if has_image {
+        image::note_unable_workers(job.id, &grid, scope).await;
+    }
     if job.duplicate {
         scope.note(&format!("this request was accepted before, as job {}", job.id));
     }

@@ -113,6 +113,14 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
 }
 
 #[test]
+fn a_job_waits_for_a_worker_that_runs_images_and_says_so() {
+    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let _machine = Machine::start(&grid, "plain", "labels.images = 'off'");
+    grid.millgrid(["run", "--cpus", "0.5", "--", "true"]).ok();
+    grid.millgrid(["submit", "--cpus", "0.5", "--image", "oci:/none"]).ok().complains(&["not images=on", "root"]);
+}
+
+#[test]
 fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     let cache = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("xtask");
     let (debian, program) = (cache.join("debian-root"), cache.join("image-tools/usr/bin/docker-registry"));

@@ -79,7 +79,10 @@ pub struct Pulled {
 impl Images {
     /// Opens the store, and adds to the worker's labels whether it can run images. `plain` is the sandbox of other tasks.
     pub fn open(config: &mut Config, plain: Option<&protocol::Sandbox>) -> io::Result<Self> {
-        let sandbox = sandbox::for_images(config, plain);
+        let sandbox = match config.labels.get(LABEL).map(String::as_str) {
+            Some("off") => Err(io::Error::other("the configuration has the label `images = \"off\"`")),
+            _ => sandbox::for_images(config, plain),
+        };
         let sandbox = sandbox.inspect_err(|error| tracing::info!("jobs with an image can't run here: {error}")).ok();
         config.labels.insert(LABEL.to_owned(), if sandbox.is_some() { "on" } else { "off" }.to_owned());
         Ok(Self {
