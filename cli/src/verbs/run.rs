@@ -10,6 +10,7 @@ use crate::{
     scope::{self, Scope},
     submission::{
         build::{self, Built, Words},
+        image,
         options::Options,
         send,
     },
@@ -50,7 +51,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     // What is staged lies in the attempt's own directory, so that a task with it starts there.
     let staged =
         !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if scope.config.dev && spec.chdir.is_empty() && !staged {
+    if scope.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
         spec.chdir = current_directory()?;
     }
     mirror(built, args.request_id, !reads_stdin, scope).await
@@ -67,7 +68,11 @@ pub async fn mirror(
     let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
     built.spec.takes_input = takes_input;
     let grid = scope.grid()?;
+    let has_image = built.spec.image.is_some();
     let job = send::send(built, request_id, &grid).await?;
+    if has_image {
+        image::note_unable_workers(job.id, &grid, scope).await;
+    }
     let _input = takes_input.then(|| Sending(tokio::spawn(input::send(grid.clone(), job.id, scope.globals.quiet))));
     if scope.globals.verbose > 0 {
         scope.note(&format!("job {}", job.id));

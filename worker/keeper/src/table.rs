@@ -154,6 +154,7 @@ impl Table {
             follows: true,
             chains: true,
             rooms: true,
+            images: true,
             sandboxes: true,
         }));
         self.feed_on();
