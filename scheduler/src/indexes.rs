@@ -43,6 +43,8 @@ pub(crate) struct Indexes {
     pub asks: OrdSet<Arc<Ask>>,
     /// Terms of jobs that left: others may have them too.
     left_terms: OrdSet<Arc<Terms>>,
+    /// How often a job has changed its terms since unused ones were last dropped.
+    replaced_terms: usize,
     /// Tasks whose outputs are being published.
     pub unpublished: u64,
     /// Bytes of all specs.
@@ -128,6 +130,17 @@ impl Indexes {
         let terms = Arc::new(terms);
         self.terms.insert(terms.clone());
         terms
+    }
+
+    /// Notes that a job has changed its terms. Unused ones are dropped when they may be half of all, so that the cost of a
+    /// change stays constant on average.
+    pub fn note_replaced_terms(&mut self) {
+        self.replaced_terms += 1;
+        if self.replaced_terms * 2 > self.terms.len() {
+            self.replaced_terms = 0;
+            drop_unshared(&mut self.terms);
+            drop_unshared(&mut self.asks);
+        }
     }
 
     /// The one copy of what is asked for.
@@ -265,6 +278,30 @@ impl Indexes {
                 Phase::Pending if record.memory_mib > 0 => self.set_grown(id, job, *ordinal, record.memory_mib, true),
                 Phase::Publishing(_) | Phase::Pending | Phase::Leased(_) => {}
             }
+        }
+    }
+}
+
+fn drop_unshared<T: Ord>(table: &mut OrdSet<Arc<T>>) {
+    let unused: Vec<_> = table.iter().filter(|value| Arc::strong_count(value) == 1).cloned().collect();
+    for value in unused {
+        table.remove(&value);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::internal::JobSubmission;
+
+    use super::*;
+
+    #[test]
+    fn terms_that_a_job_has_replaced_do_not_pile_up() {
+        let mut indexes = Indexes::default();
+        for priority in 0..1_000 {
+            let _present = indexes.intern(Terms { priority, ..TERMS });
+            indexes.note_replaced_terms();
+            assert!((1..=3).contains(&indexes.terms.len()));
         }
     }
 }

@@ -93,6 +93,7 @@ impl Step<'_> {
             }
         }
         job.terms = indexes.intern(terms);
+        indexes.note_replaced_terms();
         for (ordinal, memory_mib) in grown {
             indexes.set_grown(id, job, ordinal, memory_mib, true);
         }

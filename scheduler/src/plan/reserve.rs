@@ -52,10 +52,9 @@ impl<'s> Planner<'s> {
     pub(super) fn use_reservation(&mut self, head: &Head<'s>) -> bool {
         let id = head.turn.1;
         let mine = |kept: &Kept| kept.job == id || self.state.stands_before(id, kept.job);
-        let Some(at) = self.workers.iter().position(|worker| worker.kept.as_ref().is_some_and(mine)) else {
-            return false;
-        };
         let ask = &head.bucket.ask;
+        let suits = |worker: &Worker| worker.kept.as_ref().is_some_and(mine) && ask.unmet(worker.about).is_none();
+        let Some(at) = self.workers.iter().position(suits) else { return false };
         let fits = |shape: &Shape| shape.fits(&self.workers[at].free) && self.room(head.bucket, shape) > 0;
         let Some(alternative) = ask.shapes.iter().position(fits) else { return false };
         let now_ms = self.state.time_ms;
