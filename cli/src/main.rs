@@ -140,7 +140,7 @@ enum Verb {
     /// Copy files to and from S3
     Cp(cp::Args),
     /// Look at all that lies between this machine and a working grid
-    Doctor,
+    Doctor(doctor::Args),
     /// Print what a report of a problem needs, as JSON, without secrets or the contents of jobs
     #[command(before_help = "Examples:\n  millgrid support-bundle > bundle.json")]
     SupportBundle,
@@ -248,7 +248,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Secret(args) => secret::run(args, &scope).await,
         Verb::Slurm(args) => slurm::install::run(&args, &scope),
         Verb::Cp(args) => cp::run(args, &scope).await,
-        Verb::Doctor => doctor::run(&scope).await,
+        Verb::Doctor(args) => doctor::run(args, &scope).await,
         Verb::Config(args) => verbs::config::run(&args, &scope),
         Verb::SupportBundle => support::run(&scope).await,
         Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {

@@ -71,6 +71,28 @@ impl Store {
         Self { client: storage::connect(access.unwrap_or_default()).await }
     }
 
+    /// Whether S3 answers and knows the credentials. They need no right for that.
+    pub async fn greet(&self) -> Result<(), Failure> {
+        match self.client.list_buckets().max_buckets(1).send().await {
+            Err(error) if !matches!(error.code(), Some("AccessDenied" | "NotImplemented")) => {
+                Err(Failure::local(error.code().map_or_else(|| with_causes(&error), str::to_owned)))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Writes a small object.
+    pub async fn write(&self, to: &Location, bytes: Vec<u8>) -> Result<(), Failure> {
+        let put = self.client.put_object().bucket(&to.bucket).key(&to.key).body(bytes.into());
+        put.send().await.map(drop).map_err(|error| failure(&error, "write", to))
+    }
+
+    /// Deletes an object.
+    pub async fn delete(&self, at: &Location) -> Result<(), Failure> {
+        let delete = self.client.delete_object().bucket(&at.bucket).key(&at.key);
+        delete.send().await.map(drop).map_err(|error| failure(&error, "delete", at))
+    }
+
     /// Copies a file up.
     pub async fn put(&self, file: &Path, to: &Location) -> Result<(), Failure> {
         let size = std::fs::metadata(file).map_err(|error| Failure::file("read", file, &error))?.len();

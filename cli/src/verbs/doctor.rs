@@ -1,5 +1,9 @@
 //! `millgrid doctor`
 
+mod aws;
+mod disks;
+mod route;
+
 use std::time::{Duration, SystemTime};
 
 use proto::v1::{
@@ -14,6 +18,7 @@ use tonic::{Code, transport::Uri};
 use crate::{
     failure::Failure,
     grammar::{duration, words::Word},
+    s3::Location,
     scope::Scope,
     view::{
         finding::{Finding, Judgement},
@@ -30,15 +35,30 @@ const SLOW: Duration = Duration::from_millis(200);
 /// Where something changed, a backup is made every five minutes by default.
 const BACKUP: Duration = Duration::from_secs(3_600);
 
+/// What is looked at beyond the usual.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:\n  millgrid doctor")]
+pub struct Args {
+    /// Also write, read and delete a small object below this prefix
+    #[arg(long, value_name = "s3://BUCKET/PREFIX/")]
+    s3: Option<String>,
+}
+
 /// Looks at everything between this machine and a working grid, and says what to do. Ends with 1 if something is wrong.
-pub async fn run(scope: &Scope) -> Result<u8, Failure> {
-    let findings = findings(scope).await?;
+pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+    let prefix = args.s3.map(|text| {
+        let wrong = || Failure::usage("s3", format!("`{text}` isn't on S3")).hint("write `s3://bucket/prefix/`");
+        Location::parse(&text)?.ok_or_else(wrong)
+    });
+    let prefix = prefix.transpose()?;
+    let (findings, idle, aws) = tokio::join!(findings(scope), route::idle(scope), aws::findings(scope, prefix));
+    let findings: Vec<Finding> = findings?.into_iter().chain(idle).chain(disks::local()).chain(aws).collect();
     let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
     scope.output.rows(&findings)?;
     Ok(u8::from(is_wrong))
 }
 
-/// All that was looked at.
+/// What is found about the grid and the way to it. AWS isn't asked.
 pub async fn findings(scope: &Scope) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     match scope.config.settings() {
@@ -47,8 +67,12 @@ pub async fn findings(scope: &Scope) -> Result<Vec<Finding>, Failure> {
             let mut answers = 0;
             for endpoint in &settings.endpoints {
                 let finding = coordinator(&settings, endpoint).await;
-                answers += usize::from(finding.judgement != Judgement::Wrong);
+                let has_answered = finding.judgement != Judgement::Wrong;
                 findings.push(finding);
+                if has_answered {
+                    answers += 1;
+                    findings.extend(route::balancer(&settings, endpoint).await);
+                }
             }
             if answers > 0 {
                 findings.extend(grid(scope).await?);
@@ -77,13 +101,11 @@ fn certificate(settings: &client::Settings) -> Finding {
 
 /// Whether one coordinator, or the load balancer before them, can be reached and answers this caller.
 async fn coordinator(settings: &client::Settings, endpoint: &str) -> Finding {
-    let host =
-        endpoint.parse::<Uri>().ok().and_then(|url| Some((url.host()?.to_owned(), url.port_u16().unwrap_or(443))));
-    let Some((host, port)) = host else {
+    let Some(host) = host_of(endpoint) else {
         return Finding::wrong(endpoint, "it is no URL", "write https://HOST:7070");
     };
     let began = Instant::now();
-    let addresses = match timeout(PATIENCE, lookup_host((host.trim_matches(['[', ']']), port))).await {
+    let addresses = match timeout(PATIENCE, lookup_host(host)).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
         Ok(Err(error)) => {
             return Finding::wrong(endpoint, format!("no address: {error}"), "look at this machine's DNS");
@@ -101,21 +123,27 @@ async fn coordinator(settings: &client::Settings, endpoint: &str) -> Finding {
         return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
     }
     let connected = began.elapsed();
+    let asked = SystemTime::now();
+    match ask(settings, endpoint).await {
+        Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
+        Err(error) => Finding::wrong(endpoint, error.to_string(), error.hint()),
+    }
+}
+
+fn host_of(endpoint: &str) -> Option<(String, u16)> {
+    let url: Uri = endpoint.parse().ok()?;
+    Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
+}
+
+/// Who answers a new connection to this endpoint.
+async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
     let alone = client::Settings {
         endpoints: vec![endpoint.to_owned()],
         timeout: PATIENCE,
         known_clusters: None,
         ..settings.clone()
     };
-    let asked = SystemTime::now();
-    let answer = match client::Grid::connect(alone) {
-        Ok(grid) => grid.cluster().member(GetMemberRequest {}).await,
-        Err(error) => Err(error),
-    };
-    match answer {
-        Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
-        Err(error) => Finding::wrong(endpoint, error.to_string(), error.hint()),
-    }
+    client::Grid::connect(alone)?.cluster().member(GetMemberRequest {}).await
 }
 
 fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> Finding {
@@ -208,7 +236,17 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         let remark = certificate_remark(moment(member.certificate_expire_time))?;
         Some(Finding::doubtful(&member.name, remark, "put another into its place; it is read again by itself"))
     });
-    std::iter::once(first).chain(expiry).collect()
+    std::iter::once(first).chain(expiry).chain(versions(status)).chain(disks::of_coordinators(status)).collect()
+}
+
+fn versions(status: &ClusterStatus) -> Option<Finding> {
+    let known = || status.members.iter().filter(|member| member.reachable);
+    let first = &known().next()?.version;
+    if known().all(|member| member.version == *first) {
+        return Some(Finding::good("versions", format!("the coordinators run {first}")));
+    }
+    let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, member.version)).collect();
+    Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator after the other"))
 }
 
 fn workers(workers: &[proto::v1::Worker]) -> Finding {

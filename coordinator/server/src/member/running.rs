@@ -327,6 +327,7 @@ impl Running {
             certificate_expire_time: Some(Timestamp { seconds: self.parts.tls.expires_s(), nanos: 0 }),
             version: self.parts.membership.record.version.clone(),
             zone: self.parts.membership.record.zone.clone(),
+            disk_free_bytes: Some(self.disk().free_bytes()),
             ..known.unwrap_or_default()
         })
     }
