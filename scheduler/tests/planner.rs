@@ -5,11 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{
     internal::{
-        Command, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, SubmitJobs, WorkerReport,
+        Command, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, SetHold, SetQueue, SubmitJobs, WorkerReport,
         command::Command as C,
     },
     v1::{
-        AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, Report, ReportItem, Resources, report_item::Item,
+        AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, QueueSettings, Report, ReportItem, Resources,
+        report_item::Item,
     },
 };
 use scheduler::{Applied, Cursor, Event, Plan, State, limits, plan, plan_with};
@@ -90,6 +91,19 @@ fn a_full_grid_is_planned_without_a_look_at_the_queued_jobs() {
     // Two shapes and three workers: a dozen steps are plenty, however much is queued.
     let full = grid.plan(&Cursor::default(), 30);
     assert!(full.finished && full.grants.is_empty(), "{full:?}");
+}
+
+#[test]
+fn held_jobs_and_paused_queues_have_no_oldest_waiting_task() {
+    let mut grid = Grid::new(1, 1);
+    grid.submit(1, 2, |_| 1);
+    for hold in [true, false] {
+        grid.apply(C::SetHold(SetHold { job_id: 1, hold, ..SetHold::default() }));
+        assert_eq!(grid.state.oldest_waiting_ms().is_none(), hold);
+    }
+    let settings = Some(QueueSettings { paused: Some(true), ..QueueSettings::default() });
+    grid.apply(C::SetQueue(SetQueue { name: "default".to_owned(), settings, ..SetQueue::default() }));
+    assert_eq!(grid.state.oldest_waiting_ms(), None);
 }
 
 #[test]

@@ -104,6 +104,8 @@ pub struct Figures {
     pub clock_off_ms: u64,
     /// How often this machine's wall clock was set to another time.
     pub clock_jumps: u64,
+    /// At a leader: the longest time for which a pool has been unable to grow or to shrink.
+    pub pool_stuck_ms: u64,
 }
 
 /// What happens at the end of a batch, in this order. Calls that one turn ends are gone for the next.
@@ -191,6 +193,7 @@ impl Core {
             split: u64::from(self.is_split()),
             clock_off_ms: self.desk.wall.off_ms().unsigned_abs(),
             clock_jumps: self.desk.wall.jumps(),
+            pool_stuck_ms: self.pools.stuck_ms(self.desk.now_ms()),
             ..self.figures
         }
     }

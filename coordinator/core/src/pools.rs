@@ -16,6 +16,7 @@ use crate::{core::desk::Desk, proposals::Waiter};
 mod fleet;
 mod metrics;
 mod need;
+mod stuck;
 mod words;
 
 pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask};
@@ -62,6 +63,7 @@ struct Known {
     lacking: u32,
     /// In metrics mode: when the metrics are published next, local time.
     publish_ms: u64,
+    stuck: stuck::Stuck,
 }
 
 /// A pool at one look.
@@ -88,6 +90,7 @@ impl Pools {
         for look in &looks {
             self.carry_out(desk, look, heard);
             self.shrink(desk, look);
+            self.note_progress(desk.now_ms(), look);
         }
         self.keep_time(desk, &looks);
         if hears_all {

@@ -96,6 +96,8 @@ pub struct Config {
     pub event_bus: Option<EventBus>,
     /// The URL to which they are sent as spans; absent: none.
     pub trace_endpoint: Option<String>,
+    /// The grid's name in its metrics at CloudWatch; absent: none are published.
+    pub cloudwatch_grid: Option<String>,
     /// The newest rules that this member follows. Older ones than this release knows keep the way back to the release
     /// before open: the grid stays at them as long as one member does.
     pub newest_rules: u32,
@@ -198,6 +200,7 @@ impl fmt::Debug for Config {
             .field("history_pause", &self.history_pause)
             .field("event_bus", &self.event_bus)
             .field("trace_endpoint", &self.trace_endpoint)
+            .field("cloudwatch_grid", &self.cloudwatch_grid)
             .field("newest_rules", &self.newest_rules)
             .field("log", &self.log)
             .field("log_format", &self.log_format)

@@ -66,6 +66,9 @@ const GAUGES: &[(&str, &str, Value)] = &[
         member.figures().backlog.unpublished_outputs
     }),
     ("events_unsent", "Ends of jobs and tasks that wait to be sent", |member| member.figures().backlog.unsent_ends),
+    ("pool_stuck_seconds", "For how long a pool has been unable to grow or to shrink", |member| {
+        member.figures().pool_stuck_ms / 1_000
+    }),
     ("sessions", "Sessions of workers", |member| member.figures().sessions),
     ("sessions_attached", "Sessions whose worker is connected", |member| member.figures().attached_sessions),
     ("wall_clock_off_seconds", "By how much this machine's clock differs from that of the grid", |member| {
@@ -140,10 +143,7 @@ impl Metrics {
 
     /// The text that is scraped.
     pub fn render(&self, member: &Member) -> String {
-        let issuer =
-            member.issuer().transpose().map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
-        let others = [("coordinator", member.tls().expires_s()), ("root", member.tls().root_expires_s())];
-        for (certificate, expires_s) in others.into_iter().chain(issuer) {
+        for (certificate, expires_s) in expiries(member) {
             self.expiries.get_or_create(&[("certificate", certificate)]).set(expires_s);
         }
         if let Ok(running) = &member.running() {
@@ -163,4 +163,10 @@ impl Metrics {
         encode(&mut text, &registry).expect("a String grows");
         text
     }
+}
+
+/// The certificates of a coordinator, and when each ends, in seconds since the Unix epoch; 0 if it can't be read.
+pub(crate) fn expiries(member: &Member) -> impl Iterator<Item = (&'static str, i64)> {
+    let issuer = member.issuer().transpose().map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
+    [("coordinator", member.tls().expires_s()), ("root", member.tls().root_expires_s())].into_iter().chain(issuer)
 }

@@ -81,7 +81,7 @@ fn a_mistake_elsewhere_is_told_with_its_key() {
          address, peer_address, join, bootstrap, replace_after, stop_pause, zone, ca, \
          cert, key, issuer_cert, issuer_key, certificate_life, oidc_issuer, oidc_alias, oidc_client_id, oidc_audience, \
          oidc_groups_claim, oidc_algorithms, aws_region, aws_sts_endpoint, aws_accounts, aws_role, election, grid_prefix, backup_interval, s3_endpoint, pool, fleet_command, max_connections, snapshot_commands, snapshot_mib, log_entries_kept, history_pause, \
-         event_bus, event_endpoint, trace_endpoint, newest_rules, log, log_format",
+         event_bus, event_endpoint, trace_endpoint, cloudwatch_grid, newest_rules, log, log_format",
     );
     let many = "`snapshot_mib`: invalid type: found string \"many\", expected u64";
     refused(GOOD, Some(("SNAPSHOT_MIB", "many")), &[], many);

@@ -94,6 +94,17 @@ impl State {
         }
     }
 
+    /// The wall clock at the submit of the oldest job that has tasks ready to start. Jobs that are held, wait for other jobs
+    /// or are in a paused queue don't count. Takes time for each waiting job, so it is for a clone of the state.
+    pub fn oldest_waiting_ms(&self) -> Option<i64> {
+        let is_served = |queue: &str| self.queues.get(queue).is_some_and(|queue| !queue.paused);
+        let ready = self.indexes.ready.iter().filter(|(bucket, _)| is_served(&bucket.queue));
+        let grown = self.indexes.grown.iter().filter(|(bucket, _)| is_served(&bucket.queue));
+        let grown = grown.flat_map(|(_, tasks)| tasks.iter().map(|(turn, _)| *turn));
+        let oldest = ready.flat_map(|(_, line)| line.iter()).chain(grown).map(|(_, job)| job).min()?;
+        self.jobs.get(oldest).map(|job| job.created_ms)
+    }
+
     /// What all workers have together.
     pub(crate) fn capacity(&self) -> Shape {
         let mut total = Shape::default();

@@ -110,6 +110,7 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         history_pause: pause("history_pause", &keys.history_pause)?,
         event_bus: event_bus(keys.event_bus, service("event_endpoint", keys.event_endpoint)?)?,
         trace_endpoint: service("trace_endpoint", keys.trace_endpoint)?,
+        cloudwatch_grid: cloudwatch_grid(keys.cloudwatch_grid)?,
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
         log: match tracing_subscriber::EnvFilter::try_new(&keys.log) {
             Ok(_) => keys.log,
@@ -258,6 +259,15 @@ fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<Eve
         return Ok(Some(EventBus { region: region.to_owned(), url, arn }));
     }
     Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
+}
+
+fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
+    match name.filter(|name| !name.is_empty()) {
+        Some(name) if name.len() > 255 || !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err(word("cloudwatch_grid", &name, "write at most 255 ASCII characters, without blanks"))
+        }
+        name => Ok(name),
+    }
 }
 
 /// The URL of a service that [`fetch`] will agree to ask.

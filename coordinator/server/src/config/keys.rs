@@ -191,6 +191,9 @@ pub(super) struct Keys {
     /// The OpenTelemetry collector that gets a trace of each job, e.g. http://127.0.0.1:4318/v1/traces
     #[arg(long, value_name = "URL")]
     pub trace_endpoint: Option<String>,
+    /// Publish metrics for alarms to Amazon CloudWatch, with this name as their dimension `Grid`.
+    #[arg(long, value_name = "NAME")]
+    pub cloudwatch_grid: Option<String>,
     /// Stay at these rules, so that the release before can still take over [default: the newest].
     #[arg(long, value_name = "N")]
     pub newest_rules: Option<u32>,

@@ -75,6 +75,7 @@ fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
     assert_eq!(config.event_bus.unwrap().url, "https://events.eu-west-3.amazonaws.com/");
     refused(GOOD, &["--event-bus", "default"], &["event_bus", "arn:aws:events:REGION"]);
     refused(GOOD, &["--event-endpoint", "http://127.0.0.1:1"], &["set `event_bus`"]);
+    refused(GOOD, &["--cloudwatch-grid", "my lab"], &["cloudwatch_grid", "without blanks"]);
     refused(GOOD, &["--trace-endpoint", "http://example.org/v1/traces"], &["trace_endpoint", "https://"]);
 }
 
