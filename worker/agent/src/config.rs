@@ -124,6 +124,9 @@ pub struct Keys {
     /// The size of its log at which a sandboxed task is killed; 8G by default.
     #[arg(long)]
     task_log_size: Option<String>,
+    /// The log group of Amazon CloudWatch Logs that gets a copy of what tasks write; none by default.
+    #[arg(long)]
+    task_log_group: Option<String>,
     /// Directory with a file for each secret that tasks may have as `file:NAME`; `/etc/millgrid/secrets` by default.
     #[arg(long)]
     secrets_dir: Option<PathBuf>,
@@ -206,6 +209,8 @@ pub struct Config {
     pub s3_endpoint: Option<String>,
     /// Region of the buckets.
     pub s3_region: Option<String>,
+    /// The log group of CloudWatch Logs that gets the tasks' output.
+    pub task_log_group: Option<String>,
     /// Format of the log.
     pub log: LogFormat,
 }
@@ -353,6 +358,8 @@ impl Config {
             labels: with_known(written.labels),
             s3_endpoint: written.s3_endpoint,
             s3_region: written.s3_region,
+            task_log_group: crate::cloudwatch::group(written.task_log_group)
+                .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
             log: written.log.unwrap_or_default(),
         })
     }

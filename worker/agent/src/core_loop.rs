@@ -32,6 +32,7 @@ use worker_keeper::{
 
 use crate::{
     blobs::Blobs,
+    cloudwatch::TaskLogs,
     config::Config,
     connection::Coordinators,
     disks::Disks,
@@ -104,6 +105,7 @@ struct Agent {
     /// Publications that are under way on the threads for staging.
     publishing: BTreeMap<Key, AbortHandle>,
     copying: BTreeMap<Key, copies::Copying>,
+    task_logs: Option<TaskLogs>,
     launcher: Launcher,
     /// None: tasks run as the worker.
     users: Option<Users>,
@@ -171,6 +173,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         blobs: Blobs::new(Arc::clone(&grid)),
         grounds: Grounds::read(&config.state_dir),
         uploads: None,
+        task_logs: TaskLogs::start(&config, &staging),
         disks: Disks::new(&[&config.state_dir, &config.scratch]),
         waits: None,
         reclaim_ms: None,
@@ -228,6 +231,9 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.step(Input::Staging { staging: agent.works.lasting() });
                 agent.begin_copies();
+                if let Some(logs) = &mut agent.task_logs {
+                    logs.forward_running(&mut agent.records);
+                }
             }
         }
         agent.settle();

@@ -4,6 +4,7 @@
 
 mod blobs;
 mod certificate;
+mod cloudwatch;
 mod config;
 mod connection;
 mod core_loop;

@@ -26,6 +26,8 @@ pub struct Record {
     pub logs: Logs,
     /// The bundle they go into; 0: none.
     pub bundle: u32,
+    /// Bytes of its standard output and error that were handed to CloudWatch Logs, or skipped.
+    pub forwarded: [u64; 2],
     /// It has a scratch directory.
     pub scratch: bool,
     /// What it wrote to standard output is told with its end.
@@ -59,6 +61,7 @@ impl Record {
             saver: None,
             logs: Logs::Spooled,
             bundle: 0,
+            forwarded: [0; 2],
             scratch,
             answers: false,
             calls: Calls::None,
