@@ -31,6 +31,8 @@ variable "pools" {
     max_size       = number
     spot           = optional(bool, false)
     metrics_mode   = optional(bool, false)
+    sandbox        = optional(string, "auto")
+    task_logs      = optional(bool, false)
   }))
   default = {
     cpu = { instance_types = ["m7i.xlarge", "m7a.xlarge", "m6i.xlarge", "m6a.xlarge"], max_size = 10, spot = true }

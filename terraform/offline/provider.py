@@ -29,6 +29,8 @@ ERROR = 1
 ACCOUNT, REGION = "123456789012", "eu-central-1"
 UNKNOWN = msgpack.ExtType(0, b"\0")
 Values = dict[str, Any]
+#: Hears the type and the attributes of each resource that is destroyed.
+Deleted = Callable[[str, Values], None]
 
 
 def digits(*seed: object) -> str:
@@ -144,8 +146,8 @@ def as_message(block: Values) -> Any:
 class Provider(services.ProviderServicer):
     """Answers Terraform. Names of methods are the protocol's."""
 
-    def __init__(self, schemas: dict[str, Values]) -> None:
-        self.schemas = schemas
+    def __init__(self, schemas: dict[str, Values], deleted: Deleted) -> None:
+        self.schemas, self.deleted = schemas, deleted
 
     def GetSchema(self, request: Any, context: Any) -> Any:
         answer = messages.Schemas()
@@ -194,6 +196,8 @@ class Provider(services.ProviderServicer):
         if planned is not None:
             known = {name: value for name, value in planned.items() if not isinstance(value, msgpack.ExtType)}
             planned = filled(planned, self.schemas[kind], partial(made_up, kind, known))
+        else:
+            self.deleted(kind, unpacked(request.prior_state))
         return messages.Applied(new_state=packed(planned), legacy_type_system=True)
 
     def ReadDataSource(self, request: Any, context: Any) -> Any:
@@ -206,11 +210,11 @@ class Provider(services.ProviderServicer):
         return messages.Seen(state=packed(answer))
 
 
-def serve(schemas: dict[str, Values], socket: Path) -> tuple[Any, str]:
+def serve(schemas: dict[str, Values], socket: Path, deleted: Deleted = lambda *_: None) -> tuple[Any, str]:
     """Listens at a socket; what `TF_REATTACH_PROVIDERS` has to be for Terraform to find it there."""
     unlimited = [("grpc.max_send_message_length", -1), ("grpc.max_receive_message_length", -1)]
     server = grpc.server(futures.ThreadPoolExecutor(16), options=unlimited)
-    services.add_ProviderServicer_to_server(Provider(schemas), server)
+    services.add_ProviderServicer_to_server(Provider(schemas, deleted), server)
     server.add_insecure_port(f"unix:{socket}")
     server.start()
     address = {"Network": "unix", "String": str(socket)}

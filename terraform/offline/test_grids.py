@@ -130,6 +130,22 @@ def test_coordinators_send_events_where_a_bus_is_named(grids: dict[str, Grid], n
     assert rights == [[BUS]] * count
 
 
+@pytest.mark.parametrize("name, is_asked", [(".", False), ("examples/production", True)])
+def test_traces_and_task_logs_come_with_their_rights(grids: dict[str, Grid], name: str, is_asked: bool) -> None:
+    policies = "".join(one["policy"] for one in grids[name].resources("aws_iam_role_policy"))
+    assert ("xray:PutTraceSegments" in policies, "/tasks/cpu" in policies) == (is_asked, is_asked)
+    for told in grids[name].told():
+        assert ({"coordinator": "trace_endpoint", "worker": "task_log_group"}[told["role"]] in told["config"]) == is_asked
+        if "trace_endpoint" in told["config"]:
+            receiver = json.loads(told["files"]["cloudwatch.json"])["traces"]["traces_collected"]["otlp"]
+            assert told["config"]["trace_endpoint"] == f"http://{receiver['http_endpoint']}/v1/traces"
+
+
+def test_a_pool_requires_the_sandbox_or_turns_it_off(grids: dict[str, Grid]) -> None:
+    modes = [{told["config"].get("sandbox") for told in grid.told()} - {None} for grid in grids.values()]
+    assert modes == [{"auto"}, {"required"}, {"auto", "off"}]
+
+
 def test_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:
     state = json.loads(grid.state.read_text())
     pools = 0

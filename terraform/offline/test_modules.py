@@ -1,7 +1,8 @@
-"""Each module by itself, and all scripts."""
+"""The root, each module and each example by itself, and all scripts."""
 
 from __future__ import annotations
 
+import re
 import subprocess
 from pathlib import Path
 
@@ -9,22 +10,18 @@ import pytest
 
 from conftest import ROOT, Terraform
 
-MODULES = sorted(path.name for path in (ROOT / "modules").iterdir())
+FOLDERS = [".", *sorted(f"{kind}/{path.name}" for kind in ["examples", "modules"] for path in (ROOT / kind).iterdir())]
 
 
 def test_configurations_are_formatted(terraform: Terraform) -> None:
     terraform(ROOT, "fmt", "-check", "-diff", "-recursive")
 
 
-@pytest.mark.parametrize("name", MODULES)
-def test_the_module_holds(terraform: Terraform, name: str) -> None:
-    folder = ROOT / "modules" / name
-    terraform(folder, "init", "-backend=false", "-no-color")
-    if (folder / "tests").exists():
-        # Which validates it, too.
-        assert " 0 failed" in terraform(folder, "test", "-no-color")
-    else:
-        terraform(folder, "validate", "-no-color")
+@pytest.mark.parametrize("name", FOLDERS)
+def test_the_configuration_holds(terraform: Terraform, name: str) -> None:
+    terraform(ROOT / name, "init", "-backend=false", "-no-color")
+    terraform(ROOT / name, "validate", "-no-color")
+    assert re.search(r"[1-9]\d* passed, 0 failed", terraform(ROOT / name, "test", "-no-color"))
 
 
 def test_scripts_are_sound() -> None:

@@ -1,4 +1,5 @@
-# In a network that is there already, with its own domain. Its subnets need a way to AWS: NAT, or endpoints for ec2, autoscaling, ssm, sts and s3.
+# In a network that is there already, with its own domain. Its subnets need a way to AWS: NAT, or endpoints for ec2, autoscaling, ssm, sts, s3,
+# monitoring and logs.
 
 provider "aws" {
   region = "eu-central-1"

@@ -40,6 +40,7 @@ module "grid" {
   shared_files        = {}
   emails              = var.emails
   event_bus_arn       = var.event_bus_arn
+  traces              = true
   watchmen            = { guard_duty = true, config = true, security_hub = true }
   keep_data           = true
   deletion_protection = true
@@ -59,6 +60,8 @@ module "grid" {
       instance_types = ["m7i.4xlarge", "m7a.4xlarge", "m6i.4xlarge", "m6a.4xlarge"]
       max_size       = 200
       spot           = true
+      sandbox        = "required"
+      task_logs      = true
       read           = ["example-reference-data/"]
       write          = ["example-results/cpu/"]
     }

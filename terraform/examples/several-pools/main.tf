@@ -34,8 +34,8 @@ module "grid" {
     # The same on Graviton, from an image of its own.
     arm = { instance_types = ["m7g.2xlarge", "m6g.2xlarge"], max_size = 50, spot = true, image = var.image_arm64 }
 
-    # Tasks of days, which nothing interrupts.
-    steady = { instance_types = ["m7i.2xlarge"], max_size = 5, labels = { interrupted = "never" } }
+    # Tasks of days, which nothing interrupts. Without the sandbox, debuggers and profilers work here.
+    steady = { instance_types = ["m7i.2xlarge"], max_size = 5, labels = { interrupted = "never" }, sandbox = "off" }
 
     # Large files for a while: types with instance stores need no volume.
     disk = { instance_types = ["i4i.2xlarge", "i3en.2xlarge"], max_size = 10, spot = true }

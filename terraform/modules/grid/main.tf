@@ -35,18 +35,29 @@ locals {
   vpc_cidr     = var.existing_network == null ? var.network.cidr : data.aws_vpc.existing[0].cidr_block
   client_cidrs = distinct(concat([local.vpc_cidr], var.client_cidrs))
   endpoint     = "https://grid.${local.domain}:7070"
-  # What the image's CloudWatch agent does. Its log group is there; without this file it isn't started.
-  logging = {
-    for kind in ["coordinators", "workers"] : kind => !var.logs.send ? {} : {
-      "cloudwatch.json" = jsonencode({
+
+  # The image's CloudWatch agent sends the machine's log, and is the OpenTelemetry collector for X-Ray. Without its file it isn't started.
+  collector = "127.0.0.1:4318"
+  agent = {
+    for kind in ["coordinators", "workers"] : kind => merge(
+      !var.logs.send ? {} : {
         logs = { logs_collected = { files = { collect_list = [{
           file_path       = "/var/log/messages"
           log_group_name  = "/millgrid/${var.name}/${kind}"
           log_stream_name = "{instance_id}"
         }] } } }
-      })
-    }
+      },
+      var.traces && kind == "coordinators" ? { traces = { traces_collected = { otlp = { http_endpoint = local.collector } } } } : {},
+    )
   }
+  agent_files = { for kind, config in local.agent : kind => length(config) == 0 ? {} : { "cloudwatch.json" = jsonencode(config) } }
+
+  coordinator_config = merge(
+    { cloudwatch_grid = var.name },
+    var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn },
+    var.traces ? { trace_endpoint = "http://${local.collector}/v1/traces" } : {},
+    var.coordinators.config,
+  )
   sharing = { for name, pool in var.pools : name => pool if var.shared_files != null && pool.shared_files }
 }
 
@@ -83,6 +94,7 @@ module "iam" {
   bucket_arn           = module.storage.bucket_arn
   kms_key_arn          = module.storage.kms_key_arn
   event_bus_arn        = var.event_bus_arn
+  traces               = var.traces
   permissions_boundary = var.permissions_boundary
   pools = {
     for name, pool in var.pools : name => {
@@ -93,6 +105,7 @@ module "iam" {
       secrets      = pool.secrets
       metrics_mode = pool.metrics_mode
       own_volume   = pool.scratch_gib > 0
+      task_logs    = pool.task_logs
       access_point = contains(keys(local.sharing), name) ? {
         file_system_arn = module.storage.file_system.arn
         arn             = module.storage.file_system.access_points["shared"].arn
@@ -114,8 +127,8 @@ module "coordinators" {
   domain        = local.domain
   grid_prefix   = "s3://${module.storage.bucket}/grid/"
   worker_roles  = module.iam.worker_roles
-  config        = merge(var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn }, var.coordinators.config)
-  files         = local.logging["coordinators"]
+  config        = local.coordinator_config
+  files         = local.agent_files["coordinators"]
   client_cidrs  = local.client_cidrs
   proxy_cidrs   = [for zone in local.zones : local.load_balancer_subnets[zone].cidr_block]
   metrics_cidrs = var.coordinators.metrics_cidrs
@@ -173,9 +186,11 @@ module "pool" {
   scratch_gib      = each.value.scratch_gib
   labels           = each.value.labels
   config           = each.value.config
-  files            = local.logging["workers"]
+  files            = local.agent_files["workers"]
   outward_ports    = each.value.outward_ports
   tasks_use_role   = each.value.tasks_use_role
+  sandbox          = each.value.sandbox
+  task_log_group   = lookup(module.observability.task_log_groups, each.key, null)
   tags             = var.tags
   file_system = contains(keys(local.sharing), each.key) ? {
     id                = module.storage.file_system.id
@@ -192,6 +207,8 @@ module "observability" {
   kms_key_arn        = module.storage.kms_key_arn
   log_days           = var.logs.days
   emails             = var.emails
+  alarms             = var.alarms
+  task_log_pools     = [for name, pool in var.pools : name if pool.task_logs]
   coordinator_groups = module.coordinators.groups
   pool_groups        = { for name, pool in module.pool : name => pool.group }
   load_balancer = {

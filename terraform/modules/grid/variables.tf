@@ -41,6 +41,8 @@ variable "pools" {
     config         = optional(map(string), {})
     outward_ports  = optional(set(number), [80, 443])
     tasks_use_role = optional(bool, false)
+    sandbox        = optional(string, "auto")
+    task_logs      = optional(bool, false)
     read           = optional(list(string), [])
     write          = optional(list(string), [])
     kms_key_arns   = optional(list(string), [])
@@ -50,7 +52,8 @@ variable "pools" {
   description = <<-TEXT
     Kinds of machines for tasks, by their names. `instance_types` of one shape; `max_size`, the most machines; `spot`, for about a third of the
     price; `read` and `write`, folders of S3 beside the grid's own bucket, as BUCKET/PREFIX/, with the keys of these buckets; `secrets`,
-    parameters that jobs may have. modules/pool says more of the others.
+    parameters that jobs may have; `sandbox`, as auto, required or off; `task_logs`, for a copy of what tasks write in CloudWatch Logs.
+    modules/pool says more of the others.
   TEXT
 
   validation {
@@ -85,6 +88,11 @@ variable "client_cidrs" {
   type        = list(string)
   default     = []
   description = "Networks whose people and programs reach the grid, beside the VPC itself: your office's, by VPN."
+
+  validation {
+    condition     = alltrue([for cidr in var.client_cidrs : can(cidrnetmask(cidr))])
+    error_message = "Give blocks of IPv4 addresses, such as 10.0.0.0/12."
+  }
 }
 
 variable "dns" {
@@ -127,6 +135,23 @@ variable "event_bus_arn" {
     condition     = var.event_bus_arn == null || can(regex("^arn:[a-z-]+:events:[a-z0-9-]+:[0-9]{12}:event-bus/[A-Za-z0-9._/-]+$", var.event_bus_arn))
     error_message = "Write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME."
   }
+}
+
+variable "traces" {
+  type        = bool
+  default     = false
+  description = "Whether X-Ray gets a trace of each job (docs/events.md). The image needs its CloudWatch agent for that."
+}
+
+variable "alarms" {
+  type = object({
+    waiting_hours      = optional(number)
+    disk_free_gib      = optional(number)
+    certificate_days   = optional(number)
+    pool_stuck_minutes = optional(number)
+  })
+  default     = {}
+  description = "Thresholds of alarms. modules/observability says what each is, and has the defaults."
 }
 
 variable "emails" {

@@ -103,6 +103,29 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
+  # AWS knows no resources for metrics or for traces.
+  statement {
+    sid       = "GridMetrics"
+    actions   = ["cloudwatch:PutMetricData"]
+    resources = ["*"]
+
+    condition {
+      test     = "StringEquals"
+      variable = "cloudwatch:namespace"
+      values   = ["Millgrid/Grid"]
+    }
+  }
+
+  dynamic "statement" {
+    for_each = var.traces ? [1] : []
+
+    content {
+      sid       = "Traces"
+      actions   = ["xray:PutTelemetryRecords", "xray:PutTraceSegments"]
+      resources = ["*"]
+    }
+  }
+
   statement {
     sid       = "OwnHooks"
     actions   = ["autoscaling:CompleteLifecycleAction", "autoscaling:RecordLifecycleActionHeartbeat"]

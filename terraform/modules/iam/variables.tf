@@ -24,6 +24,12 @@ variable "event_bus_arn" {
   description = "The bus of EventBridge to which coordinators may send events; null: none."
 }
 
+variable "traces" {
+  type        = bool
+  default     = false
+  description = "Whether coordinators may send traces to X-Ray."
+}
+
 variable "pools" {
   type = map(object({
     read         = optional(list(string), [])
@@ -32,13 +38,15 @@ variable "pools" {
     secrets      = optional(list(string), [])
     metrics_mode = optional(bool, false)
     own_volume   = optional(bool, false)
+    task_logs    = optional(bool, false)
     access_point = optional(object({ file_system_arn = string, arn = string }))
   }))
   default     = {}
   description = <<-TEXT
     For each pool what its workers reach beside the logs of the grid: folders as `BUCKET/PREFIX/`, to read or to read and write; keys of such
     buckets; parameters of Systems Manager that jobs may have as secrets, as `/PATH`; whether they make a scratch volume; and the access point of
-    the shared file system. With `metrics_mode` the coordinators may publish metrics of pools.
+    the shared file system. With `metrics_mode` the coordinators may publish metrics of pools. With `task_logs` workers may write to the
+    log group `/millgrid/NAME/tasks/POOL`.
   TEXT
 
   validation {

@@ -110,6 +110,16 @@ data "aws_iam_policy_document" "worker" {
     }
   }
 
+  dynamic "statement" {
+    for_each = each.value.task_logs ? [1] : []
+
+    content {
+      sid       = "TaskLogs"
+      actions   = ["logs:CreateLogStream", "logs:PutLogEvents"]
+      resources = ["${local.log_groups}/tasks/${each.key}:log-stream:*"]
+    }
+  }
+
   statement {
     sid       = "OwnHooks"
     actions   = ["autoscaling:CompleteLifecycleAction", "autoscaling:RecordLifecycleActionHeartbeat"]

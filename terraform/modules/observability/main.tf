@@ -1,4 +1,4 @@
-# What people look at, and what calls them. The grid's own figures are at its coordinators' /metrics.
+# What people look at, and what calls them. More of the grid's own figures are at its coordinators' /metrics.
 
 data "aws_region" "here" {}
 
@@ -13,6 +13,14 @@ resource "aws_cloudwatch_log_group" "machines" {
   for_each = toset(["coordinators", "workers"])
 
   name              = "/millgrid/${var.name}/${each.key}"
+  retention_in_days = var.log_days
+  kms_key_id        = var.kms_key_arn
+}
+
+resource "aws_cloudwatch_log_group" "tasks" {
+  for_each = var.task_log_pools
+
+  name              = "/millgrid/${var.name}/tasks/${each.key}"
   retention_in_days = var.log_days
   kms_key_id        = var.kms_key_arn
 }
@@ -107,6 +115,26 @@ resource "aws_cloudwatch_dashboard" "this" {
           stat    = "Maximum"
           period  = 300
           metrics = [for slot, group in var.coordinator_groups : ["AWS/EC2", "CPUUtilization", "AutoScalingGroupName", group, { label = slot }]]
+        }
+      },
+      {
+        type = "metric", x = 0, y = 12, width = 12, height = 6
+        properties = {
+          title   = "Tasks"
+          region  = data.aws_region.here.region
+          stat    = "Maximum"
+          period  = 60
+          metrics = [for metric in ["TasksQueued", "TasksRunning"] : [local.namespace, metric, "Grid", var.name]]
+        }
+      },
+      {
+        type = "metric", x = 12, y = 12, width = 12, height = 6
+        properties = {
+          title   = "Waits, in seconds"
+          region  = data.aws_region.here.region
+          stat    = "Maximum"
+          period  = 60
+          metrics = [for metric in ["OldestWaitingTask", "PoolStuck"] : [local.namespace, metric, "Grid", var.name]]
         }
       },
     ]

@@ -10,7 +10,8 @@ locals {
     pool     = var.name
     identity = "aws"
     ca       = "/etc/millgrid/ca.pem"
-  }, var.config)
+    sandbox  = var.sandbox
+  }, var.task_log_group == null ? {} : { task_log_group = var.task_log_group }, var.config)
 }
 
 resource "aws_security_group" "this" {

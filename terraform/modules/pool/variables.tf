@@ -100,6 +100,11 @@ variable "scratch_gib" {
   type        = number
   default     = 0
   description = "Where a type has no instance store: size of a volume for tasks, which the machine makes and which goes with it; 0: the root disk serves."
+
+  validation {
+    condition     = var.scratch_gib >= 0 && var.scratch_gib <= 16384 && floor(var.scratch_gib) == var.scratch_gib
+    error_message = "Give 0 to 16384 GiB."
+  }
 }
 
 variable "file_system" {
@@ -112,6 +117,28 @@ variable "tasks_use_role" {
   type        = bool
   default     = false
   description = "Whether tasks reach the instance's metadata, and with it all that the role may: for programs that speak to AWS by themselves."
+}
+
+variable "sandbox" {
+  type        = string
+  default     = "auto"
+  description = "The sandbox of tasks (docs/sandbox.md): `auto`, where the machine allows it; `required`, no worker starts without it; or `off`."
+
+  validation {
+    condition     = contains(["auto", "required", "off"], var.sandbox)
+    error_message = "Write auto, required or off."
+  }
+
+  validation {
+    condition     = var.sandbox == "auto" || !contains(keys(var.config), "sandbox")
+    error_message = "`config` has the key sandbox too; leave that out."
+  }
+}
+
+variable "task_log_group" {
+  type        = string
+  default     = null
+  description = "The log group of CloudWatch Logs that gets a copy of what tasks write; null: none. The role must be allowed to write to it."
 }
 
 variable "config" {
@@ -141,6 +168,11 @@ variable "outward_ports" {
   type        = set(number)
   default     = [80, 443]
   description = "TCP ports that machines reach anywhere: the web, for packages and for AWS."
+
+  validation {
+    condition     = contains(var.outward_ports, 443) && alltrue([for port in var.outward_ports : port >= 1 && port <= 65535])
+    error_message = "Give ports from 1 to 65535, and 443 among them: workers reach S3 by it."
+  }
 }
 
 variable "tags" {

@@ -31,3 +31,23 @@ run "people_hear_of_one_loss_before_the_second" {
     error_message = "The dashboard shows the pools."
   }
 }
+
+run "thresholds_are_in_the_units_of_the_metrics" {
+  command = plan
+
+  variables {
+    alarms = { waiting_hours = 0.5, disk_free_gib = 1 }
+  }
+
+  assert {
+    condition = { for name, alarm in aws_cloudwatch_metric_alarm.grid : name => alarm.threshold } == {
+      no-leader = 1, oldest-waiting-task = 1800, disk = 1073741824, certificate-expiry = 1209600, pool-stuck = 1800
+    }
+    error_message = "Coordinators publish seconds and bytes."
+  }
+
+  assert {
+    condition     = aws_cloudwatch_metric_alarm.grid["no-leader"].treat_missing_data == "breaching"
+    error_message = "A grid that publishes nothing raises an alarm."
+  }
+}

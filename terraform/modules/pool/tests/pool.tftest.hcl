@@ -93,9 +93,10 @@ run "what_cannot_be_is_refused" {
 
   variables {
     max_size       = 0
+    sandbox        = "on"
     instance_types = []
     endpoint       = "grid.lab.internal:7070"
   }
 
-  expect_failures = [var.max_size, var.instance_types, var.endpoint]
+  expect_failures = [var.max_size, var.instance_types, var.endpoint, var.sandbox]
 }

@@ -1,0 +1,21 @@
+mock_provider "aws" {
+  source = "../../tests/mocks"
+}
+
+variables {
+  image     = "ami-0123456789abcdef0"
+  authority = "-----BEGIN CERTIFICATE-----"
+  name      = "lab"
+  pools     = { cpu = { instance_types = ["m7i.large"], max_size = 1 } }
+  logs      = { send = false }
+  traces    = true
+}
+
+run "traces_alone_start_the_agent_on_coordinators_alone" {
+  command = plan
+
+  assert {
+    condition     = keys(jsondecode(local.agent_files.coordinators["cloudwatch.json"])) == ["traces"] && length(local.agent_files.workers) == 0
+    error_message = "The agent runs only where it has something to send."
+  }
+}

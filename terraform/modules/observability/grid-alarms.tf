@@ -1,0 +1,47 @@
+# Alarms on the metrics that coordinators publish themselves, where their `cloudwatch_grid` is this grid's name.
+
+locals {
+  namespace = "Millgrid/Grid"
+  grid_alarms = {
+    no-leader = {
+      metric = "Leader", statistic = "Maximum", comparison = "LessThanThreshold", threshold = 1, minutes = 3
+      advice = "No coordinator leads, or none can publish its metrics. Run `millgrid doctor`, and see docs/operations.md."
+    }
+    oldest-waiting-task = {
+      metric = "OldestWaitingTask", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.waiting_hours * 3600, minutes = 15
+      advice = "A task that was submitted over ${var.alarms.waiting_hours} hours ago still waits for a worker. `millgrid explain JOB` says why."
+    }
+    disk = {
+      metric = "DiskFree", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.disk_free_gib * pow(2, 30), minutes = 3
+      advice = "A coordinator has less than ${var.alarms.disk_free_gib} GiB free; `millgrid doctor` names it. Enlarge its volume before new jobs are refused."
+    }
+    certificate-expiry = {
+      metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3
+      advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operations.md."
+    }
+    pool-stuck = {
+      metric = "PoolStuck", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.pool_stuck_minutes * 60, minutes = 1
+      advice = "For ${var.alarms.pool_stuck_minutes} minutes a pool has got none of the machines that it wants, or can't stop one. `millgrid pool show POOL` says why."
+    }
+  }
+}
+
+resource "aws_cloudwatch_metric_alarm" "grid" {
+  for_each = local.grid_alarms
+
+  alarm_name          = "${var.name}-${each.key}"
+  alarm_description   = each.value.advice
+  namespace           = local.namespace
+  metric_name         = each.value.metric
+  dimensions          = { Grid = var.name }
+  statistic           = each.value.statistic
+  comparison_operator = each.value.comparison
+  threshold           = each.value.threshold
+  period              = 60
+  evaluation_periods  = each.value.minutes
+  alarm_actions       = [aws_sns_topic.alarms.arn]
+  ok_actions          = [aws_sns_topic.alarms.arn]
+
+  # A silent grid raises one of these alarms, and the others keep their state.
+  treat_missing_data = each.key == "no-leader" ? "breaching" : "ignore"
+}
