@@ -42,14 +42,19 @@ pub struct Release {
 /// Builds the programs and packs them.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow::Result<ExitCode> {
     workspace.build(programs(), interrupt)?;
-    let Release { name, files, glibc_minor } = make(workspace, interrupt, &env::current_dir()?.join(into))?;
-    [name].iter().chain(&files).for_each(|file| println!("{}", into.join(file).display()));
+    let release = make(workspace, interrupt, &env::current_dir()?.join(into))?;
+    [&release.name].into_iter().chain(&release.files).for_each(|file| println!("{}", into.join(file).display()));
+    check_portable(&release).map(|()| ExitCode::SUCCESS)
+}
+
+/// Fails if the programs need a newer glibc than the machine image has.
+pub fn check_portable(&Release { glibc_minor, .. }: &Release) -> anyhow::Result<()> {
     ensure!(
         glibc_minor <= PORTABLE_GLIBC_MINOR,
         "these programs need glibc 2.{glibc_minor}, and Amazon Linux 2023 has 2.{PORTABLE_GLIBC_MINOR}; build a portable \
          release on Debian 12 or Ubuntu 22.04"
     );
-    Ok(ExitCode::SUCCESS)
+    Ok(())
 }
 
 /// The programs of a release.

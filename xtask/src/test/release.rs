@@ -7,7 +7,10 @@ use anyhow::ensure;
 use super::{Tally, steps::Surroundings};
 use crate::{package, process};
 
-/// One check for the sums, and one for each archive: its programs run, and it has their manual.
+/// What Ubuntu 22.04 and Debian 12 have. Programs that are built there must run on Amazon Linux 2023.
+const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
+
+/// One check for the sums, one for glibc, and one for each archive: its programs run, and it has their manual.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let Surroundings { workspace, interrupt, .. } = surroundings;
     let folder = tempfile::tempdir_in(surroundings.logs)?;
@@ -18,6 +21,12 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     call("sha256sum", &["--check", "SHA256SUMS"])?;
     fs::remove_dir_all(folder.path().join(&release.name))?;
     let mut passed = 1;
+    if PORTABLE_BUILDERS.contains(&call("getconf", &["GNU_LIBC_VERSION"])?.trim()) {
+        package::check_portable(&release)?;
+        passed += 1;
+    } else {
+        println!("   portability isn't checked: a release is built on Debian 12 or Ubuntu 22.04");
+    }
     for file in &release.files {
         let prefix = folder.path().join(match file.rsplit('.').next() {
             Some("gz") => call("tar", &["-xzf", file]).map(|_| release.name.as_str())?,
