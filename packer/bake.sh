@@ -3,8 +3,9 @@
 set -euo pipefail
 cd "$1" && shift
 
-# For logs, for EFS, for machines with several instance stores, and to keep tasks from the metadata.
-dnf --quiet --assumeyes install amazon-cloudwatch-agent rsyslog amazon-efs-utils e2fsprogs mdadm nftables xfsprogs "$@"
+# For EFS, for machines with several instance stores, and to keep tasks from the metadata.
+dnf --quiet --assumeyes install amazon-efs-utils e2fsprogs mdadm nftables xfsprogs "$@"
+[ -d /opt/aws/amazon-cloudwatch-agent ] || rm files/etc/systemd/system/millgrid-cloudwatch.service
 id millgrid &> /dev/null || useradd --system --home-dir /var/lib/millgrid --no-create-home --shell /sbin/nologin millgrid
 install --mode 755 programs/* /usr/local/bin
 cp --recursive --no-preserve=ownership files/. /

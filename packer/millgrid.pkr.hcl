@@ -28,6 +28,12 @@ variable "packages" {
   description = "More packages of Amazon Linux, for tasks."
 }
 
+variable "cloudwatch_agent" {
+  type        = bool
+  default     = true
+  description = "Whether the image has Amazon's CloudWatch agent, which sends the machine's log, and traces to X-Ray."
+}
+
 variable "subnet_id" {
   type        = string
   default     = ""
@@ -37,6 +43,7 @@ variable "subnet_id" {
 locals {
   types = { amd64 = "m7i.large", arm64 = "m7g.large" }
   names = { amd64 = "x86_64", arm64 = "arm64" }
+  agent = var.cloudwatch_agent ? "amazon-cloudwatch-agent rsyslog" : ""
 }
 
 source "amazon-ebs" "millgrid" {
@@ -90,7 +97,7 @@ build {
 
   provisioner "shell" {
     script          = "${path.root}/bake.sh"
-    execute_command = "chmod +x {{ .Path }}; sudo {{ .Path }} /tmp/millgrid ${join(" ", var.packages)}"
+    execute_command = "chmod +x {{ .Path }}; sudo {{ .Path }} /tmp/millgrid ${local.agent} ${join(" ", var.packages)}"
   }
 
   # What doesn't hold here is no image.

@@ -1,125 +1,110 @@
-"""The image is made as on AWS: by packer, with a stand-in for EC2, on a copy of this machine."""
+"""`docs/aws.md` is followed: packer bakes the image against moto, and a grid boots from that image on an emulated AWS."""
 
 from __future__ import annotations
 
 import os
-import re
 import shutil
-import socket
 import subprocess
-import time
+import sys
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
 
+import boto3
 import machine
 import pytest
+from moto.server import ThreadedMotoServer
 
-IMAGE = Path(__file__).parents[1]
+REPOSITORY = Path(__file__).parents[2]
+sys.path.append(str(REPOSITORY / "terraform/day"))
+from terminal import Terminal  # noqa: E402
+
 PACKER = os.environ.get("MILLGRID_PACKER") or shutil.which("packer") or ""
-# Debian's openssh-server and what it needs.
-PACKAGES = sorted(Path(os.environ.get("MILLGRID_SSHD_PACKAGES", "/nowhere")).glob("*.deb"))
-EC2_PORT = 24023
-PATIENCE = 30
+# The root that `builder.sh` made, and the folder of the built programs.
+BUILDER, PROGRAMS = os.environ.get("MILLGRID_BUILDER"), os.environ.get("MILLGRID_PROGRAMS")
+# The exit code of the emulator on a machine that can't run it.
+UNFIT = 77
 
 # What leads to the stand-ins. Without `ssh_host` packer would look for a public address that EC2 made up.
-OFFLINE = f"""
+OFFLINE = """
   access_key                 = "test"
   secret_key                 = "test"
-  custom_endpoint_ec2        = "http://127.0.0.1:{EC2_PORT}"
+  custom_endpoint_ec2        = "{ec2}"
   skip_metadata_api_check    = true
   skip_region_validation     = true
   skip_credential_validation = true
   ssh_host                   = "127.0.0.1"
-  ssh_port                   = {machine.PORT}
+  ssh_port                   = {port}
   ssh_keypair_name           = "visit"
-  ssh_private_key_file       = "user_key"
-  ssh_timeout                = "20s"
+  ssh_private_key_file       = "{key}"
+"""
+# The step `release` tests `package` itself. Debian's packer has its plugins built in, and no `init`.
+STAND_INS = f"""
+cargo() {{
+  [ "$*" = 'xtask package' ]
+  local release=dist/$('{PROGRAMS}/millgrid' --version | tr ' ' -)-amd64
+  mkdir -p "$release" && ln -s '{PROGRAMS}' "$release/bin"
+}}
+packer() {{ [ "$1" = init ] || '{PACKER}' "$@"; }}
 """
 
 pytestmark = pytest.mark.skipif(not PACKER, reason="packer is not installed")
 
 
-@pytest.fixture
-def template(tmp_path: Path) -> Path:
-    """The template without its plugins, which are built into older releases and can't be had offline."""
-    folder = tmp_path / "packer"
-    shutil.copytree(IMAGE, folder, ignore=shutil.ignore_patterns("plugins.pkr.hcl", "tests"))
-    programs = folder / "target/release"
-    programs.mkdir(parents=True)
-    for name in ["millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine"]:
-        (programs / name).write_text(f"#!/bin/sh\necho {name} 0.1.0\n")
-    return folder
+def clone(home: Path) -> Terminal:
+    """A terminal in a folder with the template, without the list of plugins, which can't be had offline."""
+    shutil.copytree(REPOSITORY / "packer", home / "packer", ignore=shutil.ignore_patterns("plugins.pkr.hcl", "tests"))
+    variables = {"PATH": os.environ["PATH"], "HOME": str(home), "AWS_REGION": "eu-central-1", "CHECKPOINT_DISABLE": "1"}
+    return Terminal(home, variables, STAND_INS)
 
 
-def packer(folder: Path, *arguments: str) -> str:
-    environment = {**os.environ, "CHECKPOINT_DISABLE": "1", "PACKER_CONFIG_DIR": str(folder.parent)}
-    command = [PACKER, *arguments, "."]
-    ended = subprocess.run(
-        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=120, check=False
-    )
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    return ended.stdout
+def test_the_template_is_formatted_and_valid(tmp_path: Path) -> None:
+    terminal = clone(tmp_path)
+    terminal.run("packer fmt -check packer && touch millgrid{,-coordinator,-worker,-machine}")
+    for more in ["", "-var architecture=arm64 -var cloudwatch_agent=false"]:
+        terminal.run(f"packer validate -var region=$AWS_REGION -var programs=. {more} packer")
 
 
-def test_the_template_is_formatted_and_valid(template: Path) -> None:
-    packer(template, "fmt", "-check")
-    packer(template, "validate", "-var=region=eu-central-1")
-    packer(template, "validate", "-var=region=eu-central-1", "-var=architecture=arm64")
-
-
-@pytest.fixture
-def ec2() -> Iterator[Any]:
-    """A stand-in for EC2, which knows Amazon's images by their names."""
-    from moto.server import ThreadedMotoServer
-
-    server = ThreadedMotoServer(ip_address="127.0.0.1", port=EC2_PORT, verbose=False)
+@pytest.fixture(scope="module")
+def ec2() -> Iterator[str]:
+    """The URL of a stand-in for EC2, which knows Amazon's images by their names."""
+    server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
     server.start()
-    import boto3
-
-    access = {"aws_access_key_id": "test", "aws_secret_access_key": "test", "region_name": "eu-central-1"}
-    client = boto3.client("ec2", endpoint_url=f"http://127.0.0.1:{EC2_PORT}", **access)
-    yield client
+    yield f"http://127.0.0.1:{server.get_host_and_port()[1]}"
     server.stop()
 
 
-@pytest.fixture
-def builder(tmp_path: Path) -> Iterator[Path]:
-    """The machine that becomes the image; the key for it."""
-    if os.geteuid() != 0 or not PACKAGES:
-        pytest.skip("a machine to make an image of needs root, and Debian's openssh-server")
-    files, root = tmp_path / "files", tmp_path / "root"
-    root.mkdir()
-    key = machine.prepare(files, PACKAGES)
-    with open(tmp_path / "sshd.log", "wb") as log:
-        process = machine.start(root, files, log)
-        try:
-            wait_for(machine.PORT, process, tmp_path / "sshd.log")
-            yield key
-        finally:
-            process.kill()
-            process.wait()
-
-
-def wait_for(port: int, process: subprocess.Popen[bytes], log: Path) -> None:
-    until = time.monotonic() + PATIENCE
-    while process.poll() is None and time.monotonic() < until:
-        with socket.socket() as connection:
-            if connection.connect_ex(("127.0.0.1", port)) == 0:
-                return
-        time.sleep(0.05)
-    pytest.fail(f"no machine: {log.read_text()}")
-
-
-def test_an_image_is_baked_and_proven(template: Path, ec2: Any, builder: Path) -> None:
-    shutil.copy(builder, template / "user_key")
-    main = template / "millgrid.pkr.hcl"
-    text = main.read_text()
-    user = '  ssh_username  = "ec2-user"\n'
+@pytest.fixture(scope="module")
+def baked(ec2: str, tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, Terminal, str]:
+    """The root that has become the image, the terminal in which it was made, and what packer said."""
+    if not BUILDER or not PROGRAMS:
+        pytest.skip("an image is baked by root, on a system with apt")
+    home = tmp_path_factory.mktemp("image")
+    terminal, root, template = clone(home), home / "root", home / "packer/millgrid.pkr.hcl"
+    text, user = template.read_text(), '  ssh_username  = "ec2-user"\n'
     assert user in text
-    main.write_text(text.replace(user, user + OFFLINE))
-    said = packer(template, "build", "-color=false", "-var=region=eu-central-1")
+    with machine.running(Path(BUILDER), root) as port:
+        template.write_text(text.replace(user, user + OFFLINE.format(ec2=ec2, port=port, key=root / machine.KEY)))
+        return root, terminal, terminal.follow("packer build")
+
+
+def test_an_image_is_baked_and_proven(ec2: str, baked: tuple[Path, Terminal, str]) -> None:
+    root, terminal, said = baked
     assert "FAIL" not in said and said.count("ok  ") >= 20, said
-    assert re.search(r"eu-central-1: ami-\w+", said), said
-    names = [image["Name"] for image in ec2.describe_images(Owners=["self"])["Images"]]
-    assert any(name.startswith("millgrid-amd64-") for name in names), names
+    access = {"aws_access_key_id": "test", "aws_secret_access_key": "test", "region_name": "eu-central-1"}
+    found = boto3.client("ec2", endpoint_url=ec2, **access).describe_images(ImageIds=[terminal.variables["image"]])
+    assert found["Images"][0]["Name"].startswith("millgrid-amd64-")
+    for made in ["usr/local/bin/millgrid-worker", "etc/systemd/journald.conf.d/millgrid.conf", "usr/sbin/nft"]:
+        assert (root / made).exists() and not Path(str(BUILDER), made).exists()
+
+
+def test_the_guide_leads_from_that_image_to_a_job_and_to_an_empty_account(
+    baked: tuple[Path, Terminal, str], tmp_path: Path
+) -> None:
+    command = [sys.executable, REPOSITORY / "terraform/day", "--guide", baked[0], "--logs", tmp_path / "logs"]
+    command += ["--programs", baked[1].variables["programs"], "--bindings", os.environ["MILLGRID_AWS_BINDINGS"]]
+    environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "terraform/offline")}
+    ended = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, check=False)
+    if ended.returncode == UNFIT:
+        pytest.skip(ended.stderr.strip())
+    logs = [f"{log.name}:\n{log.read_text()[-3000:]}" for log in tmp_path.glob("logs/*")]
+    assert ended.returncode == 0, "\n".join([*logs, ended.stderr])

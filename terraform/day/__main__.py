@@ -11,27 +11,38 @@ import tempfile
 import time
 from pathlib import Path
 
-TOOLS = ["/lib/systemd/systemd", "ip", "losetup", "mkfs.ext4", "mkfs.xfs", "nft", "openssl", "terraform", "unshare"]
+TOOLS = ["ip", "losetup", "openssl", "pgrep", "terraform", "unshare"]
+# For machines that are copies of this one.
+MACHINE_TOOLS = ["/lib/systemd/systemd", "mkfs.ext4", "mkfs.xfs", "nft"]
+# The exit code by which a test is skipped, as Automake has it.
+UNFIT = 77
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--tasks", type=int, required=True)
+    what = parser.add_mutually_exclusive_group(required=True)
+    what.add_argument("--tasks", type=int, help="play the day with so many")
+    what.add_argument("--guide", type=Path, metavar="ROOT", help="follow docs/aws.md, with the image that packer baked")
     for name in ["programs", "bindings", "logs"]:
         parser.add_argument(f"--{name}", type=Path, required=True)
     parser.add_argument("--inside", type=Path, nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
     if options.inside:
+        import guide
         import story
 
-        return story.play(options, *options.inside)
+        code = (guide if options.guide else story).play(options, *options.inside)
+        sys.stdout.flush()
+        # The emulator's threads still serve, and would fail while the interpreter shuts down.
+        os._exit(code)
     mounts = [line.split() for line in Path("/proc/mounts").read_text().splitlines()]
     cgroups = [Path(mount[1]) for mount in mounts if mount[2] == "cgroup2"]
-    missing = [tool for tool in TOOLS if not shutil.which(tool)]
+    missing = [tool for tool in TOOLS + MACHINE_TOOLS * (not options.guide) if not shutil.which(tool)]
     missing += ["root"] * (os.geteuid() != 0) + ["cgroup version 2"] * (not cgroups)
+    missing += ["loop devices"] * (not Path("/dev/loop-control").exists())
     if missing:
-        print(f"error: the emulated day needs {', '.join(missing)}", file=sys.stderr)
-        return 2
+        print(f"error: the emulated AWS needs {', '.join(missing)}", file=sys.stderr)
+        return UNFIT
     return contained(cgroups[0] / f"millgrid-day-{os.getpid()}")
 
 

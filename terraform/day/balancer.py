@@ -56,10 +56,25 @@ class Balancer:
     def _carry(self, near: socket.socket, caller: tuple[str, int]) -> None:
         target = random.choice([one for one, well in self._healthy.items() if well] or list(self._healthy))
         with near, contextlib.suppress(OSError), self._connect(target, self._group["port"], caller) as far:
-            for side in (near, far):
-                side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            while True:
-                for side in select.select([near, far], [], [])[0]:
-                    if not (data := side.recv(1 << 16)):
-                        return
-                    (far if side is near else near).sendall(data)
+            relay(near, far)
+
+
+def tunnel(port: int, target: tuple[str, int]) -> None:
+    """Session Manager's port forwarding, from a port of the loopback address."""
+
+    def carry(near: socket.socket, _: object) -> None:
+        with near, contextlib.suppress(OSError), socket.create_connection(target, timeout=5) as far:
+            relay(near, far)
+
+    listener = socket.create_server(("127.0.0.1", port))
+    repeat(lambda: threading.Thread(target=carry, args=listener.accept(), daemon=True).start(), 0)
+
+
+def relay(near: socket.socket, far: socket.socket) -> None:
+    for side in (near, far):
+        side.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    while True:
+        for side in select.select([near, far], [], [])[0]:
+            if not (data := side.recv(1 << 16)):
+                return
+            (far if side is near else near).sendall(data)

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
+from balancer import tunnel
 from groups import Groups, Invalid
 from hardware import METADATA
 from moto.moto_server.werkzeug_app import DomainDispatcherApplication, create_backend_app
@@ -19,7 +20,7 @@ from shell import repeat, run
 from werkzeug.serving import DechunkedInput
 from werkzeug.test import Client
 
-SERVICES = ["autoscaling", "ec2", "monitoring", "s3", "ssm", "sts"]
+SERVICES = ["autoscaling", "ec2", "logs", "monitoring", "s3", "ssm", "sts"]
 TOKEN_LIFE = "x-aws-ec2-metadata-token-ttl-seconds"
 #: Status, headers and body.
 Answer = tuple[int, dict[str, str], bytes]
@@ -34,6 +35,7 @@ class Endpoints:
         # Moto's conditional puts are atomic only while it gets one request at a time.
         self._moto_lock = threading.Lock()
         self.names = {f"{name}.{REGION}.amazonaws.com": gateway for name in [*SERVICES, f"{bucket}.s3"]}
+        self.names["iam.amazonaws.com"] = gateway
         #: Calls of machines that their roles don't allow.
         self.denied: set[str] = set()
         services, metadata = Server((gateway, 443), Request), Server((METADATA, 80), Request)
@@ -54,16 +56,21 @@ class Endpoints:
 
     def _service(self, request: Request, body: bytes) -> Answer:
         host, instance = request.headers["host"], self._groups.at(request.client_address[0])
-        service = host.split(".")[-4]
-        form = dict(parse_qsl(urlsplit(request.path).query if service == "s3" else body.decode(), True))
+        service = host.removeprefix(f"{self._bucket}.").split(".")[0]
+        form = dict(parse_qsl(urlsplit(request.path).query if service == "s3" else body.decode("latin-1"), True))
+        # `doctor` asks for the list of buckets, and expects the refusal.
+        if instance and host.startswith("s3.") and urlsplit(request.path).path == "/":
+            return 403, {}, xml({"Error": {"Code": "AccessDenied"}}).encode()
         # Everybody may ask who they are.
         if instance and service != "sts":
             action, resource = self._need(service, request, form, body)
-            if not instance.role.allows(action, resource, form.get("prefix")):
+            if not instance.role.allows(action, resource, form):
                 self.denied.add(f"{instance.role.name}: {action} {resource or ''} {form.get('prefix', '')}")
                 return 403, {}, xml({"Error": {"Code": "AccessDenied", "Message": action}}).encode()
         if service == "autoscaling":
             return self._auto_scaling(form)
+        if request.headers["x-amz-target"] == "AmazonSSM.StartSession":
+            return self._session(json.loads(body))
         headers = {name: value for name, value in request.headers.items() if name.lower() != "transfer-encoding"}
         with self._moto_lock:
             said = self._moto.open(request.path, f"https://{host}", method=request.command, headers=headers, data=body)
@@ -76,6 +83,9 @@ class Endpoints:
         if service == "ssm":
             name = json.loads(body)["Name"]
             return f"ssm:{request.headers['x-amz-target'].split('.')[1]}", f"arn:aws:ssm:{REGION}:{ACCOUNT}:parameter{name}"
+        if service == "logs":
+            stream = "log-group:{logGroupName}:log-stream:{logStreamName}".format(**json.loads(body))
+            return f"logs:{request.headers['x-amz-target'].split('.')[1]}", f"arn:aws:logs:{REGION}:{ACCOUNT}:{stream}"
         if service != "s3":
             return f"{service.replace('monitoring', 'cloudwatch')}:{form['Action']}", None
         bucket = f"arn:aws:s3:::{self._bucket}"
@@ -89,6 +99,11 @@ class Endpoints:
         else:
             action = ("DeleteObject" if request.command == "DELETE" else "GetObject") + "Version" * ("versionId" in form)
         return f"s3:{action}", f"{bucket}/{key}"
+
+    def _session(self, asked: Any) -> Answer:
+        (near,), (far,) = (asked["Parameters"][name] for name in ["localPortNumber", "portNumber"])
+        tunnel(int(near), (self._groups.instances[asked["Target"]].address, int(far)))
+        return 200, {}, json.dumps({"SessionId": "1", "TokenValue": "", "StreamUrl": ""}).encode()
 
     def _auto_scaling(self, form: dict[str, str]) -> Answer:
         action = form["Action"]

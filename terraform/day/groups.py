@@ -51,10 +51,8 @@ class Instance:
 class Groups:
     """All groups. Methods with AWS's names answer its calls: they take the form and return the result."""
 
-    def __init__(self, plan: Plan, hardware: Hardware) -> None:
-        self._plan, self._hardware = plan, hardware
-        self._groups = {group["name"]: group for group in plan.all("autoscaling_group")}
-        self._desired = {name: group["min_size"] for name, group in self._groups.items()}
+    def __init__(self, hardware: Hardware) -> None:
+        self._hardware = hardware
         self._launches: dict[str, str] = {}
         self._hosts = itertools.count(20)
         self._ec2, self._sts = boto3.client("ec2"), boto3.client("sts")
@@ -62,6 +60,17 @@ class Groups:
         self.instances: dict[str, Instance] = {}
         #: Zones without capacity.
         self.closed: set[str] = set()
+
+    def create(self, plan: Plan) -> None:
+        self._plan = plan
+        self._groups = {group["name"]: group for group in plan.all("autoscaling_group")}
+        self._desired = {name: group["min_size"] for name, group in self._groups.items()}
+
+    def delete(self, group: str) -> None:
+        with self.lock:
+            self._desired[group] = self._groups[group]["max_size"] = 0
+            for instance in self.of(group):
+                self.power_off(instance)
 
     def of(self, group: str) -> list[Instance]:
         with self.lock:
@@ -104,6 +113,9 @@ class Groups:
         else:
             address = str(ipaddress.ip_network(self._subnets(name)[zone])[next(self._hosts)])
         shape = {"ImageId": template["image_id"], "InstanceType": template["instance_type"]}
+        (tags,) = [one["tags"] for one in template["tag_specifications"] if one["resource_type"] == "instance"]
+        pairs = [{"Key": key, "Value": value} for key, value in tags.items()]
+        shape["TagSpecifications"] = [{"ResourceType": "instance", "Tags": pairs}]
         launched = self._ec2.run_instances(MinCount=1, MaxCount=1, Placement={"AvailabilityZone": zone}, **shape)
         id = launched["Instances"][0]["InstanceId"]
         role = Role(self._plan, template["iam_instance_profile"][0]["name"])

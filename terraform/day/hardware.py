@@ -13,6 +13,8 @@ from shell import run
 
 HERE = Path(__file__).parent
 METADATA = "169.254.169.254"
+# The default of `modules/grid`.
+NETWORK = "10.20.0.0/16"
 PROGRAMS = ["millgrid", "millgrid-coordinator", "millgrid-worker", "millgrid-machine"]
 # Whatever size was asked for. The files are sparse.
 DISK_BYTES = 8 << 30
@@ -21,9 +23,10 @@ DISK_BYTES = 8 << 30
 class Hardware:
     """The network with its gateway, where AWS answers, and the image that machines boot."""
 
-    def __init__(self, home: Path, cgroup: Path, logs: Path, cidr: str) -> None:
-        self.home, self.cgroup, self.logs = home, cgroup, logs
-        self.network = ipaddress.ip_network(cidr)
+    def __init__(self, home: Path, cgroup: Path, logs: Path, baked: Path | None) -> None:
+        """`baked` is a root that packer has made into the image; without one, machines are copies of this machine."""
+        self.home, self.cgroup, self.logs, self._baked = home, cgroup, logs, baked
+        self.network = ipaddress.ip_network(NETWORK)
         self.gateway = str(self.network[1])
         # Layers of an overlay can't lie below its lowest layer, which is the root file system.
         self.memory = home / "memory"
@@ -33,7 +36,12 @@ class Hardware:
         run("ip", "link", "add", "vpc", "address", "02:00:00:00:00:01", "up", "type", "bridge")
         run("ip", "address", "add", f"{self.gateway}/{self.network.prefixlen}", "dev", "vpc")
         run("ip", "address", "add", METADATA, "dev", "lo")
-        self.image = self.memory / "image"
+        self.image, self.efs = self.memory / "image", self.memory / "efs"
+        self.layers = f"{self.image}:{baked or '/'}"
+        self.efs.mkdir()
+        self._hosts = home / "hosts"
+        self._hosts.write_text("127.0.0.1 localhost\n")
+        run("mount", "--bind", self._hosts, "/etc/hosts")
         self._disks: dict[str, int] = {}
 
     def add_address(self, subnet: str) -> str:
@@ -42,17 +50,30 @@ class Hardware:
         run("ip", "address", "add", address, "dev", "vpc")
         return address
 
-    def bake(self, programs: Path, names: dict[str, str], authority: Path) -> None:
-        """Makes the image of `packer/`'s files. `names` resolve in it and here; it trusts `authority` for AWS."""
-        shutil.copytree(HERE.parents[1] / "packer/files", self.image)
-        units = (self.image / "etc/systemd/system").rename(self.image / "etc/systemd/image")
+    def resolve(self, names: dict[str, str]) -> None:
+        """Gives names their addresses: here, and in an image that is baked later."""
+        with open(self._hosts, "a") as hosts:
+            hosts.writelines(f"{at} {name}\n" for name, at in names.items())
+
+    def bake(self, programs: Path, authority: Path) -> None:
+        """Makes the image's top layer, which trusts `authority` for AWS."""
+        units = self.image / "etc/systemd/image"
+        if self._baked:
+            run("install", "-D", "-m", "644", "-t", units, *self._baked.glob("etc/systemd/system/millgrid-*.service"))
+        else:
+            shutil.copytree(HERE.parents[1] / "packer/files", self.image)
+            (self.image / "etc/systemd/system").rename(units)
+            (self.image / "etc/millgrid").mkdir()
+            users = "root:x:0:0::/root:/bin/sh\nmillgrid:x:990:990::/var/lib/millgrid:/sbin/nologin\n"
+            (self.image / "etc/passwd").write_text(users)
+            (self.image / "etc/group").write_text("root:x:0:\nmillgrid:x:990:\n")
+            run("install", "-D", "-t", self.image / "usr/local/bin", *(programs / name for name in PROGRAMS))
+        run("install", "-D", HERE / "mount-efs.sh", self.image / "usr/sbin/mount.efs")
         # CloudWatch's agent is Amazon's program, and isn't here.
         wanted = [unit.name for unit in units.glob("*.service") if "cloudwatch" not in unit.name]
         files = {
-            "etc/hosts": "127.0.0.1 localhost\n" + "".join(f"{at} {name}\n" for name, at in names.items()),
+            "etc/hosts": self._hosts.read_text(),
             "etc/resolv.conf": "",
-            "etc/passwd": "root:x:0:0::/root:/bin/sh\nmillgrid:x:990:990::/var/lib/millgrid:/sbin/nologin\n",
-            "etc/group": "root:x:0:\nmillgrid:x:990:\n",
             "etc/machine-id": "",
             "etc/ssl/certs/ca-certificates.crt": authority.read_text(),
             "etc/systemd/image/sysinit.target": "[Unit]\n",
@@ -62,9 +83,6 @@ class Hardware:
         for name, text in files.items():
             (self.image / name).parent.mkdir(parents=True, exist_ok=True)
             (self.image / name).write_text(text)
-        (self.image / "etc/millgrid").mkdir()
-        run("install", "-D", "-t", self.image / "usr/local/bin", *(programs / name for name in PROGRAMS))
-        run("mount", "--bind", self.image / "etc/hosts", "/etc/hosts")
 
     def disk(self, volume: str) -> int:
         """The device number of a volume, which is blank at first."""
@@ -96,7 +114,7 @@ class Machine:
         enter = ["sh", "-c", 'echo $$ > "$0/cgroup.procs" && exec "$@"', cgroup, "nsenter", f"--net=/run/netns/{name}"]
         unshare = ["unshare", "--mount", "--pid", "--ipc", "--uts", "--cgroup", "--kill-child"]
         with open(log, "ab") as output:
-            boot = ["bash", HERE / "boot.sh", self._folder, hardware.image, log]
+            boot = ["bash", HERE / "boot.sh", self._folder, hardware.layers, log, hardware.efs]
             self._process = subprocess.Popen([*enter, *unshare, *boot], stdout=output, stderr=output)
 
     def attach(self, volume: str) -> None:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import argparse
 import json
 import time
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -21,11 +20,14 @@ INPUTS = 10
 ARRAY_SECONDS = 50
 # EC2 gives 120.
 NOTICE_SECONDS = 45
+# The most that a worker may take from its launch to its session.
+BOOT_SECONDS = 10
 
 
 def play(options: argparse.Namespace, home: Path, cgroup: Path) -> int:
     """Prints each event with its time, then the figures. Returns 0 if nothing went wrong."""
     account = Account(options, home, cgroup)
+    account.deploy()
     day = Day(account, options.tasks // ARRAYS)
     events = [day.bootstrap, day.growth, day.spot, day.zone, day.disk, day.upgrade, day.idle, day.restore, day.idle]
     try:
@@ -37,10 +39,11 @@ def play(options: argparse.Namespace, home: Path, cgroup: Path) -> int:
     except Failed as failure:
         print(f"error: {failure}", *account.endpoints.denied, f"the machines' logs are in {options.logs}", sep="\n")
         return 1
-    print(f"\n{sum(day.acknowledged.values()):7}  tasks acknowledged\n{day.boot_seconds:5.1f} s  from launch to joined")
+    print(f"\n{sum(day.acknowledged.values()):7}  tasks acknowledged")
+    print(f"{day.boot_seconds:5.1f} s  from launch to joined, of {BOOT_SECONDS} that are allowed")
     for name, found in faults.items():
         print(f"{len(found):7}  {name}", *sorted(found)[:10], sep="\n         ")
-    return int(any(faults.values()))
+    return int(any(faults.values()) or day.boot_seconds >= BOOT_SECONDS)
 
 
 def ask(*words: object) -> Any:
@@ -70,8 +73,8 @@ class Day:
         # The first job also shows that tasks can't take the machine's role.
         run("millgrid", "run", "--timeout", "4m", "--", "bash", "-c", "! timeout 5 bash -c '< /dev/tcp/169.254.169.254/80'")
         (worker,) = ask("worker", "ls")
-        joined = datetime.fromisoformat(worker["join_time"][:19] + "+00:00").timestamp() + 1
-        self.boot_seconds = joined - self.groups.instances[worker["name"]].began
+        self.boot_seconds = self.account.boot_seconds(worker)
+        run("millgrid", "run", "--timeout", "4m", "--", "touch", "/efs/morning")
         # Two tasks at a time on each machine, however large this one is.
         self.cpus = worker["capacity"]["cpu_milli"] / 2000
         self._load()
@@ -132,7 +135,7 @@ class Day:
         until("the pool is empty", lambda: not self.groups.of(POOL))
 
     def restore(self) -> None:
-        """all three disks are lost; a backup is restored, and a job reads an output from before"""
+        """all three disks are lost; a backup is restored, and jobs find an output and a file on EFS from before"""
         run("millgrid", "cluster", "backup", "now")
         self._destroy(SLOTS)
         machine = self._coordinator("c1").machine
@@ -146,6 +149,7 @@ class Day:
         self._whole()
         output = f"job:{min(self.acknowledged)}.3/3:earlier"
         run("millgrid", "run", "--timeout", "4m", "--in", output, "--", "grep", "-x", "24", "earlier")
+        run("millgrid", "run", "--timeout", "4m", "--", "test", "-e", "/efs/morning")
 
     def faults(self) -> dict[str, set[str]]:
         """What must be empty in the evening, by name."""

@@ -19,7 +19,7 @@ use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
-const NEED_PROGRAMS: [&str; 5] = ["units", "e2e", "python", "simulation", "release"];
+const NEED_PROGRAMS: [&str; 6] = ["units", "e2e", "python", "infrastructure", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]

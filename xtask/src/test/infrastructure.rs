@@ -27,13 +27,20 @@ const BINDINGS: &str = "npm pack --silent @cdktn/provider-aws@25.7.0
 tar -xzf *.tgz --wildcards 'package/lib/*/index.js'
 rm *.tgz";
 
-/// Packer, and a server for it to speak to, unpacked and not installed. The machine's own lists of packages may be empty.
-const DEBIAN: &str = "mkdir -p lists/partial packer
-lists=\"-o Dir::State::Lists=$PWD/lists\"
+/// Packer and debootstrap, unpacked and not installed. The machine's own lists of packages may be empty.
+const TOOLS: &str = r#"mkdir -p lists/partial
+lists="-o Dir::State::Lists=$PWD/lists"
 apt-get -qq $lists update
-apt-get -qq $lists download packer openssh-server libwrap0
-dpkg-deb --extract packer_*.deb packer
-rm -r lists packer_*.deb";
+apt-get -qq $lists download packer debootstrap
+for package in *.deb; do dpkg-deb --extract "$package" .; done
+rm -r lists *.deb"#;
+
+/// A minimal Debian, by the tools in `$1`. Other tests share it, so it is copied and never changed.
+const DEBIAN_ROOT: &str = r#"export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
+unshare --mount --pid --kill-child "$1/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;
+
+/// The root that packer bakes, by the script `$1` from the Debian in `$2`.
+const BUILDER: &str = r#"unshare --mount --pid --kill-child bash "$1" "$2" >&2"#;
 
 /// Installs what the tests need below the target folder, and runs them.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
@@ -48,10 +55,10 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let environment = Environment::open(&home.join("python"), interrupt)?;
     let sources = workspace.root.join("terraform/offline");
     // Each waits for another server.
-    let (installed, bindings, debian) = thread::scope(|scope| {
-        let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS));
-        let debian = scope.spawn(|| made(surroundings, &home.join("debian"), DEBIAN));
-        (install(surroundings, &environment, &sources), bindings.join(), debian.join())
+    let (installed, bindings, packer) = thread::scope(|scope| {
+        let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[]));
+        let packer = scope.spawn(|| packer(surroundings, &home));
+        (install(surroundings, &environment, &sources), bindings.join(), packer.join())
     });
     let installed = installed?;
     if installed.failed > 0 {
@@ -59,24 +66,43 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     }
     let bindings = bindings.ok().context("the provider's bindings can't be unpacked")??;
     let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]);
-    // Half of them wait for terraform, half for packer.
-    tests.args(["-n", "2", "--dist", "loadfile"]).args(surroundings.filter.map(|filter| format!("-k={filter}")));
-    tests.arg(&sources).arg(workspace.root.join("packer/tests"));
+    // The image's tests begin first, since they mostly wait for machines.
+    tests
+        .args(["-n", "3", "--dist", "loadfile", "--no-loadscope-reorder"])
+        .args(surroundings.filter.map(|filter| format!("-k={filter}")));
+    tests.arg(workspace.root.join("packer/tests")).arg(&sources);
     tests
         .env("MILLGRID_AWS_BINDINGS", bindings.join("package/lib"))
+        .env("MILLGRID_PROGRAMS", workspace.target.join("release"))
         .env("PYTHONPYCACHEPREFIX", home.join("bytecode"))
+        // Without bytecode each call of the AWS command line takes seconds.
+        .env_remove("PYTHONDONTWRITEBYTECODE")
         .env_remove("PYTHONPATH");
     if let Some(path) = environment.python.parent() {
         let others = env::var_os("PATH").unwrap_or_default();
         tests.env("PATH", env::join_paths([path.to_owned()].into_iter().chain(env::split_paths(&others)))?);
     }
-    match debian.ok().context("its package can't be unpacked")? {
-        Ok(debian) => {
-            tests.env("MILLGRID_PACKER", debian.join("packer/usr/bin/packer")).env("MILLGRID_SSHD_PACKAGES", debian);
-        }
-        Err(error) => println!("   no image is made, since packer can't be had: {error:#}"),
-    }
+    tests.envs(packer.ok().context("packer can't be unpacked")?);
     counted(surroundings, tests)
+}
+
+/// Gets packer and the root that it bakes; the variables that name as much of the two as can be had.
+fn packer(surroundings: &Surroundings, home: &Path) -> Vec<(&'static str, PathBuf)> {
+    let (workspace, mut variables) = (surroundings.workspace, Vec::new());
+    let builder = made(surroundings, &home.join("tools"), TOOLS, &[]).and_then(|tools| {
+        variables.push(("MILLGRID_PACKER", tools.join("usr/bin/packer")));
+        let debian = made(surroundings, &workspace.target.join("xtask/debian-root"), DEBIAN_ROOT, &[&tools])?;
+        made(surroundings, &home.join("builder"), BUILDER, &[&workspace.root.join("packer/tests/builder.sh"), &debian])
+    });
+    match builder {
+        Ok(builder) => variables.push(("MILLGRID_BUILDER", builder)),
+        Err(error) => println!("   no image is baked, which needs root and Debian's packages: {}", last_line(&error)),
+    }
+    variables
+}
+
+fn last_line(error: &anyhow::Error) -> String {
+    format!("{error:#}").lines().last().unwrap_or_default().to_owned()
 }
 
 /// Installs what the emulated day needs, and gives this process over to it.
@@ -87,7 +113,7 @@ pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> 
     if install(surroundings, &environment, &sources)?.failed > 0 {
         bail!("the emulator can't be installed");
     }
-    let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS)?;
+    let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[])?;
     let mut day = environment.command([]);
     day.arg(workspace.root.join("terraform/day")).args(["--tasks", &tasks.to_string()]);
     day.arg("--programs").arg(workspace.target.join("release")).arg("--logs").arg(surroundings.logs.join("day"));
@@ -125,7 +151,7 @@ fn counted(surroundings: &Surroundings, mut tests: Command) -> anyhow::Result<Ta
 }
 
 /// A folder that a script fills, once; whole, or not there.
-fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Result<PathBuf> {
+fn made(surroundings: &Surroundings, folder: &Path, script: &str, arguments: &[&Path]) -> anyhow::Result<PathBuf> {
     if folder.exists() {
         return Ok(folder.to_owned());
     }
@@ -134,7 +160,8 @@ fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Res
         fs::remove_dir_all(&begun).with_context(|| format!("can't remove {}", begun.display()))?;
     }
     fs::create_dir_all(&begun).with_context(|| format!("can't make {}", begun.display()))?;
-    process::output(Command::new("sh").args(["-euc", script]).current_dir(&begun), surroundings.interrupt)?;
+    let mut shell = Command::new("sh");
+    process::output(shell.args(["-euc", script, "sh"]).args(arguments).current_dir(&begun), surroundings.interrupt)?;
     fs::rename(&begun, folder).with_context(|| format!("can't make {}", folder.display()))?;
     Ok(folder.to_owned())
 }
