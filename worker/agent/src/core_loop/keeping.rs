@@ -79,6 +79,9 @@ impl Agent {
         record.calls = Calls::Over;
         record.image = None;
         exit.image_digest = record.memo.image_digest.clone();
+        if let Some(logs) = &mut self.task_logs {
+            logs.forward(key, record);
+        }
         let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
         exit.unproven = long && !self.grounds.grid_prefix.is_empty();
         if !long {
