@@ -294,12 +294,14 @@ mod tests {
     use proto::internal::JobSubmission;
 
     use super::*;
+    use crate::job::Asked;
 
     #[test]
     fn terms_that_a_job_has_replaced_do_not_pile_up() {
         let mut indexes = Indexes::default();
         for priority in 0..1_000 {
-            let _present = indexes.intern(Terms { priority, ..TERMS });
+            let asked = JobSubmission { priority, ..JobSubmission::default() };
+            let _present = indexes.intern(asked.terms("ann".into(), "default".into(), asked.ask().into()));
             indexes.note_replaced_terms();
             assert!((1..=3).contains(&indexes.terms.len()));
         }
