@@ -106,9 +106,11 @@ impl Roster {
         said.or_else(|| known.newest().members.iter().find(|member| member.id == id)).cloned()
     }
 
-    /// Whether a member said who it is: its release knows changes of members.
-    pub fn has_said(&self, id: u64) -> bool {
-        self.read().said.contains_key(&id)
+    /// Whether a coordinator's release is known to follow changes of members: it has said who it is, or it is a learner. A
+    /// learner has asked to join, and Raft counts it as active before it has opened a stream.
+    pub fn knows_changes(&self, id: u64) -> bool {
+        let known = self.read();
+        known.said.contains_key(&id) || known.newest().learners.contains(&id)
     }
 
     /// Wakes whoever wants to know of changes.
@@ -154,7 +156,14 @@ mod tests {
         roster.note(6, member(2, "older:1"));
         let addresses: Vec<String> = roster.members().into_iter().map(|member| member.peer_address).collect();
         assert_eq!(addresses, ["old:1", "new:1"]);
-        assert!(roster.has_said(2) && !roster.has_said(1));
+        assert!(roster.knows_changes(2) && !roster.knows_changes(1));
+    }
+
+    #[test]
+    fn a_learner_that_has_not_spoken_yet_is_not_taken_for_an_old_release() {
+        let roster = Roster::new(0, configuration(&[1, 2]));
+        roster.change(1, Configuration { voters: vec![1, 2], learners: vec![3], ..configuration(&[1, 2, 3]) });
+        assert!(roster.knows_changes(3) && !roster.knows_changes(2));
     }
 
     #[test]
@@ -162,6 +171,9 @@ mod tests {
         let roster = Roster::new(0, configuration(&[1]));
         roster.note(1, member(1, "here:1"));
         (10..200).for_each(|id| roster.note(id, member(id, "there:1")));
-        assert_eq!((roster.read().said.len(), roster.has_said(1), roster.has_said(199)), (STRANGERS + 1, true, true));
+        assert_eq!(
+            (roster.read().said.len(), roster.knows_changes(1), roster.knows_changes(199)),
+            (STRANGERS + 1, true, true)
+        );
     }
 }

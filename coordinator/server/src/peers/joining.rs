@@ -48,7 +48,7 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
     let status = running.replica_status();
     let active = |id: u64| status.followers.iter().any(|follower| follower.id == id && follower.active);
     let others = running.members().into_iter().filter(|member| member.id != running.id() && member.name != name);
-    match others.into_iter().find(|member| active(member.id) && !running.roster().has_said(member.id)) {
+    match others.into_iter().find(|member| active(member.id) && !running.roster().knows_changes(member.id)) {
         Some(old) => {
             let message = format!("`{}` runs a release that knows no changes of members", old.name);
             Err(status::refused(Code::FailedPrecondition, "OLD_RELEASE", &message, "upgrade it first", ""))
