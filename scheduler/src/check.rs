@@ -243,6 +243,8 @@ impl State {
         equal("twins agree with edges", &indexes.twins.iter().copied().collect(), &census.twins)?;
         equal("orphans agree with publications", &indexes.orphans.iter().copied().collect(), &census.orphans)?;
         equal("dependents agree with edges", &indexes.dependents.iter().copied().collect(), &census.dependents)?;
+        let open: Vec<_> = census.dependents.iter().filter(|(_, other)| !self.job_has_ended(*other)).collect();
+        equal("open dependents agree with edges", &indexes.open_dependents.iter().collect(), &open)?;
         let newest = indexes.newest.iter().map(|(owner, job)| (owner.clone(), *job)).collect();
         equal("the newest job of each owner is known", &newest, &census.newest)?;
         let sums = (indexes.owners.all.tasks, indexes.unpublished, indexes.spec_bytes);

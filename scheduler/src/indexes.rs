@@ -27,6 +27,8 @@ pub(crate) struct Indexes {
     pub deadlines: OrdSet<(u64, u64, u8)>,
     /// Job, and a job that waits for it.
     pub dependents: OrdSet<(u64, u64)>,
+    /// Those of `dependents` whose second job has not ended.
+    pub open_dependents: OrdSet<(u64, u64)>,
     /// Job, and a job that waits for it task by task.
     pub twins: OrdSet<(u64, u64)>,
     /// Publications whose session has ended.
@@ -197,6 +199,13 @@ impl Indexes {
             return;
         }
         job.indexed.open = open;
+        for edge in job.after() {
+            if open {
+                self.open_dependents.insert((edge.job, id));
+            } else {
+                self.open_dependents.remove(&(edge.job, id));
+            }
+        }
         let owner = &job.terms.owner;
         if open {
             self.open.entry(owner.clone()).or_default().insert((0, id));

@@ -31,7 +31,7 @@ impl State {
                 .hint(format!("remove both with `millgrid job rm {id} {other}`, once they have ended")));
         }
         // A dependent may still have to stage this job's outputs.
-        match self.indexes.dependents.range(edges).rev().find(|(_, other)| !self.job_has_ended(*other)) {
+        match self.indexes.open_dependents.range(edges).next_back() {
             None => Ok(()),
             Some((_, other)) => {
                 Err(Rejection::conflict("JOB_NEEDED", format!("job {other} depends on job {id} and has not ended"))
