@@ -47,6 +47,8 @@ pub(crate) struct Facts {
     pub(crate) over_us: Option<u64>,
     /// Cancelled as a whole, said an answer at that time.
     pub(crate) cancelled_us: Option<u64>,
+    /// Removed, said an answer at that time.
+    pub(crate) removed_us: Option<u64>,
     /// A retry was asked for: it may have come back to life.
     pub(crate) retried: bool,
     pub(crate) at_most_once: bool,

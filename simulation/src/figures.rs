@@ -39,6 +39,12 @@ pub struct Figures {
     pub fetched: u64,
     /// Disks that took the place of lost ones, until they voted.
     pub replaced: u64,
+    /// Removals of jobs that clients saw acknowledged.
+    pub removed: u64,
+    /// Attempts that asked for another.
+    pub requeues: u64,
+    /// Ends that were sent from the outbox.
+    pub sent: u64,
     /// Changes of leader.
     pub leaders: u64,
 }
@@ -64,6 +70,9 @@ impl AddAssign for Figures {
         self.history_reads += other.history_reads;
         self.fetched += other.fetched;
         self.replaced += other.replaced;
+        self.removed += other.removed;
+        self.requeues += other.requeues;
+        self.sent += other.sent;
         self.leaders += other.leaders;
     }
 }
@@ -77,7 +86,7 @@ impl fmt::Display for Figures {
             "{} seeds, {:.1} simulated minutes, {faults} faults of {} kinds ({}); {} acknowledged, {} lost; {} ends, \
              {} twice; {} fenced; {} reads checked; {} digests equal, {} of whole states; {} minutes fair, {} repaid; \
              {} jobs moved to the history, {} reads of it, {} segments fetched; {} disks lost, {} \
-             replaced; {} leaders",
+             replaced; {} jobs removed, {} requeues, {} events sent; {} leaders",
             self.seeds,
             self.simulated_ms as f64 / 60_000.0,
             self.faults.len(),
@@ -97,6 +106,9 @@ impl fmt::Display for Figures {
             self.fetched,
             self.faults.get("disk lost").unwrap_or(&0),
             self.replaced,
+            self.removed,
+            self.requeues,
+            self.sent,
             self.leaders,
         )
     }

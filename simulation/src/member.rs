@@ -152,6 +152,7 @@ impl Member {
     pub(crate) fn start(
         &mut self,
         plant: Option<Plant>,
+        sends_ends: bool,
         random: &mut Random,
         now_us: u64,
     ) -> Result<(), replication::Failure> {
@@ -177,6 +178,7 @@ impl Member {
         let replica = Replica::new(settings, recovered)?;
         let mut settings = Settings::new(CLUSTER.to_owned(), random.next());
         settings.member = self.id;
+        settings.sends_ends = sends_ends;
         settings.members.clone_from(&members.voters);
         settings.leaving.clone_from(&members.voters_outgoing);
         settings.snapshot_commands = random.between(50, 500);

@@ -5,6 +5,7 @@
 
 mod attempts;
 mod fairness;
+mod outbox;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -61,6 +62,9 @@ pub(crate) struct Oracle {
     ends: Ends,
     /// Jobs of which a retry was asked for.
     retried: BTreeSet<u64>,
+    /// Jobs whose removal the log has accepted.
+    pub(crate) removed: BTreeSet<u64>,
+    owed: outbox::Owed,
     /// Of the saturated queues, where there are any.
     fairness: Option<Fairness>,
     truths: BTreeMap<Key, Truth>,
@@ -86,6 +90,8 @@ impl Oracle {
             ended: BTreeMap::new(),
             ends: Ends::new(),
             retried: BTreeSet::new(),
+            removed: BTreeSet::new(),
+            owed: outbox::Owed::default(),
             fairness: workload.saturation().filter(|saturation| !saturation.quick).map(Fairness::new),
             truths: BTreeMap::new(),
             acknowledged: BTreeMap::new(),
@@ -196,10 +202,14 @@ impl Oracle {
             Verdict::Unfair(detail) => self.violated("F1", detail),
         }
         let applied = self.state.apply(index, &entry);
+        self.note_ends(&applied.events);
         for (command, outcome) in entry.commands.iter().zip(&applied.outcomes) {
             match &command.command {
                 Some(Command::RetryTasks(retry)) if outcome.is_ok() => {
                     self.retried.insert(retry.job_id);
+                }
+                Some(Command::RemoveJob(remove)) if outcome.is_ok() => {
+                    self.removed.insert(remove.job_id);
                 }
                 Some(Command::CancelTasks(_)) => self.fairness.iter_mut().for_each(Fairness::end),
                 _ => {}
@@ -215,6 +225,9 @@ impl Oracle {
                 Event::AttemptEnded { key, cause, exit_code, end, .. } => {
                     figures.ends += 1;
                     self.attempt_ended(*key, *cause, *exit_code, figures);
+                    if *cause == Cause::ExitCode && *exit_code != 0 {
+                        self.check_requeue((*key).into(), *exit_code, *end, figures);
+                    }
                     self.task_ended((*key).into(), *end);
                 }
                 Event::Published { key, .. } => self.task_ended((*key).into(), End::Succeeded),
@@ -319,7 +332,7 @@ impl Oracle {
             }
         }
         for (name, job) in self.acknowledged.clone() {
-            if by_name.get(&name).is_none_or(|jobs| !jobs.contains(&job)) {
+            if !self.removed.contains(&job) && by_name.get(&name).is_none_or(|jobs| !jobs.contains(&job)) {
                 figures.lost += 1;
                 self.violated("I1", format!("job {job} was acknowledged for {name} and is not there"));
             }

@@ -3,6 +3,7 @@
 mod calls;
 mod clients;
 mod disks;
+mod extras;
 mod history;
 mod members;
 mod watch;
@@ -107,6 +108,8 @@ pub struct World {
     history: blake3::Hasher,
     peer_order: BTreeMap<(usize, usize), u64>,
     peaceful: bool,
+    /// Whether this seed has removals, requeues and an outbox.
+    has_extras: bool,
     ghosts: u64,
     watch: Watch,
 }
@@ -125,6 +128,7 @@ impl World {
             members.iter_mut().take(old).for_each(|member| member.newest_rules = scheduler::OLDEST_RULES);
         }
         let workload = Workload::of(seed, &mut random);
+        let has_extras = extras::are_in(seed, plant);
         // Where shares are measured, enough ends in a minute.
         let more = u64::from(workload.saturation().is_some());
         let workers = random.between(2 + more, 4);
@@ -154,6 +158,7 @@ impl World {
             history: blake3::Hasher::new(),
             peer_order: BTreeMap::new(),
             peaceful: false,
+            has_extras,
             ghosts: 0,
             watch,
         }
@@ -184,7 +189,11 @@ impl World {
             if !self.peaceful && self.now_us >= FAULTS_US {
                 self.make_peace();
             }
-            if self.peaceful && self.now_us >= FAULTS_US + 10_000_000 && self.over() {
+            if self.peaceful
+                && self.now_us >= FAULTS_US + 10_000_000
+                && self.oracle.state.outbox().waiting() == 0
+                && self.over()
+            {
                 break;
             }
             if self.now_us >= FAULTS_US + DRAIN_US {
@@ -306,6 +315,7 @@ impl World {
                 if self.runs(member, boot) {
                     self.after(TICK_US, Event::MemberTick { member, boot });
                     self.members[member].tell_replica(replication::Input::Tick);
+                    self.send_ends(member);
                     self.members[member].tell_core(Input::Tick, self.now_us);
                     self.drive_member(member);
                 }
@@ -441,12 +451,16 @@ impl World {
         }
         self.figures.moved += self.oracle.state.moved_jobs();
         self.check_segments();
+        self.oracle.check_sent();
         let everything = self.oracle.everything();
         self.oracle.check_submits(&everything, &mut self.figures);
         if let Err(violation) = self.oracle.state.check() {
             self.oracle.violated("I10", format!("at the end: {violation:?}"));
         }
         for job in 1.. {
+            if everything.was_removed(job) {
+                continue;
+            }
             let Some(view) = everything.submission(job) else { break };
             if !view.terms.has_outputs {
                 continue;

@@ -8,6 +8,7 @@ use scheduler::End;
 use worker_core::{Key, Task};
 
 use super::{Oracle, is_over};
+use crate::figures::Figures;
 
 /// Attempts that the infrastructure may cost a task (`interfaces`: ten of their own).
 const INFRASTRUCTURE_ATTEMPTS: usize = 10;
@@ -26,12 +27,25 @@ impl Oracle {
         if self.retried.contains(&key.job) {
             return;
         }
-        let starts = self.starts(key.job, key.ordinal);
+        let requeue = task.job.spec.as_ref().map(|spec| spec.requeue_exit as i32).filter(|code| *code != 0);
+        let earlier = self.truths.range(Key { attempt: 0, ..key }..key);
+        let requeues = earlier.filter(|(_, truth)| requeue.is_some() && truth.exit_code == requeue).count();
+        let starts = self.starts(key.job, key.ordinal) - requeues;
         let retries = task.job.spec.as_ref().and_then(|spec| spec.retry.as_ref()).map_or(0, |retry| retry.retries);
         if starts > 1 + retries as usize + INFRASTRUCTURE_ATTEMPTS {
             self.violated("I12", format!("attempt {key} is start number {starts} with {retries} retries"));
         }
         self.check_parents(key);
+    }
+
+    /// The exit code that asks for another attempt fails no task, whatever is left of its retries.
+    pub(super) fn check_requeue(&mut self, key: Key, exit_code: i32, end: End, figures: &mut Figures) {
+        if self.state.submission(key.job).is_some_and(|job| job.terms.requeue_exit as i32 == exit_code) {
+            figures.requeues += 1;
+            if end == End::Failed {
+                self.violated("I12", format!("attempt {key} asked for a requeue, and its task failed"));
+            }
+        }
     }
 
     /// Whether a retry reopened a job: itself, or one that it waits for, directly or not.

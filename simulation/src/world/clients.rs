@@ -28,6 +28,7 @@ impl World {
                     }
                 }
             }
+            self.add_extras(client);
             // From the moment it is asked for: an answer that got lost doesn't undo it.
             if let Some(call_request::Request::RetryJob(request)) =
                 self.clients[client].operation.as_ref().map(|operation| &operation.request)
@@ -125,7 +126,7 @@ impl World {
                 if over {
                     facts.over_us.get_or_insert(self.now_us);
                 }
-                if stale_end || stale_cancel {
+                if stale_end || stale_cancel || facts.removed_us.is_some_and(|since| since < begun_us) {
                     let detail = format!("a read of job {} shows less than an earlier answer", request.job_id);
                     self.oracle.violated("I7", detail);
                 }
@@ -140,6 +141,11 @@ impl World {
             (call_request::Request::ListTasks(request), call_response::Response::ListTasks(list)) => {
                 self.figures.reads += 1;
                 self.check_tasks(request.job_id, &list.tasks);
+            }
+            (call_request::Request::RemoveJob(request), _) => {
+                self.figures.acknowledged += 1;
+                self.figures.removed += 1;
+                self.known.entry(request.job_id).or_default().removed_us.get_or_insert(self.now_us);
             }
             (call_request::Request::RetryJob(_), _) => self.figures.acknowledged += 1,
             _ => {}
@@ -166,6 +172,9 @@ impl World {
             call_request::Request::ListTasks(request) => request.job_id,
             _ => return,
         };
+        if self.oracle.removed.contains(&job) {
+            return;
+        }
         let detail = format!("job {job} was acknowledged, but a read says: {}", refusal.message);
         self.oracle.violated("I1", detail);
     }

@@ -30,7 +30,7 @@ impl World {
         if self.members[member].process.is_some() || !self.members[member].has_begun() {
             return;
         }
-        if let Err(failure) = self.members[member].start(self.plant, &mut self.random, self.now_us) {
+        if let Err(failure) = self.members[member].start(self.plant, self.has_extras, &mut self.random, self.now_us) {
             let detail = format!("member {} can't start after a crash: {failure}", self.members[member].id);
             return self.oracle.violated("promise 1", detail);
         }

@@ -166,7 +166,7 @@ impl World {
                     upload_id: self.store.upload(key),
                     ..ManifestEntry::default()
                 };
-                let manifest = Manifest { entries: vec![entry], hash: Default::default(), entry_count: 1 };
+                let manifest = Manifest { entries: vec![entry], entry_count: 1, ..Manifest::default() };
                 let input = Box::new(worker_core::Input::StagedOut { key, result: Ok(manifest) });
                 self.after(delay_us, Event::Tell { worker, incarnation, input });
             }
