@@ -8,6 +8,7 @@ pub mod entry;
 pub mod grant;
 pub mod inside;
 pub mod limits;
+pub mod locality;
 pub mod outputs;
 pub mod parent;
 pub mod ranges;

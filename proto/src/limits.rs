@@ -177,7 +177,7 @@ pub const KEEP_MS: u64 = 7 * 86_400_000;
 pub const LONGEST_KEEP_MS: u64 = 3_652 * 86_400_000;
 /// How many ended jobs stay at most when nothing else was said.
 pub const KEEP_JOBS: u64 = 1_000_000;
-/// Ends that wait in the outbox, 16 bytes each; further ones are dropped and counted.
+/// Ends that wait in the outbox, 32 bytes each; further ones are dropped and counted.
 pub const UNSENT_ENDS: usize = 2_000_000;
 /// Ends of tasks are dropped once so many ends wait, which leaves the rest of the room to ends of jobs.
 pub const UNSENT_TASK_ENDS: usize = 1_000_000;

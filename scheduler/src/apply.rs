@@ -229,9 +229,10 @@ impl<'s> Step<'s> {
         }
         for (job, first, count) in merged {
             if self.state.outbox.is_open()
+                && !self.state.shares_outbox()
                 && let Some(record) = self.state.jobs.get(job)
             {
-                self.state.outbox.add_tasks(job, record, Span::run(first, first + count));
+                self.state.outbox.add_changed(job, record, Span::run(first, first + count));
             }
             self.events.push(Event::TasksChanged { job, tasks: OrdinalRange::run(first, count) });
         }
@@ -246,7 +247,14 @@ impl<'s> Step<'s> {
         }
     }
 
+    /// Notes the change of tasks that had not ended before it, and are all in one place now.
     fn touch_tasks(&mut self, job: u64, first: u32, count: u32) {
+        self.state.post_task_ends(job, Span::run(first, first + count));
+        self.touch_range(job, first, count);
+    }
+
+    /// Notes that some tasks of a range have changed. The caller posts those that have ended to the outbox.
+    fn touch_range(&mut self, job: u64, first: u32, count: u32) {
         self.touch(job);
         if !self.state.indexes.twins.is_empty() {
             self.twins.push((job, first, count));
@@ -306,7 +314,7 @@ impl<'s> Step<'s> {
                 self.state.weigh_for_history(id);
             }
             if ends_now {
-                self.state.outbox.add_job(id);
+                self.state.post_job_end(id);
                 self.tell_dependents(id);
             }
         }

@@ -167,6 +167,10 @@ pub(crate) struct Extra {
     pub fired: [bool; 2],
     /// What its attempts took of machines whose price is known, in billionths; 0: of none.
     pub cost_nanos: u64,
+    /// How many of `outputs` are those of earlier jobs.
+    pub reused_tasks: u32,
+    /// The newest of those jobs; 0: none.
+    pub reused_job_id: u64,
 }
 
 /// One dependency.

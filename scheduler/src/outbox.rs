@@ -4,14 +4,17 @@
 //! continues where the last one stopped. Only numbers are kept: the sender reads the rest from the job, which is free to
 //! move to the history meanwhile.
 
-use imbl::Vector;
+use std::{collections::BTreeMap, sync::Arc};
+
+use imbl::{OrdMap, Vector};
 use proto::internal::{SetOutbox, StateOutbox};
 
 use crate::{
     Malformed, Outcome, State,
     apply::{Step, ordinals_in},
-    job::{Job, Place, Span},
+    job::{Job, Place, Span, Tasks},
     limits,
+    rules::OUTBOX_SHARE_RULES,
 };
 
 /// The label, name and value, with which a job asks for the ends of its tasks to be sent too.
@@ -33,8 +36,18 @@ pub struct Unsent {
 pub struct Outbox {
     open: bool,
     first: u64,
-    ends: Vector<Unsent>,
+    /// Each with the owner against whose share it counts; ends from rules 6 have none.
+    ends: Vector<(Unsent, Option<Arc<str>>)>,
+    /// Derived: how many of `ends` each owner has.
+    shares: OrdMap<Arc<str>, usize>,
     dropped: u64,
+}
+
+/// A job's tasks before a change that ends some of a range.
+pub(crate) struct Before {
+    job: u64,
+    tasks: Tasks,
+    unended: u32,
 }
 
 impl Outbox {
@@ -61,41 +74,73 @@ impl Outbox {
     /// The ends that wait from this position on, each with its position.
     pub fn since(&self, position: u64) -> impl Iterator<Item = (u64, Unsent)> + '_ {
         let positions = position.max(self.first)..self.first + self.waiting();
-        positions.map(|position| (position, self.ends[(position - self.first) as usize]))
+        positions.map(|position| (position, self.ends[(position - self.first) as usize].0))
     }
 
-    pub(crate) fn add_job(&mut self, job: u64) {
-        if self.open {
-            self.add(std::iter::once(Unsent { job, task: None }), 1, limits::UNSENT_ENDS);
-        }
-    }
-
-    /// Adds those of these changed tasks that have ended, if their job asks for it.
-    pub(crate) fn add_tasks(&mut self, id: u64, job: &Job, changed: Span) {
-        if job.terms.labels.get(TASKS_LABEL.0).is_none_or(|value| value != TASKS_LABEL.1) {
+    /// Under rules 6: adds all ended tasks of a changed range, also those that had ended before.
+    pub(crate) fn add_changed(&mut self, id: u64, job: &Job, changed: Span) {
+        if !wants_task_ends(job) {
             return;
         }
         let spans = [changed];
         for place in Place::ENDS {
-            let ends = ordinals_in(job, &spans, place).map(|ordinal| Unsent { job: id, task: Some(ordinal) });
-            self.add(ends, job.tasks.count_of(&changed, place) as usize, limits::UNSENT_TASK_ENDS);
+            self.add_tasks(id, None, ordinals_in(job, &spans, place), job.tasks.count_of(&changed, place));
         }
     }
 
-    /// Takes `count` ends while fewer than `most` wait. Those without room are counted and never iterated.
-    fn add(&mut self, ends: impl Iterator<Item = Unsent>, count: usize, most: usize) {
-        let taken = count.min(most.saturating_sub(self.ends.len()));
-        self.ends.extend(ends.take(taken));
+    fn add_tasks(&mut self, job: u64, owner: Option<&Arc<str>>, ordinals: impl Iterator<Item = u32>, count: u32) {
+        let ends = ordinals.map(|ordinal| Unsent { job, task: Some(ordinal) });
+        self.add(owner, ends, count as usize, limits::UNSENT_TASK_ENDS);
+    }
+
+    /// Takes `count` ends while fewer than `most` wait and their owner has no more than remains free. Those without room are
+    /// counted and never iterated.
+    fn add(&mut self, owner: Option<&Arc<str>>, ends: impl Iterator<Item = Unsent>, count: usize, most: usize) {
+        let free = most.saturating_sub(self.ends.len());
+        let room = owner.map_or(free, |owner| free.saturating_sub(self.shares.get(owner).copied().unwrap_or(0)) / 2);
+        let taken = count.min(room);
+        ends.take(taken).for_each(|end| self.push(end, owner));
         self.dropped = self.dropped.saturating_add((count - taken) as u64);
+    }
+
+    fn push(&mut self, end: Unsent, owner: Option<&Arc<str>>) {
+        if let Some(owner) = owner {
+            *self.shares.entry(owner.clone()).or_default() += 1;
+        }
+        self.ends.push_back((end, owner.cloned()));
+    }
+
+    fn pop(&mut self) {
+        let Some((_, Some(owner))) = self.ends.pop_front() else { return };
+        let share = self.shares.get_mut(&owner).expect("the end was counted");
+        *share -= 1;
+        if *share == 0 {
+            self.shares.remove(&owner);
+        }
     }
 
     /// Its pieces of a snapshot. An outbox that was never used has none, so older releases can read that snapshot.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
         let count = if *self == Self::default() { 0 } else { self.ends.len().div_ceil(ENDS_IN_A_PIECE).max(1) };
-        let mut ends = self.ends.iter().map(|end| (end.job, end.task.map_or(0, |ordinal| ordinal + 1)));
+        let mut ends = self.ends.iter();
         (0..count).map(move |_| {
-            let (jobs, tasks) = ends.by_ref().take(ENDS_IN_A_PIECE).unzip();
-            StateOutbox { open: self.open, first: self.first, dropped: self.dropped, jobs, tasks }
+            let mut piece =
+                StateOutbox { open: self.open, first: self.first, dropped: self.dropped, ..StateOutbox::default() };
+            let mut numbers = BTreeMap::new();
+            for (end, owner) in ends.by_ref().take(ENDS_IN_A_PIECE) {
+                piece.jobs.push(end.job);
+                piece.tasks.push(end.task.map_or(0, |ordinal| ordinal + 1));
+                piece.owner_numbers.push(owner.as_deref().map_or(0, |owner| {
+                    *numbers.entry(owner).or_insert_with(|| {
+                        piece.owners.push(owner.to_owned());
+                        piece.owners.len() as u32
+                    })
+                }));
+            }
+            if piece.owners.is_empty() {
+                piece.owner_numbers.clear();
+            }
+            piece
         })
     }
 
@@ -104,16 +149,61 @@ impl Outbox {
             return Err(Malformed("an outbox that no grid has written"));
         }
         (self.open, self.first, self.dropped) = (piece.open, piece.first, piece.dropped);
-        let ends = piece.jobs.into_iter().zip(piece.tasks);
-        self.ends.extend(ends.map(|(job, task)| Unsent { job, task: task.checked_sub(1) }));
+        let owners: Vec<Arc<str>> = piece.owners.into_iter().map(Arc::from).collect();
+        let mut numbers = piece.owner_numbers.into_iter();
+        for (job, task) in piece.jobs.into_iter().zip(piece.tasks) {
+            let owner = numbers.next().and_then(|number| owners.get(number.checked_sub(1)? as usize));
+            self.push(Unsent { job, task: task.checked_sub(1) }, owner);
+        }
         Ok(())
     }
+}
+
+fn wants_task_ends(job: &Job) -> bool {
+    job.terms.labels.get(TASKS_LABEL.0).is_some_and(|value| value == TASKS_LABEL.1)
 }
 
 impl State {
     /// The ends that have not been sent yet.
     pub fn outbox(&self) -> &Outbox {
         &self.outbox
+    }
+
+    /// Whether the outbox is open, and takes each end once and within its owner's share.
+    pub(crate) fn shares_outbox(&self) -> bool {
+        self.outbox.open && self.rules >= OUTBOX_SHARE_RULES
+    }
+
+    pub(crate) fn post_job_end(&mut self, id: u64) {
+        if self.outbox.open {
+            let owner = self.jobs.get(id).filter(|_| self.shares_outbox()).map(|job| &job.terms.owner);
+            self.outbox.add(owner, std::iter::once(Unsent { job: id, task: None }), 1, limits::UNSENT_ENDS);
+        }
+    }
+
+    /// Posts the ends of a run of tasks that have all just moved to one place, if that place is an end.
+    pub(crate) fn post_task_ends(&mut self, id: u64, run: Span) {
+        if self.shares_outbox()
+            && let Some(job) = self.jobs.get(id)
+            && wants_task_ends(job)
+            && Place::ENDS.contains(&job.tasks.place(run.first))
+        {
+            self.outbox.add_tasks(id, Some(&job.terms.owner), run.first..run.end, run.end - run.first);
+        }
+    }
+
+    /// What [`Self::post_ends_since`] compares with; absent if the ends of this job's tasks aren't sent.
+    pub(crate) fn before_ends(&self, id: u64) -> Option<Before> {
+        let job = self.jobs.get(id).filter(|job| self.shares_outbox() && wants_task_ends(job))?;
+        Some(Before { job: id, tasks: job.tasks.clone(), unended: job.counts.unended() })
+    }
+
+    /// Posts the tasks that have ended since `before`, all of which lie in `span`.
+    pub(crate) fn post_ends_since(&mut self, before: Option<Before>, span: Span) {
+        let Some(Before { job: id, tasks, unended }) = before else { return };
+        let job = self.jobs.get(id).expect("the job was there before");
+        let count = unended - job.counts.unended();
+        self.outbox.add_tasks(id, Some(&job.terms.owner), job.tasks.ended_since(&tasks, span), count);
     }
 }
 
@@ -124,7 +214,7 @@ impl Step<'_> {
         let sent = if set.open { set.sent.saturating_sub(outbox.first) } else { u64::MAX };
         let leaving = sent.min(outbox.waiting());
         for _ in 0..leaving {
-            outbox.ends.pop_front();
+            outbox.pop();
         }
         outbox.first += leaving;
         outbox.open = set.open;
@@ -140,12 +230,26 @@ mod tests {
     fn a_flood_of_tasks_leaves_room_for_jobs_and_survives_a_snapshot() {
         let mut outbox = Outbox { open: true, ..Outbox::default() };
         let flood = (0..).map(|ordinal| Unsent { job: 1, task: Some(ordinal) });
-        outbox.add(flood, 100_000, 70_000);
-        outbox.add_job(1);
+        outbox.add(None, flood, 100_000, 70_000);
+        outbox.add(Some(&"ann".into()), std::iter::once(Unsent { job: 1, task: None }), 1, limits::UNSENT_ENDS);
         assert_eq!((outbox.waiting(), outbox.dropped()), (70_001, 30_000));
         let mut read = Outbox::default();
         assert!(outbox.pieces().all(|piece| read.read(piece).is_ok()));
         assert!(read == outbox);
         assert_eq!(Outbox::default().pieces().count(), 0);
+    }
+
+    #[test]
+    fn an_owner_leaves_room_for_the_next_and_gets_back_what_was_sent() {
+        let mut outbox = Outbox::default();
+        let flood = |outbox: &mut Outbox, owner: &str| {
+            let before = outbox.waiting();
+            outbox.add(Some(&owner.into()), std::iter::repeat(Unsent { job: 1, task: None }), 1_000, 100);
+            outbox.waiting() - before
+        };
+        assert_eq!(["ann", "ann", "bob", "cat"].map(|owner| flood(&mut outbox, owner)), [50, 0, 25, 12]);
+        (0..75).for_each(|_| outbox.pop());
+        assert_eq!(outbox.shares.len(), 1);
+        assert_eq!(flood(&mut outbox, "ann"), 44);
     }
 }

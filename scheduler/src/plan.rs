@@ -8,6 +8,7 @@
 
 mod ahead;
 mod lanes;
+mod locality;
 mod machines;
 mod reserve;
 mod spread;
@@ -26,6 +27,7 @@ use proto::{
 };
 
 pub(crate) use self::lanes::rank_of;
+pub use self::locality::{Holders, Locality};
 pub use self::machines::Demand;
 use self::{
     lanes::{Head, Lane},
@@ -72,6 +74,17 @@ pub fn plan(state: &State, heard: &BTreeSet<u64>, cursor: &Cursor, budget: usize
     plan_with(state, heard, &[], cursor, budget)
 }
 
+/// Like [`plan`], and prefers, among the workers that have room for a task, those that hold its inputs.
+pub fn plan_near<'s>(
+    state: &'s State,
+    heard: &BTreeSet<u64>,
+    locality: &'s mut dyn Locality,
+    cursor: &Cursor,
+    budget: usize,
+) -> Plan {
+    run(Planner { locality: Some(locality), ..Planner::new(state, heard, budget) }, heard, &[], cursor)
+}
+
 /// The plan that there would be if these workers joined now, in this order; the state knows nothing of them. Its grants name
 /// the sessions that they would get: it is to be looked at, not to be proposed.
 pub fn plan_with(
@@ -82,9 +95,12 @@ pub fn plan_with(
     budget: usize,
 ) -> Plan {
     let joining: Vec<About> = joining.iter().map(|open| About::of(open, state.wall_ms)).collect();
-    let mut planner = Planner::new(state, heard, budget);
+    run(Planner::new(state, heard, budget), heard, &joining, cursor)
+}
+
+fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [About], cursor: &Cursor) -> Plan {
     let publications = planner.publications(heard);
-    planner.add_workers(&joining);
+    planner.add_workers(joining);
     planner.take_up_reservations();
     let cursor = planner.fill(cursor);
     if cursor.is_none() {
@@ -104,7 +120,9 @@ const LEAST_GRANTS: usize = 64;
 
 struct Planner<'s> {
     state: &'s State,
+    /// In the order of their sessions.
     workers: Vec<Worker<'s>>,
+    locality: Option<&'s mut dyn Locality>,
     /// What all workers have.
     capacity: Shape,
     /// What the queues will hold, and what they used of late.
@@ -149,6 +167,7 @@ impl<'s> Planner<'s> {
         Self {
             state,
             workers,
+            locality: None,
             capacity,
             loads: state.queues.iter().map(|(name, queue)| (&**name, of(queue))).collect(),
             owners: BTreeMap::new(),
@@ -294,9 +313,10 @@ impl<'s> Planner<'s> {
             if most == 0 {
                 continue;
             }
+            let near = self.place_near(head, alternative, most);
             let spread = self.spreads.get_mut(&key).expect("it was made");
-            let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, most as usize);
-            granted += self.hand_out(head, &shares, alternative, false);
+            let shares = spread.take(&mut self.workers, &head.bucket.ask, &shape, (most - near) as usize);
+            granted += near + self.hand_out(head, &shares, alternative, false);
         }
         granted
     }

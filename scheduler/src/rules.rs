@@ -12,6 +12,7 @@
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
+//! - **7**: reused outputs, and an outbox that takes each end once and of which each owner has a share.
 
 use proto::internal::RaiseRules;
 
@@ -20,12 +21,16 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 6;
+pub const NEWEST_RULES: u32 = 7;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
 /// The first version with an outbox of ends.
 pub const OUTBOX_RULES: u32 = 6;
+/// The first version in which an end enters the outbox once, and counts against its owner's share.
+pub(crate) const OUTBOX_SHARE_RULES: u32 = 7;
+/// The first version in which a task may succeed with the outputs of an earlier one.
+const REUSE_RULES: u32 = 7;
 /// The first version by which a session belongs to a machine, and a worker's own troubles are in the state.
 pub const MACHINE_RULES: u32 = 3;
 /// The first version in which tasks are cancelled and retried by ranges with steps.
@@ -83,6 +88,11 @@ impl State {
 
     pub(crate) fn bounds_ticks(&self) -> bool {
         self.rules >= BOUNDED_TICK_RULES
+    }
+
+    /// Whether jobs may ask for `reuse`.
+    pub fn knows_reuse(&self) -> bool {
+        self.rules >= REUSE_RULES
     }
 
     pub(crate) fn weighs_edges_alone(&self) -> bool {

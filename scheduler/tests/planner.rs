@@ -12,7 +12,7 @@ use proto::{
         AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, Report, ReportItem, Resources, report_item::Item,
     },
 };
-use scheduler::{Applied, Cursor, Event, Plan, State, limits, plan, plan_with};
+use scheduler::{Applied, Cursor, Event, Holders, Locality, Plan, State, limits, plan, plan_near, plan_with};
 
 struct Grid {
     state: State,
@@ -209,4 +209,43 @@ fn tasks_are_placed_on_workers_that_have_not_joined_yet() {
     };
     assert_eq!(place(&joining), BTreeMap::from([(1, 1), (2, 2), (3, 3), (4, 4)]));
     assert_eq!(place(&[]), BTreeMap::from([(1, 1)]), "nothing is left of them");
+}
+
+/// For each task, or in one row for all, the sessions that hold its inputs and how much of them.
+struct Held<'a>(&'a [&'a [(u64, u32)]]);
+
+impl Locality for Held<'_> {
+    fn holders(&mut self, _: u64, _: &[u8], ordinal: u32) -> Option<Holders> {
+        let held_mib = self.0.get(ordinal as usize)?.iter().copied().collect();
+        Some(Holders { held_mib, of_all_tasks: self.0.len() == 1 })
+    }
+}
+
+#[test]
+fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
+    let sessions = |tasks: u64, constraints: &[Constraint], held: &[&[(u64, u32)]]| {
+        let mut grid = Grid::new(3, 2);
+        let capacity = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
+        let (worker, pool) = ("other".to_owned(), "other".to_owned());
+        grid.apply(C::OpenSession(OpenSession { worker, pool, capacity, ..OpenSession::default() }));
+        let jobs = vec![JobSubmission {
+            resources: Some(Resources { cpu_milli: 1_000, ..Resources::default() }),
+            ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }],
+            is_array: true,
+            constraints: constraints.to_vec(),
+            ..JobSubmission::default()
+        }];
+        grid.apply(C::SubmitJobs(SubmitJobs { jobs, ..SubmitJobs::default() }));
+        let plan = plan_near(&grid.state, &(1..=4).collect(), &mut Held(held), &Cursor::default(), usize::MAX);
+        grid.grant(plan.grants).into_iter().map(|(session, _)| session).collect::<Vec<u64>>()
+    };
+    assert_eq!(sessions(2, &[], &[]), [1, 2]);
+    assert_eq!(sessions(2, &[], &[&[(2, 20), (3, 90), (9, 99)]]), [3, 3]);
+    assert_eq!(sessions(2, &[], &[&[(2, 20), (3, 20)]]), [2, 3], "equal holders share the load");
+    assert_eq!(sessions(9, &[], &[&[(3, 20)]]), [3, 3, 1, 1, 2, 2, 4, 4]);
+    assert_eq!(sessions(5, &[], &[&[(4, 20)], &[], &[(4, 20)], &[(4, 20)]]), [4, 1, 4, 2, 3]);
+    for preferred in [false, true] {
+        let pool = Constraint { label: "pool".into(), values: vec!["other".into()], negated: false, preferred };
+        assert_eq!(sessions(1, &[pool], &[&[(3, 20)]]), [4]);
+    }
 }

@@ -128,6 +128,10 @@ impl S3 for Endpoint {
         answer(self.upload_part(request).await?)
     }
 
+    async fn upload_part_copy(&self, request: S3Request<UploadPartCopyInput>) -> Answer<UploadPartCopyOutput> {
+        answer(self.copy_part(request).await?)
+    }
+
     async fn complete_multipart_upload(
         &self,
         request: S3Request<CompleteMultipartUploadInput>,

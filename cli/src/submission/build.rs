@@ -152,6 +152,7 @@ pub fn assemble(
         alternatives: options.needs.alt,
         licenses: needs::licenses(options.needs.license)?,
         constraints: needs::constraints(options.needs.constraint, options.needs.prefer)?,
+        reuse: options.reuse,
         at_most_once: options.at_most_once,
         checkpoint: options.checkpoint,
         requeue_exit: options.requeue_exit.unwrap_or_default(),

@@ -114,6 +114,9 @@ pub struct Options {
     /// End the job when so many of its tasks have failed
     #[arg(long, env = "MILLGRID_SUBMIT_MAX_FAILURES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..))]
     pub max_failures: Option<u32>,
+    /// Take the outputs of your earlier task with the same command, inputs and environment, instead of running
+    #[arg(long, env = "MILLGRID_SUBMIT_REUSE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    pub reuse: bool,
     /// Never start a task a second time, whatever happens
     #[arg(long, env = "MILLGRID_SUBMIT_AT_MOST_ONCE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
     pub at_most_once: bool,
@@ -189,6 +192,7 @@ impl Options {
             after_element: list(self.after_element, script.after_element),
             max_running: self.max_running.or(script.max_running),
             max_failures: self.max_failures.or(script.max_failures),
+            reuse: self.reuse || script.reuse,
             at_most_once: self.at_most_once || script.at_most_once,
             hold: self.hold || script.hold,
             chdir: self.chdir.or(script.chdir),

@@ -65,6 +65,10 @@ pub async fn mirror(
 ) -> Result<u8, Failure> {
     // An array's tasks would each want all of it.
     let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
+    if takes_input && built.spec.reuse {
+        scope.note("standard input is not passed on with `--reuse`; give the task a file with `--in`");
+    }
+    let takes_input = takes_input && !built.spec.reuse;
     built.spec.takes_input = takes_input;
     let grid = scope.grid()?;
     let job = send::send(built, request_id, &grid).await?;

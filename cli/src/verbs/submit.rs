@@ -156,6 +156,7 @@ pub fn finish(job: &Job, scope: &Scope) -> Result<u8, Failure> {
             scope.output.row(&view::job::Job::from(job), String::new)?;
         }
         _ => {
+            wait::note_reuse(job, scope);
             if let Some(why) = wait::why(job) {
                 tell!("error: {}", crate::terminal::one_line(&why));
             }

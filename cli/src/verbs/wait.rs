@@ -160,6 +160,9 @@ fn show(awaited: &[Awaited], jobs: &BTreeMap<u64, Job>, any: bool, scope: &Scope
     }
     let remarks = scope.output.asked().is_none_or(|format| matches!(format, Format::Table | Format::Wide | Format::Id));
     for job in awaited.iter().filter(ended).filter_map(|one| jobs.get(&one.job)).filter(|job| outcome::job_ended(job)) {
+        if remarks {
+            note_reuse(job, scope);
+        }
         if let Some(why) = why(job).filter(|_| remarks) {
             scope.note(&why);
         }
@@ -177,6 +180,13 @@ pub async fn for_job(grid: &client::Grid, id: u64, mut changed: impl FnMut(&Job)
         if message.jobs.last().is_some_and(outcome::job_ended) {
             return scope::job(grid, id).await;
         }
+    }
+}
+
+/// Says so if tasks of a job were not run because their outputs were there.
+pub fn note_reuse(job: &Job, scope: &Scope) {
+    if let Some(reused) = view::job::reused(job) {
+        scope.note(&format!("job {} reused {reused}", job.id));
     }
 }
 

@@ -39,6 +39,8 @@ pub struct Job {
     end_time: Moment,
     /// What it took of machines so far, in the currency of their pools' prices; null where no price is known.
     pub cost: Option<f64>,
+    /// Null unless tasks got the outputs of an earlier job.
+    reused: Option<Reused>,
     /// Null in lists.
     spec: Option<Spec>,
     /// The task that has submitted it; null in lists and where nobody's did.
@@ -46,6 +48,13 @@ pub struct Job {
     /// With `--tasks`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_list: Option<Vec<Task>>,
+}
+
+#[derive(Debug, Serialize)]
+struct Reused {
+    tasks: u64,
+    /// The newest of the earlier jobs.
+    job_id: u64,
 }
 
 #[derive(Debug, Serialize)]
@@ -98,6 +107,7 @@ impl From<&v1::Job> for Job {
             start_time: moment(job.start_time),
             end_time: moment(job.end_time),
             cost: job.cost_nanos.map(|nanos| nanos as f64 / 1e9),
+            reused: (job.reused_tasks > 0).then_some(Reused { tasks: job.reused_tasks, job_id: job.reused_job_id }),
             spec: job.spec.as_ref().map(Spec::from),
             parent: job.parent.map(|v1::ParentTask { job_id, index, attempt }| Parent { job_id, index, attempt }),
             task_list: None,
@@ -215,6 +225,16 @@ impl Row for Priced {
     }
 }
 
+/// What a job has reused, in words that follow "reused".
+pub fn reused(job: &v1::Job) -> Option<String> {
+    let earlier = job.reused_job_id;
+    match (job.reused_tasks, job.task_count) {
+        (0, _) => None,
+        (_, 1) => Some(format!("the outputs of job {earlier} and did not run; see `millgrid logs {earlier}`")),
+        (tasks, all) => Some(format!("earlier outputs for {tasks} of {all} tasks, the newest from job {earlier}")),
+    }
+}
+
 /// What is known of a job, for people: names and values.
 pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     let view = Job::from(job);
@@ -243,6 +263,9 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     let some: Vec<String> =
         named.iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{count} {name}")).collect();
     line("tasks", format!("{}: {}", view.task_count, some.join(", ")));
+    if let Some(reused) = reused(job) {
+        line("reused", reused);
+    }
     if let Some(progress) = &view.progress {
         line("progress", progress.words());
     }

@@ -26,6 +26,7 @@ pub struct Spec {
     total_time_limit: Option<f64>,
     max_running: Option<u32>,
     max_failures: Option<u32>,
+    reuse: bool,
     retries: u32,
     retry_on: Vec<RetryRule>,
     min_backoff: Option<f64>,
@@ -118,6 +119,7 @@ impl From<&v1::JobSpec> for Spec {
             retry_on: retry.rules.iter().map(rule).collect(),
             min_backoff: span(&retry.min_backoff),
             max_backoff: span(&retry.max_backoff),
+            reuse: spec.reuse,
             at_most_once: spec.at_most_once,
             checkpoint: spec
                 .checkpoint
@@ -149,6 +151,9 @@ impl Spec {
         line("where", required.into_iter().map(Constraint::words).collect());
         line("prefers", preferred.into_iter().map(Constraint::words).collect());
         line("limits", self.limits());
+        if self.reuse {
+            line("reuse", vec!["on".to_owned()]);
+        }
         if self.retries > 0 {
             line("retries", vec![self.retries_in_words()]);
         }

@@ -546,7 +546,7 @@ impl Core {
         if self.sessions.take_newly_heard() {
             self.planning.state_changed();
         }
-        self.planning.plan(&mut self.desk, self.sessions.heard());
+        self.planning.plan(&mut self.desk, self.sessions.heard(), self.sessions.caches());
     }
 
     fn fire_timers(&mut self) {
@@ -559,7 +559,7 @@ impl Core {
 
     fn propose(&mut self) {
         let (time_ms, wall_ms) = (self.desk.log_ms(), self.desk.wall_ms());
-        self.planning.plan_with_submits(&mut self.desk, self.sessions.heard(), time_ms);
+        self.planning.plan_with_submits(&mut self.desk, self.sessions.heard(), self.sessions.caches(), time_ms);
         for (waiter, refused) in self.desk.proposals.take_refused() {
             self.abandon(waiter, refused);
         }

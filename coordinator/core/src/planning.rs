@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use proto::internal::{AssignPublications, Entry, GrantRun, GrantTasks, Reserve, command::Command};
 use scheduler::Cursor;
 
-use crate::{core::desk::Desk, limits, proposals::Waiter};
+use crate::{core::desk::Desk, limits, locality::Caches, proposals::Waiter};
 
 /// What is known of the last plan. All but the count of granted tasks dies with leadership.
 #[derive(Debug)]
@@ -84,7 +84,7 @@ impl Planning {
     /// could be granted then is proposed behind it. The entry is the next one after this very state, or will never be
     /// committed; so what it meets is what was planned for, and `apply` looks again all the same. It saves the start of
     /// a job a whole round of three disks. `heard`: the sessions that may get grants.
-    pub(crate) fn plan_with_submits(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, time_ms: u64) {
+    pub(crate) fn plan_with_submits(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches, time_ms: u64) {
         let backlog = desk.state().backlog();
         let idle = self.flying == 0
             && desk.now_ms() >= self.not_before_ms
@@ -96,7 +96,7 @@ impl Planning {
         let mut next = desk.state().clone();
         let entry = Entry { proposer: 0, sequence: 0, time_ms, wall_ms: desk.wall_ms(), commands };
         next.apply(desk.applied_index() + 1, &entry);
-        let plan = scheduler::plan(&next, heard, &Cursor::default(), limits::IDLE_PLAN_STEPS);
+        let plan = caches.plan(&next, heard, &Cursor::default(), limits::IDLE_PLAN_STEPS);
         if !plan.grants.is_empty() {
             self.propose_grants(desk, plan.grants, Desk::propose_last);
         }
@@ -110,12 +110,12 @@ impl Planning {
     }
 
     /// Proposes grants, when there may be some and the last plan is decided.
-    pub(crate) fn plan(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>) {
+    pub(crate) fn plan(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches) {
         if self.flying > 0 || !self.dirty || desk.now_ms() < self.not_before_ms || heard.is_empty() {
             return;
         }
         self.begin();
-        let plan = scheduler::plan(desk.state(), heard, &self.cursor, limits::PLAN_STEPS);
+        let plan = caches.plan(desk.state(), heard, &self.cursor, limits::PLAN_STEPS);
         let proposes = !plan.grants.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
         if !plan.grants.is_empty() {

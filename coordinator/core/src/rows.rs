@@ -8,6 +8,7 @@ use scheduler::State;
 #[derive(Debug, Default)]
 pub(crate) struct RowReader {
     chunk: Option<SplitChunk>,
+    split_bytes: usize,
 }
 
 #[derive(Debug)]
@@ -19,12 +20,18 @@ struct SplitChunk {
 }
 
 impl RowReader {
+    /// The bytes of all chunks that it has split so far: a measure of its work.
+    pub(crate) fn split_bytes(&self) -> usize {
+        self.split_bytes
+    }
+
     /// The row of a task, or nothing when its blob is not in the state.
     pub(crate) fn row(&mut self, state: &State, rows: &Rows, ordinal: u32) -> Option<String> {
         let (number, line) = locate(&rows.rows_in_chunk, ordinal)?;
         if self.chunk.as_ref().is_none_or(|chunk| chunk.number != number) {
             let data = state.blob(rows.blob.as_ref()?.chunk_hashes.get(number)?)?;
             let ends = line_ends(&data);
+            self.split_bytes += data.len();
             self.chunk = Some(SplitChunk { number, data, ends });
         }
         let chunk = self.chunk.as_ref()?;

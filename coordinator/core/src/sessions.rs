@@ -25,10 +25,11 @@ use crate::{
     core::desk::Desk,
     grants::SentSpecs,
     limits,
+    locality::Caches,
     proposals::Waiter,
     reads::Reader,
     refusal::{self, invalid},
-    staging,
+    reuse, staging,
 };
 
 /// Shown with a worker whose machine is taken back.
@@ -49,6 +50,7 @@ pub(crate) struct Sessions {
     heard: BTreeSet<u64>,
     /// A session came to `heard` since the last plan: there may be something to grant.
     newly_heard: bool,
+    caches: Caches,
 }
 
 #[derive(Debug)]
@@ -153,6 +155,11 @@ impl Sessions {
         &self.heard
     }
 
+    /// The large inputs that workers hold.
+    pub(crate) fn caches(&self) -> &Caches {
+        &self.caches
+    }
+
     /// Whether there are some that could get none before, since the last time.
     pub(crate) fn take_newly_heard(&mut self) -> bool {
         std::mem::take(&mut self.newly_heard)
@@ -244,11 +251,13 @@ impl Sessions {
                 self.says_of_its_disks(session, renew.full_disk);
                 if let Some(standing) = self.standings.get_mut(&session) {
                     standing.staging = staging::heard(renew.staging);
+                    self.caches.set(session, &renew.cached_inputs);
                 }
             }
             (Stream::Attached { session }, Some(worker_message::Message::Report(mut report))) => {
                 let answers = answers::take(&mut report);
                 check_proofs(&mut report, desk.state().rules_version());
+                reuse::fit_report(desk.state(), *session, &mut report);
                 let report = WorkerReport { session: *session, report: Some(report) };
                 desk.propose_urgent(Command::WorkerReport(report), Waiter::Report { call, answers });
             }
@@ -389,6 +398,7 @@ impl Sessions {
     /// An entry ended a session.
     pub(crate) fn ended(&mut self, desk: &mut Desk, session: u64, reason: &str) {
         let standing = self.standings.remove(&session);
+        self.caches.set(session, &[]);
         self.heard.remove(&session);
         if let Some(attached) = standing.and_then(|standing| standing.attached) {
             self.end_stream(desk, attached.call, reason);

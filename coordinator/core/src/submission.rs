@@ -14,7 +14,7 @@ use crate::{
     calls::Asker,
     core::desk::Desk,
     refusal::{self, invalid},
-    rights,
+    reuse, rights,
 };
 
 /// What placeholders may name in every job.
@@ -27,6 +27,7 @@ pub(crate) fn admit(
     asker: Option<&Asker>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
+    reuse::check_rules(desk.state(), &spec)?;
     let job = read(spec, &desk.settings().grid_prefix, asker, effort)?;
     // A member of an older release would stop at these fields.
     if (job.has_checkpoint || job.requeue_exit != 0) && !desk.state().knows_requeues() {
@@ -97,6 +98,9 @@ pub(crate) fn read(
     spec.checkpoint.iter().try_for_each(check_checkpoint)?;
     for file in &spec.files {
         check_path("files", &file.path)?;
+    }
+    if spec.reuse {
+        reuse::check(&spec)?;
     }
     if let Some(missing) = missing_of_server(&spec) {
         let message = format!("it names `{missing}`, which isn't among the job's files");

@@ -125,6 +125,9 @@ class Options(Needs, total=False):
     checkpoint: str
     #: Exit code by which a task asks for another attempt, e.g. 85; it costs no retry, 1000 times at most.
     requeue_exit: int
+    #: A task that you have run before with `reuse` and the same command, inputs and environment gets that run's
+    #: outputs and is not started. Needs `outputs`.
+    reuse: bool
     #: A script that travels along; its first line says what runs it, else /bin/sh. The command's words are its
     #: arguments.
     script: str | bytes
@@ -147,6 +150,9 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         raise refuse("command", "no command is given", 'e.g. `client.submit(["echo", "hello"])`, or `script=`')
     spec = needs(options, queue, options.get("env", {}))
     spec.name = options.get("name") or _default_name(words)
+    if not isinstance(reuse := options.get("reuse", False), bool):
+        raise refuse("reuse", f"{reuse!r} is no bool", "give True or False")
+    spec.reuse = reuse
     spec.command.extend(words)
     spec.script = script
     _tasks(spec, options, store)

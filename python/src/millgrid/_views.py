@@ -129,6 +129,9 @@ class JobInfo(_Html):
     failures: tuple[FailureGroup, ...]
     #: An estimate: its share of machines for as long as it ran, by the prices of pools; none without a price.
     cost: float | None = None
+    #: Tasks that got the outputs of an earlier job instead of running, and the newest of those jobs.
+    reused_tasks: int = 0
+    reused_job_id: int | None = None
 
     @property
     def ended(self) -> bool:
@@ -147,7 +150,7 @@ class JobInfo(_Html):
             job.id, job.name, word(jobs.JobState, job.state) or "", job.held, job.queue, job.owner, dict(job.labels),
             job.priority, job.task_count, TaskCounts.of(job.tasks), _exit_code(job), word(jobs.Cause, job.cause),
             job.reason, moment(job, "create_time"), moment(job, "start_time"), moment(job, "end_time"), failures,
-            job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None,
+            job.cost_nanos / 1e9 if job.HasField("cost_nanos") else None, job.reused_tasks, job.reused_job_id or None,
         )  # fmt: skip
 
 

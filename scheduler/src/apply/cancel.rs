@@ -122,6 +122,7 @@ impl Step<'_> {
     pub(super) fn stop(&mut self, id: u64, spans: &[Span]) -> Stopped {
         let mut stopped = Stopped::default();
         for span in spans {
+            let before = self.state.before_ends(id);
             self.stop_records(id, span, &mut stopped);
             let wall_ms = self.state.wall_ms;
             let job = self.state.jobs.get_mut(id).expect("it was looked up");
@@ -132,7 +133,8 @@ impl Step<'_> {
             job.counts.cancelled += moved + blocked;
             stopped.count += moved + blocked;
             job.extra_mut().stopped_ms = Some(wall_ms);
-            self.touch_tasks(id, span.first, span.end - span.first);
+            self.state.post_ends_since(before, *span);
+            self.touch_range(id, span.first, span.end - span.first);
         }
         stopped
     }

@@ -6,7 +6,7 @@ use proto::v1::{AttemptKey, Cause};
 use super::Step;
 use crate::{
     Event, State,
-    job::{Job, Kill, Phase, Place},
+    job::{Job, Kill, Phase, Place, Span},
 };
 
 /// The place of the two limits in `Job::deadlines`.
@@ -102,6 +102,7 @@ impl Step<'_> {
     }
 
     fn fail_untried(&mut self, id: u64, cause: Cause, reason: String) {
+        let before = self.state.before_ends(id);
         let wall_ms = self.state.wall_ms;
         let job = self.state.jobs.get_mut(id).expect("a time limit is of a job");
         let count = job.tasks.count();
@@ -126,7 +127,8 @@ impl Step<'_> {
         extra.stopped_ms = Some(wall_ms);
         extra.stopped_cause = cause;
         extra.reason = Some(reason.into());
-        self.touch_tasks(id, 0, count);
+        self.state.post_ends_since(before, Span::run(0, count));
+        self.touch_range(id, 0, count);
     }
 
     fn job(&self, id: u64) -> &Job {

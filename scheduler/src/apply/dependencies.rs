@@ -5,7 +5,7 @@ use proto::v1::JobState;
 
 use crate::{
     State,
-    job::{Bearing, Edge, Job, Place},
+    job::{Bearing, Edge, Job, Place, Span},
 };
 
 impl State {
@@ -116,7 +116,7 @@ impl Step<'_> {
             let reason = format!("it waited for {} of job {}, which {state}", edge.word(), edge.job);
             self.skip(id, reason);
         } else if released {
-            self.touch_tasks(id, 0, count);
+            self.touch_range(id, 0, count);
         } else {
             self.touch(id);
         }
@@ -158,6 +158,7 @@ impl Step<'_> {
     }
 
     fn skip(&mut self, id: u64, reason: String) {
+        let before = self.state.before_ends(id);
         let wall_ms = self.state.wall_ms;
         let job = self.state.jobs.get_mut(id).expect("it was found");
         let count = job.tasks.count();
@@ -169,7 +170,8 @@ impl Step<'_> {
         let extra = job.extra_mut();
         extra.reason = Some(reason.into());
         extra.stopped_ms = Some(wall_ms);
-        self.touch_tasks(id, 0, count);
+        self.state.post_ends_since(before, Span::run(0, count));
+        self.touch_range(id, 0, count);
     }
 }
 

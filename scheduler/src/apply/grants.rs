@@ -82,7 +82,7 @@ impl Step<'_> {
         let runs = granting.grant(range.first, range.first.saturating_add(range.count));
         let mut total = 0;
         for (first, count) in runs {
-            self.touch_tasks(run.job_id, first, count);
+            self.touch_range(run.job_id, first, count);
             total += count;
         }
         total

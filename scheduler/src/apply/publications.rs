@@ -62,6 +62,8 @@ impl Step<'_> {
     pub(super) fn published(&mut self, session_id: u64, key: &AttemptKey, etags: &[String]) -> bool {
         let Some(publication) = self.take_publication(session_id, key) else { return false };
         let mut manifest = Manifest::decode(publication.manifest).expect("it was encoded by this state");
+        manifest.reuse_key = bytes::Bytes::new();
+        let reused = manifest.reused_job_id;
         for entry in &mut manifest.entries {
             entry.upload_id = String::new();
             entry.part_etags = Vec::new();
@@ -69,7 +71,11 @@ impl Step<'_> {
         let wall_ms = self.state.wall_ms;
         let job = self.state.jobs.get_mut(key.job_id).expect("a publication is of a job");
         let published = Published { attempt: key.attempt, manifest, etags: etags.to_vec() };
-        job.extra_mut().outputs.insert(key.ordinal, Arc::new(published));
+        let extra = job.extra_mut();
+        let replaced = extra.outputs.insert(key.ordinal, Arc::new(published));
+        let was_reused = replaced.is_some_and(|replaced| replaced.manifest.reused_job_id != 0);
+        extra.reused_tasks = extra.reused_tasks.saturating_sub(was_reused.into()) + u32::from(reused != 0);
+        extra.reused_job_id = if extra.reused_tasks == 0 { 0 } else { extra.reused_job_id.max(reused) };
         // The task has ended when its outputs stand at their names, not before.
         let end_ms = publication.fact.end_ms.max(wall_ms);
         job.record_fact(key.ordinal, Fact { end_ms, ..publication.fact });

@@ -153,7 +153,7 @@ impl Step<'_> {
             extra.reason = None;
         }
         for Span { first, end, .. } in spans {
-            self.touch_tasks(id, first, end - first);
+            self.touch_range(id, first, end - first);
             if by_task {
                 self.weigh_twins(id, first, end);
             }

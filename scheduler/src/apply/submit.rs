@@ -395,7 +395,7 @@ impl Step<'_> {
         for other in newest_before.into_iter().chain(twins) {
             state.weigh_for_history(other);
         }
-        self.touch_tasks(id, 0, count);
+        self.touch_range(id, 0, count);
         // Jobs of the same submit come in order, so that what this one waits for is settled.
         self.settle();
         self.weigh_dependencies(id);

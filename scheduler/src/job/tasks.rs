@@ -253,6 +253,29 @@ impl Tasks {
         total + untouched(at, span.end)
     }
 
+    /// The tasks of a span that have ended and had not in `before`, found 64 at a time.
+    pub fn ended_since<'t>(&'t self, before: &'t Tasks, span: Span) -> impl Iterator<Item = u32> + 't {
+        let bases = std::iter::successors(Some(span.first), move |at| Some(span.next_from(at / 64 * 64 + 64)));
+        bases.take_while(move |at| *at < span.end).map(|at| at / 64 * 64).flat_map(move |base| {
+            let mut bits = self.ended_word(base) & !before.ended_word(base) & span.bits(base);
+            std::iter::from_fn(move || {
+                let lowest = (bits != 0).then(|| bits.trailing_zeros())?;
+                bits &= bits - 1;
+                Some(base + lowest)
+            })
+        })
+    }
+
+    /// A bit for each of the 64 tasks from `base` on that has ended.
+    fn ended_word(&self, base: u32) -> u64 {
+        let word = (base % CHUNK / 64) as usize;
+        match self.chunks.get(&(base / CHUNK)) {
+            Some(chunk) => Place::ENDS.iter().fold(0, |bits, place| bits | chunk.word(word, *place)),
+            None if Place::ENDS.contains(&self.rest) => u64::MAX,
+            None => 0,
+        }
+    }
+
     /// Puts one task into a place.
     pub fn set(&mut self, ordinal: u32, place: Place) {
         self.fill(ordinal, ordinal + 1, place);

@@ -1,7 +1,10 @@
 //! Which workers get the tasks of one shape: those it likes best, and among them always the one with the greatest
 //! free share, so that load is even; or with the least, so that whole workers come free.
 
-use std::{cmp::Ordering, collections::BinaryHeap};
+use std::{
+    cmp::Ordering,
+    collections::{BTreeMap, BinaryHeap},
+};
 
 use proto::v1::Placement;
 
@@ -60,6 +63,19 @@ impl Spread {
             worker: position,
         };
         Self { heap: fitting.map(entry).collect(), placement, now_ms }
+    }
+
+    /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
+    /// weigh more: a holder that meets fewer of them than the best worker with room is left out.
+    pub fn of_holders(&self, workers: &[Worker], ask: &Ask, held_mib: &BTreeMap<u64, u32>) -> Self {
+        let entry = |(session, mib): (&u64, &u32)| {
+            let position = workers.binary_search_by_key(session, |worker| worker.session).ok()?;
+            let worker = &workers[position];
+            let suits = ask.unmet(worker.about).is_none() && ask.liking(worker.about) >= self.heap.peek()?.liking;
+            let share = share(worker, self.placement);
+            suits.then_some(Entry { liking: *mib as usize, share, leases: worker.leases, worker: position })
+        };
+        Self { heap: held_mib.iter().filter_map(entry).collect(), ..*self }
     }
 
     /// Whether the shape fits no worker any more.

@@ -318,6 +318,8 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
         released_ms: extra.released_ms,
         fired_limits: u32::from(extra.fired[0]) | u32::from(extra.fired[1]) << 1,
         cost_nanos: extra.cost_nanos,
+        reused_tasks: extra.reused_tasks,
+        reused_job_id: extra.reused_job_id,
     }
 }
 

@@ -99,6 +99,8 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         armed: [None; 2],
         fired: [extra.fired_limits & 1 != 0, extra.fired_limits & 2 != 0],
         cost_nanos: extra.cost_nanos,
+        reused_tasks: extra.reused_tasks,
+        reused_job_id: extra.reused_job_id,
     })
 }
 

@@ -217,6 +217,8 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         skipped_dependents: Vec::new(),
         progress: None,
         cost_nanos: job.extra.as_deref().map(|extra| extra.cost_nanos).filter(|nanos| *nanos > 0),
+        reused_tasks: job.extra.as_deref().map_or(0, |extra| extra.reused_tasks.into()),
+        reused_job_id: job.extra.as_deref().map_or(0, |extra| extra.reused_job_id),
         publishing: u64::from(counts.publishing),
         parent: None,
     }

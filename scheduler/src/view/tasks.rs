@@ -175,6 +175,11 @@ impl State {
                 task.signal = attempt.signal;
                 task.cause = attempt.cause;
                 task.detail = attempt.detail;
+                let outputs = job.extra.as_deref().and_then(|extra| extra.outputs.get(&ordinal));
+                let outputs = outputs.filter(|outputs| outputs.attempt == fact.attempt);
+                if let Some(earlier @ 1..) = outputs.map(|outputs| outputs.manifest.reused_job_id) {
+                    task.detail = format!("reused the outputs of task {earlier}.{}", task.index);
+                }
                 task.worker = attempt.worker;
                 task.start_time = attempt.start_time;
                 task.end_time = attempt.end_time;

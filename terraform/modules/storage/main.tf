@@ -196,6 +196,20 @@ resource "aws_s3_bucket_lifecycle_configuration" "this" {
     }
   }
 
+  # A task with `--reuse` whose record has expired runs again.
+  rule {
+    id     = "reuse"
+    status = "Enabled"
+
+    filter {
+      prefix = "grid/manifests/reuse/"
+    }
+
+    expiration {
+      days = 90
+    }
+  }
+
   depends_on = [aws_s3_bucket_versioning.this]
 }
 

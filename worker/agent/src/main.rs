@@ -20,6 +20,7 @@ mod prepare;
 mod pythons;
 mod record;
 mod removal;
+mod reuse;
 mod room;
 mod sandbox;
 mod saver;

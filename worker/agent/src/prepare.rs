@@ -5,6 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use bytes::Bytes;
 use proto::v1::{Cause, Output};
 use worker_core::{Failure, Task};
 
@@ -43,6 +44,8 @@ pub struct Ready {
     pub outputs: Vec<Output>,
     /// See [`Plan::former_prefixes`].
     pub former: Vec<String>,
+    /// The key under which its outputs are to be recorded for reuse; empty: they aren't.
+    pub reuse_key: Bytes,
 }
 
 impl From<Malformed> for Failure {
@@ -54,6 +57,7 @@ impl From<Malformed> for Failure {
 /// Whether a task needs nothing but [`make`], which is quick enough to be done at once.
 pub fn is_plain(plan: &Plan) -> bool {
     plan.spec().inputs.is_empty()
+        && !plan.spec().reuse
         && plan.spec().files.is_empty()
         && plan.spec().secrets.is_empty()
         && plan.spec().checkpoint.is_none()
@@ -91,7 +95,7 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
     if is_plain(plan) {
         places.hand_over(task)?;
     }
-    Ok(Ready { launch, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)? })
+    Ok(Ready { launch, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)?, reuse_key: Bytes::new() })
 }
 
 /// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go

@@ -104,6 +104,9 @@ pub struct Memo {
     /// See [`crate::launch::Plan::former_prefixes`].
     #[prost(string, repeated, tag = "4")]
     pub former: Vec<String>,
+    /// See [`crate::prepare::Ready::reuse_key`].
+    #[prost(bytes = "bytes", tag = "320")]
+    pub reuse_key: Bytes,
     /// As in the job's spec.
     #[prost(message, optional, tag = "240")]
     pub checkpoint: Option<v1::Checkpoint>,

@@ -14,6 +14,7 @@ mod download;
 mod failure;
 mod former;
 mod input;
+mod locality;
 pub mod logs;
 mod manifest;
 mod notes;
@@ -22,6 +23,7 @@ mod output;
 mod place;
 mod publish;
 mod requests;
+mod reuse;
 mod select;
 mod upload;
 mod web;
@@ -44,6 +46,7 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::{files, staging::tried};
 pub use failure::StageFailure;
 use object::ObjectUrl;
+pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.
 const PART_LEN: u64 = 8 << 20;

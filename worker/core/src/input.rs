@@ -102,6 +102,20 @@ pub enum Input {
         /// Empty if they can't be read.
         log_proof: Bytes,
     },
+    /// `Output::Prepare` has found the outputs of an earlier task: this one succeeds without a process.
+    Reused {
+        /// Whose.
+        key: Key,
+        /// What is to be published.
+        manifest: Manifest,
+    },
+    /// Large inputs of a task are in the cache.
+    Cached {
+        /// Which.
+        inputs: Vec<proto::v1::CachedInput>,
+        /// How much the cache holds at most.
+        cache_mib: u64,
+    },
     /// What staging is in the middle of, for people; in place of what was said before.
     Staging {
         /// Of the present session.

@@ -8,6 +8,7 @@
 //! *Invariant*: nothing is started but for a grant to the present session while its deadline lies ahead.
 
 mod attempts;
+mod cached;
 mod contact;
 mod disks;
 mod input;
@@ -27,6 +28,7 @@ mod upstream;
 use std::collections::BTreeMap;
 
 use attempts::{Attempts, Dying};
+use cached::CachedInputs;
 use disks::Disks;
 use link::{Link, LinkState};
 use proto::v1::{CoordinatorMessage, Staging, WorkerMessage, coordinator_message, worker_message};
@@ -59,6 +61,7 @@ pub struct Core {
     nonce: u64,
     free_memory_mib: u64,
     staging: Vec<Staging>,
+    cached: CachedInputs,
     upstream: Upstream,
     attempts: Attempts,
     slots: Slots,
@@ -87,6 +90,7 @@ impl Core {
             nonce: 0,
             free_memory_mib: 0,
             staging: Vec::new(),
+            cached: CachedInputs::default(),
             upstream: Upstream::default(),
             attempts: Attempts::default(),
             slots: Slots::new(settings.capacity),
@@ -131,6 +135,8 @@ impl Core {
             }
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
+            Input::Reused { key, manifest } => self.reused(key, manifest),
+            Input::Cached { inputs, cache_mib } => self.inputs_cached(inputs, cache_mib),
             Input::StagedOut { key, result } => self.staged_out(key, result),
             Input::CheckpointSaved { key, result } => self.checkpoint_saved(key, result),
             Input::LogsProven { key, log_proof } => self.logs_proven(key, log_proof),

@@ -225,6 +225,7 @@ impl Core {
             free_memory_mib: self.free_memory_mib,
             full_disk: self.disks.full().to_owned(),
             staging: self.staging.clone(),
+            cached_inputs: self.cached.list(),
         };
         self.send(stream, worker_message::Message::Renew(renew));
         self.tell_of_reclaim();

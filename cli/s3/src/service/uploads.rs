@@ -83,6 +83,42 @@ impl Endpoint {
         })
     }
 
+    /// Reads a range of an object, and uploads it as a part.
+    pub(super) async fn copy_part(&self, request: S3Request<UploadPartCopyInput>) -> S3Result<UploadPartCopyOutput> {
+        let input = request.input.clone();
+        let CopySource::Bucket { bucket, key, version_id: None } = input.copy_source else {
+            let message = "parts are copied from buckets, without versions";
+            return Err(S3Error::with_message(S3ErrorCode::NotImplemented, message));
+        };
+        let range = input.copy_source_range.as_deref().map(Range::parse).transpose();
+        let source = self.get_object(GetObjectInput {
+            bucket: bucket.into(),
+            key: key.into(),
+            range: range
+                .map_err(|_| S3Error::with_message(S3ErrorCode::InvalidArgument, "write `bytes=FIRST-LAST`"))?,
+            if_match: input.copy_source_if_match,
+            if_none_match: input.copy_source_if_none_match,
+            if_modified_since: input.copy_source_if_modified_since,
+            if_unmodified_since: input.copy_source_if_unmodified_since,
+            ..Default::default()
+        });
+        let body = source.await?.body;
+        let request = request.map_input(|UploadPartCopyInput { bucket, key, upload_id, part_number, .. }| {
+            UploadPartInput { bucket, key, upload_id, part_number, body, ..Default::default() }
+        });
+        let part = self.upload_part(request).await?;
+        let result = CopyPartResult {
+            e_tag: part.e_tag,
+            checksum_crc32: part.checksum_crc32,
+            checksum_crc32c: part.checksum_crc32c,
+            checksum_crc64nvme: part.checksum_crc64nvme,
+            checksum_sha1: part.checksum_sha1,
+            checksum_sha256: part.checksum_sha256,
+            ..Default::default()
+        };
+        Ok(UploadPartCopyOutput { copy_part_result: Some(result), ..Default::default() })
+    }
+
     pub(super) async fn complete_upload(
         &self,
         input: CompleteMultipartUploadInput,

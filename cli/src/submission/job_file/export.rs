@@ -90,6 +90,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
         lines.add_some(key, span.as_ref().map(time).unwrap_or_default());
     }
     lines.add_table("retry", retry(&spec.retry.clone().unwrap_or_default()));
+    lines.add_some("reuse", spec.reuse);
     lines.add_some("at_most_once", spec.at_most_once);
     if let Some(checkpoint) = &spec.checkpoint {
         let interval = checkpoint.interval.map(|span| format!(":{}", time(&span))).unwrap_or_default();

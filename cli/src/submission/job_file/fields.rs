@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// What may stand at the top, in `[defaults]` and in a job.
-pub const SHARED: [&str; 24] = [
+pub const SHARED: [&str; 25] = [
     "queue",
     "labels",
     "priority",
@@ -43,6 +43,7 @@ pub const SHARED: [&str; 24] = [
     "max_running",
     "max_failures",
     "at_most_once",
+    "reuse",
     "hold",
     "chdir",
     "grace",
@@ -101,6 +102,7 @@ pub fn set(options: &mut Options, entry: &Entry<'_>, folder: &Path) -> Result<bo
         "max_running" => options.max_running = Some(field.whole(1, u32::MAX)?),
         "max_failures" => options.max_failures = Some(field.whole(1, u32::MAX)?),
         "at_most_once" => options.at_most_once = field.flag()?,
+        "reuse" => options.reuse = field.flag()?,
         "hold" => options.hold = field.flag()?,
         "chdir" => options.chdir = Some(field.text()?),
         _ => return Ok(false),

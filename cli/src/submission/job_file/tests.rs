@@ -247,6 +247,7 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                 max_backoff: time_limit.filter(|span| span.seconds < 86_400),
                 rules,
             }),
+            reuse: once,
             at_most_once: once,
             checkpoint: (!once).then(|| proto::v1::Checkpoint {
                 path: "a b/c".to_owned(),

@@ -15,6 +15,7 @@ use crate::{
     keeper,
     prepare::{self, Places, Ready},
     record::{Logs, Memo, Record},
+    reuse::Lookup,
     room::{self, Room},
     stage::{ResolvedOutput, UploadLabels},
     sweeper::{STDERR, STDOUT, WORK},
@@ -54,6 +55,7 @@ impl Agent {
         let (stage, blobs, grid) = (self.stage.clone(), self.blobs.clone(), Arc::clone(&self.grid));
         let (state_dir, vault) = (self.config.state_dir.clone(), Vault::new(&self.config));
         let quick = plan.spec().files.len() <= QUICK_FILES;
+        let (lookup, events) = (plan.spec().reuse.then(|| self.lookup(&task)), self.events.clone());
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -67,9 +69,29 @@ impl Agent {
                 ready.launch.add(variables);
                 Ok(ready)
             });
+            if ready.is_ok()
+                && let Some(cached) = stage.large_inputs(&task, &plan, places.directory.join(WORK)).await
+            {
+                let _ = events.send(Event::Input(cached));
+            }
             Event::Prepared(key, ready)
         };
-        self.work_on(key, "fetches its inputs", fetch, quick);
+        match lookup {
+            Some(lookup) => self.work_on(key, "fetches its inputs", lookup.or_prepare(Box::pin(fetch)), false),
+            None => self.work_on(key, "fetches its inputs", fetch, quick),
+        }
+    }
+
+    fn lookup(&mut self, task: &Arc<Task>) -> Lookup {
+        Lookup {
+            task: Arc::clone(task),
+            plan: self.launcher.plan(&task.job),
+            stage: self.stage.clone(),
+            grid: Arc::clone(&self.grid),
+            vault: Vault::new(&self.config),
+            labels: self.labels(task.key, task.index),
+            grid_prefix: self.grounds.grid_prefix.clone(),
+        }
     }
 
     /// Has this done, on the threads for staging if it has to wait for anything; `quick`: what comes before that may be
@@ -99,10 +121,11 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, outputs, former } = result?;
+        let Ready { launch, outputs, former, reuse_key } = result?;
         if let Some(record) = self.records.get_mut(&key) {
             record.working = None;
             (record.memo.outputs, record.memo.former) = (outputs, former);
+            record.memo.reuse_key = reuse_key;
             record.scratch = launch.resources.scratch_gib > 0;
             record.launch = Some(launch);
         }
@@ -159,10 +182,12 @@ impl Agent {
         let (stage, work, former) = (self.stage.clone(), record.directory.join(WORK), record.memo.former.clone());
         let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
         let grid_prefix = self.grounds.grid_prefix.clone();
+        let reuse_key = record.memo.reuse_key.clone();
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
             let result = stage.stage_out(&work, user, &outputs, &former, &labels, &grid_prefix).await;
             let result = result.map_err(|failure| prepare::staging(Cause::StageOut, failure));
+            let result = result.map(|manifest| Manifest { reuse_key, ..manifest });
             Event::Input(Input::StagedOut { key, result })
         };
         self.work_on(key, "uploads its outputs", upload, quick);

@@ -26,6 +26,7 @@ impl Stage {
             entries: Vec::new(),
             hash: hash.as_bytes().to_vec().into(),
             entry_count: manifest.entries.len() as u32,
+            ..v1::Manifest::default()
         })
     }
 

@@ -41,11 +41,16 @@ impl Stage {
         for entry in &entries {
             ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() }.check_free(grid_prefix)?;
         }
-        let etags: Vec<String> = stream::iter(entries)
+        let recorded = (!manifest.reuse_key.is_empty()).then(|| entries.clone());
+        let etags: Result<Vec<String>, StageFailure> = stream::iter(entries)
             .map(|entry| async move { self.complete(&entry, labels).await })
             .buffered(MAX_REQUESTS)
             .try_collect()
-            .await?;
+            .await;
+        if let Some(entries) = recorded {
+            self.update_record(manifest, entries, etags.as_deref().ok(), labels.job, grid_prefix).await;
+        }
+        let etags = etags?;
         if manifest.hash.is_empty() {
             return Ok(etags);
         }
@@ -59,6 +64,9 @@ impl Stage {
     }
 
     async fn complete(&self, entry: &v1::ManifestEntry, labels: &UploadLabels) -> Result<String, StageFailure> {
+        if entry.upload_id.is_empty() {
+            return self.check_recorded(entry).await;
+        }
         let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
         let parts = completed(entry.part_etags.iter());
         let mut delay = RETRY_DELAYS.0;

@@ -1,5 +1,7 @@
 //! Multipart uploads; that of an output is not completed here.
 
+mod copy;
+
 use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc};
 
 use aws_sdk_s3::{

@@ -52,6 +52,20 @@ impl Core {
         self.report_staging(key, exit, result);
     }
 
+    pub(crate) fn reused(&mut self, key: Key, manifest: Manifest) {
+        let stage = self.attempts.all.get(&key).map(|attempt| &attempt.stage);
+        if matches!(stage, Some(AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. })) {
+            let ended = Ended {
+                cause: Cause::ExitCode.into(),
+                start_time_ms: self.wall_ms,
+                end_time_ms: self.wall_ms,
+                manifest: Some(manifest),
+                ..Ended::default()
+            };
+            self.report(key, Item::Ended(ended));
+        }
+    }
+
     /// Reports the end of a process together with what became of its uploads.
     pub(super) fn report_staging(&mut self, key: Key, exit: Exit, result: Result<Manifest, Failure>) {
         let unproven = exit.unproven;

@@ -1,0 +1,56 @@
+//! Which jobs may ask for `reuse`. Workers decide what is reused (`docs/reuse.md`).
+
+use std::collections::BTreeMap;
+
+use prost::Message;
+use proto::{
+    internal::Refusal,
+    v1::{Ended, JobSpec, Report, report_item::Item},
+};
+use scheduler::State;
+
+use crate::refusal::{self, invalid};
+
+const NOT_RECORDED: &str =
+    "not recorded for reuse: its worker is too old, it resumed a checkpoint, or its inputs had no stable version";
+
+/// Refuses a job with `reuse` whose result is not its outputs, or depends on something that has no version.
+pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
+    if spec.outputs.is_empty() {
+        let message = "only outputs are reused, and the job has none";
+        return Err(invalid("reuse", message, "name its results with `--out GLOB=s3://bucket/prefix/`"));
+    }
+    if spec.takes_input || spec.answers {
+        let message = "a task that is reused neither reads standard input nor answers on standard output";
+        return Err(invalid("reuse", message, "pass files with `--in` and `--out`"));
+    }
+    Ok(())
+}
+
+/// Refuses `reuse` while a coordinator of an older release, which would drop the field, may become the leader.
+pub(crate) fn check_rules(state: &State, spec: &JobSpec) -> Result<(), Refusal> {
+    if !spec.reuse || state.knows_reuse() {
+        return Ok(());
+    }
+    let message = "the grid's rules don't know `reuse` yet";
+    Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, "upgrade all coordinators"))
+}
+
+/// Clears the fields of a worker's report at which a member of an older release would stop. Where a task with `reuse` has run
+/// without a key, as on a worker of an older release, its end gets a detail that says so.
+pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
+    let mut asked = BTreeMap::new();
+    let asks = |job| state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).is_some_and(|spec| spec.reuse);
+    for item in &mut report.items {
+        let Some(Item::Ended(Ended { manifest: Some(manifest), detail, .. })) = &mut item.item else { continue };
+        if !state.knows_reuse() {
+            (manifest.reuse_key, manifest.reused_job_id) = Default::default();
+        } else if manifest.entry_count > 0
+            && manifest.reuse_key.is_empty()
+            && let Some(key) = item.attempt.filter(|key| state.holds(session, key))
+            && *asked.entry(key.job_id).or_insert_with(|| asks(key.job_id))
+        {
+            NOT_RECORDED.clone_into(detail);
+        }
+    }
+}

@@ -1,0 +1,29 @@
+//! Tasks go to the worker that holds their large inputs.
+
+use e2e::{Grid, Options, text};
+
+use crate::SOON;
+
+#[test]
+fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
+    let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
+    let worker_of = |options: &[&str]| {
+        let id = grid.submit_shell(options, "true");
+        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+        text(&grid.task(id), "worker").to_owned()
+    };
+    grid.put("7", vec![0; 16 << 20]);
+    grid.put("small", "x");
+    let (large, small) = (["--in", "s3://dev/7"], ["--in", "s3://dev/small"]);
+    let by_row = ["--sweep", "name=7", "--in", "s3://dev/{name}:in"];
+    let usual = worker_of(&[]);
+    grid.millgrid(["worker", "cordon", &usual]).ok();
+    let holder = worker_of(&[&large[..], &small, &by_row].concat());
+    grid.millgrid(["worker", "uncordon", &usual]).ok();
+    for options in [&large[..], &by_row, &["--array", "7", "--in", "s3://dev/{index}:in"]] {
+        assert_eq!(worker_of(options), holder, "{options:?}");
+    }
+    assert_eq!(worker_of(&small), usual);
+    grid.wait_for_state(grid.submit_shell(&large, "sleep 600"), "running", SOON);
+    assert_eq!(worker_of(&large), usual);
+}

@@ -1,0 +1,55 @@
+//! Placement near inputs. It only chooses among workers that have room now, so no task waits for a worker's cache.
+
+use std::collections::BTreeMap;
+
+use super::{Planner, lanes::Head};
+use crate::job::Place;
+
+/// Knows which workers hold the inputs of tasks. The planner can't: it opens no spec, and caches aren't in the state.
+pub trait Locality {
+    /// The holders of a task's inputs; `spec` is its job's, encoded. `None` places the rest of the job as usual, which is also
+    /// how an implementation bounds its own work.
+    fn holders(&mut self, job: u64, spec: &[u8], ordinal: u32) -> Option<Holders>;
+}
+
+/// The workers that hold inputs of a task.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Holders {
+    /// How much of them each session holds.
+    pub held_mib: BTreeMap<u64, u32>,
+    /// All tasks of the job have these inputs.
+    pub of_all_tasks: bool,
+}
+
+impl<'s> Planner<'s> {
+    /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter; how many it granted.
+    pub(super) fn place_near(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
+        let (ask, shape) = (&*head.bucket.ask, &head.bucket.ask.shapes[alternative]);
+        let mut granted = 0;
+        while granted < most
+            && let Some(holders) = self.holders_of_next(head)
+        {
+            let wanted = if holders.of_all_tasks { most - granted } else { 1 };
+            let spread = self.spreads.get_mut(&(&*head.bucket.queue, ask, alternative)).expect("it was made");
+            let mut near = spread.of_holders(&self.workers, ask, &holders.held_mib);
+            let mut shares = near.take(&mut self.workers, ask, shape, wanted as usize);
+            if shares.is_empty() {
+                shares = spread.take(&mut self.workers, ask, shape, wanted as usize);
+            }
+            let count = self.hand_out(head, &shares, alternative, false);
+            granted += count;
+            if count < wanted {
+                break;
+            }
+        }
+        granted
+    }
+
+    fn holders_of_next(&mut self, head: &Head) -> Option<Holders> {
+        let (locality, id) = (self.locality.as_deref_mut()?, head.turn.1);
+        let job = self.state.jobs.get(id)?;
+        let from = self.taken.get(&id).map_or(0, |taken| taken.next);
+        let ordinal = head.grown.or_else(|| Some(job.tasks.next(from, Place::Pending)?.0))?;
+        locality.holders(id, job.text.spec(), ordinal)
+    }
+}

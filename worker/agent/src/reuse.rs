@@ -1,0 +1,171 @@
+//! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start (`docs/reuse.md`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use prost::Message;
+use proto::v1::{Cause, JobSpec, Manifest};
+use worker_core::{Failure, Input, Task};
+
+use crate::{
+    connection::Coordinators,
+    core_loop::Event,
+    job_outputs,
+    launch::{Malformed, Plan, Values},
+    prepare::staging,
+    stage::{InputVersion, Stage, UploadLabels},
+    vault::Vault,
+};
+
+/// What the look-up for one attempt needs.
+pub struct Lookup {
+    /// The attempt.
+    pub task: Arc<Task>,
+    /// Of its job.
+    pub plan: Arc<Plan>,
+    /// Access to S3.
+    pub stage: Stage,
+    /// Knows the outputs of other jobs, and who may have which secret.
+    pub grid: Arc<Coordinators>,
+    /// Has the values of secrets, which are part of the environment.
+    pub vault: Vault,
+    /// For the copies of outputs.
+    pub labels: UploadLabels,
+    /// Where the grid's own objects are.
+    pub grid_prefix: String,
+}
+
+/// All that a task reads and that may change while its spec stays the same.
+#[derive(Default, PartialEq, Eq)]
+struct Versions {
+    inputs: Vec<InputVersion>,
+    secrets: Vec<Bytes>,
+}
+
+impl Lookup {
+    /// Ends the attempt with recorded outputs if there are any; else runs `preparation`, and adds the key to its result.
+    /// The look-up itself fails no task: a missing input is the preparation's to report.
+    pub async fn or_prepare(self, preparation: impl Future<Output = Event>) -> Event {
+        let attempt = self.task.key;
+        let known = self.versions().await;
+        let known = known.and_then(|versions| Ok((key(&self.labels.cluster, &self.task, &versions)?, versions)));
+        let (key, versions) = match known {
+            Ok(known) => known,
+            Err(failure) => {
+                tracing::warn!(%attempt, why = failure.detail, "neither reused nor recorded");
+                return preparation.await;
+            }
+        };
+        match self.recall(&key).await {
+            Ok(manifest) => return Event::Input(Input::Reused { key: attempt, manifest }),
+            Err(failure) => tracing::debug!(%attempt, why = failure.detail, "not reused"),
+        }
+        let mut prepared = preparation.await;
+        // The key must describe what the task really reads. A checkpoint may stem from other versions of the inputs, and an
+        // input may have been replaced while it was staged.
+        let resumes = self.plan.spec().checkpoint.is_some() && attempt.attempt > 1;
+        if let Event::Prepared(_, Ok(ready)) = &mut prepared
+            && !resumes
+            && self.versions().await.is_ok_and(|now| now == versions)
+        {
+            ready.reuse_key = key;
+        }
+        prepared
+    }
+
+    async fn versions(&self) -> Result<Versions, Failure> {
+        let Self { task, plan, stage, grid, vault, grid_prefix, .. } = self;
+        let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
+        let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+        Ok(Versions { inputs, secrets: vault.open(grid, task.key, plan.spec()).await? })
+    }
+
+    async fn recall(&self, key: &[u8]) -> Result<Manifest, Failure> {
+        let outputs = self.plan.outputs(&Values::new(&self.task)?)?;
+        let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grid_prefix).await;
+        recalled.map_err(|failure| staging(Cause::StageOut, failure))
+    }
+}
+
+fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malformed> {
+    let mut hasher = blake3::Hasher::new_derive_key("millgrid 2026-12-25 key of a task with reuse");
+    let mut add = |part: &[u8]| _ = hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+    for text in [cluster, &task.job.owner, std::env::consts::ARCH, &task.index.to_string(), &task.row] {
+        add(text.as_bytes());
+    }
+    // The spec says how many secrets follow.
+    add(&significant_spec(task)?.encode_to_vec());
+    versions.secrets.iter().for_each(|secret| add(secret));
+    for InputVersion { path, source, etag, .. } in &versions.inputs {
+        [path, source, etag].iter().for_each(|text| add(text.as_bytes()));
+    }
+    Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
+}
+
+/// The spec without what can't change a successful task's outputs. A field that isn't named here is part of the key, so a new
+/// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
+fn significant_spec(task: &Task) -> Result<JobSpec, Malformed> {
+    let (mut spec, values) = (task.job.spec.clone().unwrap_or_default(), Values::new(task)?);
+    (spec.name, spec.labels, spec.priority, spec.parent, spec.grant) = Default::default();
+    (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();
+    (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
+    (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();
+    // Inputs count by their versions, and outputs are copied to whatever prefix.
+    spec.inputs.iter_mut().for_each(|input| input.source.clear());
+    spec.outputs.iter_mut().for_each(|output| output.prefix.clear());
+    let globs = spec.outputs.iter_mut().map(|output| &mut output.glob);
+    for text in spec.command.iter_mut().chain(spec.env.values_mut()).chain(globs) {
+        *text = values.expand(text)?;
+    }
+    Ok(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use proto::v1::{GrantedJob, LocalFile, Output, Resources};
+    use worker_core::Key;
+
+    use super::*;
+
+    type Change = fn(&mut JobSpec, &mut Task, &mut Versions);
+
+    fn key_of(job: u64, owner: &str, change: Change) -> Bytes {
+        let mut spec = JobSpec { command: vec!["x".into()], outputs: vec![Output::default()], ..JobSpec::default() };
+        let (attempt, resources) = (Key { job, ordinal: 0, attempt: 1 }, Resources::default());
+        let mut task = Task { key: attempt, index: 0, row: String::new(), resources, job: Arc::default() };
+        let mut versions = Versions { inputs: vec![InputVersion::default()], secrets: vec!["A=1".into()] };
+        change(&mut spec, &mut task, &mut versions);
+        task.job = Arc::new(GrantedJob { spec: Some(spec), owner: owner.into(), ..GrantedJob::default() });
+        key("grid", &task, &versions).unwrap()
+    }
+
+    #[test]
+    fn the_key_holds_all_that_a_task_reads_and_nothing_else() {
+        let first = key_of(1, "ann", |_, _, _| {});
+        let cases: [(bool, Change); 15] = [
+            (true, |spec, _, _| (spec.name, spec.priority) = ("other".into(), 5)),
+            (true, |spec, _, _| spec.outputs[0].prefix = "s3://b/{job}/".into()),
+            (true, |_, task, _| task.key.attempt = 2),
+            (false, |spec, _, _| spec.command.push(String::new())),
+            (false, |spec, _, _| spec.script = "x".into()),
+            (false, |spec, _, _| spec.env = [("A".into(), "1".into())].into()),
+            (false, |spec, _, _| spec.chdir = "/".into()),
+            (false, |spec, _, _| spec.files.push(LocalFile::default())),
+            (false, |spec, _, _| spec.outputs[0].glob = "*".into()),
+            (false, |_, task, _| task.index = 1),
+            (false, |_, task, _| task.row = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].etag = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].path = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].source = "1".into()),
+            (false, |_, _, versions| versions.secrets[0] = "A=2".into()),
+        ];
+        for (number, (same, change)) in cases.into_iter().enumerate() {
+            assert_eq!(key_of(2, "ann", change) == first, same, "case {number}");
+        }
+        assert_ne!(key_of(1, "bob", |_, _, _| {}), first);
+        let by_job: Change = |spec, _, _| spec.command.push("{job}".into());
+        assert_ne!(key_of(1, "ann", by_job), key_of(2, "ann", by_job));
+    }
+}

@@ -1,0 +1,224 @@
+//! The part of `reuse` that is on S3: versions of inputs, and a record of the published outputs under each key.
+
+use std::{collections::BTreeMap, path::Path, time::Duration};
+
+use aws_sdk_s3::{operation::head_object::HeadObjectOutput, primitives::DateTime};
+use futures::{StreamExt, TryStreamExt, stream};
+use prost::Message;
+use proto::v1::{Manifest, ManifestEntry, Output};
+use worker_core::outputs::Glob;
+
+use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, UploadLabels, object::ObjectUrl};
+
+/// A longer record is neither written nor read.
+const RECORD_BYTES: usize = 16 << 20;
+/// A task with more objects as its inputs is not reused.
+const INPUT_OBJECTS: usize = 100_000;
+/// How long the success of a task waits for its record to be stored.
+const PATIENCE: Duration = Duration::from_secs(20);
+
+/// One object that a task reads, as it is now.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct InputVersion {
+    /// Where the task finds it.
+    pub path: String,
+    /// Its address; empty for the output of a job, whose address may hold that job's number.
+    pub source: String,
+    /// Empty for a file from the web, whose address holds its checksum.
+    pub etag: String,
+    /// Time and version id: they tell when an object was replaced and put back.
+    pub written: (Option<DateTime>, Option<String>),
+}
+
+/// What a task has published. A record without objects is void.
+#[derive(Message)]
+struct Record {
+    #[prost(uint64, tag = "1")]
+    job: u64,
+    /// Without an upload, and with the object's ETag alone in `part_etags`.
+    #[prost(message, repeated, tag = "2")]
+    objects: Vec<ManifestEntry>,
+}
+
+impl Stage {
+    /// The versions of all objects that these inputs stand for. Nothing is downloaded.
+    pub async fn versions(
+        &self,
+        inputs: Vec<ResolvedInput>,
+        grid_prefix: &str,
+    ) -> Result<Vec<InputVersion>, StageFailure> {
+        let mut objects = Vec::new();
+        for input in inputs {
+            if input.source.ends_with('/') {
+                for object in self.list(&input.source).await? {
+                    if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
+                        let source = object.to_string();
+                        let path = format!("{}/{}", input.path, source.strip_prefix(&input.source).unwrap_or(&source));
+                        objects.push(ResolvedInput { source, path, etag: None });
+                    }
+                }
+            } else {
+                objects.push(input);
+            }
+            if objects.len() > INPUT_OBJECTS {
+                return Err(StageFailure::permanent("inputs", format!("more than {INPUT_OBJECTS} objects")));
+            }
+        }
+        stream::iter(objects).map(|input| self.version(input, grid_prefix)).buffered(MAX_REQUESTS).try_collect().await
+    }
+
+    async fn version(&self, input: ResolvedInput, grid_prefix: &str) -> Result<InputVersion, StageFailure> {
+        let ResolvedInput { source, path, etag: pinned } = input;
+        if source.starts_with(proto::web::SCHEME) {
+            return Ok(InputVersion { path, source, ..InputVersion::default() });
+        }
+        let object = ObjectUrl::parse(&source)?;
+        object.check_free(grid_prefix)?;
+        let (etag, head) = self.inspect(&object, pinned.as_deref()).await?;
+        let source = if pinned.is_some() { String::new() } else { source };
+        Ok(InputVersion { path, source, etag, written: (head.last_modified, head.version_id) })
+    }
+
+    /// The ETag and the head of an object; fails unless it has the `expected` ETag.
+    async fn inspect(
+        &self,
+        object: &ObjectUrl,
+        expected: Option<&str>,
+    ) -> Result<(String, HeadObjectOutput), StageFailure> {
+        let url = object.to_string();
+        let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
+        let head = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag"))?;
+        if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
+            return Err(StageFailure::permanent(&url, "the object was replaced since"));
+        }
+        Ok((etag, head))
+    }
+
+    /// The ETag of a recorded object that is still as it was published. After a failure another attempt can run the task.
+    pub(super) async fn check_recorded(&self, entry: &ManifestEntry) -> Result<String, StageFailure> {
+        let found = self.inspect(&address(entry), Some(entry.part_etags.first().map_or("", String::as_str))).await;
+        found.map(|(etag, _)| etag).map_err(|failure| StageFailure { retryable: true, ..failure })
+    }
+
+    /// A manifest that gives a task the outputs recorded under `key`. Objects that belong at other keys now are copied, and
+    /// appear like any upload when the attempt was accepted. A failure says why the task has to run.
+    pub async fn recall(
+        &self,
+        key: &[u8],
+        outputs: &[Output],
+        labels: &UploadLabels,
+        grid_prefix: &str,
+    ) -> Result<Manifest, StageFailure> {
+        let record = self.read_record(&record_url(key, grid_prefix)?).await?;
+        // A retry of the job that made the record is meant to run again.
+        if record.objects.is_empty() || [0, labels.job].contains(&record.job) {
+            return Err(StageFailure::permanent("reuse", "no other job has left outputs"));
+        }
+        let targets = targets(&record.objects, outputs, grid_prefix)?;
+        let checks = stream::iter(targets)
+            .map(|(entry, target)| async move { self.check_recorded(&entry).await.map(|etag| (entry, etag, target)) });
+        let checked: Vec<_> = checks.buffered(MAX_REQUESTS).try_collect().await?;
+        let copies = stream::iter(checked).map(|(entry, etag, target)| async move {
+            match address(&entry) == target {
+                true => Ok(ManifestEntry { upload_id: String::new(), ..entry }),
+                false => self.upload_copy(&entry, &etag, target, labels).await,
+            }
+        });
+        let mut entries = Vec::new();
+        let copied = copies.buffered(MAX_REQUESTS).map_ok(|entry| entries.push(entry)).try_collect().await;
+        let stored = match copied {
+            Ok(()) => {
+                self.store_manifest(Manifest { entries: entries.clone(), ..Manifest::default() }, grid_prefix).await
+            }
+            Err(failure) => Err(failure),
+        };
+        if stored.is_err() {
+            entries.retain(|entry| !entry.upload_id.is_empty());
+            let abort = |entry: ManifestEntry| async move { self.abort(&address(&entry), &entry.upload_id).await };
+            stream::iter(entries).for_each_concurrent(MAX_REQUESTS, abort).await;
+        }
+        Ok(Manifest { reuse_key: key.to_vec().into(), reused_job_id: record.job, ..stored? })
+    }
+
+    async fn read_record(&self, url: &str) -> Result<Record, StageFailure> {
+        let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
+        let request = self.client().await.get_object().bucket(bucket).key(key);
+        let found = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
+        if found.content_length.is_none_or(|length| length > RECORD_BYTES as i64) {
+            return Err(StageFailure::permanent(url, "too long for a record"));
+        }
+        let body = found.body.collect().await.map_err(|error| StageFailure::transient(url, error))?;
+        Record::decode(body.into_bytes()).map_err(|error| StageFailure::permanent(url, error))
+    }
+
+    /// Records the outputs that a task has made and published with these `etags`. Voids a record whose outputs could not be
+    /// published again, so that the next attempt runs. A failure here costs a later run and nothing else.
+    pub(super) async fn update_record(
+        &self,
+        manifest: &Manifest,
+        entries: Vec<ManifestEntry>,
+        etags: Option<&[String]>,
+        job: u64,
+        grid_prefix: &str,
+    ) {
+        let published = |(entry, etag): (ManifestEntry, &String)| ManifestEntry {
+            upload_id: String::new(),
+            part_etags: vec![etag.clone()],
+            ..entry
+        };
+        let objects = match (manifest.reused_job_id, etags) {
+            (0, Some(etags)) => entries.into_iter().zip(etags).map(published).collect(),
+            (1.., None) => Vec::new(),
+            (0, None) | (1.., Some(_)) => return,
+        };
+        let record = Record { job, objects }.encode_to_vec();
+        let stored = async {
+            let url = record_url(&manifest.reuse_key, grid_prefix)?;
+            if record.len() > RECORD_BYTES {
+                return Err(StageFailure::permanent(&url, "too many outputs"));
+            }
+            let put = tokio::time::timeout(PATIENCE, self.put_object(&url, record.into())).await;
+            put.map_err(|elapsed| StageFailure::transient(&url, elapsed))?
+        };
+        if let Err(failure) = stored.await {
+            tracing::warn!(job, %failure, "cannot record outputs for reuse");
+        }
+    }
+}
+
+/// Each recorded object with the place that `outputs` give its file.
+fn targets(
+    objects: &[ManifestEntry],
+    outputs: &[Output],
+    grid_prefix: &str,
+) -> Result<Vec<(ManifestEntry, ObjectUrl)>, StageFailure> {
+    let files: BTreeMap<&str, &ManifestEntry> = objects.iter().map(|entry| (entry.path.as_str(), entry)).collect();
+    let mut targets = BTreeMap::new();
+    for output in outputs {
+        let glob = Glob::parse(&output.glob).map_err(|what| StageFailure::permanent(&output.glob, what))?;
+        for (path, entry) in files.iter().filter(|(path, _)| glob.names(Path::new(path))) {
+            let mut target = ObjectUrl::parse(&output.prefix)?;
+            target.key.push_str(path.strip_prefix(glob.folder()).unwrap_or(path));
+            target.check_free(grid_prefix)?;
+            address(entry).check_free(grid_prefix)?;
+            if targets.insert(target.to_string(), ((*entry).clone(), target)).is_some() || targets.len() > objects.len()
+            {
+                return Err(StageFailure::permanent(path, "has no key of its own among the outputs"));
+            }
+        }
+    }
+    if targets.len() < objects.len() {
+        return Err(StageFailure::permanent("reuse", "the record holds files that no output names"));
+    }
+    Ok(targets.into_values().collect())
+}
+
+fn address(entry: &ManifestEntry) -> ObjectUrl {
+    ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() }
+}
+
+fn record_url(key: &[u8], grid_prefix: &str) -> Result<String, StageFailure> {
+    let key = blake3::Hash::from_slice(key).map_err(|error| StageFailure::permanent("reuse", error))?;
+    Ok(format!("{grid_prefix}manifests/reuse/{}", key.to_hex()))
+}
