@@ -9,6 +9,7 @@ pub mod grant;
 pub mod image;
 pub mod inside;
 pub mod limits;
+pub mod locality;
 pub mod outputs;
 pub mod parent;
 pub mod ranges;

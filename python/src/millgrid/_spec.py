@@ -133,6 +133,9 @@ class Options(Needs, total=False):
     image_user: str
     #: A program in place of the image's entrypoint; empty for none.
     entrypoint: str
+    #: A task that you have run before with `reuse` and the same command, inputs and environment gets that run's
+    #: outputs and is not started. Needs `outputs`.
+    reuse: bool
     #: A script that travels along; its first line says what runs it, else /bin/sh. The command's words are its
     #: arguments.
     script: str | bytes
@@ -155,6 +158,9 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         raise refuse("command", "no command is given", 'e.g. `client.submit(["echo", "hello"])`, or `script=`')
     spec = needs(options, queue, options.get("env", {}))
     spec.name = options.get("name") or _default_name(words)
+    if not isinstance(reuse := options.get("reuse", False), bool):
+        raise refuse("reuse", f"{reuse!r} is no bool", "give True or False")
+    spec.reuse = reuse
     spec.command.extend(words)
     spec.script = script
     _image(spec, options)
