@@ -134,7 +134,7 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
     Ok(disks)
 }
 
-/// What is on a device. Blank is only one that `blkid` knows nothing of and that has nothing but zeros at both ends.
+/// What is on a device. It is blank only if `blkid` finds nothing and it [was never written](is_blank).
 pub async fn content(path: PathBuf) -> Result<Content, Trouble> {
     let said = Call::new("blkid", ["-p", "-o", "export"]).with([&path]).ask().await?;
     if said.code != Some(NOTHING) {
@@ -164,24 +164,43 @@ fn read(output: &str) -> Content {
     }
 }
 
+/// Whether the start, the middle and the end of a device were never written. Such blocks "are zeroed or they contain
+/// cryptographically pseudorandom data" (Amazon EBS User Guide, "Data protection"); a file system, even a damaged one, is
+/// neither throughout.
 fn is_blank(path: &std::path::Path) -> io::Result<bool> {
     let mut device = File::open(path)?;
     let end = device.seek(SeekFrom::End(0))?;
-    for start in [0, end.saturating_sub(EDGE_BYTES)] {
+    let mut sample = Vec::new();
+    for start in [0, end / 2, end.saturating_sub(EDGE_BYTES)] {
         device.seek(SeekFrom::Start(start))?;
-        let mut edge = Vec::new();
-        (&device).take(EDGE_BYTES).read_to_end(&mut edge)?;
-        if edge.iter().any(|byte| *byte != 0) {
-            return Ok(false);
-        }
+        (&device).take(EDGE_BYTES).read_to_end(&mut sample)?;
     }
-    Ok(true)
+    Ok(sample.iter().all(|byte| *byte == 0) || sample.chunks(4_096).all(is_noise))
+}
+
+/// In 4,096 random bytes each value comes 16 times on average, and 64 times with a probability below 1e-16.
+fn is_noise(block: &[u8]) -> bool {
+    let mut counts = [0_usize; 256];
+    block.iter().for_each(|byte| counts[usize::from(*byte)] += 1);
+    counts.iter().all(|count| (count * 64) < block.len()) && counts.iter().filter(|count| **count > 0).count() > 240
 }
 
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
+
+    #[test]
+    fn a_new_encrypted_volume_is_blank_until_one_sector_is_written() {
+        let device = tempfile::NamedTempFile::new().unwrap();
+        let mut bytes = vec![0; 4 << 20];
+        File::open("/dev/urandom").unwrap().read_exact(&mut bytes).unwrap();
+        for blank in [true, false] {
+            fs::write(&device, &bytes).unwrap();
+            assert_eq!(is_blank(device.path()).unwrap(), blank);
+            bytes[8_192..8_704].fill(0);
+        }
+    }
 
     #[test]
     fn a_device_is_known_by_what_its_driver_says() {

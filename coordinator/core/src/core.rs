@@ -509,7 +509,7 @@ impl Core {
         match arrived {
             Arrived::Call(caller, request) => self.open(call, caller, request),
             Arrived::Worker(message) => self.worker_message(call, message),
-            Arrived::Stream(message) => self.streams.message(&mut self.desk, call, message),
+            Arrived::Stream(message) => self.streams.message(&mut self.desk, &self.marks, call, message),
         }
     }
 

@@ -22,7 +22,11 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
     }
     if spec.image.as_ref().is_some_and(|image| !image.is_pinned()) {
         let message = "a tag can move to another image, whose results would differ";
-        return Err(invalid("reuse", message, "name the image as `NAME@sha256:...`; `millgrid show` has an attempt's digest"));
+        return Err(invalid(
+            "reuse",
+            message,
+            "name the image as `NAME@sha256:...`; `millgrid show` has an attempt's digest",
+        ));
     }
     if spec.takes_input || spec.answers {
         let message = "a task that is reused neither reads standard input nor answers on standard output";

@@ -17,6 +17,7 @@ use crate::{
     calls::Asker,
     core::desk::Desk,
     limits,
+    marks::Marks,
     proposals::Waiter,
     refusal::{self, invalid},
     rights::{self, Need, Rights},
@@ -52,7 +53,7 @@ impl Streams {
     }
 
     /// The stream's next message.
-    pub(crate) fn message(&mut self, desk: &mut Desk, call: CallId, message: StreamJobsRequest) {
+    pub(crate) fn message(&mut self, desk: &mut Desk, marks: &Marks, call: CallId, message: StreamJobsRequest) {
         let Some(connection) = self.0.get_mut(&call) else { return };
         if connection.id.is_empty() {
             connection.id = message.stream_id;
@@ -78,7 +79,7 @@ impl Streams {
             from: asker.caller.address.clone(),
         };
         if !message.specs.is_empty()
-            && let Err(refused) = desk.check_disk()
+            && let Err(refused) = marks.check_new_work(desk)
         {
             return desk.finish(call, Err(refused));
         }

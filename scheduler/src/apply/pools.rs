@@ -290,7 +290,9 @@ impl Step<'_> {
         let price = of_type.and_then(|of_type| pools.get(&*about.pool)?.prices.get(&**of_type)).copied();
         let (Some(price), Some(start_ms), Some(job)) = (price, fact.start_ms, jobs.get_mut(job)) else { return };
         // By the worker's clock, which may be wrong, but no longer than it had the task.
-        let ran_ms = u64::try_from(fact.end_ms.saturating_sub(start_ms)).unwrap_or(0).min(time_ms.saturating_sub(lease.granted_ms));
+        let ran_ms = u64::try_from(fact.end_ms.saturating_sub(start_ms))
+            .unwrap_or(0)
+            .min(time_ms.saturating_sub(lease.granted_ms));
         let share = lease.shape(job.terms.shape()).millionths_of(&about.capacity);
         let nanos = u128::from(price) * u128::from(share) * u128::from(ran_ms) / 1_000 / 3_600_000;
         if nanos > 0 {

@@ -102,7 +102,13 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
     if is_plain(plan) && heir.is_none() {
         places.hand_over(task)?;
     }
-    Ok(Ready { launch, image: None, outputs: plan.outputs(&values)?, former: plan.former_prefixes(task)?, reuse_key: Bytes::new() })
+    Ok(Ready {
+        launch,
+        image: None,
+        outputs: plan.outputs(&values)?,
+        former: plan.former_prefixes(task)?,
+        reuse_key: Bytes::new(),
+    })
 }
 
 /// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go

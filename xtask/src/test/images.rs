@@ -2,7 +2,10 @@
 
 use std::{fs, os::unix::fs::MetadataExt};
 
-use super::{infrastructure::{DEBIAN_ROOT, made}, steps::Surroundings};
+use super::{
+    infrastructure::{DEBIAN_ROOT, made},
+    steps::Surroundings,
+};
 use crate::python::on_path;
 
 /// The machine's own lists of packages may be empty.

@@ -167,7 +167,9 @@ impl ClusterService for Front {
         let files = audit::Files::of(&self.member.config().data_dir);
         let ReadAuditRequest { since, owner } = request.into_inner();
         // RFC 3339 in UTC sorts as times do.
-        let since = since.and_then(|time| u64::try_from(time.seconds).ok()).map(Duration::from_secs);
+        // Formatting panics beyond the year 9999.
+        let since =
+            since.and_then(|time| u64::try_from(time.seconds.min(253_402_300_799)).ok()).map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
         // Read no faster than it is taken.

@@ -136,7 +136,9 @@ impl Parts {
         for piece in state.encode() {
             let begun = Instant::now();
             let compressed = compress(&piece);
-            if let Err(failure) = files().write(&mut incoming, &compressed) {
+            // A statement of its own releases the lock before `abandon` takes it again.
+            let written = files().write(&mut incoming, &compressed);
+            if let Err(failure) = written {
                 // What failed to be written may well fail to be removed; the next start does it.
                 let _ = files().abandon(incoming);
                 return Err(failure);

@@ -76,7 +76,11 @@ impl Attempt {
         self.limit.milliseconds == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
                 // Whether it was started must never be in doubt.
-                spec.inputs.is_empty() && spec.files.is_empty() && spec.image.is_none() && spec.checkpoint.is_none() && !spec.at_most_once
+                spec.inputs.is_empty()
+                    && spec.files.is_empty()
+                    && spec.image.is_none()
+                    && spec.checkpoint.is_none()
+                    && !spec.at_most_once
             })
     }
 }
