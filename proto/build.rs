@@ -3,8 +3,9 @@
 
 use std::{env, error::Error, fs, path::PathBuf};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 12] = [
     "millgrid/v1/spec.proto",
+    "millgrid/v1/exec.proto",
     "millgrid/v1/jobs.proto",
     "millgrid/v1/queues.proto",
     "millgrid/v1/workers.proto",

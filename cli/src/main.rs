@@ -103,6 +103,8 @@ enum Verb {
     Retry(retry::Args),
     /// Hold, release, change, remove; outputs, fetch, export
     Job(job::Args),
+    /// Run a command or a shell beside a running task
+    Task(verbs::task::Args),
     /// Inside a task: say how much of it is done
     Progress(verbs::notify::Progress),
     /// Inside a task: say what it is doing
@@ -233,6 +235,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Cancel(args) => cancel::run(args, &scope).await,
         Verb::Retry(args) => retry::run(args, &scope).await,
         Verb::Job(args) => job::run(args, &scope).await,
+        Verb::Task(args) => verbs::task::run(args, &scope).await,
         Verb::Progress(args) => verbs::notify::progress(args, &scope).await,
         Verb::Notify(args) => verbs::notify::notify(args, &scope).await,
         Verb::Queue(args) => queue::run(args, &scope).await,

@@ -25,6 +25,7 @@ pub mod secret;
 pub mod show;
 pub mod submit;
 pub mod support;
+pub mod task;
 pub mod token;
 pub mod top;
 pub mod version;

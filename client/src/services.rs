@@ -92,6 +92,7 @@ calls! { Jobs, JobServiceClient:
     read history = get_history(GetHistoryRequest) -> History, "How long ended jobs stay at hand, and what has moved.";
     write set_history = set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay at hand.";
     read write_input = write_input(WriteInputRequest) -> WriteInputResponse, "Sends a piece of a task's standard input.";
+    read exec = exec_task(ExecTaskRequest) -> ExecTaskResponse, "One step of a command beside a running task.";
     read report_progress = report_progress(ReportProgressRequest) -> ReportProgressResponse, "Says how far the calling task is.";
     read progress = list_progress(ListProgressRequest) -> ListProgressResponse, "What running tasks have reported.";
     read explain = explain_job(ExplainJobRequest) -> Explanation, "Why a job or a task is where it is.";

@@ -100,6 +100,18 @@ impl Machine {
         self.start_agent();
     }
 
+    /// The same with a new copy of the worker's program, as after an upgrade; the path of that copy.
+    #[track_caller]
+    pub fn upgrade(&mut self) -> PathBuf {
+        let copy = self.folder.join("millgrid-worker");
+        // A file that this process writes may stay open in the child of another test, and can't be executed then.
+        assert!(
+            Command::new("install").arg(bare("millgrid-worker").get_program()).arg(&copy).status().unwrap().success()
+        );
+        self.restart();
+        copy
+    }
+
     /// Waits until its agent ends by itself.
     #[track_caller]
     pub fn ends_within(&mut self, limit: Duration) {
@@ -132,7 +144,8 @@ impl Machine {
 
     fn start_agent(&mut self) {
         let log = File::options().create(true).append(true).open(self.folder.join("worker.log")).unwrap();
-        let mut command = bare("millgrid-worker");
+        let copy = self.folder.join("millgrid-worker");
+        let mut command = bare(copy.to_str().filter(|_| copy.exists()).unwrap_or("millgrid-worker"));
         command.arg("--config").arg(self.folder.join("worker.toml")).current_dir(&self.folder);
         command.envs(self.environment.iter().cloned()).env("AWS_EC2_METADATA_DISABLED", "true");
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

@@ -48,6 +48,8 @@ pub const WATCHED_JOBS: usize = 1_000;
 pub const ANSWER_BYTES: usize = 64 << 10;
 /// Bytes of one piece of what a task reads from its standard input.
 pub const INPUT_PIECE_BYTES: usize = 64 << 10;
+/// Bytes of the command line of `ExecTask`, and of one piece of its input or of either output.
+pub const EXEC_PIECE_BYTES: usize = 64 << 10;
 /// Jobs that one job may wait for.
 pub const DEPENDENCIES: usize = 1_000;
 /// Blobs that one job may refer to: 1 GiB of rows.

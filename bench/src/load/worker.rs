@@ -220,7 +220,7 @@ impl Worker {
                         }
                         Some(coordinator_message::Message::Renewed(renewed)) => self.renewed(renewed.nonce),
                         // No task of the load reads anything.
-                        Some(coordinator_message::Message::Input(_)) => {}
+                        Some(coordinator_message::Message::Input(_) | coordinator_message::Message::Exec(_)) => {}
                         Some(coordinator_message::Message::Ended(_)) => return End::Session,
                         // There are no logs to read.
                         Some(coordinator_message::Message::ReadLog(_)) | None => {}

@@ -48,6 +48,10 @@ impl JobService for Fake {
         Err(Status::unimplemented("the fake has no such method"))
     }
 
+    async fn exec_task(&self, _: Request<ExecTaskRequest>) -> Answer<ExecTaskResponse> {
+        Err(Status::unimplemented("the fake has no such method"))
+    }
+
     async fn write_input(&self, _: Request<WriteInputRequest>) -> Answer<WriteInputResponse> {
         Err(Status::unimplemented("the fake has no such method"))
     }

@@ -21,6 +21,7 @@ use crate::{
     answers::Answers,
     audit,
     clock::Clock,
+    execs::Execs,
     grants::{self, Sheet, Specs},
     history::History,
     inputs::Inputs,
@@ -55,6 +56,7 @@ pub struct Core {
     answers: Answers,
     logs: Logs,
     inputs: Inputs,
+    execs: Execs,
     progress: Progress,
     streams: Streams,
     paces: Paces,
@@ -112,6 +114,7 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| core.sessions.tend(&mut core.desk),
     |core| core.logs.tend(&mut core.desk, &core.sessions, &mut core.history),
     |core| core.inputs.tend(&mut core.desk),
+    |core| core.execs.tend(&mut core.desk),
     Core::plan,
     |core| core.pools.tend(&mut core.desk, core.sessions.heard()),
     Core::fire_timers,
@@ -138,6 +141,7 @@ impl Core {
             answers: Answers::default(),
             logs: Logs::default(),
             inputs: Inputs::default(),
+            execs: Execs::default(),
             progress: Progress::default(),
             streams: Streams::default(),
             paces: Paces::default(),
@@ -486,6 +490,7 @@ impl Core {
         self.answers.clear();
         self.logs = Logs::default();
         self.inputs = Inputs::default();
+        self.execs = Execs::default();
         self.progress = Progress::default();
         self.pools = Pools::default();
         self.planning.begin_anew();
@@ -525,6 +530,7 @@ impl Core {
         match (sessions.session_of(call), message.message) {
             (Some(session), Some(Message::LogData(data))) => self.logs.data(desk, history, session, data),
             (Some(session), Some(Message::WantInput(want))) => self.inputs.want(desk, specs, sessions, session, want),
+            (Some(_), Some(Message::Exec(answer))) => self.execs.answered(desk, call, answer),
             (_, message) => sessions.message(desk, call, message),
         }
     }

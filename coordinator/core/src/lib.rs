@@ -13,6 +13,7 @@ mod answers;
 mod audit;
 mod calls;
 mod clock;
+mod execs;
 mod grants;
 mod history;
 mod holdings;

@@ -26,6 +26,8 @@ pub(crate) enum Waiter {
     Removal(CallId),
     /// Answered with the index of the mark.
     Mark(CallId),
+    /// The start of a command beside a task waits for its audit record.
+    Exec(CallId),
     /// A worker's stream asked for a new session.
     OpenSession(CallId),
     /// A worker's stream takes its session up again, now that everything in front is decided.

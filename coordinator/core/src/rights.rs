@@ -24,6 +24,8 @@ pub(crate) enum Deed {
     Stop,
     /// It is changed, or started again.
     Change,
+    /// A command is run beside one of its tasks, with its secrets.
+    Enter,
 }
 
 /// What a call needs of its caller.
@@ -144,6 +146,10 @@ impl<'c> Rights<'c> {
             Deed::See => is_own || self.has(UserRole::Viewer, queue),
             Deed::Read | Deed::Stop => is_own || self.has(UserRole::Operator, queue),
             Deed::Change => self.has(if is_own { UserRole::Submitter } else { UserRole::Operator }, queue),
+            // A task may not: one worker could then enter the owner's tasks on all others.
+            Deed::Enter => {
+                self.has(UserRole::Admin, "") || (is_own && !self.task && self.has(UserRole::Submitter, queue))
+            }
         }
     }
 
@@ -195,6 +201,8 @@ impl<'c> Rights<'c> {
             Deed::Read => ("read", "operator"),
             Deed::Stop | Deed::Change if owner == self.name => ("change", "submitter"),
             Deed::Stop | Deed::Change => ("change", "operator"),
+            Deed::Enter if owner == self.name => ("enter", "submitter"),
+            Deed::Enter => return self.refused(&format!("enter job {job}, which is `{owner}`'s"), "admin", ""),
         };
         self.refused(&format!("{verb} job {job}, which is `{owner}`'s"), role, queue)
     }

@@ -256,12 +256,16 @@ impl Sessions {
                 let session = *session;
                 self.reclaimed(desk, session);
             }
-            // Messages before the session is attached are an older connection's, and void. Log data and wants for input
-            // go to other parts of the core.
+            // Messages before the session is attached are an older connection's, and void. Log data, wants for input
+            // and answers of commands go to other parts of the core.
             (Stream::Opening { .. }, _)
             | (
                 Stream::Attached { .. },
-                Some(worker_message::Message::LogData(_) | worker_message::Message::WantInput(_)),
+                Some(
+                    worker_message::Message::LogData(_)
+                    | worker_message::Message::WantInput(_)
+                    | worker_message::Message::Exec(_),
+                ),
             ) => {}
             (Stream::New { .. }, _) => {
                 let message = "the first message of a worker's stream must be `open`";

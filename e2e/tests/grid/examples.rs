@@ -112,6 +112,10 @@ fn run_all(grid: &Grid, examples: &[String]) {
         let job = || {
             if has(&["cancel", "scancel", "hold", "release", "set", "update", "reprioritize"]) {
                 grid.submit(&["--hold", "--array", "0-9", "--", "true"])
+            } else if has(&["exec"]) {
+                let id = grid.submit(&["--array", "7", "--", "sleep", "100"]);
+                e2e::until("its task runs", crate::SOON, || grid.task(id)["state"] == "running");
+                id
             } else if has(&["retry", "requeue", "rm"]) {
                 grid.shell("millgrid submit --wait --array 7 -- false").exits(1).id()
             } else {
@@ -133,7 +137,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
         if output.code != 0 && !is_too_large {
             wrong.push(format!("{example}\n    exit {}: {}", output.code, output.stderr.trim()));
         }
-        if has(&["submit"]) {
+        if has(&["submit", "exec"]) {
             grid.shell("millgrid cancel -s waiting,queued,running --yes").ok();
         }
     }

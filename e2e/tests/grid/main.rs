@@ -17,6 +17,7 @@ mod disks;
 mod doctor;
 mod event_bridge;
 mod examples;
+mod exec;
 mod exit_codes;
 mod explaining;
 mod fleets;

@@ -1,5 +1,6 @@
 //! `millgrid dev --sandbox`: each task has a user and a sandbox of its own, and reaches nothing else.
 
+mod crashes;
 mod escapes;
 mod limits;
 

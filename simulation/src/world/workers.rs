@@ -196,6 +196,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
             | Wanted::Discard { .. }
             | Wanted::ReadLog { .. }
             | Wanted::Feed { .. }
+            | Wanted::Exec { .. }
             | Wanted::SessionOpened { .. }
             | Wanted::SessionLost { .. }
             | Wanted::NameTaken { .. }

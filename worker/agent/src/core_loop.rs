@@ -35,6 +35,7 @@ use crate::{
     config::Config,
     connection::Coordinators,
     disks::Disks,
+    exec::Execs,
     files, fork_server, inside, joining,
     keeper::{self, Keeper},
     launch::Launcher,
@@ -112,6 +113,7 @@ struct Agent {
     /// Fork servers that this keeper knows.
     servers_told: BTreeSet<Bytes>,
     spools: Spools,
+    execs: Execs,
     sweeper: Sweeper,
     staging: Handle,
     works: Works,
@@ -195,6 +197,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         sandbox,
         servers_told: BTreeSet::new(),
         spools: Spools::new(tasks.clone()),
+        execs: Execs::new(&config.state_dir),
         sweeper: Sweeper::start(tasks)?,
         events,
         at_once: VecDeque::new(),
@@ -215,21 +218,23 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     loop {
         let timer = agent.core.next_timer_ms();
         tokio::select! {
-            count = incoming.recv_many(&mut batch, EVENTS) => {
-                anyhow::ensure!(count > 0, "the loop's own end of its channel was closed");
-                batch.drain(..).for_each(|event| agent.event(event));
-            }
-            ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
-            () = sleep_until_ms(timer) => agent.step(Input::Tick),
-            _ = disks.tick() => agent.look_at_disks(),
-            _ = machine.tick() => {
-                // Under systemd an agent whose loop stands still is restarted; its tasks go on. Elsewhere nothing is sent.
-                let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
-                agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
-                agent.step(Input::Staging { staging: agent.works.lasting() });
-                agent.begin_copies();
-            }
-        }
+                    count = incoming.recv_many(&mut batch, EVENTS) => {
+                        anyhow::ensure!(count > 0, "the loop's own end of its channel was closed");
+                        batch.drain(..).for_each(|event| agent.event(event));
+                    }
+                    ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
+                    () = sleep_until_ms(timer) => agent.step(Input::Tick),
+                    _ = disks.tick() => agent.look_at_disks(),
+                    _ = machine.tick() => {
+                        // Under systemd an agent whose loop stands still is restarted; its tasks go on. Elsewhere nothing is sent.
+                        let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
+                        agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
+                        agent.step(Input::Staging { staging: agent.works.lasting() });
+                        agent.begin_copies();
+        agent.execs.expire();
+        agent.upgrade_idle_keeper();
+                    }
+                }
         agent.settle();
         agent.say_when_done();
         if agent.leaving {
@@ -375,6 +380,11 @@ impl Agent {
                 }
             }
             Output::Feed { input } => self.feed(input),
+            Output::Exec { order } => {
+                if let Some(open) = &self.stream {
+                    self.staging.spawn(self.execs.step(order, open.sender()));
+                }
+            }
             Output::SessionOpened { stream, session, cluster_id, grid_prefix, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;

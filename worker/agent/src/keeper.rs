@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
     time::Duration,
@@ -28,6 +29,8 @@ const START_AGAIN: Duration = Duration::from_secs(5);
 const END: Duration = Duration::from_secs(5);
 /// A keeper that doesn't greet in this time is no keeper.
 const GREETING: Duration = Duration::from_secs(5);
+/// A keeper tries to upgrade for less than this.
+const UPGRADE: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 64 << 10;
 
 /// A connection to the keeper. Messages are collected and go out together.
@@ -36,12 +39,15 @@ pub struct Keeper {
     stream: UnixStream,
     frames: Frames,
     outgoing: Vec<u8>,
+    /// It runs another program than this agent, and can be upgraded once it has no tasks.
+    pub awaits_upgrade: bool,
 }
 
 impl Keeper {
     /// Connects to the keeper of a state directory, and starts one when there is none. `with_rooms`: one that can give tasks
     /// other users; one that can't would run them as root, and is ended. `with_sandboxes`: likewise.
     pub async fn find(state_dir: &Path, with_rooms: bool, with_sandboxes: bool) -> (Self, Welcome) {
+        let awaits_upgrade = Self::upgrade(state_dir).await;
         let mut started: Option<tokio::time::Instant> = None;
         loop {
             match Self::connect(state_dir).await {
@@ -52,12 +58,12 @@ impl Keeper {
                     keeper.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
                     let _ = timeout(END, keeper.end()).await;
                 }
-                Ok(found) => return found,
+                Ok((keeper, welcome)) => return (Self { awaits_upgrade, ..keeper }, welcome),
                 Err(error) => {
                     if started.is_none_or(|at| at.elapsed() > START_AGAIN) {
                         tracing::info!("starts a keeper: none answers ({error})");
-                        started = Some(tokio::time::Instant::now());
-                        if let Err(error) = start(state_dir) {
+                        let is_first_try = started.replace(tokio::time::Instant::now()).is_none();
+                        if let Err(error) = start(state_dir, is_first_try) {
                             tracing::error!("can't start a keeper: {error}");
                         }
                     }
@@ -67,11 +73,50 @@ impl Keeper {
         }
     }
 
+    /// Has a keeper that runs another program execute this one. Whether that has to wait until it has no tasks.
+    async fn upgrade(state_dir: &Path) -> bool {
+        let Ok((mut keeper, welcome)) = Self::connect(state_dir).await else { return false };
+        let (Ok(path), Ok(program)) = (std::env::current_exe(), worker_keeper::own_program()) else { return false };
+        if welcome.program == program {
+            return false;
+        }
+        if welcome.handover_version != worker_keeper::HANDOVER_VERSION {
+            tracing::warn!(
+                "the keeper's release can't hand over to this one; drain the worker and end the keeper to upgrade it"
+            );
+            return false;
+        }
+        tracing::info!(keeper = welcome.keeper_pid, "upgrades the keeper to {}", path.display());
+        keeper.say(from_agent::Message::Upgrade(protocol::Upgrade {
+            path: path.into_os_string().into_vec().into(),
+            program,
+        }));
+        let refusal = async {
+            // Whatever else it says is in its next welcome.
+            while keeper.flush().is_ok() && keeper.ready().await.is_ok() && keeper.read().is_ok() {
+                while let Some(message) = keeper.take().ok()? {
+                    if let from_keeper::Message::NotUpgraded(refusal) = message {
+                        return Some(refusal);
+                    }
+                }
+            }
+            None
+        };
+        match timeout(UPGRADE, refusal).await {
+            Ok(Some(protocol::NotUpgraded { reason, when_idle })) => {
+                tracing::warn!(again_when_idle = when_idle, "the keeper was not upgraded: {reason}");
+                when_idle
+            }
+            Ok(None) => false,
+            Err(_) => true,
+        }
+    }
+
     async fn connect(state_dir: &Path) -> io::Result<(Self, Welcome)> {
         let stream = worker_keeper::connect(state_dir)?;
         stream.set_nonblocking(true)?;
         let stream = UnixStream::from_std(stream)?;
-        let mut keeper = Self { stream, frames: Frames::default(), outgoing: Vec::new() };
+        let mut keeper = Self { stream, frames: Frames::default(), outgoing: Vec::new(), awaits_upgrade: false };
         let greeting = timeout(GREETING, async {
             loop {
                 if let Some(message) = keeper.take()? {
@@ -156,9 +201,9 @@ impl Keeper {
 }
 
 /// Starts a keeper that outlives this process: it leaves our session by itself.
-fn start(state_dir: &Path) -> io::Result<()> {
+fn start(state_dir: &Path, is_first_try: bool) -> io::Result<()> {
     let log = files::append(&state_dir.join("keeper.log"))?;
-    let mut child = Command::new(program()?)
+    let mut child = command(&program()?, is_first_try)
         .arg("keeper")
         .arg("--dir")
         .arg(state_dir)
@@ -172,10 +217,26 @@ fn start(state_dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Starts the program in a scope of its own, where a keeper in the agent's cgroup would keep systemd from restarting the agent.
+fn command(program: &Path, is_first_try: bool) -> Command {
+    let Some((slice, service)) = worker_keeper::delegated_service() else { return Command::new(program) };
+    if !is_first_try || !rustix::process::geteuid().is_root() {
+        tracing::warn!(
+            "the keeper gets no scope of its own, so {service} can't restart while it lives; set `DelegateSubgroup=millgrid-worker`"
+        );
+        return Command::new(program);
+    }
+    let mut command = Command::new("systemd-run");
+    command.args(["--scope", "--quiet", "--collect", "--description=Millgrid keeper and tasks", "--slice", &slice]);
+    // At a shutdown the agent stops first, so that tasks count as lost and not as failed.
+    command.args(["-pDelegate=yes", "-pTasksMax=infinity", &format!("-pBefore={service}")]).arg(program);
+    command
+}
+
 /// This very program, even when its file was replaced by a newer release meanwhile.
 fn program() -> io::Result<PathBuf> {
     let path = std::env::current_exe()?;
-    Ok(if path.exists() { path } else { PathBuf::from("/proc/self/exe") })
+    Ok(if path.exists() { path } else { format!("/proc/{}/exe", std::process::id()).into() })
 }
 
 /// The core's name of an attempt in the keeper's words.

@@ -8,6 +8,7 @@ mod config;
 mod connection;
 mod core_loop;
 mod disks;
+mod exec;
 mod files;
 mod fork_server;
 mod inside;

@@ -6,6 +6,9 @@
 //! or not: the deadline of a session holds without one.
 
 mod ahead;
+mod handover;
+
+pub use handover::Course;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 

@@ -212,6 +212,7 @@ impl Core {
                 | Message::Acknowledged(_)
                 | Message::Instructions(_)
                 | Message::ReadLog(_)
+                | Message::Exec(_)
                 | Message::Input(_) => {}
             }
             return;
@@ -225,6 +226,7 @@ impl Core {
             Message::Acknowledged(acknowledged) => self.acknowledged(acknowledged),
             Message::Instructions(instructions) => self.instructed(instructions),
             Message::ReadLog(request) => self.outputs.push(Output::ReadLog { stream, request }),
+            Message::Exec(order) => self.outputs.push(Output::Exec { order }),
             Message::Input(input) => self.outputs.push(Output::Feed { input }),
             Message::Ended(ended) => self.session_refused(ended),
         }

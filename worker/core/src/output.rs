@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use proto::v1::{GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage};
+use proto::v1::{ExecOrder, GrantedJob, InputData, Manifest, ReadLog, Resources, WorkerMessage};
 
 use crate::Key;
 
@@ -146,6 +146,11 @@ pub enum Output {
     Feed {
         /// Whose, and what.
         input: InputData,
+    },
+    /// Do a step of a command beside a task, and answer on the open stream.
+    Exec {
+        /// The step.
+        order: ExecOrder,
     },
     /// A session stands, new or resumed.
     SessionOpened {

@@ -240,6 +240,7 @@ impl Player {
             Output::ReadLog { stream, request } => {
                 format!("read log of {} for {stream}", Key::from(request.attempt.unwrap()))
             }
+            Output::Exec { order } => format!("exec {}", order.call),
             Output::Feed { input } => format!("keeper: feed {}", Key::from(input.attempt.unwrap())),
             Output::SessionOpened { session, .. } => format!("session {session} stands"),
             Output::NameTaken { reason } => format!("no session: {reason}"),
@@ -265,6 +266,7 @@ fn say_message(message: WorkerMessage) -> String {
                 resume.instructions_index
             ),
         },
+        worker_message::Message::Exec(answer) => format!("exec {}", answer.call),
         worker_message::Message::WantInput(want) => format!("want input from {}", want.offset),
         worker_message::Message::Renew(renew) => {
             let full = if renew.full_disk.is_empty() { "" } else { ", a disk is full: " };

@@ -17,8 +17,9 @@ use std::{
 
 use group::Group;
 pub(crate) use hierarchy::Hierarchy;
+pub use hierarchy::delegated_service;
 
-use crate::protocol::Spawn;
+use crate::protocol::{SavedCgroup, Spawn};
 
 /// What a task may use; 0: no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -115,6 +116,32 @@ impl Cgroups {
         self.unused().spent.append(&mut spent);
     }
 
+    /// The number of the next new cgroup.
+    pub fn next_number(&self) -> u64 {
+        self.made.load(Relaxed)
+    }
+
+    /// Goes on after an upgrade. The earlier cgroups that no task uses are removed once they are empty.
+    pub fn resume(&self, next_number: u64, used: &[&str]) {
+        self.made.store(next_number, Relaxed);
+        let unused = self.hierarchy.names().into_iter().filter(|name| !used.contains(&name.as_str()));
+        self.unused().spent.extend(unused.flat_map(|name| Group::open(&self.hierarchy, &name, true)));
+    }
+
+    /// The cgroup of a task from before an upgrade.
+    pub fn restore(self: &Arc<Self>, saved: &SavedCgroup, limits: Limits) -> io::Result<Arc<Slot>> {
+        let mut group = Group::open(&self.hierarchy, &saved.name, limits.need_new_group())?;
+        group.limits = limits;
+        Ok(Arc::new(Slot {
+            cgroups: Arc::clone(self),
+            group,
+            oom_kills: saved.oom_kills.into(),
+            refused_forks: saved.refused_forks.into(),
+            is_new: saved.is_new.into(),
+            was_killed: false.into(),
+        }))
+    }
+
     fn reusable(&self) -> Option<Group> {
         let reusable = &mut self.unused().reusable;
         reusable.iter().rposition(Group::is_empty).map(|at| reusable.swap_remove(at))
@@ -126,6 +153,16 @@ impl Cgroups {
 }
 
 impl Slot {
+    /// Its state, for an upgrade.
+    pub fn save(&self) -> SavedCgroup {
+        SavedCgroup {
+            name: self.group.name.clone(),
+            oom_kills: self.oom_kills.load(Relaxed),
+            refused_forks: self.refused_forks.load(Relaxed),
+            is_new: self.is_new.load(Relaxed),
+        }
+    }
+
     pub fn limits(&self) -> Limits {
         self.group.limits
     }

@@ -23,12 +23,13 @@ pub(crate) fn empty_stdin() -> io::Result<()> {
 
 /// Allows this process as many descriptors as it may have: a task takes four. Tasks get [`limit`], what was allowed
 /// before: programs that use `select` or close everything up to the limit count on a low one.
-pub(crate) fn raise_limit() {
+/// `before_upgrade` is that limit, if an earlier program of this process has raised it already.
+pub(crate) fn raise_limit(before_upgrade: Option<u64>) {
     // SAFETY: plain data for which zeroes are valid, valid for reading and writing. Where it fails, the limit stays.
     unsafe {
         let mut limit: libc::rlimit = std::mem::zeroed();
         if libc::getrlimit(libc::RLIMIT_NOFILE, &mut limit) == 0 {
-            let _ = LIMIT.set(limit);
+            let _ = LIMIT.set(libc::rlimit { rlim_cur: before_upgrade.unwrap_or(limit.rlim_cur), ..limit });
             limit.rlim_cur = limit.rlim_max;
             libc::setrlimit(libc::RLIMIT_NOFILE, &limit);
         }

@@ -70,9 +70,9 @@ pub(crate) fn run(shared: &Shared) -> ! {
 }
 
 fn empty_long_server_logs(shared: &Shared) {
-    let logs = shared.lock().servers.sandboxed_logs();
-    for log in logs.iter().filter(|log| fs::metadata(log).is_ok_and(|log| log.len() > SERVER_LOG_BYTES)) {
-        let _ = fs::write(log, "");
+    let logs = shared.lock().servers.logs();
+    for log in logs.iter().filter(|log| log.metadata().is_ok_and(|log| log.len() > SERVER_LOG_BYTES)) {
+        let _ = log.set_len(0);
     }
 }
 

@@ -20,17 +20,23 @@ const MAX_TOLD: usize = 1_024;
 pub(crate) struct Orphans {
     file: Option<File>,
     text: Vec<u8>,
+    /// Children that an upgrade has passed to the main thread, and that are no orphans.
+    adopted: Vec<i32>,
 }
 
 impl Orphans {
     pub fn new() -> Orphans {
         let own = std::process::id();
-        Orphans { file: File::open(format!("/proc/self/task/{own}/children")).ok(), text: vec![0; 4_096] }
+        Orphans {
+            file: File::open(format!("/proc/self/task/{own}/children")).ok(),
+            text: vec![0; 4_096],
+            adopted: Vec::new(),
+        }
     }
 
     /// The children of another process, by its open file `children`.
     pub fn listed_in(file: File) -> Orphans {
-        Orphans { file: Some(file), text: vec![0; 4_096] }
+        Orphans { file: Some(file), text: vec![0; 4_096], adopted: Vec::new() }
     }
 
     /// Those that there are now, ended ones included. None where the system doesn't say whose they are
@@ -46,7 +52,19 @@ impl Orphans {
                 _ => break,
             }
         }
-        pids(&self.text[..length])
+        let mut found = pids(&self.text[..length]);
+        found.retain(|pid| !self.adopted.contains(pid));
+        found
+    }
+
+    /// Leaves these out until each is [`Orphans::reaped`].
+    pub fn except(self, adopted: Vec<i32>) -> Orphans {
+        Orphans { adopted, ..self }
+    }
+
+    /// The id may be another process's from now on.
+    pub fn reaped(&mut self, pid: i32) {
+        self.adopted.retain(|adopted| *adopted != pid);
     }
 }
 
@@ -78,8 +96,10 @@ pub(crate) fn tell(leader: i32, mark: Option<Mark>, adopted: Vec<i32>, signal: i
 pub(crate) fn kill(orphan: i32) {
     let mut left = vec![orphan];
     while let Some(pid) = left.pop() {
-        process::signal(pid, libc::SIGKILL);
+        // A process that has died lists no children any more, and a stopped one makes no new ones.
+        process::signal(pid, libc::SIGSTOP);
         left.extend(children(pid));
+        process::signal(pid, libc::SIGKILL);
     }
 }
 
@@ -175,7 +195,7 @@ mod tests {
     #[test]
     fn no_child_is_taken_for_an_orphan_where_the_system_tells_of_none() {
         let mut child = std::process::Command::new("sleep").arg("60").spawn().unwrap();
-        let found = Orphans { file: None, text: Vec::new() }.look();
+        let found = Orphans { file: None, text: Vec::new(), adopted: Vec::new() }.look();
         child.kill().unwrap();
         child.wait().unwrap();
         assert_eq!(found, []);

@@ -36,17 +36,23 @@ pub(crate) fn part() -> io::Result<()> {
     match forked {
         -1 => Err(io::Error::last_os_error()),
         0 => {
-            // SAFETY: plain numbers.
-            let bound = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) };
-            if bound != 0 || std::os::unix::process::parent_id() != guardian {
-                return Err(io::Error::other("its guardian has ended"));
-            }
+            bind_to(guardian)?;
             // Signals for the guardian's group, as a terminal sends them, are not meant for the keeper and its tasks.
             let _ = rustix::process::setsid();
             process::gather_orphans()
         }
         keeper => watch(keeper),
     }
+}
+
+/// Has the keeper asked to end when its guardian dies.
+pub(crate) fn bind_to(guardian: u32) -> io::Result<()> {
+    // SAFETY: plain numbers.
+    let bound = unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGTERM) };
+    if bound != 0 || std::os::unix::process::parent_id() != guardian {
+        return Err(io::Error::other("its guardian has ended"));
+    }
+    Ok(())
 }
 
 fn watch(keeper: i32) -> ! {

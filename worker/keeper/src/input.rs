@@ -17,7 +17,11 @@ use rustix::{
     pipe::{PipeFlags, pipe_with},
 };
 
-use crate::{protocol::Feed, room::Room};
+use crate::{
+    protocol::{Feed, SavedInput},
+    room::Room,
+    upgrade::{Inherited, Passed},
+};
 
 /// The end of a task's pipe into which pieces go.
 pub(crate) struct Input {
@@ -53,6 +57,23 @@ impl Input {
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;
         epoll::add(&*rooms, &writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
         Ok(Input { writer, reader: Some(reader), rooms, offset: 0, rest: Bytes::new(), last: false })
+    }
+
+    /// Its state, for an upgrade.
+    pub fn save(&self, passed: &mut Passed) -> SavedInput {
+        SavedInput {
+            writer_fd: passed.add(&self.writer),
+            offset: self.offset,
+            rest: self.rest.clone(),
+            last: self.last,
+        }
+    }
+
+    /// The same input after an upgrade; the next welcome has it go on.
+    pub fn restore(rooms: Arc<OwnedFd>, saved: SavedInput, files: &Inherited) -> io::Result<Input> {
+        let writer = files.take(saved.writer_fd)?;
+        epoll::add(&*rooms, &writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
+        Ok(Input { writer, reader: None, rooms, offset: saved.offset, rest: saved.rest, last: saved.last })
     }
 
     /// What its process gets as its descriptor 0.

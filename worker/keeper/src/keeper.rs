@@ -25,22 +25,26 @@ use crate::{
     Failure,
     cgroup::Cgroups,
     clock::{boottime_ms, now},
-    descriptors, disk,
+    descriptors, disk, exec,
     frames::Frames,
     guardian, memory,
-    protocol::FromAgent,
+    protocol::{FromAgent, NotUpgraded, Upgrade, from_keeper},
     reaper, servers,
     shared::Shared,
     signals, socket,
     spawn::Stack,
     spawner,
     table::{Leaving, Table},
+    upgrade::{self, Obstacle},
 };
 
 /// A predecessor's guardian holds the lock until the predecessor's tasks are dead.
 const PATIENCE_FOR_LOCK: Duration = Duration::from_secs(3);
 /// At its end the keeper waits so long for what it killed.
 const PATIENCE_FOR_END_MS: u64 = 2_000;
+/// An upgrade waits so long for a moment at which no task is starting or ending, and looks for one so often.
+const PATIENCE_FOR_UPGRADE_MS: u64 = 3_000;
+const UPGRADE_LOOK_MS: u64 = 10;
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
 /// Read from the agent at once, bytes.
@@ -55,13 +59,30 @@ const MAX_SPAWNERS: usize = 8;
 /// the caller's session, and ends the process when one of its threads panics. It returns in a child of that process, in
 /// which the keeper was, and the process ends with that child's exit code. `directory` must exist.
 pub fn run(directory: &Path) -> Result<(), Failure> {
-    let lock = lock(directory)?;
+    let taking_over = || Failure::system("take over from the keeper's previous program");
+    let handover = upgrade::handover().map_err(taking_over())?;
+    let is_new = handover.is_none();
+    let lock = match &handover {
+        Some((saved, files)) => files.take(saved.lock_fd).map_err(taking_over())?.into(),
+        None => lock(directory)?,
+    };
     detach()?;
-    guardian::part().map_err(Failure::system("start the keeper beside its guardian"))?;
-    descriptors::raise_limit();
+    match &handover {
+        Some((saved, _)) => guardian::bind_to(saved.guardian).map_err(taking_over())?,
+        None => guardian::part().map_err(Failure::system("start the keeper beside its guardian"))?,
+    }
+    descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
     let shared = Arc::new(Shared::new(Table::new(), Cgroups::find())?);
     signals::install(shared.wake_fd());
-    let listener = socket::listen(directory).map_err(file(directory, "keeper.sock"))?;
+    let listen = |name| socket::listen(directory, name).map_err(file(directory, name));
+    let (listener, guests, adopted) = match handover {
+        Some((saved, files)) => (
+            files.take(saved.listener_fd).map_err(taking_over())?.into(),
+            files.take(saved.guests_fd).map_err(taking_over())?.into(),
+            shared.lock().restore(&shared, saved, &files).map_err(taking_over())?,
+        ),
+        None => (listen(socket::AGENT)?, listen(socket::EXEC)?, Vec::new()),
+    };
     listener.set_nonblocking(true).map_err(file(directory, "keeper.sock"))?;
 
     let spawners = thread::available_parallelism().map_or(2, usize::from).clamp(2, MAX_SPAWNERS);
@@ -71,7 +92,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
         start("spawner", move || spawner::run(&shared, stack))?;
     }
     let reaped = shared.clone();
-    start("reaper", move || reaper::run(&reaped))?;
+    start("reaper", move || reaper::run(&reaped, adopted))?;
     let written = shared.clone();
     start("streams", move || written.streams.run())?;
     let served = shared.clone();
@@ -81,12 +102,19 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     start("memory", move || memory::run(&watched))?;
     let watched = shared.clone();
     start("disk", move || disk::run(&watched))?;
+    let (visited, accepting) = (shared.clone(), guests.try_clone().map_err(file(directory, socket::EXEC))?);
+    start("guests", move || exec::run(&visited, &accepting))?;
 
     // Last, as the sign that the keeper is there.
-    write_pid(directory)?;
-    let result = Keeper { shared: &shared, listener, connection: None, timer: timer()?, due_ms: None }.serve();
+    if is_new {
+        write_pid(directory)?;
+    }
+    let result =
+        Keeper { shared: &shared, lock: &lock, listener, guests, connection: None, timer: timer()?, due_ms: None }
+            .serve();
     // The socket goes first, so that nobody connects to a keeper that is about to end.
-    let _ = socket::remove(directory);
+    let _ = socket::remove(directory, socket::AGENT);
+    let _ = socket::remove(directory, socket::EXEC);
     let _ = fs::remove_file(directory.join("keeper.pid"));
     drop(lock);
     result
@@ -94,7 +122,9 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
 
 struct Keeper<'a> {
     shared: &'a Shared,
+    lock: &'a File,
     listener: UnixListener,
+    guests: UnixListener,
     connection: Option<Connection>,
     /// Of `CLOCK_BOOTTIME`, absolute.
     timer: OwnedFd,
@@ -115,7 +145,7 @@ impl Keeper<'_> {
         let mut end_by = None;
         loop {
             let now = now();
-            let due = {
+            let (due, upgrade) = {
                 let mut table = self.shared.lock();
                 table.decide(|core| core.on_time(now));
                 // Their thread isn't woken each time that this changes.
@@ -135,12 +165,27 @@ impl Keeper<'_> {
                     }
                 }
                 let servers_due = servers_due.filter(|due| *due > now.boot_ms);
-                table.core.next_due_ms().into_iter().chain(end_by).chain(servers_due).min()
+                (table.core.next_due_ms().into_iter().chain(end_by).chain(servers_due).min(), table.upgrade.take())
             };
+            let upgrade_due = upgrade.and_then(|(order, asked_ms)| self.upgrade(order, asked_ms, now.boot_ms));
+            let due = due.into_iter().chain(upgrade_due).min();
             self.send();
             self.set_timer(due).map_err(Failure::system("set a timer"))?;
             self.wait().map_err(Failure::system("wait for events"))?;
         }
+    }
+
+    /// Returns only if the keeper is still this program: with the time of the next try, if there is one.
+    fn upgrade(&self, order: Upgrade, asked_ms: u64, now_ms: u64) -> Option<u64> {
+        let Err(obstacle) = upgrade::execute(self.shared, &order, self.lock, &self.listener, &self.guests);
+        let mut table = self.shared.lock();
+        if matches!(obstacle, Obstacle::Busy) && now_ms < asked_ms + PATIENCE_FOR_UPGRADE_MS {
+            table.upgrade = Some((order, asked_ms));
+            return Some(now_ms + UPGRADE_LOOK_MS);
+        }
+        let when_idle = !matches!(obstacle, Obstacle::System(_));
+        table.send(from_keeper::Message::NotUpgraded(NotUpgraded { reason: obstacle.to_string(), when_idle }));
+        None
     }
 
     fn set_timer(&mut self, due_ms: Option<u64>) -> io::Result<()> {

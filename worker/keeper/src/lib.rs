@@ -1,12 +1,13 @@
 //! The keeper: the parent of all task processes of a worker.
 //!
-//! An agent is restarted, upgraded, or crashes; its tasks must not notice. So a second process, small enough
-//! never to need either, spawns them, reaps them and keeps their ends until the agent has passed them on. It
+//! An agent is restarted, upgraded, or crashes; its tasks must not notice. So a second process, which is
+//! upgraded in place, spawns them, reaps them and keeps their ends until the agent has passed them on. It
 //! also holds what a restarted agent takes over: the session, its connection number and its deadline. When the
 //! deadline passes, every task is killed, whether an agent is there or not.
 //!
 //! One [`keeper::run`] per directory. In it: `keeper.lock` (held while the keeper *or any of its tasks* may
-//! live), `keeper.pid`, `keeper.sock`. The protocol is `proto/keeper.proto`; [`frames`] puts its messages into
+//! live), `keeper.pid`, `keeper.sock`, `exec.sock`.
+//! The protocol is `proto/keeper.proto`; [`frames`] puts its messages into
 //! bytes, [`Client`] is a blocking agent's end.
 //!
 //! Inside: the main thread owns the socket and the timers, a few threads spawn, one reaps and ends what tasks leave, one
@@ -20,6 +21,7 @@ mod client;
 mod clock;
 mod descriptors;
 mod disk;
+pub mod exec;
 mod failure;
 mod family;
 pub mod frames;
@@ -43,6 +45,7 @@ mod spawn;
 mod spawner;
 mod streams;
 mod table;
+mod upgrade;
 mod words;
 
 /// The messages between agent and keeper.
@@ -51,9 +54,11 @@ pub mod protocol {
     include!(concat!(env!("OUT_DIR"), "/millgrid.keeper.v1.rs"));
 }
 
+pub use cgroup::delegated_service;
 pub use client::Client;
 pub use clock::boottime_ms;
 pub use failure::Failure;
 pub use keeper::run;
 pub use sandbox::{Support, TEMPORARY, probe};
 pub use socket::connect;
+pub use upgrade::{HANDOVER_VERSION, own_program};

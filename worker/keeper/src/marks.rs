@@ -16,7 +16,7 @@ const HIGHEST: u64 = 1 << 62;
 
 /// What the processes of one task have in common.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-pub(crate) struct Mark(u64);
+pub(crate) struct Mark(pub u64);
 
 /// Gives out marks, each lower than those before: then a process that had one can get the next without any rights.
 pub(crate) struct Marks {
@@ -28,6 +28,11 @@ impl Marks {
     pub fn new() -> Option<Marks> {
         let highest = limit(0)?.min(HIGHEST);
         Mark(highest).put_on(0).then(|| Marks { last: AtomicU64::new(highest) })
+    }
+
+    /// Gives out none of the marks that the keeper has used before its upgrade.
+    pub fn continue_below(&self, last: Mark) {
+        self.last.fetch_min(last.0, Ordering::Relaxed);
     }
 
     pub fn next(&self) -> Mark {

@@ -19,6 +19,8 @@ pub(crate) struct Prepared {
     pub environment: Strings,
     pub directory: CString,
     pub room: Room,
+    /// Its standard output is a terminal, whose session it is to lead.
+    pub has_terminal: bool,
 }
 
 /// A null-terminated array of C strings.
@@ -33,7 +35,7 @@ pub(crate) struct Strings {
 unsafe impl Send for Strings {}
 
 impl Strings {
-    fn new(owned: Vec<CString>) -> Strings {
+    pub fn new(owned: Vec<CString>) -> Strings {
         let pointers = owned.iter().map(|string| string.as_ptr()).chain([ptr::null()]).collect();
         Strings { pointers, owned }
     }
@@ -65,6 +67,7 @@ impl Prepared {
             environment: Strings::new(strings(&spawn.env, "an environment variable")?),
             directory: string(spawn.directory.as_bytes(), "the directory")?,
             room: Room::of(spawn.room.as_ref()),
+            has_terminal: false,
         })
     }
 

@@ -32,9 +32,12 @@ const MAX_STOPPED: usize = 1_024;
 const STRAYS: Duration = Duration::from_secs(1);
 
 /// Reaps every child as it ends, for as long as the keeper lives.
-pub(crate) fn run(shared: &Shared) -> ! {
+/// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
+pub(crate) fn run(shared: &Shared, adopted: Vec<i32>) -> ! {
     signals::block_all();
     let mut reaper = Reaper::new(shared);
+    reaper.orphans = reaper.orphans.except(adopted);
+    reaper.settle();
     loop {
         reaper.wake_stopped();
         match process::ended_child() {
@@ -114,6 +117,7 @@ impl<'a> Reaper<'a> {
         }
         let task = table.reap(pid, boottime_ms());
         drop(table);
+        self.orphans.reaped(pid);
         match task {
             Some(task) => {
                 self.leaving.push((task, None));
@@ -148,6 +152,12 @@ impl<'a> Reaper<'a> {
         let mut left = Vec::new();
         for (mut task, mut until_ms) in std::mem::take(&mut self.leaving) {
             let mut alone = self.clear_sandbox(&mut task, &mut until_ms, now_ms);
+            if task.has_guests() {
+                alone = false;
+                if !self.shared.lock().has_grace(&task.key) {
+                    until_ms.get_or_insert(now_ms + PATIENCE_MS);
+                }
+            }
             let own = |orphan: &&Orphan| orphan.mark.is_some() && orphan.mark == task.mark();
             for orphan in self.known.values().filter(own) {
                 alone = false;

@@ -104,7 +104,7 @@ impl Cells {
 }
 
 /// The result of a raw system call.
-fn checked(result: impl Into<i64>) -> io::Result<i32> {
+pub(crate) fn checked(result: impl Into<i64>) -> io::Result<i32> {
     match result.into() {
         ..0 => Err(io::Error::last_os_error()),
         result => Ok(result as i32),

@@ -21,6 +21,7 @@ pub(crate) use spares::{Born, Lent, Spare, Word};
 
 use std::{
     collections::HashMap,
+    fs::File,
     io,
     os::{
         fd::{AsFd, OwnedFd},
@@ -123,6 +124,8 @@ struct Process {
     pid: i32,
     reaped: bool,
     quarters: Quarters,
+    /// Kept open, since a restarted agent removes its name.
+    log: Arc<File>,
 }
 
 /// A spare that will say its id on this stream.
@@ -217,6 +220,11 @@ impl Servers {
         self.lent.insert(lent.pid(), lent);
     }
 
+    /// The spare that this task's process was.
+    pub fn lent(&self, pid: i32) -> Option<&Lent> {
+        self.lent.get(&pid)
+    }
+
     /// There is something to read on the stream of a spare that became a task's.
     pub fn hear(&self, pid: i32) -> Word {
         self.lent.get(&pid).map_or(Word::Nothing, Lent::hear)
@@ -224,12 +232,10 @@ impl Servers {
 
     /// The process of a task that is over is a spare again, if one is wanted; whether it is.
     pub fn take_back(&mut self, pid: i32, used: Reaped, now_ms: u64) -> bool {
-        let Some(lent) = self.lent.remove(&pid) else { return false };
+        let Some(lent) = self.lent.get(&pid).filter(|lent| lent.may_return()) else { return false };
         let Some(server) = self.all.get_mut(lent.server()) else { return false };
         let State::Up { spares, .. } = &mut server.state else { return false };
-        if !lent.may_return() {
-            return false;
-        }
+        let Some(lent) = self.lent.remove(&pid) else { return false };
         self.pids.insert(pid, lent.server().clone());
         spares.push(lent.back(used, now_ms));
         if spares.iter().filter(|spare| !spare.is_new()).count() > max_spares() {
@@ -341,11 +347,13 @@ impl Servers {
         self.all.get(id).map(|server| server.definition.clone())
     }
 
-    /// The files to which servers in sandboxes write.
-    pub fn sandboxed_logs(&self) -> Vec<String> {
-        let definitions = self.all.values().map(|server| &server.definition);
-        let sandboxed = definitions.filter(|server| server.room.as_ref().is_some_and(|room| room.sandbox.is_some()));
-        sandboxed.map(|server| server.log_path.clone()).collect()
+    /// The files to which running servers write.
+    pub fn logs(&self) -> Vec<Arc<File>> {
+        let log = |server: &Server| match &server.state {
+            State::Up { process, .. } => Some(Arc::clone(&process.log)),
+            State::Down { .. } | State::Starting => None,
+        };
+        self.all.values().filter_map(log).collect()
     }
 
     /// The sandbox of a server that runs.
@@ -355,18 +363,18 @@ impl Servers {
     }
 
     /// Its program was started, or could not be.
-    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters)>, now_ms: u64) {
+    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters, Arc<File>)>, now_ms: u64) {
         match (started, self.all.get_mut(id)) {
-            (Ok((pid, control, quarters)), Some(server)) => {
+            (Ok((pid, control, quarters, log)), Some(server)) => {
                 self.pids.insert(pid, id.clone());
-                let process = Process { pid, reaped: false, quarters };
+                let process = Process { pid, reaped: false, quarters, log };
                 server.state =
                     State::Up { process, control, coming: None, spares: Vec::new(), wanted_ms: now_ms, warm: false };
             }
             // Forgotten meanwhile.
-            (Ok((pid, _, quarters)), None) => {
+            (Ok((pid, _, quarters, log)), None) => {
                 self.pids.insert(pid, Bytes::new());
-                drop(Process { pid, reaped: false, quarters });
+                drop(Process { pid, reaped: false, quarters, log });
             }
             (Err(_), Some(server)) => server.fail(now_ms),
             (Err(_), None) => {}

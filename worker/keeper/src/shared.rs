@@ -35,7 +35,7 @@ pub(crate) struct Shared {
     pub streams: Streams,
     /// Ready when the pipe of a task that reads has room again.
     pub rooms: Arc<OwnedFd>,
-    marks: Option<Marks>,
+    pub marks: Option<Marks>,
     /// Sandboxes that wait for tasks.
     pub cells: Cells,
     /// None where the keeper may make none.

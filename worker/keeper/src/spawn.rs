@@ -152,7 +152,11 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
     let prepared = birth.prepared;
     // SAFETY: system calls on valid, null-terminated strings; the signal set is initialised by sigemptyset.
     unsafe {
-        if libc::setpgid(0, 0) != 0 {
+        let leads = match prepared.has_terminal {
+            true => libc::setsid() >= 0 && libc::ioctl(birth.outlets[0], libc::TIOCSCTTY, 0) == 0,
+            false => libc::setpgid(0, 0) == 0,
+        };
+        if !leads {
             return (Step::Group, errno());
         }
         if !bind_to(birth.parent) {

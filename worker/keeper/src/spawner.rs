@@ -83,12 +83,14 @@ fn make(shared: &Shared, stack: &mut Stack, order: Order) {
             input.iter_mut().for_each(Input::hand_over);
             let mut table = shared.lock();
             let disk = wanted.disk.take().map(Arc::new);
-            let made = Made { quarters, disk, verdict: None, input, written, mark, memory_mib: wanted.memory_mib };
+            let memory_mib = wanted.memory_mib;
+            let made =
+                Made { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn: wanted, visits: None };
             table.made(key, spawned, made, now());
             if let Some(lent) = forked.filter(|lent| shared.listen_to(lent).is_ok()) {
                 table.servers.lend(lent);
             }
-            if wanted.memory_mib > 0 {
+            if memory_mib > 0 {
                 shared.to_watch.notify_one();
             }
         }

@@ -9,6 +9,10 @@
 //! What can't be stored (the disk is full) is thrown away, so that no task hangs for it, and so is all that follows, so
 //! that the file holds a beginning without gaps. The task's end says how much that was, and it is no success.
 
+mod handover;
+
+pub(crate) use handover::Held;
+
 use std::{
     collections::HashMap,
     fs::{self, File, OpenOptions},

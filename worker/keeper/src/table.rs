@@ -6,6 +6,8 @@
 
 mod ends;
 mod feeding;
+pub(crate) mod guests;
+mod handover;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
@@ -25,13 +27,14 @@ use crate::{
     marks::Mark,
     process,
     protocol::{
-        Disk, Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Welcome, Withdraw,
+        Disk, Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade, Welcome, Withdraw,
         from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
     },
     quarters::Quarters,
     servers::{Born, Servers},
     spawn::Spawned,
     streams::Written,
+    upgrade::{HANDOVER_VERSION, own_program},
     words::exited,
 };
 
@@ -73,6 +76,10 @@ pub(crate) struct Made {
     pub mark: Option<Mark>,
     /// 0: as much as there is.
     pub memory_mib: u64,
+    /// Its order, from which guests get their room and environment.
+    pub spawn: Spawn,
+    /// Shared with each [`guests::Visit`]; none if there never was one.
+    pub visits: Option<Arc<()>>,
 }
 
 /// The limits that threads of the keeper look after.
@@ -105,6 +112,7 @@ pub(crate) struct Table {
     /// Told of what happens by [`Table::decide`]. Of an order it keeps no more than the memo once a thread has it.
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, Main>,
+    guests: HashMap<i32, guests::Guest>,
     /// Of tasks whose main processes live.
     marks: HashSet<Mark>,
     /// Programs that make processes, and the processes that aren't tasks yet.
@@ -118,6 +126,8 @@ pub(crate) struct Table {
     pub suspects: HashMap<i32, Option<Mark>>,
     /// Processes that read what the agent has for them.
     reading: BTreeSet<i32>,
+    /// What the present agent has asked for, and when.
+    pub upgrade: Option<(Upgrade, u64)>,
     /// Framed messages for the agent; `None` when there is no agent.
     unsent: Option<Vec<u8>>,
 }
@@ -127,12 +137,14 @@ impl Table {
         Table {
             core: keeper::Table::new(MAX_KEPT),
             pids: HashMap::new(),
+            guests: HashMap::new(),
             marks: HashSet::new(),
             servers: Servers::default(),
             making: BTreeSet::new(),
             newest: 0,
             suspects: HashMap::new(),
             reading: BTreeSet::new(),
+            upgrade: None,
             unsent: None,
         }
     }
@@ -145,12 +157,15 @@ impl Table {
         let processes = self.core.processes().map(listed).collect();
         let keeper_pid = std::process::id();
         self.unsent = Some(Vec::new());
+        self.upgrade = None;
         self.send(ToAgent::Welcome(Welcome {
             session,
             connection,
             deadline_ms,
             keeper_pid,
             processes,
+            program: own_program().unwrap_or_default(),
+            handover_version: HANDOVER_VERSION,
             follows: true,
             rooms: true,
             sandboxes: true,
@@ -181,6 +196,7 @@ impl Table {
             }
             FromAgent::SetForkServer(definition) => self.servers.set(definition, now.boot_ms),
             FromAgent::Feed(feed) => self.feed(feed),
+            FromAgent::Upgrade(order) => self.upgrade = Some((order, now.boot_ms)),
             FromAgent::Shutdown(_) => self.core.end_all(now),
             // Of nobody.
             FromAgent::Withdraw(_) | FromAgent::Stop(_) | FromAgent::SetTimeLimit(_) => {}
@@ -189,17 +205,9 @@ impl Table {
     }
 
     fn order(&mut self, spawn: Spawn, now: Now) {
-        let Some(key) = spawn.key else { return };
-        let order = keeper::Order {
-            key: key.into(),
-            session: spawn.session,
-            after: spawn.after.map(Key::from),
-            time_limit_ms: spawn.time_limit_ms,
-            grace_ms: spawn.grace_ms,
-            weight: LISTED_LEN + MAX_DETAIL + spawn.memo.len(),
-            what: spawn,
-        };
-        self.core.order(order, now);
+        if let Some(order) = order_of(spawn) {
+            self.core.order(order, now);
+        }
     }
 
     /// Tells what decides of something that happened, and carries out what follows.
@@ -253,9 +261,9 @@ impl Table {
         }
     }
 
-    /// Whether this child is a task's, a server or a spare.
+    /// Whether this child is a task's, a server, a spare or a guest.
     pub fn knows(&self, pid: i32) -> bool {
-        self.pids.contains_key(&pid) || self.servers.knows(pid)
+        self.pids.contains_key(&pid) || self.servers.knows(pid) || self.guests.contains_key(&pid)
     }
 
     /// Whether nothing of up to this number is being made any more: a child that isn't known by then never will be.
@@ -265,7 +273,7 @@ impl Table {
 
     /// A process says that it is a spare of this server.
     pub fn came(&mut self, server: &Bytes, born: Option<Born>, mark: Option<Mark>, now_ms: u64) {
-        let born = born.filter(|born| !self.pids.contains_key(&born.pid));
+        let born = born.filter(|born| !self.pids.contains_key(&born.pid) && !self.guests.contains_key(&born.pid));
         self.servers.came(server, born, mark, now_ms);
     }
 
@@ -352,13 +360,25 @@ impl Table {
         }
     }
 
-    fn send(&mut self, message: ToAgent) {
+    pub fn send(&mut self, message: ToAgent) {
         if let Some(unsent) = &mut self.unsent {
             // The bounds on what is kept and on texts make every message fit a frame.
             let framed = frames::encode(&FromKeeper { message: Some(message) }, unsent);
             debug_assert!(framed.is_ok());
         }
     }
+}
+
+fn order_of(spawn: Spawn) -> Option<keeper::Order<Spawn>> {
+    Some(keeper::Order {
+        key: spawn.key?.into(),
+        session: spawn.session,
+        after: spawn.after.map(Key::from),
+        time_limit_ms: spawn.time_limit_ms,
+        grace_ms: spawn.grace_ms,
+        weight: LISTED_LEN + MAX_DETAIL + spawn.memo.len(),
+        what: spawn,
+    })
 }
 
 fn listed(process: &keeper::Process<Spawn>) -> Process {

@@ -31,9 +31,8 @@ impl From<Key> for protocol::Key {
 /// Lengths, bundle and proof of its logs aren't the keeper's to know.
 impl From<protocol::Exited> for Exit {
     fn from(exited: protocol::Exited) -> Self {
-        let end = ENDS.into_iter().find(|(_, end)| *end == exited.end());
         Self {
-            end: end.map_or(End::NotStarted, |(end, _)| end),
+            end: end_from_protocol(exited.end()).unwrap_or(End::NotStarted),
             exit_code: exited.exit_code,
             signal: exited.signal,
             start_time_ms: exited.start_time_ms,
@@ -51,10 +50,9 @@ impl From<protocol::Exited> for Exit {
 
 /// The end of that process, as the agent is told of it.
 pub(crate) fn exited(key: Key, exit: Exit) -> protocol::Exited {
-    let end = ENDS.into_iter().find(|(end, _)| *end == exit.end);
     protocol::Exited {
         key: Some(key.into()),
-        end: end.map_or(protocol::End::Unspecified, |(_, end)| end).into(),
+        end: end_to_protocol(exit.end).into(),
         exit_code: exit.exit_code,
         signal: exit.signal,
         start_time_ms: exit.start_time_ms,
@@ -66,4 +64,12 @@ pub(crate) fn exited(key: Key, exit: Exit) -> protocol::Exited {
         lost_bytes: exit.lost_bytes,
         killed: exit.killed,
     }
+}
+
+pub(crate) fn end_to_protocol(end: End) -> protocol::End {
+    ENDS.into_iter().find(|(ours, _)| *ours == end).map_or(protocol::End::Unspecified, |(_, theirs)| theirs)
+}
+
+pub(crate) fn end_from_protocol(end: protocol::End) -> Option<End> {
+    ENDS.into_iter().find(|(_, theirs)| *theirs == end).map(|(ours, _)| ours)
 }

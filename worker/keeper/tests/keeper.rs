@@ -6,9 +6,13 @@ mod bench;
 mod family;
 mod fork_servers;
 mod grid;
+mod guests;
+mod limits;
 mod rooms;
 mod sandboxes;
 mod streams;
+mod systemd;
+mod upgrades;
 
 use std::{
     fs,

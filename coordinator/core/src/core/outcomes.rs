@@ -22,6 +22,10 @@ impl Core {
             Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
             Waiter::Plan => self.planning.settled(),
             Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms, false),
+            Waiter::Exec(call) => match outcome {
+                Ok(_) => self.execs.send(&mut self.desk, call),
+                Err(rejection) => self.desk.finish(call, Err(refusal::rejected(&rejection))),
+            },
             Waiter::OpenSession(call) => self.sessions.opened(&mut self.desk, call, outcome),
             Waiter::Resume(call) => {
                 if let Some(back) = self.sessions.resumed(&mut self.desk, call) {
@@ -136,6 +140,7 @@ impl Core {
             Waiter::Plan => self.planning.dropped(self.desk.now_ms),
             Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms, true),
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
+            | Waiter::Exec(call)
             | Waiter::OpenSession(call)
             | Waiter::Resume(call)
             // The worker comes back and is told from where to send again.

@@ -122,7 +122,7 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: desk specs sessions history marks inputs logs watches streams paces pools progress;
+    parts: desk specs sessions history marks inputs execs logs watches streams paces pools progress;
     who asks: asker;
 
     SubmitJob(asked)      CLIENTS Write Need::submit(&asked.spec) =>
@@ -144,6 +144,7 @@ calls! {
     WatchJobs(asked)      CLIENTS LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
     ReadLogs(asked)       CLIENTS LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
     WriteInput(asked)     CLIENTS Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
+    ExecTask(asked)       CLIENTS Write Need::Jobs(Deed::Enter, vec![asked.job_id]) => execs.step(desk, sessions, &asker, asked);
     ReportProgress(asked) CLIENTS Write Need::AnyRole => progress.report(&asker, &asked);
     // Jobs that the caller may not see are left out, as in any list.
     ListProgress(asked)   CLIENTS LeaderRead Need::AnyRole => progress.list(desk.state(), &asker, &asked);

@@ -3,10 +3,11 @@
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Blob, Capacity, Cause, CoordinatorMessage, Ended, FetchBlobRequest, IndexRange, JobSpec,
-    ListTasksRequest, LocalFile, LogData, Machine, OpenSession, ReadLog, ReadLogsRequest, Renew, Role,
-    SubmitJobRequest, Task, TaskArray, UploadBlobRequest, WantInput, WatchJobsRequest, WorkerMessage, WorkerState,
-    WriteInputRequest, coordinator_message::Message as Down, worker_message::Message as Up,
+    AttemptKey, Blob, Capacity, Cause, CoordinatorMessage, Ended, ExecAnswer, ExecStart, ExecTaskRequest, ExecWrite,
+    FetchBlobRequest, IndexRange, JobSpec, ListTasksRequest, LocalFile, LogData, Machine, OpenSession, ReadLog,
+    ReadLogsRequest, Renew, Role, SubmitJobRequest, Task, TaskArray, UploadBlobRequest, WantInput, WatchJobsRequest,
+    WorkerMessage, WorkerState, WriteInputRequest, coordinator_message::Message as Down, exec_answer,
+    exec_task_request::Step, worker_message::Message as Up,
 };
 
 use crate::office::Office;
@@ -93,6 +94,42 @@ fn a_log_is_read_from_who_was_asked() {
     // It was asked once.
     say(&mut office, 1, Up::LogData(data(b"again")));
     assert_eq!(read(&mut office), b"");
+}
+
+#[test]
+fn a_step_of_a_command_is_checked_bounded_and_answered_by_its_worker_alone() {
+    let mut office = office(JobSpec::default());
+    let step = |id: &str, step| {
+        Request::ExecTask(ExecTaskRequest { job_id: 1, exec_id: id.into(), step, ..Default::default() })
+    };
+    let long = ExecWrite { number: 1, data: vec![0; 65 << 10].into() };
+    for (field, request) in [
+        ("exec_id", step("a\nb", None)),
+        ("command", step("a", Some(Step::Start(ExecStart::default())))),
+        ("data", step("a", Some(Step::Write(long)))),
+    ] {
+        office.ask(11, request);
+        assert_eq!(office.refused.pop().unwrap().1.field, field);
+    }
+
+    office.ask(12, step("a", None));
+    for (worker, counts) in [(2, false), (1, true)] {
+        let result = Some(exec_answer::Result::Response(Default::default()));
+        say(&mut office, worker, Up::Exec(ExecAnswer { call: 12, result }));
+        assert_eq!(office.finished.contains(&CallId(12)), counts);
+    }
+
+    // Hanging up makes no room on the worker's stream; time does.
+    heard(&mut office, 1);
+    for call in 100..300 {
+        office.ask(call, step("a", None));
+        office.step(Input::Hangup { call: CallId(call) });
+    }
+    assert_eq!(heard(&mut office, 1).len(), 64);
+    office.now_ms += 9_000;
+    office.step(Input::Tick);
+    office.ask(300, step("a", None));
+    assert_eq!(heard(&mut office, 1).len(), 1);
 }
 
 #[test]

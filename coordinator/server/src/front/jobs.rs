@@ -25,6 +25,7 @@ service! {
     set_job(SetJobRequest) as SetJob -> Job(Job);
     explain_job(ExplainJobRequest) as ExplainJob -> Explanation(Explanation);
     write_input(WriteInputRequest) as WriteInput -> WriteInput(WriteInputResponse);
+    exec_task(ExecTaskRequest) as ExecTask -> ExecTask(ExecTaskResponse);
     report_progress(ReportProgressRequest) as ReportProgress -> ReportProgress(ReportProgressResponse);
     list_progress(ListProgressRequest) as ListProgress -> ListProgress(ListProgressResponse);
     get_history(GetHistoryRequest) as GetHistory -> History(History);

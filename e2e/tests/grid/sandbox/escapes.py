@@ -74,6 +74,7 @@ ATTEMPTS = [
     ("that key, by init's root", "ENOENT", lambda: read("/proc/1/root" + state + "/tasks.key")),
     ("the cache", "ENOENT", lambda: os.stat(state + "/cache")),
     ("the keeper's socket", "ENOENT", lambda: local(state + "/keeper.sock")),
+    ("the keeper's socket for commands", "ENOENT", lambda: local(state + "/exec.sock")),
     ("a spot notice", "EACCES", lambda: create(state)),
     ("removing the agent's socket", "EROFS", lambda: os.unlink(state + "/grid/grid.sock")),
     ("the files of fork servers", "EROFS", lambda: create(state + "/servers")),

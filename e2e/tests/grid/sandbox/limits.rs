@@ -78,7 +78,25 @@ fn a_task_that_takes_too_much_is_told_why_and_its_neighbour_goes_on() {
     succeeds(&grid, grid.submit_shell(&HERE, "true"));
 }
 
-fn cgroups_of(keeper: u32) -> Vec<PathBuf> {
+#[test]
+fn ten_gigabytes_of_log_and_a_task_that_ignores_sigterm_are_cut_short() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let machine = Machine::start_sandboxed(&grid, "small", "task_log_size = '2M'", None).unwrap();
+    let (neighbour, directory) = start_waiting(&grid, &HERE, ":", &machine.state());
+    for (options, script, code, explanation) in [
+        (&["--cpus", "0.1"][..], "head -c 10G /dev/urandom", 137, "log is longer than 2 MiB"),
+        (&["--time", "1s", "--grace", "1s"], "trap '' TERM; (setsid sleep 100 &); sleep 100", 124, "time_limit"),
+    ] {
+        let id = grid.submit_shell(&[&HERE, options].concat(), script);
+        grid.wait_for_end(id, SOON);
+        grid.millgrid(["wait", &id.to_string()]).exits(code).complains(&[explanation]);
+        assert_eq!(processes_of(&machine.state().join(format!("tasks/{id}.0.1"))), [""; 0]);
+    }
+    fs::write(directory.join("work/go"), "").unwrap();
+    succeeds(&grid, neighbour);
+}
+
+pub fn cgroups_of(keeper: u32) -> Vec<PathBuf> {
     let found = Command::new("find").args(["/sys/fs/cgroup", "-name", &format!("millgrid-task-{keeper}-*")]).output();
     String::from_utf8(found.unwrap().stdout).unwrap().lines().map(PathBuf::from).collect()
 }

@@ -22,6 +22,14 @@ impl Agent {
         });
     }
 
+    /// Connects anew, and so upgrades a keeper that had to wait until nothing runs.
+    pub(super) fn upgrade_idle_keeper(&mut self) {
+        if self.records.is_empty() && self.keeper.take_if(|keeper| keeper.awaits_upgrade).is_some() {
+            self.step(Input::KeeperLost);
+            self.find_keeper();
+        }
+    }
+
     pub(super) fn tell_keeper(&mut self, message: from_agent::Message) {
         // Without one the core knows, and compares when there is one again.
         if let Some(keeper) = &mut self.keeper {
@@ -79,6 +87,8 @@ impl Agent {
             }
             from_keeper::Message::Expired(_) => self.step(Input::Expired),
             from_keeper::Message::Fed(fed) => self.fed(&fed),
+            // An upgrade has a connection of its own.
+            from_keeper::Message::NotUpgraded(_) => {}
         }
     }
 

@@ -21,6 +21,7 @@ const MIN_QUOTA_US: u64 = 1_000;
 #[derive(Debug, Default)]
 pub(super) struct Group {
     pub limits: Limits,
+    pub name: String,
     is_unified: bool,
     /// The folder of each controller that it has; all the same in version 2.
     memory: Option<PathBuf>,
@@ -35,6 +36,15 @@ pub(super) struct Group {
 impl Group {
     /// Makes a cgroup without limits. In version 1 it has the memory controller only if that is asked for.
     pub fn make(hierarchy: &Hierarchy, name: &str, with_memory: bool) -> io::Result<Group> {
+        for root in hierarchy.roots() {
+            // An earlier keeper with the same process id may have left it.
+            let _ = fs::remove_dir(root.join(name));
+        }
+        Group::open(hierarchy, name, with_memory)
+    }
+
+    /// The same, but a cgroup that exists keeps its limits and its counts.
+    pub fn open(hierarchy: &Hierarchy, name: &str, with_memory: bool) -> io::Result<Group> {
         let below = |root: &PathBuf, is_wanted: bool| is_wanted.then(|| root.join(name));
         let mut group = Group::default();
         (group.is_unified, group.memory, group.cpu, group.pids) = match hierarchy {
@@ -45,9 +55,8 @@ impl Group {
                 (true, below(root, true), below(root, *has_cpu), below(root, *has_pids))
             }
         };
+        name.clone_into(&mut group.name);
         for folder in group.folders() {
-            // An earlier keeper with the same process id may have left it.
-            let _ = fs::remove_dir(&folder);
             fs::create_dir_all(&folder)?;
             // A thread that moves itself through `tasks` spares the kernel a lock on all processes.
             group.entrances.push(File::options().write(true).open(folder.join(group.either("tasks", "cgroup.procs")))?);

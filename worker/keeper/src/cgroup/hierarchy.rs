@@ -1,6 +1,7 @@
 //! Where a keeper may make cgroups: always below its own, so that the limits of the worker hold for its tasks too.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     path::{Path, PathBuf},
 };
@@ -61,23 +62,43 @@ impl Hierarchy {
         fs::write(root.join("cgroup.subtree_control"), wanted.concat())
     }
 
-    /// Removes the empty cgroups of keepers that have ended.
-    pub fn sweep(&self) {
-        let roots = match self {
+    pub(super) fn roots(&self) -> Vec<&PathBuf> {
+        match self {
             Hierarchy::Split { memory, cpu, pids } => vec![memory, cpu, pids],
             Hierarchy::Unified { root, .. } => vec![root],
-        };
+        }
+    }
+
+    /// The names of this keeper's cgroups.
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        let own = format!("{PREFIX}{}-", std::process::id());
+        let entries = self.roots().into_iter().flat_map(fs::read_dir).flatten().flatten();
+        entries.flat_map(|entry| entry.file_name().into_string()).filter(|name| name.starts_with(&own)).collect()
+    }
+
+    /// Removes the empty cgroups of keepers that have ended.
+    pub fn sweep(&self) {
         // A zombie has no program.
         let has_ended = |keeper: &str| {
             fs::read_link(format!("/proc/{keeper}/exe")).is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
         };
-        for entry in roots.into_iter().flat_map(fs::read_dir).flatten().flatten() {
+        for entry in self.roots().into_iter().flat_map(fs::read_dir).flatten().flatten() {
             let name = entry.file_name();
             if name.to_str().and_then(|name| name.strip_prefix(PREFIX)?.split('-').next()).is_some_and(has_ended) {
                 let _ = fs::remove_dir(entry.path());
             }
         }
     }
+}
+
+/// The slice and the service of systemd in whose own cgroup a keeper, if this process started one, would hand controllers down.
+/// That cgroup would take no new process, so systemd could not start the service again while the keeper lives.
+pub fn delegated_service() -> Option<(String, String)> {
+    let Hierarchy::Unified { .. } = Hierarchy::find()? else { return None };
+    let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;
+    let mut units = memberships.lines().find_map(|line| line.strip_prefix("0::"))?.rsplit('/');
+    let (service, slice) = (units.next()?, units.next()?);
+    (service.ends_with(".service") && slice.ends_with(".slice")).then(|| (slice.to_owned(), service.to_owned()))
 }
 
 /// The name of this keeper's cgroup with that number.

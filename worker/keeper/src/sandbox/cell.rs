@@ -4,10 +4,16 @@
 //! inherits them all at no cost, is a child of the keeper like any other task, and is not pid 1, so signals work as usual.
 #![allow(unsafe_code)]
 
+mod handover;
+
 use std::{
     io, mem,
     os::{fd::AsRawFd, raw::c_long, unix::net::UnixDatagram},
-    sync::{Arc, mpsc},
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+        mpsc,
+    },
     thread,
 };
 
@@ -38,7 +44,13 @@ pub(crate) struct Cell {
     sandbox: Sandbox,
     tenant: Tenant,
     init: Init,
-    traces: Traces,
+    /// None after an upgrade: such a cell is not used again.
+    traces: Option<Traces>,
+    firewall: Option<Arc<Firewall>>,
+    /// Nor is a cell that has had a guest.
+    had_guest: AtomicBool,
+    /// An error: no thread could enter it after an upgrade, so nothing can be run in it.
+    entered: io::Result<()>,
     work: mpsc::Sender<Work>,
 }
 
@@ -48,6 +60,7 @@ impl Cell {
         let (work, orders) = mpsc::channel::<Work>();
         let (tell, built) = mpsc::sync_channel(1);
         let (wanted, mut stack) = (sandbox.clone(), Stack::new()?);
+        let kept = firewall.clone();
         thread::Builder::new().name("sandbox".into()).stack_size(STACK_LEN).spawn(move || {
             let confined = confine(&wanted, tenant);
             let end = confined.as_ref().ok().map(|(init, _)| init.end());
@@ -56,10 +69,19 @@ impl Cell {
             if let Some(end) = end {
                 end.wait();
             }
-            drop(firewall);
+            drop(kept);
         })?;
         let (init, traces) = built.recv().map_err(io::Error::other)??;
-        Ok(Cell { sandbox: sandbox.clone(), tenant, init, traces, work })
+        Ok(Cell {
+            sandbox: sandbox.clone(),
+            tenant,
+            init,
+            traces: Some(traces),
+            firewall,
+            had_guest: false.into(),
+            entered: Ok(()),
+            work,
+        })
     }
 
     /// Runs a function on the cell's thread, so that the process which it makes is born inside.
@@ -67,6 +89,12 @@ impl Cell {
         let (tell, done) = mpsc::sync_channel(1);
         let _ = self.work.send(Box::new(move |stack| drop(tell.send(work(stack)))));
         done.recv().expect("the thread lives as long as its cell")
+    }
+
+    /// Must succeed before anything is run for a guest.
+    pub fn receive_guest(&self) -> io::Result<()> {
+        self.had_guest.store(true, Ordering::SeqCst);
+        self.entered.as_ref().copied().map_err(|error| io::Error::other(error.to_string()))
     }
 
     pub fn sandbox(&self) -> &Sandbox {
@@ -99,7 +127,10 @@ impl Cell {
 
     /// Whether the cell is as it was built.
     pub(super) fn is_clean(&self) -> bool {
-        !self.init.was_killed() && self.init.children().is_empty() && self.traces.are_absent()
+        !self.init.was_killed()
+            && self.init.children().is_empty()
+            && !self.had_guest.load(Ordering::SeqCst)
+            && self.traces.as_ref().is_some_and(Traces::are_absent)
     }
 
     /// Removes the cell, in a process that has no reaping thread.
@@ -121,11 +152,16 @@ fn confine(sandbox: &Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
     let temporary = mounts::arrange(sandbox)?;
     let init = Init::start().map_err(during("start an init with a /proc of its own"))?;
     let traces = Traces::open(temporary).map_err(during("list the objects of IPC"))?;
+    restrict(sandbox, tenant)?;
+    Ok((init, traces))
+}
+
+/// Takes the rights of the calling thread, which is in the cell's namespaces.
+fn restrict(sandbox: &Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
     let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
     landlock::restrict(writable).map_err(during("apply Landlock"))?;
-    seccomp::install(tenant == Tenant::Server).map_err(during("install the seccomp filter"))?;
-    Ok((init, traces))
+    seccomp::install(tenant == Tenant::Server).map_err(during("install the seccomp filter"))
 }
 
 /// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.

@@ -30,9 +30,10 @@ const REGISTER: i32 = libc::NFT_REG_1;
 const HEADER_LEN: usize = 16;
 
 /// The rules, for as long as this lives.
+#[derive(Debug)]
 pub(super) struct Firewall {
     pub users: RangeInclusive<u32>,
-    _owner: OwnedFd,
+    pub owner: OwnedFd,
 }
 
 impl Firewall {
@@ -61,7 +62,7 @@ impl Firewall {
                 return Err(io::Error::from_raw_os_error(-errno));
             }
         }
-        Ok(Firewall { users, _owner: socket })
+        Ok(Firewall { users, owner: socket })
     }
 }
 

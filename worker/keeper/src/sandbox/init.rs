@@ -25,7 +25,8 @@ use crate::family::Orphans;
 /// The process; killed when this is dropped, or when the thread that started it ends.
 #[derive(Debug)]
 pub(super) struct Init {
-    pidfd: Arc<OwnedFd>,
+    pub pid: i32,
+    pub pidfd: Arc<OwnedFd>,
     children: Mutex<Orphans>,
     killed: AtomicBool,
 }
@@ -44,13 +45,29 @@ impl Init {
         let pidfd = Arc::new(pidfd_open(pid, PidfdFlags::empty())?);
         let path = format!("{0}/task/{0}/children", pid.as_raw_nonzero());
         let children = openat(machines_proc, path, OFlags::RDONLY | OFlags::CLOEXEC, Mode::empty())?;
-        let init = Init { pidfd, children: Mutex::new(Orphans::listed_in(children.into())), killed: false.into() };
+        let init = Init {
+            pid: pid.as_raw_nonzero().get(),
+            pidfd,
+            children: Mutex::new(Orphans::listed_in(children.into())),
+            killed: false.into(),
+        };
         let mut errno = [0];
         File::from(reader).read_exact(&mut errno)?;
         match errno {
             [0] => Ok(init),
             [errno] => Err(io::Error::from_raw_os_error(errno.into())),
         }
+    }
+
+    /// An init from before an upgrade. It can't be reaped before the tasks in its namespace are.
+    pub fn restore(pid: i32, pidfd: OwnedFd) -> io::Result<Init> {
+        let children = File::open(format!("/proc/{pid}/task/{pid}/children"))?;
+        Ok(Init {
+            pid,
+            pidfd: Arc::new(pidfd),
+            children: Mutex::new(Orphans::listed_in(children)),
+            killed: false.into(),
+        })
     }
 
     /// Its children, by the ids that the keeper sees.

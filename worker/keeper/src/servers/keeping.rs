@@ -7,6 +7,7 @@ use std::{
         fd::AsRawFd,
         unix::{fs::OpenOptionsExt, net::UnixStream},
     },
+    sync::Arc,
     time::Duration,
 };
 
@@ -83,8 +84,12 @@ fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>
     ready
 }
 
-/// Starts a server's program; its process, our end of its socket, and where it lives.
-fn start(shared: &Shared, definition: SetForkServer, stack: &mut Stack) -> io::Result<(i32, UnixStream, Quarters)> {
+/// Starts a server's program; its process, our end of its socket, where it lives, and its log.
+fn start(
+    shared: &Shared,
+    definition: SetForkServer,
+    stack: &mut Stack,
+) -> io::Result<(i32, UnixStream, Quarters, Arc<File>)> {
     let SetForkServer { argv, mut env, directory, log_path, room, .. } = definition;
     env.push(format!("{VARIABLE}={}", super::CONTROL).into());
     let log = File::options().append(true).create(true).mode(0o644).open(log_path)?;
@@ -93,5 +98,5 @@ fn start(shared: &Shared, definition: SetForkServer, stack: &mut Stack) -> io::R
     let (ours, theirs) = UnixStream::pair()?;
     let quarters = shared.quarters(&spawn, Tenant::Server)?;
     let spawned = quarters.spawn(prepared, None, [log.as_raw_fd(); 2], None, Some(theirs.as_raw_fd()), stack)?;
-    Ok((spawned.pid, ours, quarters))
+    Ok((spawned.pid, ours, quarters, Arc::new(log)))
 }

@@ -24,10 +24,11 @@ use crate::{
     family,
     marks::Mark,
     process::{self, Reaped},
-    protocol::Spawn,
+    protocol::{SavedLent, Spawn},
     quarters::Quarters,
     sandbox::Cell,
     spawn::{Step, explain},
+    upgrade::{Inherited, Passed},
 };
 
 /// A spare reads what it becomes at once, or something is wrong with it.
@@ -163,6 +164,17 @@ impl Spare {
 }
 
 impl Lent {
+    /// Its state, for an upgrade.
+    pub fn save(&self, passed: &mut Passed) -> SavedLent {
+        SavedLent { stream_fd: passed.add(self.stream()), spent_ms: self.spent_ms() }
+    }
+
+    /// The same process after an upgrade. It has no server any more, and ends with its task.
+    pub fn restore(pid: i32, directory: &str, saved: SavedLent, files: &Inherited) -> io::Result<Lent> {
+        let spare = Spare::new(pid, None, Bytes::new(), None, files.take(saved.stream_fd)?.into(), 0);
+        Ok(Lent { spare: Spare { spent_ms: saved.spent_ms, ..spare }, directory: directory.to_owned() })
+    }
+
     pub fn pid(&self) -> i32 {
         self.spare.pid
     }

@@ -1,7 +1,7 @@
 //! How running tasks end: their process does, or says that it has nothing left of them. Then what that left is brought to
 //! its end, without the table's lock, and at last the agent is told.
 
-use std::io;
+use std::{io, sync::Arc};
 
 use worker_core::{
     End, Exit, Key,
@@ -46,6 +46,11 @@ impl Leaving {
         self.made.mark
     }
 
+    /// Whether a guest of it is being made, or has not been reaped.
+    pub fn has_guests(&self) -> bool {
+        self.made.visits.as_ref().is_some_and(|visits| Arc::strong_count(visits) > 1)
+    }
+
     /// Its sandbox.
     pub fn cell(&self) -> Option<&Cell> {
         self.made.quarters.cell.as_deref()
@@ -72,7 +77,9 @@ impl Table {
     pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid) else {
             process::signal_group(pid, libc::SIGKILL);
-            let _ = process::reap(pid);
+            if let Ok(reaped) = process::reap(pid) {
+                self.guest_reaped(pid, reaped);
+            }
             self.servers.reaped(pid, now_ms);
             return None;
         };
@@ -99,11 +106,12 @@ impl Table {
     pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let word = self.servers.hear(pid);
         // A process that was signalled may still die of that, so it takes no other task.
-        if let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid)
+        if let Some(Main { key, failure, made }) = self.pids.get_mut(&pid)
             && self.core.signal(key).is_none()
         {
             match word {
-                Word::Over(used) if self.servers.take_back(pid, used, now_ms) => {
+                // The process knows nothing of what a guest has left.
+                Word::Over(used) if made.visits.is_none() && self.servers.take_back(pid, used, now_ms) => {
                     return self.leave(pid, used).map(|task| Leaving { has_returned: true, ..task });
                 }
                 Word::Unable(end, detail) => *failure = Some((end, detail)),
@@ -129,6 +137,9 @@ impl Table {
         let Main { key, failure, made } = self.pids.remove(&pid)?;
         made.mark.map(|mark| self.marks.remove(&mark));
         self.core.leave(&key);
+        if made.visits.is_some() {
+            self.dismiss_guests(key);
+        }
         Some(Leaving { key, used, failure, made, has_returned: false })
     }
 

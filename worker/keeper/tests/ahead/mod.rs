@@ -25,6 +25,7 @@ fn heard(keeper: &mut Keeper) -> String {
         from_keeper::Message::Expired(_) => "expired".into(),
         from_keeper::Message::Welcome(_) => "welcome".into(),
         from_keeper::Message::Fed(_) => "fed".into(),
+        from_keeper::Message::NotUpgraded(_) => "not upgraded".into(),
     }
 }
 

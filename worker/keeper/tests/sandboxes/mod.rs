@@ -13,25 +13,30 @@ use super::{
 /// Each test has a user that nobody else on this machine has, counted from this one.
 const USER: u32 = 2_000_999_100;
 
-fn room(keeper: &Keeper, user: u32) -> Option<Room> {
+pub fn room(keeper: &Keeper, user: u32) -> Option<Room> {
     let writable = vec![keeper.directory().to_str().unwrap().into()];
     let sandbox = Sandbox { writable, network: Network::None.into(), max_processes: 64, ..Sandbox::default() };
     Some(Room { user, sandbox: Some(sandbox) })
 }
 
-fn shell(keeper: &Keeper, job: u64, user: u32, script: &str) -> Spawn {
+pub fn shell(keeper: &Keeper, job: u64, user: u32, script: &str) -> Spawn {
     Spawn { room: room(keeper, user), grace_ms: 60_000, ..spawn(keeper, job, &["sh", "-c", script]) }
 }
 
-fn run(keeper: &mut Keeper, job: u64, user: u32, script: &str) -> (Exited, String) {
+pub fn run(keeper: &mut Keeper, job: u64, user: u32, script: &str) -> (Exited, String) {
     keeper.send([Message::Spawn(shell(keeper, job, user, script))]);
     (keeper.exited(key(job)), stdout(keeper, job))
 }
 
-fn sleepers(user: u32) -> usize {
+pub fn sleepers(user: u32) -> usize {
+    processes("sleep", user)
+}
+
+pub fn processes(name: &str, user: u32) -> usize {
     let all =
         fs::read_dir("/proc").unwrap().flatten().flat_map(|entry| fs::read_to_string(entry.path().join("status")));
-    all.filter(|status| status.starts_with("Name:\tsleep") && status.contains(&format!("Uid:\t{user}"))).count()
+    all.filter(|status| status.starts_with(&format!("Name:\t{name}")) && status.contains(&format!("Uid:\t{user}")))
+        .count()
 }
 
 #[test]
@@ -108,6 +113,8 @@ fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
     let left = forked("import subprocess; subprocess.Popen(['sleep', '100'], start_new_session=True)");
     assert_eq!((left.0, sleepers(USER + 4)), (End::ExitCode, 0));
     let log = fs::File::options().write(true).open(keeper.directory().join("server.log")).unwrap();
+    // As an agent does when it starts.
+    fs::remove_file(keeper.directory().join("server.log")).unwrap();
     log.set_len(17 << 20).unwrap();
     until("the server's long log is emptied", || log.metadata().unwrap().len() == 0);
 }

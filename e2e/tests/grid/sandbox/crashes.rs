@@ -1,0 +1,92 @@
+//! The processes of a worker are killed or replaced while it has tasks.
+
+use std::{fs, process::Command};
+
+use e2e::{Grid, Machine, Options, processes_of, text, until, whole};
+
+use super::{limits::cgroups_of, logs, start_waiting, succeeds};
+use crate::SOON;
+
+#[test]
+fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let state = grid.state().join("worker-1");
+    let directory = |id: u64| state.join(format!("tasks/{id}.0.1"));
+    let submit = |options: &[&str], script: &str| {
+        let script = format!("(setsid sleep 100 &); echo $MILLGRID_ATTEMPT > result; {script}");
+        grid.submit_shell(&[&["--cpus", "0.5", "--mem", "64M"], options].concat(), &script)
+    };
+    let out = "--out=result=s3://dev/out/{job}/";
+    let gate = "until [ -e go -o $MILLGRID_ATTEMPT != 1 ]; do sleep 0.1; done";
+    let finish = |id: u64| {
+        fs::write(directory(id).join("work/go"), "").unwrap();
+        until("its process has ended", SOON, || processes_of(&directory(id)).is_empty());
+    };
+    for victim in [&["worker-1", "--agent-only"][..], &["worker-1-keeper"], &["worker-1"]] {
+        let [runs, uploads, reports] = [submit(&[out], gate), submit(&[out], gate), submit(&[], gate)];
+        until("they run", SOON, || {
+            [runs, uploads, reports].iter().all(|id| directory(*id).join("work/result").exists())
+        });
+        let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
+
+        // Each of the others is held at its stage by the server that it waits for.
+        grid.put(&format!("in/{runs}"), "input");
+        grid.dev("pause", &["s3"]).ok();
+        let downloads = submit(&[out, &format!("--in=s3://dev/in/{runs}:input")], "grep input input");
+        until("it fetches its input", SOON, || directory(downloads).exists());
+        finish(uploads);
+        let leader = grid.leader();
+        grid.dev("pause", &[&leader]).ok();
+        finish(reports);
+        grid.dev("kill", victim).ok();
+        grid.dev("resume", &[&leader]).ok();
+        grid.dev("resume", &["s3"]).ok();
+        if victim[0] == "worker-1" {
+            grid.dev("restart", &["worker-1"]).ok();
+        }
+        let keeper_lives = victim.contains(&"--agent-only");
+        if keeper_lives {
+            finish(runs);
+        }
+
+        for id in [downloads, runs, uploads, reports] {
+            assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "{victim:?}");
+            let task = grid.task(id);
+            let (_, earlier) = task["attempt_list"].as_array().unwrap().split_last().unwrap();
+            assert!(earlier.iter().all(|attempt| attempt["cause"] == "worker_lost"), "{victim:?}: {task}");
+            assert!(earlier.is_empty() || !keeper_lives || id == downloads, "{task}");
+            let result = (id != reports).then(|| format!("{}\n", task["attempt"]));
+            assert_eq!(grid.get(&format!("out/{id}/result")), result, "{victim:?}");
+        }
+        until(&format!("nothing is left after {victim:?}"), SOON, || {
+            // Empty folders and logs wait for later tasks.
+            let files = Command::new("find").arg(state.join("tasks")).args(["-type", "f", "-size", "+0"]).output();
+            // Namespaces and mounts go with the inits of sandboxes, which have the command line of keeper and guardian.
+            let of_keeper = processes_of(&state).iter().filter(|line| line.contains(" keeper --dir ")).count();
+            let are_gone = of_keeper == 2 && processes_of(&state.join("tasks")).is_empty();
+            are_gone && files.unwrap().stdout.is_empty() && cgroups_of(keeper).is_empty()
+        });
+        assert!(!fs::read_to_string("/proc/self/mountinfo").unwrap().contains(grid.folder().to_str().unwrap()));
+    }
+}
+
+#[test]
+fn a_worker_is_upgraded_in_place_and_its_task_goes_on() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let mut machine = Machine::start_sandboxed(&grid, "old", "", None).unwrap();
+    let options = ["--constraint", "machine=old", "--mem", "64M", "--at-most-once"];
+    let (id, directory) =
+        start_waiting(&grid, &options, "echo private > /tmp/f; trap 'echo end' EXIT", &machine.state());
+    let (user, keeper) = (logs(&grid, id), machine.keeper_pid());
+    for _ in 0..2 {
+        let program = machine.upgrade();
+        until("the keeper runs the new program", SOON, || {
+            fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
+        });
+        let beside = grid.millgrid(["task", "exec", &id.to_string(), "--", "sh", "-c", "id -u; cat /tmp/f secret"]);
+        assert_eq!(beside.ok().stdout, format!("{user}private\nmine\n"));
+        succeeds(&grid, grid.submit_shell(&options, "true"));
+    }
+    fs::write(directory.join("work/go"), "").unwrap();
+    assert_eq!(succeeds(&grid, id), user + "end\n");
+}

@@ -1,0 +1,141 @@
+//! Commands beside running tasks (`docs/exec.md`): whose they are, how many there may be, and for how long.
+
+mod process;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::{
+    FutureExt,
+    future::{BoxFuture, Shared},
+};
+use proto::v1::{
+    ExecAnswer, ExecOrder, ExecStart, ExecTaskResponse, WorkerMessage, exec_answer, exec_task_request::Step,
+    worker_message::Message,
+};
+use tokio::{sync::mpsc, time::timeout};
+use worker_core::Key;
+
+use self::process::Process;
+
+/// Commands at a time on this worker, and those of one caller.
+const COMMANDS: usize = 64;
+const COMMANDS_OF_CALLER: usize = 16;
+/// Closed commands that are remembered, so that a late repeat of a start runs nothing.
+const CLOSED: usize = 1_024;
+/// A command whose caller is silent for so long is killed.
+const SILENCE: Duration = Duration::from_secs(60);
+/// A step that has waited so long is answered as pending.
+const HOLD: Duration = Duration::from_secs(4);
+
+/// The caller, and the id that the caller has drawn.
+type Name = (String, String);
+/// The process is started once, however many steps wait for it, and killed when the last copy is dropped.
+type Started = Shared<BoxFuture<'static, Result<Arc<Process>, Arc<io::Error>>>>;
+
+/// All commands of this agent. They end with it.
+pub struct Execs {
+    state_dir: PathBuf,
+    commands: BTreeMap<Name, Command>,
+    closed: VecDeque<Name>,
+}
+
+struct Command {
+    key: Key,
+    started: Started,
+    heard: Instant,
+}
+
+impl Execs {
+    /// Commands are started by the keeper of this directory.
+    pub fn new(state_dir: &Path) -> Self {
+        Self { state_dir: state_dir.to_owned(), commands: BTreeMap::new(), closed: VecDeque::new() }
+    }
+
+    /// Takes a step. The future does it and sends the answer, within [`HOLD`].
+    pub fn step(
+        &mut self,
+        order: ExecOrder,
+        answers: mpsc::UnboundedSender<WorkerMessage>,
+    ) -> impl Future<Output = ()> + use<> {
+        let (key, request) = (Key::from(order.attempt.unwrap_or_default()), order.request.unwrap_or_default());
+        let name = (order.caller, request.exec_id);
+        let found = match &request.step {
+            Some(Step::Close(_)) => {
+                self.close(name);
+                Ok(None)
+            }
+            Some(Step::Start(start)) if !self.commands.contains_key(&name) && !self.closed.contains(&name) => {
+                self.start(name, key, start.clone()).map(Some)
+            }
+            _ => self.find(&name, key).map(Some),
+        };
+        async move {
+            let pending = ExecTaskResponse { pending: true, ..ExecTaskResponse::default() };
+            let done = timeout(HOLD, async { carry_out(found?, request.step).await }).await;
+            let result = match done.unwrap_or(Ok(pending)) {
+                Ok(response) => exec_answer::Result::Response(ExecTaskResponse { attempt: key.attempt, ..response }),
+                Err(error) => exec_answer::Result::Refusal(error.to_string()),
+            };
+            let answer = ExecAnswer { call: order.call, result: Some(result) };
+            // If the stream has broken, the caller repeats the step.
+            let _ = answers.send(WorkerMessage { message: Some(Message::Exec(answer)) });
+        }
+    }
+
+    /// Kills the commands whose callers are gone.
+    pub fn expire(&mut self) {
+        self.commands.retain(|_, command| command.heard.elapsed() < SILENCE);
+    }
+
+    fn start(&mut self, name: Name, key: Key, start: ExecStart) -> io::Result<Started> {
+        let own = self.commands.keys().filter(|(caller, _)| *caller == name.0).count();
+        if own >= COMMANDS_OF_CALLER || self.commands.len() >= COMMANDS {
+            return Err(io::Error::other(format!(
+                "a worker runs at most {COMMANDS} commands beside its tasks, {COMMANDS_OF_CALLER} for one caller; end one first"
+            )));
+        }
+        tracing::info!(attempt = %key, caller = name.0, id = name.1, "starts a command beside a task");
+        let started = Process::start(self.state_dir.clone(), key, start);
+        let started = started.map(|result| result.map(Arc::new).map_err(Arc::new)).boxed().shared();
+        self.commands.insert(name, Command { key, started: started.clone(), heard: Instant::now() });
+        Ok(started)
+    }
+
+    fn find(&mut self, name: &Name, key: Key) -> io::Result<Started> {
+        // The leader has checked the caller's rights for this attempt alone.
+        let command = self.commands.get_mut(name).filter(|command| command.key == key).ok_or_else(|| {
+            io::Error::other(
+                "the command was killed: its caller was silent for a minute, or the worker's agent was restarted",
+            )
+        })?;
+        command.heard = Instant::now();
+        Ok(command.started.clone())
+    }
+
+    fn close(&mut self, name: Name) {
+        if let Some(command) = self.commands.remove(&name)
+            && let Some(Ok(process)) = command.started.peek()
+        {
+            process.kill();
+        }
+        self.closed.push_front(name);
+        self.closed.truncate(CLOSED);
+    }
+}
+
+async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<ExecTaskResponse> {
+    let Some(started) = started else { return Ok(ExecTaskResponse::default()) };
+    let process = started.await.map_err(io::Error::other)?;
+    match step {
+        Some(Step::Read(read)) => process.read(read.number).await,
+        Some(Step::Write(write)) => process.write(write.number, &write.data).await,
+        Some(Step::Resize(size)) => process.resize(size).map(|()| ExecTaskResponse::default()),
+        Some(Step::Start(_) | Step::Close(_)) | None => Ok(ExecTaskResponse::default()),
+    }
+}

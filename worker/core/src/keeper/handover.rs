@@ -1,0 +1,49 @@
+//! A table is taken apart and put together again when its keeper is upgraded.
+
+use super::{Order, Phase, Process, Signal, Table};
+use crate::{End, Exit};
+
+/// What has become of an order. Without a number and an exit it waits.
+#[derive(Debug)]
+pub struct Course {
+    /// The driver's number of the process, while that runs.
+    pub number: Option<u32>,
+    /// How it has ended.
+    pub exit: Option<Exit>,
+    /// Its start, in milliseconds since the Unix epoch.
+    pub start_time_ms: i64,
+    /// Its start by `CLOCK_BOOTTIME`.
+    pub start_boot_ms: u64,
+    /// Why it was told to end, and the strongest signal.
+    pub told: Option<(End, Signal)>,
+    /// When its time limit or its grace is over.
+    pub timer: Option<u64>,
+}
+
+impl<T> Process<T> {
+    /// None while it is being made or cleared away: part of its state is then with the driver.
+    pub fn course(&self) -> Option<Course> {
+        let Self { order: _, ref phase, start_time_ms, start_boot_ms, reason, signal, timer } = *self;
+        let (number, exit, told) = (self.number(), self.exit().cloned(), reason.zip(signal));
+        let course = Course { number, exit, start_time_ms, start_boot_ms, told, timer };
+        (!matches!(phase, Phase::Starting | Phase::Leaving)).then_some(course)
+    }
+}
+
+impl<T> Table<T> {
+    /// Enters a process of an earlier table as it was there, in any order. Nothing is told to the agent.
+    pub fn restore(&mut self, order: Order<T>, course: Course) {
+        let Course { number, exit, start_time_ms, start_boot_ms, told, timer } = course;
+        let (key, (reason, signal)) = (order.key, told.unzip());
+        let phase = exit.map(Phase::Ended).or(number.map(Phase::Running)).unwrap_or(Phase::Waiting);
+        if matches!(phase, Phase::Waiting) {
+            match order.after {
+                Some(after) => self.next.entry(after).or_default().push(key),
+                None => self.waiting.push_back(key),
+            }
+        }
+        self.kept += order.weight;
+        self.processes.insert(key, Process { order, phase, start_time_ms, start_boot_ms, reason, signal, timer: None });
+        self.set_timer(key, timer);
+    }
+}

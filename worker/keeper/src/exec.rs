@@ -1,0 +1,80 @@
+//! Guests: commands that run in the room of a task, beside it (`millgrid task exec`).
+//!
+//! Each guest has a connection to `exec.sock`. The agent sends one framed `Exec`. The keeper answers with one byte that carries
+//! the descriptors of the guest's pipes or terminal, or none if it refuses, and later with one `Exited`. Input and output don't
+//! pass the keeper. It kills the guest when the connection or the task ends.
+
+mod host;
+mod terminal;
+
+use std::{
+    io::{self, IoSliceMut, Read, Write},
+    mem::MaybeUninit,
+    os::{fd::OwnedFd, unix::net::UnixStream},
+    path::Path,
+    time::Duration,
+};
+
+use prost::Message;
+use rustix::net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg};
+use worker_core::keeper::MAX_DETAIL;
+
+pub(crate) use host::run;
+pub use terminal::resize;
+
+use crate::{
+    frames,
+    protocol::{Exec, Exited},
+    socket,
+};
+
+/// Loading a program may take so long.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+/// The agent's end of a guest. None of its descriptors blocks.
+#[derive(Debug)]
+pub struct Guest {
+    /// Readable when the guest has ended; see [`end`].
+    pub control: UnixStream,
+    /// Its standard input.
+    pub stdin: OwnedFd,
+    /// Its standard output, or its terminal.
+    pub stdout: OwnedFd,
+    /// Its standard error; none with a terminal.
+    pub stderr: Option<OwnedFd>,
+}
+
+impl Guest {
+    /// Has the keeper of this directory start a guest, and waits for that. An error has a text for the user.
+    pub fn start(directory: &Path, order: &Exec) -> io::Result<Guest> {
+        let mut control = socket::connect_to(directory, socket::EXEC).map_err(|error| {
+            io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}"))
+        })?;
+        control.set_read_timeout(Some(PATIENCE))?;
+        let mut frame = Vec::new();
+        frames::encode(order, &mut frame).map_err(io::Error::other)?;
+        control.write_all(&frame)?;
+        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
+        recvmsg(&control, &mut [IoSliceMut::new(&mut [0])], &mut ancillary, RecvFlags::CMSG_CLOEXEC)?;
+        if let Some(RecvAncillaryMessage::ScmRights(mut files)) = ancillary.drain().next()
+            && let (Some(stdin), Some(stdout)) = (files.next(), files.next())
+        {
+            control.set_nonblocking(true)?;
+            return Ok(Guest { control, stdin, stdout, stderr: files.next() });
+        }
+        Err(end(&control).map_or(io::ErrorKind::TimedOut.into(), |refused| io::Error::other(refused.detail)))
+    }
+}
+
+/// Reads how a guest has ended, once; none while it runs.
+pub fn end(mut control: &UnixStream) -> Option<Exited> {
+    // A short message that is written at once arrives at once.
+    let mut message = [0; 2 * MAX_DETAIL];
+    let exited = match control.read(&mut message) {
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => return None,
+        Ok(length @ 1..) => Exited::decode(&message[..length]).ok(),
+        _ => None,
+    };
+    exited.or_else(|| Some(Exited { detail: "the worker's keeper has ended".into(), ..Exited::default() }))
+}

@@ -1,0 +1,137 @@
+//! The keeper's side: one thread for each guest. The agent bounds their number.
+
+use std::{
+    io::{self, IoSlice, Read},
+    mem::MaybeUninit,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::net::{UnixListener, UnixStream},
+    },
+    sync::Arc,
+    thread,
+    time::Duration,
+};
+
+use rustix::{
+    fs::{OFlags, fcntl_setfl},
+    net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg},
+    pipe::{PipeFlags, pipe_with},
+};
+use worker_core::{End, Exit};
+
+use super::terminal;
+use crate::{
+    frames::Frames,
+    prepare::Prepared,
+    protocol::{Exec, Spawn, Window},
+    quarters::Quarters,
+    shared::Shared,
+    signals,
+    spawn::{Spawned, Stack},
+    table::guests::{Visit, tell},
+};
+
+/// After a failed accept, e.g. for want of descriptors.
+const PAUSE: Duration = Duration::from_millis(100);
+
+/// Both ends of a guest's standard input, output and error.
+struct Ends {
+    of_guest: [OwnedFd; 3],
+    of_agent: Vec<OwnedFd>,
+}
+
+/// Accepts guests for as long as the keeper lives.
+pub(crate) fn run(shared: &Arc<Shared>, listener: &UnixListener) -> ! {
+    signals::block_all();
+    loop {
+        let shared = Arc::clone(shared);
+        let begin = |(control, _)| {
+            thread::Builder::new().name("guest".into()).spawn(move || serve(&shared, &Arc::new(control)))
+        };
+        if listener.accept().and_then(begin).is_err() {
+            thread::sleep(PAUSE);
+        }
+    }
+}
+
+fn serve(shared: &Shared, control: &Arc<UnixStream>) {
+    let Some(order) = read_order(control) else { return };
+    let number = shared.lock().begin_making();
+    let started = start(shared, order, control);
+    shared.lock().end_making(number);
+    shared.entered.notify_all();
+    match started {
+        // The outputs stay open here, so that the agent sees no end of them before the guest's own.
+        Ok(_outputs) => {
+            let _ = (&**control).read(&mut [0]);
+            shared.lock().dismiss_guest(control);
+        }
+        Err(error) => {
+            send_descriptors(control, &[]);
+            tell(control, Exit { end: End::NotStarted, detail: error.to_string(), ..Exit::default() });
+        }
+    }
+}
+
+fn read_order(mut control: &UnixStream) -> Option<Exec> {
+    let (mut frames, mut chunk) = (Frames::default(), [0; 4_096]);
+    loop {
+        let length = control.read(&mut chunk).ok().filter(|length| *length > 0)?;
+        frames.buffer().extend_from_slice(&chunk[..length]);
+        if let Some(order) = frames.take().ok()? {
+            return Some(order);
+        }
+    }
+}
+
+fn start(shared: &Shared, order: Exec, control: &Arc<UnixStream>) -> io::Result<[OwnedFd; 2]> {
+    let visit = order.key.and_then(|key| shared.lock().visit(key.into()));
+    let visit = visit.ok_or_else(|| io::Error::other("the task's process has not started yet, or has ended"))?;
+    let (spawned, Ends { of_guest: [_, stdout, stderr], of_agent }) =
+        spawn(&visit, order).map_err(|error| io::Error::other(format!("can't start the command: {error}")))?;
+    send_descriptors(control, &of_agent);
+    shared.lock().admit_guest(visit, spawned, Arc::clone(control));
+    Ok([stdout, stderr])
+}
+
+fn spawn(visit: &Visit, order: Exec) -> io::Result<(Spawned, Ends)> {
+    let mut spawn = Spawn { argv: order.argv, ..visit.spawn.clone() };
+    if !order.term.is_empty() {
+        spawn.env.retain(|entry| !entry.starts_with(b"TERM="));
+        spawn.env.push(format!("TERM={}", order.term).into());
+    }
+    let mut prepared = Prepared::new(&spawn).map_err(|(_, detail)| io::Error::other(detail))?;
+    prepared.has_terminal = order.terminal.is_some();
+    visit.quarters.cell.iter().try_for_each(|cell| cell.receive_guest())?;
+    let ends = order.terminal.map_or_else(pipes, |window| terminal_in(&visit.quarters, window))?;
+    ends.of_guest.iter().try_for_each(|end| prepared.room.own(end))?;
+    ends.of_agent.iter().try_for_each(|end| fcntl_setfl(end, OFlags::NONBLOCK))?;
+    let [stdin, stdout, stderr] = ends.of_guest.each_ref().map(AsRawFd::as_raw_fd);
+    let spawned =
+        visit.quarters.spawn(prepared, Some(stdin), [stdout, stderr], visit.mark, None, &mut Stack::new()?)?;
+    Ok((spawned, ends))
+}
+
+fn pipes() -> io::Result<Ends> {
+    let pipe = || pipe_with(PipeFlags::CLOEXEC);
+    let (stdin, stdout, stderr) = (pipe()?, pipe()?, pipe()?);
+    Ok(Ends { of_guest: [stdin.0, stdout.1, stderr.1], of_agent: vec![stdin.1, stdout.0, stderr.0] })
+}
+
+/// A sandbox has terminals of its own, and programs look theirs up by name.
+fn terminal_in(quarters: &Quarters, window: Window) -> io::Result<Ends> {
+    let (master, slave) = match &quarters.cell {
+        Some(cell) => cell.run(move |_| terminal::open(window))?,
+        None => terminal::open(window)?,
+    };
+    Ok(Ends { of_guest: [slave.try_clone()?, slave.try_clone()?, slave], of_agent: vec![master.try_clone()?, master] })
+}
+
+fn send_descriptors(control: &UnixStream, files: &[OwnedFd]) {
+    let files: Vec<_> = files.iter().map(AsFd::as_fd).collect();
+    let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(3))];
+    let mut ancillary = SendAncillaryBuffer::new(&mut space);
+    ancillary.push(SendAncillaryMessage::ScmRights(&files));
+    // An agent that is gone is noticed by the next read.
+    let _ = sendmsg(control, &[IoSlice::new(&[0])], &mut ancillary, SendFlags::NOSIGNAL);
+}

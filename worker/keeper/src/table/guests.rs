@@ -1,0 +1,72 @@
+//! The processes of [`crate::exec`]. A guest has its task's mark, so whatever it leaves behind counts as the task's.
+
+use std::{io::Write, os::unix::net::UnixStream, sync::Arc};
+
+use prost::Message;
+use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
+
+use super::Table;
+use crate::{family, marks::Mark, process::Reaped, protocol::Spawn, quarters::Quarters, spawn::Spawned, words};
+
+/// What a guest shares with its task. The task's end waits for as long as this lives.
+pub(crate) struct Visit {
+    key: Key,
+    pub spawn: Spawn,
+    pub quarters: Quarters,
+    pub mark: Option<Mark>,
+    _counted: Arc<()>,
+}
+
+/// A guest that has not been reaped.
+pub(super) struct Guest {
+    visit: Visit,
+    failure: Option<(End, String)>,
+    control: Arc<UnixStream>,
+}
+
+impl Table {
+    /// Begins a visit to a task; none unless its process runs.
+    pub fn visit(&mut self, key: Key) -> Option<Visit> {
+        let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
+        let _counted = Arc::clone(made.visits.get_or_insert_default());
+        Some(Visit { key, spawn: made.spawn.clone(), quarters: made.quarters.clone(), mark: made.mark, _counted })
+    }
+
+    /// Enters a guest's process. Its task may have ended while it was made.
+    pub fn admit_guest(&mut self, visit: Visit, Spawned { pid, failure }: Spawned, control: Arc<UnixStream>) {
+        if self.core.number(&visit.key).is_none() {
+            family::kill(pid);
+        }
+        self.guests.insert(pid, Guest { visit, failure, control });
+    }
+
+    /// Kills the guest of this connection, if it still runs.
+    pub fn dismiss_guest(&self, control: &Arc<UnixStream>) {
+        self.guests
+            .iter()
+            .filter(|(_, guest)| Arc::ptr_eq(&guest.control, control))
+            .for_each(|(pid, _)| family::kill(*pid));
+    }
+
+    /// Kills the guests of a task.
+    pub(super) fn dismiss_guests(&self, key: Key) {
+        self.guests.iter().filter(|(_, guest)| guest.visit.key == key).for_each(|(pid, _)| family::kill(*pid));
+    }
+
+    /// Tells the agent of a reaped child, if that was a guest.
+    pub(super) fn guest_reaped(&mut self, pid: i32, Reaped { exit_code, signal, .. }: Reaped) {
+        let Some(Guest { visit, failure, control }) = self.guests.remove(&pid) else { return };
+        let (end, detail) = failure.unwrap_or_else(|| match signal {
+            0 => (End::ExitCode, String::new()),
+            _ if self.core.number(&visit.key).is_none() => (End::Signal, "the task has ended".into()),
+            _ => (End::Signal, String::new()),
+        });
+        tell(&control, Exit { end, exit_code, signal, detail, ..Exit::default() });
+    }
+}
+
+/// Sends a guest's end. It never waits: the socket has room for this one short message.
+pub(crate) fn tell(mut control: &UnixStream, mut exit: Exit) {
+    exit.detail.truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
+    let _ = control.write_all(&words::exited(crate::protocol::Key::default().into(), exit).encode_to_vec());
+}

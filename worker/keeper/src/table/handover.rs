@@ -1,0 +1,157 @@
+//! The table across an upgrade. Fork servers, their spares and unused sandboxes are not handed over: they are made anew.
+
+use std::{collections::HashMap, io, sync::Arc};
+
+use worker_core::{
+    KeptSession,
+    keeper::{Course, Order, Signal},
+};
+
+use super::{Made, Main, Table, order_of};
+use crate::{
+    cgroup::Limits,
+    clock::now,
+    input::Input,
+    marks::Mark,
+    protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
+    quarters::Quarters,
+    sandbox::Cell,
+    servers::Lent,
+    shared::Shared,
+    streams::Held,
+    upgrade::{Inherited, Passed},
+    words,
+};
+
+impl Table {
+    /// The session, the processes and their sandboxes; none while another thread has part of that state. No pipe is read
+    /// while the second result lives.
+    pub fn save(&self, passed: &mut Passed) -> Option<(Handover, Vec<Held<'_>>)> {
+        if !self.making.is_empty() || !self.guests.is_empty() || self.core.is_ending() {
+            return None;
+        }
+        let KeptSession { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
+        let mut handover =
+            Handover { session: Some(SetSession { session, connection, deadline_ms }), ..Handover::default() };
+        let mut held = Vec::new();
+        for process in self.core.processes() {
+            let Course { number, exit, start_time_ms, start_boot_ms, told, timer } = process.course()?;
+            let Order { key, session, after, time_limit_ms, grace_ms, weight: _, ref what } = process.order;
+            let (running, spawn) = match number.map(|pid| pid as i32) {
+                Some(pid) => {
+                    (Some(self.save_task(pid, &mut handover, &mut held, passed)?), &self.pids.get(&pid)?.made.spawn)
+                }
+                None => (None, what),
+            };
+            let after = after.map(Into::into);
+            handover.processes.push(SavedProcess {
+                spawn: Some(Spawn { key: Some(key.into()), session, after, time_limit_ms, grace_ms, ..spawn.clone() }),
+                start_time_ms,
+                start_boot_ms,
+                reason: told.map(|(reason, _)| words::end_to_protocol(reason)).unwrap_or_default().into(),
+                killed: told.is_some_and(|(_, signal)| signal == Signal::Kill),
+                timer_ms: timer,
+                running,
+                exited: exit.map(|exit| words::exited(key, exit)),
+            });
+        }
+        Some((handover, held))
+    }
+
+    fn save_task<'a>(
+        &'a self,
+        pid: i32,
+        handover: &mut Handover,
+        held: &mut Vec<Held<'a>>,
+        passed: &mut Passed,
+    ) -> Option<SavedTask> {
+        // A process that has failed to start is reaped in a moment.
+        let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
+        let Made { quarters, disk, verdict, input, written, mark, memory_mib: _, spawn: _, visits: _ } = &main.made;
+        let Quarters { cell, slot } = quarters;
+        handover.cells.extend(cell.as_ref().map(|cell| (cell.init_pid(), cell.save(passed))));
+        let [stdout, stderr] = written.save(held, passed).map(Some);
+        Some(SavedTask {
+            pid,
+            mark: mark.map(|mark| mark.0),
+            verdict: verdict.clone(),
+            stdout,
+            stderr,
+            input: input.as_ref().map(|input| input.save(passed)),
+            cgroup: slot.as_ref().map(|slot| slot.save()),
+            cell: cell.as_ref().map(|cell| cell.init_pid()),
+            lent: self.servers.lent(pid).map(|lent| lent.save(passed)),
+            disk: disk.as_deref().cloned(),
+        })
+    }
+
+    /// Fills a new table; returns the ids of the tasks and of the inits of their sandboxes.
+    pub fn restore(&mut self, shared: &Shared, handover: Handover, files: &Inherited) -> io::Result<Vec<i32>> {
+        let SetSession { session, connection, deadline_ms } = handover.session.unwrap_or_default();
+        self.core.set_session(KeptSession { session, connection, deadline_ms }, now());
+        if let (Some(marks), Some(last)) = (&shared.marks, handover.last_mark) {
+            marks.continue_below(Mark(last));
+        }
+        if let Some(cgroups) = &shared.cgroups {
+            let used = handover.processes.iter().filter_map(|process| process.running.as_ref()?.cgroup.as_ref());
+            cgroups.resume(handover.next_cgroup, &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>());
+        }
+        let cells =
+            handover.cells.into_iter().map(|(init, saved)| Ok((init, Arc::new(Cell::restore(init, saved, files)?))));
+        let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
+        for saved in handover.processes {
+            let signal = if saved.killed { Signal::Kill } else { Signal::Ask };
+            let course = Course {
+                number: saved.running.as_ref().map(|task| task.pid as u32),
+                told: words::end_from_protocol(saved.reason()).map(|reason| (reason, signal)),
+                exit: saved.exited.map(Into::into),
+                start_time_ms: saved.start_time_ms,
+                start_boot_ms: saved.start_boot_ms,
+                timer: saved.timer_ms,
+            };
+            let order = saved.spawn.and_then(order_of).ok_or(io::ErrorKind::InvalidData)?;
+            if let Some(task) = saved.running {
+                let cell =
+                    task.cell.map(|init| cells.get(&init).cloned().ok_or(io::ErrorKind::InvalidData)).transpose()?;
+                self.restore_task(shared, &order, task, cell, files)?;
+            }
+            self.core.restore(order, course);
+        }
+        Ok(self.pids.keys().chain(cells.keys()).copied().collect())
+    }
+
+    fn restore_task(
+        &mut self,
+        shared: &Shared,
+        order: &Order<Spawn>,
+        task: SavedTask,
+        cell: Option<Arc<Cell>>,
+        files: &Inherited,
+    ) -> io::Result<()> {
+        let (pid, mark, spawn) = (task.pid, task.mark.map(Mark), order.what.clone());
+        let slot = task
+            .cgroup
+            .zip(shared.cgroups.as_ref())
+            .map(|(saved, cgroups)| cgroups.restore(&saved, Limits::of(&spawn)));
+        if let Some(saved) = task.lent {
+            let lent = Lent::restore(pid, &spawn.directory, saved, files)?;
+            shared.listen_to(&lent)?;
+            self.servers.lend(lent);
+        }
+        let made = Made {
+            quarters: Quarters { cell, slot: slot.transpose()? },
+            disk: task.disk.map(Arc::new),
+            verdict: task.verdict,
+            input: task.input.map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files)).transpose()?,
+            written: shared.streams.restore([task.stdout, task.stderr].map(Option::unwrap_or_default), files)?,
+            mark,
+            memory_mib: spawn.memory_mib,
+            spawn,
+            visits: None,
+        };
+        self.marks.extend(mark);
+        self.reading.extend(made.input.as_ref().map(|_| pid));
+        self.pids.insert(pid, Main { key: order.key, failure: None, made });
+        Ok(())
+    }
+}

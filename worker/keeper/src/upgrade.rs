@@ -1,0 +1,164 @@
+//! An upgrade in place: the keeper executes another program, and so stays the parent of its tasks.
+//!
+//! It writes its state into a file in memory (`proto/handover.proto`), and leaves the descriptors named there open. Saving
+//! changes nothing, so after a failed `execve` the keeper goes on as it was. See `docs/decisions/2026-12-25-upgrade-in-place.md`.
+
+#![allow(unsafe_code)]
+
+mod threads;
+
+use std::{
+    cell::RefCell,
+    collections::HashMap,
+    convert::Infallible,
+    env,
+    ffi::{CString, OsStr},
+    fs::{self, File},
+    io::{self, Read, Seek, Write},
+    os::{
+        fd::{AsFd, AsRawFd, FromRawFd, OwnedFd, RawFd},
+        unix::{ffi::OsStrExt, fs::MetadataExt, net::UnixListener, process::parent_id},
+    },
+    path::Path,
+};
+
+use prost::Message;
+use rustix::{
+    fs::{MemfdFlags, memfd_create},
+    io::Errno,
+};
+
+use crate::{
+    descriptors,
+    prepare::Strings,
+    protocol::{Handover, Upgrade},
+    shared::Shared,
+};
+
+/// The version of `proto/handover.proto` that this release reads and writes.
+pub const HANDOVER_VERSION: u32 = 1;
+/// In the new program's environment: the descriptor of the handover.
+const VARIABLE: &str = "MILLGRID_KEEPER_HANDOVER";
+
+/// Why the keeper is still the old program.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Obstacle {
+    #[error("a task is starting or ending")]
+    Busy,
+    #[error("its tasks would not survive: that takes root on a Linux kernel")]
+    Tasks,
+    #[error("{0}")]
+    System(#[from] io::Error),
+}
+
+/// The descriptors that the next program inherits.
+#[derive(Default)]
+pub(crate) struct Passed(Vec<RawFd>);
+
+/// The descriptors that this program has inherited. Those that nobody takes are closed with it.
+pub(crate) struct Inherited(RefCell<HashMap<RawFd, OwnedFd>>);
+
+impl Passed {
+    /// The caller keeps the descriptor open until the program is executed.
+    pub fn add(&mut self, file: impl AsFd) -> RawFd {
+        let number = file.as_fd().as_raw_fd();
+        self.0.push(number);
+        number
+    }
+
+    fn set_flags(&self, flags: libc::c_int) {
+        for number in &self.0 {
+            // SAFETY: it only marks a descriptor, and can't fail for an open one.
+            unsafe { libc::fcntl(*number, libc::F_SETFD, flags) };
+        }
+    }
+}
+
+impl Inherited {
+    /// The descriptor itself. It keeps its number, by which a forked task may be about to open it.
+    pub fn take(&self, number: RawFd) -> io::Result<OwnedFd> {
+        Ok(self.0.borrow_mut().remove(&number).ok_or(Errno::BADF)?)
+    }
+
+    /// A copy of a descriptor that has several owners.
+    pub fn share(&self, number: RawFd) -> io::Result<OwnedFd> {
+        self.0.borrow().get(&number).ok_or(Errno::BADF)?.try_clone()
+    }
+}
+
+/// Tells the file of this process's program from any other. A file can't be changed while it is executed.
+pub fn own_program() -> io::Result<String> {
+    program_at("/proc/self/exe".as_ref())
+}
+
+fn program_at(path: &Path) -> io::Result<String> {
+    fs::metadata(path).map(|file| format!("{}:{}", file.dev(), file.ino()))
+}
+
+/// Executes the new program. To be called on the main thread; the others stop at the locks that this holds.
+pub(crate) fn execute(
+    shared: &Shared,
+    order: &Upgrade,
+    lock: &File,
+    listener: &UnixListener,
+    guests: &UnixListener,
+) -> Result<Infallible, Obstacle> {
+    if program_at(OsStr::from_bytes(&order.path).as_ref())? != order.program {
+        return Err(io::Error::other("the agent's program was replaced since it started").into());
+    }
+    let table = shared.lock();
+    let mut passed = Passed::default();
+    let (saved, _spools) = table.save(&mut passed).ok_or(Obstacle::Busy)?;
+    let has_tasks = table.core.alive() > 0;
+    if has_tasks && !threads::can_end_harmlessly() {
+        return Err(Obstacle::Tasks);
+    }
+    let handover = Handover {
+        lock_fd: passed.add(lock),
+        listener_fd: passed.add(listener),
+        guests_fd: passed.add(guests),
+        fds: passed.0.clone(),
+        guardian: parent_id(),
+        open_files: descriptors::limit().map(|limit| limit.rlim_cur),
+        last_mark: shared.next_mark().map(|mark| mark.0),
+        next_cgroup: shared.cgroups.as_ref().map_or(0, |cgroups| cgroups.next_number()),
+        ..saved
+    };
+    let Err(error) = replace(&order.path, &handover, passed, has_tasks);
+    Err(error.into())
+}
+
+fn replace(path: &[u8], handover: &Handover, mut passed: Passed, has_tasks: bool) -> io::Result<Infallible> {
+    let mut file = File::from(memfd_create("handover", MemfdFlags::CLOEXEC)?);
+    file.write_all(&handover.encode_to_vec())?;
+    file.rewind()?;
+    let own = (VARIABLE.into(), passed.add(&file).to_string().into());
+    let variables = env::vars_os().filter(|(name, _)| name != VARIABLE).chain([own]);
+    let entries = variables.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
+    let environment = Strings::new(entries.collect::<Result<_, _>>()?);
+    let path = CString::new(path)?;
+    let arguments = env::args_os().skip(1).map(|argument| CString::new(argument.as_bytes()));
+    let arguments = Strings::new([Ok(path.clone())].into_iter().chain(arguments).collect::<Result<_, _>>()?);
+
+    let _powerless = has_tasks.then(threads::Powerless::begin).transpose()?;
+    passed.set_flags(0);
+    // SAFETY: null-terminated arrays of null-terminated strings.
+    unsafe { libc::execve(path.as_ptr(), arguments.pointers().as_ptr(), environment.pointers().as_ptr()) };
+    let error = io::Error::last_os_error();
+    passed.set_flags(libc::FD_CLOEXEC);
+    Err(error)
+}
+
+/// What the program before this one has left; none if this is a new keeper. To be called once.
+pub(crate) fn handover() -> io::Result<Option<(Handover, Inherited)>> {
+    let Ok(number) = env::var(VARIABLE) else { return Ok(None) };
+    // SAFETY: the previous program has left these descriptors open, and nothing else here knows them.
+    let own = |number: &RawFd| unsafe { OwnedFd::from_raw_fd(*number) };
+    let mut bytes = Vec::new();
+    File::from(own(&number.parse().map_err(io::Error::other)?)).read_to_end(&mut bytes)?;
+    let mut handover = Handover::decode(&bytes[..])?;
+    handover.fds.sort_unstable();
+    handover.fds.dedup();
+    let inherited = Inherited(RefCell::new(handover.fds.iter().map(|number| (*number, own(number))).collect()));
+    Ok(Some((handover, inherited)))
+}

@@ -1,0 +1,71 @@
+//! Commands beside tasks.
+
+use std::{fs::File, io::Read};
+
+use rustix::io::ioctl_fionbio;
+use worker_keeper::{
+    exec::{self, Guest},
+    protocol::{End, Exec, Exited, Room, Spawn, Stop, Window, from_agent::Message},
+};
+
+use super::{
+    grid::{Keeper, key, stdout, until},
+    rooms::start,
+    sandboxes::{room, shell, sleepers},
+};
+
+/// Each test has a user that nobody else on this machine has, counted from this one.
+const USER: u32 = 2_000_999_200;
+
+/// Prints all that makes a room, with `end` as its last line.
+pub const ROOM: &str = "id -u; pwd; echo $A; ulimit -n; cat /proc/self/cgroup; grep -E '^(Cap|Seccomp|NoNew)' /proc/self/status; \
+                        for kind in mnt pid ipc uts net; do readlink /proc/self/ns/$kind; done; echo end";
+
+fn order(job: u64, script: &'static str) -> Exec {
+    Exec { key: Some(key(job)), argv: ["sh", "-c", script].map(Into::into).into(), ..Exec::default() }
+}
+
+/// Waits for a guest that writes little; its end, and its standard output.
+fn finish(guest: Guest) -> (Exited, String) {
+    ioctl_fionbio(&guest.control, false).unwrap();
+    let (exited, mut told) = (exec::end(&guest.control).expect("it ends in time"), Vec::new());
+    // It ends with an error, since the keeper holds the other end.
+    let _ = File::from(guest.stdout).read_to_end(&mut told);
+    (exited, String::from_utf8(told).unwrap())
+}
+
+/// What a script prints beside a task.
+pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
+    finish(Guest::start(keeper.directory(), &order(job, script)).unwrap()).1
+}
+
+#[test]
+fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
+    let Some(mut keeper) = start() else { return };
+    for (job, room) in [(1, room(&keeper, USER)), (2, Some(Room { user: USER, sandbox: None }))] {
+        let task = shell(&keeper, job, USER, &format!("{ROOM}; exec sleep 100"));
+        keeper.send([Message::Spawn(Spawn { room, memory_mib: 64, ..task })]);
+        keeper.started(key(job));
+        until("the task has told its room", || stdout(&keeper, job).ends_with("end\n"));
+        assert_eq!(beside(&keeper, job, ROOM), stdout(&keeper, job));
+
+        let terminal = Some(Window { rows: 11, columns: 77 });
+        let sized =
+            Exec { terminal, term: "vt52".into(), ..order(job, "stty size < /dev/tty; echo $TERM > $(tty); exit 3") };
+        let (exited, told) = finish(Guest::start(keeper.directory(), &sized).unwrap());
+        assert_eq!((exited.exit_code, &*told), (3, "11 77\r\nvt52\r\n"));
+
+        let dropped = Guest::start(keeper.directory(), &order(job, "setsid sleep 100 & sleep 100")).unwrap();
+        until("all sleep", || sleepers(USER) == 3);
+        drop(dropped);
+        until("the task alone is left", || sleepers(USER) == 1);
+
+        let deaf = order(job, "trap '' TERM HUP; (setsid sleep 100 &); sleep 100");
+        let guest = Guest::start(keeper.directory(), &deaf).unwrap();
+        until("all sleep", || sleepers(USER) == 3);
+        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
+        assert_eq!((keeper.exited(key(job)).end(), sleepers(USER)), (End::Stopped, 0));
+        assert_eq!(finish(guest).0.detail, "the task has ended");
+        assert!(Guest::start(keeper.directory(), &deaf).unwrap_err().to_string().contains("has ended"));
+    }
+}
