@@ -1,5 +1,6 @@
 //! `cargo xtask test`: everything CI runs, with one count at the end.
 
+mod cgroup2;
 mod infrastructure;
 pub mod leftovers;
 mod python;
@@ -19,7 +20,7 @@ use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
-const NEED_PROGRAMS: [&str; 5] = ["units", "e2e", "python", "simulation", "release"];
+const NEED_PROGRAMS: [&str; 6] = ["units", "cgroup2", "e2e", "python", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]

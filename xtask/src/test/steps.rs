@@ -2,7 +2,7 @@
 
 use std::{env, path::Path, process::Command, thread, time::Duration};
 
-use super::{Tally, infrastructure, leftovers, python, release};
+use super::{Tally, cgroup2, infrastructure, leftovers, python, release};
 use crate::{
     process::{self, Ended, Interrupt},
     tidy,
@@ -38,6 +38,7 @@ pub const STEPS: &[Step] = &[
     Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
     Step { name: "build", about: "the programs and their tests", run: build },
     Step { name: "units", about: "the tests of every crate", run: units },
+    Step { name: "cgroup2", about: "limits and systemd with cgroup v2, in a virtual machine", run: cgroup2::run },
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
     Step { name: "python", about: "the Python package: types, and its tests against real processes", run: python::run },
     Step { name: "infrastructure", about: "Terraform and Packer, without AWS", run: infrastructure::run },
@@ -93,7 +94,7 @@ fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 /// Cargo, for a verb that compiles tests. With the features of single packages, half of all crates would be compiled again.
-fn with_tests(workspace: &Workspace, verb: &str) -> Command {
+pub fn with_tests(workspace: &Workspace, verb: &str) -> Command {
     let mut cargo = workspace.cargo([verb, "--release", "--workspace", "--locked"]);
     if env::var_os("RUSTC_WRAPPER").is_none() {
         cargo.env("RUSTC_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"));
@@ -205,7 +206,7 @@ pub fn logged(surroundings: &Surroundings, name: &str, command: &mut Command) ->
 }
 
 /// Adds up what libtest prints at the end of each test program.
-fn count(output: &str) -> Tally {
+pub fn count(output: &str) -> Tally {
     let mut tally = Tally::default();
     for line in output.lines() {
         let Some((_, counts)) = line.split_once("test result: ") else { continue };

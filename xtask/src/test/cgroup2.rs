@@ -1,0 +1,158 @@
+//! The keeper's tests on cgroups of version 2, which test machines seldom offer: Debian's kernel and systemd under qemu, with
+//! software emulation, without a disk or a network.
+
+use std::{
+    env, fs,
+    os::unix::fs::symlink,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::{Context, bail};
+
+use super::{
+    Tally,
+    infrastructure::made,
+    steps::{Surroundings, count, show, with_tests},
+};
+use crate::{
+    process::{self, Ended},
+    python::on_path,
+};
+
+const QEMU: &str = "qemu-system-x86_64";
+const SYSTEMD: &str = "/lib/systemd/systemd";
+/// Many times what it takes.
+const LIMIT: Duration = Duration::from_secs(600);
+
+/// Unpacked and not installed. The machine's own lists of packages may be empty.
+const DEBIAN: &str = "mkdir -p lists/partial
+lists=\"-o Dir::State::Lists=$PWD/lists\"
+apt-get -qq $lists update
+kernel=$(apt-cache $lists depends linux-image-cloud-amd64 | sed -n 's/.*Depends: linux-image/linux-image/p')
+apt-get -qq $lists download $kernel busybox
+for package in *.deb; do dpkg-deb --extract $package all; done
+mv all/boot/vmlinuz-* vmlinuz
+mv $(find all -type f -path '*bin/busybox') busybox
+rm -r lists all *.deb";
+
+/// The tests that need no programs but those of busybox.
+const TESTS: &str = "[Unit]
+SuccessAction=poweroff-immediate
+FailureAction=poweroff-immediate
+[Service]
+Delegate=yes
+OOMPolicy=continue
+TasksMax=infinity
+Environment=MILLGRID_TEST_GUEST=1
+ExecStart=/bin/keeper-tests --color never --test-threads 1 --skip fork_server limits:: guests:: upgrades:: systemd::
+";
+/// In place of the units that need EC2.
+const NOTHING: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n";
+const WORKER: &str = "endpoints = ['https://127.0.0.1:7070']
+ca = '/etc/millgrid/ca.pem'
+cert = '/etc/millgrid/guest.pem'
+key = '/etc/millgrid/guest.key'
+state_dir = '/var/lib/millgrid'
+memory = '256M'
+sandbox_network = 'none'
+";
+const FILES: [(&str, &str); 8] = [
+    ("etc/systemd/system/tests.service", TESTS),
+    ("etc/systemd/system/millgrid-prepare.service", NOTHING),
+    ("etc/systemd/system/millgrid-metadata.service", NOTHING),
+    ("etc/systemd/system/sysinit.target", "[Unit]\n"),
+    ("etc/systemd/system/service.d/console.conf", "[Service]\nStandardOutput=append:/dev/console\n"),
+    ("etc/millgrid/worker.toml", WORKER),
+    ("etc/passwd", "root:x:0:0::/:/bin/sh\n"),
+    ("etc/machine-id", "00000000000000000000000000000001\n"),
+];
+
+/// Boots the machine, and counts the tests that it prints.
+pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    if env::consts::ARCH != "x86_64" || on_path(QEMU).is_none() || !Path::new(SYSTEMD).exists() {
+        let needs = "it takes Debian on x86-64 with the packages `qemu-system-x86` and `systemd`";
+        if env::var_os("CI").is_some() && env::consts::ARCH == "x86_64" {
+            bail!(needs);
+        }
+        println!("   nothing is checked: {needs}");
+        return Ok(Tally::default());
+    }
+    let debian = made(surroundings, &surroundings.workspace.target.join("xtask/cgroup2"), DEBIAN)?;
+    let folder = tempfile::Builder::new().prefix("millgrid-cgroup2-").tempdir()?;
+    let root = folder.path().join("root");
+    fill(surroundings, &root, &debian.join("busybox"))?;
+    let pack = "chmod -R a+rX .; chmod 1777 tmp; find . | bin/busybox cpio -o -H newc -R 0:0 > ../initramfs";
+    process::output(Command::new("sh").args(["-ec", pack]).current_dir(&root), surroundings.interrupt)?;
+
+    let mut qemu = Command::new(QEMU);
+    qemu.args("-accel tcg -m 1G -nodefaults -display none -serial stdio -no-reboot".split(' '));
+    qemu.arg("-kernel").arg(debian.join("vmlinuz")).arg("-initrd").arg(folder.path().join("initramfs"));
+    // The kernel's check of its timer fails when the host is busy.
+    let options = "console=ttyS0 quiet loglevel=1 panic=-1 no_timer_check mitigations=off systemd.log_target=console";
+    qemu.arg("-append").arg(format!("{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"));
+    let (ended, output) =
+        process::run_into(&mut qemu, &surroundings.logs.join("cgroup2.log"), LIMIT, surroundings.interrupt)?;
+    let mut tally = count(&output);
+    if ended != Ended::Success || tally.passed == 0 || tally.failed > 0 {
+        tally.failed = tally.failed.max(1);
+        show(surroundings, "cgroup2", ended, &output);
+    }
+    Ok(tally)
+}
+
+/// Makes the machine's files.
+fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Result<()> {
+    let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
+    let place = |path: &str| -> anyhow::Result<PathBuf> {
+        let path = root.join(path.trim_start_matches('/'));
+        fs::create_dir_all(path.parent().unwrap_or(root))?;
+        Ok(path)
+    };
+    let copy =
+        |from: &Path, to: &str| fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()));
+    let mut programs = vec![
+        (busybox.to_owned(), "/bin/busybox"),
+        (keeper_tests(surroundings)?, "/bin/keeper-tests"),
+        (workspace.program("millgrid-worker"), "/usr/local/bin/millgrid-worker"),
+    ];
+    // The last one came with systemd 255.
+    let of_host = [SYSTEMD, "/bin/sh", "/bin/systemctl", "/bin/systemd-run", "/usr/lib/systemd/systemd-executor"];
+    programs.extend(of_host.map(|path| (PathBuf::from(path), path)).into_iter().filter(|(path, _)| path.exists()));
+    for (program, path) in programs {
+        copy(&program, path)?;
+        let libraries = process::output(Command::new("ldd").arg(program), interrupt)?;
+        for library in libraries.split_whitespace().filter(|word| word.starts_with('/')) {
+            copy(library.as_ref(), library)?;
+        }
+    }
+    for name in process::output(Command::new(busybox).arg("--list"), interrupt)?.lines() {
+        if !["busybox", "sh"].contains(&name) {
+            symlink("busybox", root.join("bin").join(name))?;
+        }
+    }
+    symlink("../bin", place("usr/bin")?)?;
+    ["dev", "proc", "run", "sys", "tmp"].iter().try_for_each(|name| fs::create_dir(root.join(name)))?;
+    for (path, text) in FILES {
+        fs::write(place(path)?, text)?;
+    }
+    let unit = "etc/systemd/system/millgrid-worker.service";
+    copy(&workspace.root.join("packer/files").join(unit), unit)?;
+    for words in ["cluster init-ca --out .", "cluster issue-cert --ca . --role worker --name guest --out ."] {
+        let mut millgrid = Command::new(workspace.program("millgrid"));
+        process::output(millgrid.args(words.split(' ')).current_dir(root.join("etc/millgrid")), interrupt)?;
+    }
+    Ok(())
+}
+
+/// The program of `worker/keeper/tests/keeper.rs`, built if need be.
+fn keeper_tests(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
+    let mut build = with_tests(surroundings.workspace, "build");
+    let messages = process::output(build.args(["--test", "keeper", "--message-format=json"]), surroundings.interrupt)?;
+    let program = |message: serde_json::Value| {
+        let is_meant = message["target"]["src_path"].as_str()?.ends_with("worker/keeper/tests/keeper.rs");
+        message["executable"].as_str().filter(|_| is_meant).map(PathBuf::from)
+    };
+    messages.lines().flat_map(serde_json::from_str).find_map(program).context("cargo has built no tests of the keeper")
+}
