@@ -5,6 +5,7 @@ use std::{
     os::unix::ffi::OsStringExt,
     path::{Path, PathBuf},
     process::{Command, Stdio},
+    thread::JoinHandle,
     time::Duration,
 };
 
@@ -23,7 +24,7 @@ use crate::files;
 
 /// Between two looks for a keeper that was just started.
 const RETRY: Duration = Duration::from_millis(10);
-/// A keeper that didn't answer for so long is started again. Its predecessor may hold the lock a while.
+/// A keeper that ended without an answer is started again after so long. Its predecessor may hold the lock a while.
 const START_AGAIN: Duration = Duration::from_secs(5);
 /// One that is told to end, and to kill what it has, is not waited for any longer.
 const END: Duration = Duration::from_secs(5);
@@ -49,6 +50,7 @@ impl Keeper {
     pub async fn find(state_dir: &Path, with_rooms: bool, with_sandboxes: bool) -> (Self, Welcome) {
         let awaits_upgrade = Self::upgrade(state_dir).await;
         let mut started: Option<tokio::time::Instant> = None;
+        let mut process: Option<JoinHandle<()>> = None;
         loop {
             match Self::connect(state_dir).await {
                 Ok((mut keeper, welcome))
@@ -60,11 +62,14 @@ impl Keeper {
                 }
                 Ok((keeper, welcome)) => return (Self { awaits_upgrade, ..keeper }, welcome),
                 Err(error) => {
-                    if started.is_none_or(|at| at.elapsed() > START_AGAIN) {
+                    // A keeper that is only slow must not be overtaken by one without a scope.
+                    let has_ended = process.as_ref().is_none_or(JoinHandle::is_finished);
+                    if has_ended && started.is_none_or(|at| at.elapsed() > START_AGAIN) {
                         tracing::info!("starts a keeper: none answers ({error})");
                         let is_first_try = started.replace(tokio::time::Instant::now()).is_none();
-                        if let Err(error) = start(state_dir, is_first_try) {
-                            tracing::error!("can't start a keeper: {error}");
+                        match start(state_dir, is_first_try) {
+                            Ok(waiting) => process = Some(waiting),
+                            Err(error) => tracing::error!("can't start a keeper: {error}"),
                         }
                     }
                     sleep(RETRY).await;
@@ -200,8 +205,8 @@ impl Keeper {
     }
 }
 
-/// Starts a keeper that outlives this process: it leaves our session by itself.
-fn start(state_dir: &Path, is_first_try: bool) -> io::Result<()> {
+/// Starts a keeper that outlives this process: it leaves our session by itself. The thread ends when that keeper does.
+fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
     let log = files::append(&state_dir.join("keeper.log"))?;
     let mut child = command(&program()?, is_first_try)
         .arg("keeper")
@@ -213,8 +218,7 @@ fn start(state_dir: &Path, is_first_try: bool) -> io::Result<()> {
         .stderr(log)
         .spawn()?;
     // So that a keeper that dies leaves no zombie behind while this agent lives.
-    std::thread::Builder::new().name("keeper-wait".to_owned()).spawn(move || child.wait())?;
-    Ok(())
+    std::thread::Builder::new().name("keeper-wait".to_owned()).spawn(move || drop(child.wait()))
 }
 
 /// Starts the program in a scope of its own, where a keeper in the agent's cgroup would keep systemd from restarting the agent.

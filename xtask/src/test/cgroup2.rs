@@ -88,6 +88,8 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 
     let mut qemu = Command::new(QEMU);
     qemu.args("-accel tcg -m 1G -nodefaults -display none -serial stdio -no-reboot".split(' '));
+    // The guest's clock counts instructions, so a busy host makes no test miss its time limit.
+    qemu.args(["-icount", "shift=1,sleep=off"]);
     qemu.arg("-kernel").arg(debian.join("vmlinuz")).arg("-initrd").arg(folder.path().join("initramfs"));
     // The kernel's check of its timer fails when the host is busy.
     let options = "console=ttyS0 quiet loglevel=1 panic=-1 no_timer_check mitigations=off systemd.log_target=console";
