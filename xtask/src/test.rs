@@ -1,6 +1,7 @@
 //! `cargo xtask test`: everything CI runs, with one count at the end.
 
 mod images;
+mod cgroup2;
 mod infrastructure;
 pub mod leftovers;
 mod python;
@@ -20,7 +21,7 @@ use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
-const NEED_PROGRAMS: [&str; 6] = ["units", "e2e", "python", "infrastructure", "simulation", "release"];
+const NEED_PROGRAMS: [&str; 6] = ["units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]

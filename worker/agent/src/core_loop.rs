@@ -36,6 +36,7 @@ use crate::{
     config::Config,
     connection::Coordinators,
     disks::Disks,
+    exec::Execs,
     files, fork_server,
     image::Images,
     inside, joining,
@@ -119,6 +120,7 @@ struct Agent {
     /// Fork servers that this keeper knows.
     servers_told: BTreeSet<Bytes>,
     spools: Spools,
+    execs: Execs,
     sweeper: Sweeper,
     staging: Handle,
     works: Works,
@@ -149,13 +151,14 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
     let _lock = state_dir::lock(&config.state_dir).with_context(directory)?;
     fork_server::sweep(&config.state_dir).context("can't remove the files of former fork servers")?;
-    let users =
+    let mut users =
         Users::open(&config).context("can't give tasks users of their own; `task_users = \"none\"` does without")?;
     // Scripts and inputs may hold secrets of their submitters.
     files::keep_private(&config.state_dir, users.is_some()).context("can't keep the state directory from others")?;
     let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
         .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
     let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the store of images")?;
+    users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
@@ -206,6 +209,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         keeper_knows_images: false,
         servers_told: BTreeSet::new(),
         spools: Spools::new(tasks.clone()),
+        execs: Execs::new(&config.state_dir),
         sweeper: Sweeper::start(tasks)?,
         events,
         at_once: VecDeque::new(),
@@ -239,6 +243,8 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.step(Input::Staging { staging: agent.works.lasting() });
                 agent.begin_copies();
+                agent.execs.expire();
+                agent.upgrade_idle_keeper();
                 if let Some(logs) = &mut agent.task_logs {
                     logs.forward_running(&mut agent.records);
                 }
@@ -389,6 +395,11 @@ impl Agent {
                 }
             }
             Output::Feed { input } => self.feed(input),
+            Output::Exec { order } => {
+                if let Some(open) = &self.stream {
+                    self.staging.spawn(self.execs.step(order, open.sender()));
+                }
+            }
             Output::SessionOpened { stream, session, cluster_id, grid_prefix, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;

@@ -42,6 +42,8 @@ const SHARED: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysv
 pub struct Users {
     state_dir: PathBuf,
     scratch: PathBuf,
+    /// Those of [`OPEN_PLACES`] that tasks can write to.
+    open_places: Vec<PathBuf>,
     owners: Owners,
     /// The next to be looked at.
     next: u32,
@@ -94,9 +96,15 @@ impl Users {
         getrandom::fill(&mut random).map_err(io::Error::other)?;
         let next = range.first + u32::from_le_bytes(random) % range.count();
         let (state_dir, scratch) = (state_dir.to_owned(), scratch.to_owned());
-        let mut users = Self { state_dir, scratch, owners, next, looked_at: 0, taken: BTreeSet::new() };
-        users.look_around();
-        Ok(users)
+        let open_places = OPEN_PLACES.map(PathBuf::from).into();
+        Ok(Self { state_dir, scratch, open_places, owners, next, looked_at: range.count(), taken: BTreeSet::new() })
+    }
+
+    /// Finds the users that own files, ahead of the first task. `writable` are the paths that a sandbox shares with the
+    /// machine: it hides the other open places, where a walk through a large `/tmp` could outlast the session.
+    pub fn survey(&mut self, writable: Option<&[String]>) {
+        self.open_places.retain(|place| writable.is_none_or(|paths| paths.iter().any(|path| place.starts_with(path))));
+        self.look_around();
     }
 
     /// The users that tasks can have.
@@ -155,7 +163,7 @@ impl Users {
         };
         // Of what is in an attempt's directory, the directory itself tells.
         let own = [self.state_dir.join("tasks"), self.scratch.clone()].map(|place| (place, 1));
-        for (place, depth) in own.into_iter().chain(OPEN_PLACES.map(|place| (place.into(), usize::MAX))) {
+        for (place, depth) in own.into_iter().chain(self.open_places.iter().map(|place| (place.clone(), usize::MAX))) {
             let entries = WalkDir::new(place).max_depth(depth).same_file_system(true);
             // What root can't see is gone, or some user's own file system.
             for facts in entries.into_iter().flatten().filter_map(|entry| entry.metadata().ok()) {
@@ -194,7 +202,9 @@ mod tests {
 
     fn users(state: &Path, first: u32) -> Users {
         let range = Range { first, last: first + 3 };
-        Users::of(range, state, &state.join("scratch")).unwrap()
+        let mut users = Users::of(range, state, &state.join("scratch")).unwrap();
+        users.survey(None);
+        users
     }
 
     fn user(users: &mut Users, owner: &str, is_forked: bool) -> io::Result<u32> {

@@ -20,6 +20,8 @@ pub(crate) struct Prepared {
     pub directory: CString,
     pub room: Room,
     pub alias: Option<Alias>,
+    /// Its standard output is a terminal, whose session it is to lead.
+    pub has_terminal: bool,
 }
 
 /// A null-terminated array of C strings.
@@ -34,7 +36,7 @@ pub(crate) struct Strings {
 unsafe impl Send for Strings {}
 
 impl Strings {
-    fn new(owned: Vec<CString>) -> Strings {
+    pub fn new(owned: Vec<CString>) -> Strings {
         let pointers = owned.iter().map(|string| string.as_ptr()).chain([ptr::null()]).collect();
         Strings { pointers, owned }
     }
@@ -67,6 +69,7 @@ impl Prepared {
             environment: Strings::new(strings(&spawn.env, "an environment variable")?),
             directory: string(spawn.directory.as_bytes(), "the directory")?,
             room,
+            has_terminal: false,
             alias: Alias::of(spawn.room.as_ref()).map_err(|error| {
                 (End::NotStarted, format!("cannot make a user namespace for the image's user: {error}"))
             })?,

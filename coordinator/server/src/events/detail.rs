@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::ends::End;
 
 /// The last second that RFC 3339 can express. Workers report times, and may report any.
-const LAST_SECOND: i64 = 253_402_300_799;
+pub const LAST_SECOND: i64 = 253_402_300_799;
 
 /// The event's `detail`.
 pub fn detail(grid: &str, End { job, task }: &End) -> Value {

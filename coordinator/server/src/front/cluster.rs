@@ -169,7 +169,7 @@ impl ClusterService for Front {
         // RFC 3339 in UTC sorts as times do.
         // Formatting panics beyond the year 9999.
         let since =
-            since.and_then(|time| u64::try_from(time.seconds.min(253_402_300_799)).ok()).map(Duration::from_secs);
+            since.and_then(|time| u64::try_from(time.seconds.min(crate::events::LAST_SECOND)).ok()).map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
         // Read no faster than it is taken.
