@@ -1,5 +1,6 @@
 //! `cargo xtask test`: everything CI runs, with one count at the end.
 
+mod deny;
 mod infrastructure;
 pub mod leftovers;
 mod python;

@@ -54,7 +54,6 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
         Finding { rule: "every crate imports only what its layer may", broken: layers::check(&workspace.packages) },
         Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },
         Finding { rule: "the parts of the coordinator's core import in no circle", broken: circles::check(&sources) },
-        Finding { rule: "what is built of others' may be", broken: dependencies::foreign(workspace)? },
         Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
         Finding { rule: "nothing is left to do later", broken: words::unfinished(&sources) },
         Finding { rule: "no file is longer than it can be read", broken: files::long(&sources) },

@@ -125,7 +125,7 @@ fn counted(surroundings: &Surroundings, mut tests: Command) -> anyhow::Result<Ta
 }
 
 /// A folder that a script fills, once; whole, or not there.
-fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Result<PathBuf> {
+pub fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Result<PathBuf> {
     if folder.exists() {
         return Ok(folder.to_owned());
     }

@@ -2,7 +2,7 @@
 
 use std::{env, path::Path, process::Command, thread, time::Duration};
 
-use super::{Tally, infrastructure, leftovers, python, release};
+use super::{Tally, deny, infrastructure, leftovers, python, release};
 use crate::{
     process::{self, Ended, Interrupt},
     tidy,
@@ -35,6 +35,7 @@ pub struct Step {
 pub const STEPS: &[Step] = &[
     Step { name: "tidy", about: "layers, purity, length, leftovers", run: tidy },
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },
+    Step { name: "deny", about: "cargo deny: licences, sources, advisories", run: deny::run },
     Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
     Step { name: "build", about: "the programs and their tests", run: build },
     Step { name: "units", about: "the tests of every crate", run: units },

@@ -1,0 +1,139 @@
+//! `cargo deny` by `deny.toml`, and a planted fault for each of its checks, which it must find.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use anyhow::ensure;
+
+use super::{
+    Tally,
+    infrastructure::made,
+    steps::{Surroundings, logged, plain, show},
+};
+use crate::{
+    process::{self, Ended},
+    python::on_path,
+};
+
+/// Installed as a binary: to compile it takes minutes.
+const VERSION: &str = "0.19.0";
+/// Where `cargo deny` gets advisories by default.
+const DATABASE: &str = "https://github.com/RustSec/advisory-db";
+/// A database that hasn't answered by then can't be reached.
+const PATIENCE: Duration = Duration::from_secs(15);
+/// As in `deny.toml`. Crates for other systems aren't even downloaded.
+const PLATFORM: &str = "x86_64-unknown-linux-gnu";
+
+/// Makes a database with one invented advisory, about a crate that every program uses.
+const PLANT: &str = r#"mkdir -p crates/bytes
+cat > crates/bytes/RUSTSEC-2020-9999.md << 'END'
+```toml
+[advisory]
+id = "RUSTSEC-2020-9999"
+package = "bytes"
+date = "2020-01-01"
+
+[versions]
+patched = []
+```
+
+# Planted
+
+Invented for a test.
+END
+unset GIT_DIR GIT_INDEX_FILE GIT_WORK_TREE
+git init --quiet --initial-branch main
+git add crates
+git -c user.name=test -c user.email=test@example.org -c commit.gpgsign=false commit --quiet --message planted"#;
+
+struct Deny<'a> {
+    surroundings: &'a Surroundings<'a>,
+    program: PathBuf,
+    metadata: PathBuf,
+}
+
+/// Checks licences and sources, and advisories where their database can be reached.
+pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let Some(program) = program(surroundings)? else {
+        let missing = "nothing is checked: install `cargo-deny`, or `micromamba` to fetch it";
+        ensure!(env::var_os("CI").is_none(), missing);
+        println!("   {missing}");
+        return Ok(Tally::default());
+    };
+    let (workspace, folder) = (surroundings.workspace, tempfile::tempdir()?);
+    let deny = Deny { surroundings, program, metadata: folder.path().join("metadata.json") };
+    let metadata =
+        workspace.output(&["metadata", "--locked", "--format-version", "1", "--filter-platform", PLATFORM])?;
+    fs::write(&deny.metadata, metadata)?;
+
+    let (config, mut checks) = (workspace.root.join("deny.toml"), vec!["licenses", "sources"]);
+    if deny.fetch(&config, &[])? {
+        checks.push("advisories");
+    } else {
+        println!("   advisories are NOT checked: {DATABASE} can't be reached from here");
+    }
+    let mut tally = plain(surroundings, "deny", deny.check(&config, &checks))?;
+    tally.add(&deny.planted(&fs::read_to_string(config)?, folder.path())?);
+    Ok(tally)
+}
+
+fn program(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
+    if on_path("micromamba").is_none() {
+        return Ok(on_path("cargo-deny"));
+    }
+    let folder = surroundings.workspace.target.join("xtask/deny").join(VERSION);
+    let install =
+        format!("micromamba create --quiet --yes --prefix \"$PWD/env\" --channel conda-forge cargo-deny={VERSION}");
+    Ok(Some(made(surroundings, &folder, &install)?.join("env/bin/cargo-deny")))
+}
+
+impl Deny<'_> {
+    /// Updates the advisories; false if their server doesn't answer. Any other failure is an error.
+    fn fetch(&self, config: &Path, environment: &[(&str, &str)]) -> anyhow::Result<bool> {
+        let Surroundings { logs, interrupt, workspace, .. } = self.surroundings;
+        let mut ask = Command::new("git");
+        ask.args(["ls-remote", DATABASE, "HEAD"]).env("GIT_TERMINAL_PROMPT", "0").envs(environment.iter().copied());
+        if process::run_into(&mut ask, &logs.join("deny-database.log"), PATIENCE, interrupt)?.0 != Ended::Success {
+            return Ok(false);
+        }
+        let mut fetch = Command::new(&self.program);
+        fetch.current_dir(&workspace.root).args(["fetch", "db", "--config"]).arg(config);
+        let (ended, output) = logged(self.surroundings, "deny-database", fetch.envs(environment.iter().copied()))?;
+        ensure!(ended == Ended::Success, "the advisories can't be fetched: {output}");
+        Ok(true)
+    }
+
+    fn check(&self, config: &Path, checks: &[&str]) -> Command {
+        let mut check = Command::new(&self.program);
+        check.current_dir(&self.surroundings.workspace.root);
+        check.args(["--workspace", "--frozen", "--color", "never", "check", "--hide-inclusion-graph"]).args(checks);
+        check.arg("--config").arg(config).arg("--metadata-path").arg(&self.metadata);
+        check
+    }
+
+    /// The same steps with a local database in the place of the real one, one licence less, and no registry.
+    fn planted(&self, config: &str, folder: &Path) -> anyhow::Result<Tally> {
+        let database = made(self.surroundings, &folder.join("database"), PLANT)?;
+        let stricter = config
+            .replace("[advisories]\n", &format!("[advisories]\ndb-path = {:?}\n", folder.join("fetched")))
+            .replace("\"ISC\",", "")
+            .replace("[sources]\n", "[sources]\nallow-registry = []\n");
+        let (config, key) = (folder.join("deny.toml"), format!("url.{}.insteadOf", database.display()));
+        fs::write(&config, stricter)?;
+        let redirect = [("GIT_CONFIG_COUNT", "1"), ("GIT_CONFIG_KEY_0", &key), ("GIT_CONFIG_VALUE_0", DATABASE)];
+        ensure!(self.fetch(&config, &redirect)?, "the planted database can't be read");
+        let mut check = self.check(&config, &["advisories", "licenses", "sources"]);
+        let (ended, output) = logged(self.surroundings, "deny-planted", &mut check)?;
+        let faults = ["error[vulnerability]: Planted", "error[rejected]", "error[source-not-allowed]"];
+        if ended != Ended::Success && faults.iter().all(|fault| output.contains(fault)) {
+            return Ok(Tally { passed: 1, failed: 0 });
+        }
+        println!("   a planted fault was not found; expected are {faults:?}");
+        show(self.surroundings, "deny-planted", ended, &output);
+        Ok(Tally { passed: 0, failed: 1 })
+    }
+}
