@@ -20,7 +20,7 @@ use rcgen::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
-/// The authority is valid for ten years.
+/// Roots, issuers and renewers are valid for ten years.
 const AUTHORITY_DAYS: u32 = 3653;
 /// A certificate is valid for a year.
 const CERTIFICATE_DAYS: u32 = 365;
@@ -40,13 +40,15 @@ pub enum Role {
     Client,
     /// No holder, but an authority below the grid's own, by which a coordinator issues certificates: NAME-issuer.pem and .key
     Issuer,
+    /// In place of a coordinator's certificate: an authority by which it signs and renews its own, for ten years
+    Renewer,
 }
 
 /// Why the authority can't do what it was asked for.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// The text is none of the roles.
-    #[error("`{0}` is no role; there are coordinator, worker, client and issuer")]
+    #[error("`{0}` is no role; there are coordinator, worker, client, issuer and renewer")]
     Role(String),
     /// The name can't be a common name and a file name.
     #[error(
@@ -114,6 +116,7 @@ impl Role {
             Self::Worker => "worker",
             Self::Client => "client",
             Self::Issuer => "issuer",
+            Self::Renewer => grant::RENEWER,
         }
     }
 }
@@ -122,7 +125,7 @@ impl FromStr for Role {
     type Err = Problem;
 
     fn from_str(text: &str) -> Result<Self, Problem> {
-        [Self::Coordinator, Self::Worker, Self::Client, Self::Issuer]
+        [Self::Coordinator, Self::Worker, Self::Client, Self::Issuer, Self::Renewer]
             .into_iter()
             .find(|role| role.word() == text)
             .ok_or_else(|| Problem::Role(text.to_owned()))
@@ -139,7 +142,7 @@ pub fn init_ca(dir: &Path) -> Result<Files, Problem> {
     refuse_existing(&files)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = subject("authority", "millgrid certificate authority");
-    // Below it are issuers, and below them nothing that signs.
+    // Below it are issuers and renewers, and below them nothing that signs.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     validity(&mut params, AUTHORITY_DAYS);
@@ -185,17 +188,20 @@ fn issue(
         params.subject_alt_names.push(SanType::URI(grant::to_uri(grant).try_into()?));
     }
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
-    if role == Role::Issuer {
+    let is_authority = matches!(role, Role::Issuer | Role::Renewer);
+    if is_authority {
         params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
     }
     params.extended_key_usages = match role {
-        Role::Coordinator => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
+        Role::Coordinator | Role::Renewer => {
+            vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
+        }
         // What an issuer signs is good for callers alone: nobody takes it for a coordinator.
         Role::Worker | Role::Client | Role::Issuer => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
-    validity(&mut params, CERTIFICATE_DAYS);
+    validity(&mut params, if is_authority { AUTHORITY_DAYS } else { CERTIFICATE_DAYS });
     let files = match role {
         Role::Issuer => files(out_dir, &format!("{name}-issuer")),
         _ => files(out_dir, name),
@@ -232,7 +238,7 @@ fn subject(unit: &str, name: &str) -> DistinguishedName {
 
 fn alternative_names(role: Role, hosts: &[String]) -> Result<Vec<SanType>, Problem> {
     let own = match role {
-        Role::Coordinator => vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
+        Role::Coordinator | Role::Renewer => vec!["127.0.0.1".to_owned(), "localhost".to_owned()],
         Role::Worker | Role::Client | Role::Issuer => Vec::new(),
     };
     let mut names: Vec<SanType> = Vec::new();

@@ -129,6 +129,8 @@ enum Verb {
     Role(role::Args),
     /// Who may have which secret in their jobs
     Secret(secret::Args),
+    /// Which folders of S3 your jobs may use
+    Folders(verbs::folders::Args),
     /// Which grid is meant
     Context(context::Args),
     /// Where each setting comes from
@@ -246,6 +248,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Token(args) => token::run(args, &scope).await,
         Verb::Role(args) => role::run(args, &scope).await,
         Verb::Secret(args) => secret::run(args, &scope).await,
+        Verb::Folders(args) => verbs::folders::run(args, &scope).await,
         Verb::Slurm(args) => slurm::install::run(&args, &scope),
         Verb::Cp(args) => cp::run(args, &scope).await,
         Verb::Doctor => doctor::run(&scope).await,

@@ -8,6 +8,7 @@ pub mod context;
 pub mod cp;
 pub mod doctor;
 pub mod explain;
+pub mod folders;
 pub mod job;
 pub mod license;
 pub mod login;

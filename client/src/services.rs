@@ -136,6 +136,7 @@ calls! { Cluster, ClusterServiceClient:
 calls! { Identities, IdentityServiceClient:
     read issue = issue_certificate(IssueCertificateRequest) -> IssuedCertificate, "A certificate for a proof; a repeat for the same key is free.";
     read caller = get_caller(GetCallerRequest) -> CallerInfo, "Who the caller is to the grid.";
+    read folders = get_folders(GetFoldersRequest) -> Folders, "The folders of S3 that the caller's jobs may use.";
     write create_token = create_token(CreateTokenRequest) -> Token, "Makes a token.";
     read tokens = list_tokens(ListTokensRequest) -> ListTokensResponse, "All tokens that let somebody in.";
     write revoke_token = revoke_token(RevokeTokenRequest) -> Token, "Puts out whoever came in by a token.";

@@ -109,7 +109,7 @@ impl Cluster {
         let out = tempfile::tempdir_in(self.folder()).unwrap();
         let mut command = self.bare_command();
         command.args(["cluster", "issue-cert", "--role", role, "--name", name]);
-        if role == "coordinator" {
+        if matches!(role, "coordinator" | "renewer") {
             command.arg("--hosts").arg(self.addresses[name].to_string());
         }
         Running::start(command.arg("--ca").arg(authority).arg("--out").arg(out.path())).output().ok();

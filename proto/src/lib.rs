@@ -5,8 +5,10 @@
 //! feature `grpc`).
 
 pub mod entry;
+pub mod folders;
 pub mod grant;
 pub mod inside;
+pub mod labels;
 pub mod limits;
 pub mod outputs;
 pub mod parent;

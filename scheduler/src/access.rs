@@ -1,6 +1,9 @@
 //! Who may come in, and do what: tokens, roles, and certificates that are believed no more.
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use bytes::Bytes;
 use imbl::{OrdMap, OrdSet};
@@ -35,6 +38,7 @@ pub(crate) struct Token {
     pub pool: String,
     pub role: UserRole,
     pub queue: String,
+    pub labels: BTreeMap<String, String>,
     pub uses_left: Option<u32>,
     /// Log time.
     pub until_ms: u64,
@@ -97,6 +101,7 @@ impl Token {
             pool: self.pool.clone(),
             role: self.role as i32,
             queue: self.queue.clone(),
+            labels: self.labels.clone(),
             uses_left: self.uses_left,
             expire_time: Some(timestamp(self.expire_ms)),
             create_time: Some(timestamp(self.created_ms)),
@@ -195,6 +200,7 @@ impl Access {
             pool: token.pool.clone(),
             role: token.role as i32,
             queue: token.queue.clone(),
+            labels: token.labels.clone(),
             uses_left: token.uses_left,
             until_ms: token.until_ms,
             created_ms: token.created_ms,
@@ -226,6 +232,7 @@ impl Access {
                 pool: token.pool,
                 role,
                 queue: token.queue,
+                labels: token.labels,
                 uses_left: token.uses_left,
                 until_ms: token.until_ms,
                 created_ms: token.created_ms,

@@ -60,7 +60,7 @@ impl Ask {
     /// Why a worker is none for these tasks, whatever room it has.
     pub fn unmet(&self, about: &About) -> Option<Unmet<'_>> {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
-        let of_another = about.labels.get(QUEUE_LABEL).is_some_and(|queue| **queue != *self.queue);
+        let of_another = !about.serves(&self.queue);
         constraint.map(Unmet::Constraint).or(of_another.then_some(Unmet::Queue))
     }
 
@@ -72,6 +72,13 @@ impl Ask {
     /// How many of its preferences a worker meets.
     pub fn liking(&self, about: &About) -> usize {
         self.constraints.iter().filter(|one| one.preferred && one.holds(about)).count()
+    }
+}
+
+impl About {
+    /// Whether the worker may have anything to do with the jobs of a queue.
+    pub fn serves(&self, queue: &str) -> bool {
+        self.labels.get(QUEUE_LABEL).is_none_or(|only| only == queue)
     }
 }
 

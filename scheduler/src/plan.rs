@@ -175,19 +175,22 @@ impl<'s> Planner<'s> {
     /// Gives publications whose session ended to those that are heard, evenly. They need no capacity; a worker
     /// that drains does it only where there is no other.
     fn publications(&self, heard: &BTreeSet<u64>) -> Vec<Assignment> {
-        let mut sessions: Vec<u64> = self.workers.iter().map(|worker| worker.session).collect();
-        if sessions.is_empty() {
-            sessions.extend(heard.iter().filter(|id| self.state.sessions.contains_key(*id)));
-        }
-        let mut sessions = sessions.into_iter().cycle();
-        let orphans = self.state.indexes.orphans.iter().take(limits::GRANTS_IN_AN_ENTRY);
-        orphans
-            .filter_map(|(job_id, ordinal)| {
-                let record = self.state.jobs.get(*job_id)?.records.get(ordinal)?;
-                let attempt = AttemptKey { job_id: *job_id, ordinal: *ordinal, attempt: record.attempt };
-                Some(Assignment { attempt: Some(attempt), session: sessions.next()? })
-            })
-            .collect()
+        let mut turns = BTreeMap::new();
+        let assign = |(job_id, ordinal): &(u64, u32)| {
+            let job = self.state.jobs.get(*job_id)?;
+            let attempt = AttemptKey { job_id: *job_id, ordinal: *ordinal, attempt: job.records.get(ordinal)?.attempt };
+            let queue = &*job.terms.queue;
+            let sessions = turns.entry(queue).or_insert_with(|| self.publishers(queue, heard).into_iter().cycle());
+            Some(Assignment { attempt: Some(attempt), session: sessions.next()? })
+        };
+        self.state.indexes.orphans.iter().filter_map(assign).take(limits::GRANTS_IN_AN_ENTRY).collect()
+    }
+
+    /// The sessions that may publish for a queue. A publisher decides whether the task has succeeded, and acts for its owner.
+    fn publishers(&self, queue: &str, heard: &BTreeSet<u64>) -> Vec<u64> {
+        let serves = |id: &u64| self.state.sessions.get(id).is_some_and(|session| session.about.serves(queue));
+        let ready: Vec<u64> = self.workers.iter().map(|worker| worker.session).filter(serves).collect();
+        if ready.is_empty() { heard.iter().copied().filter(serves).collect() } else { ready }
     }
 
     fn job(&self, id: u64) -> &'s Job {

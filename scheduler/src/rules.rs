@@ -12,6 +12,7 @@
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
+//! - **7**: labels of tokens.
 
 use proto::internal::RaiseRules;
 
@@ -20,7 +21,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 6;
+pub const NEWEST_RULES: u32 = 7;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
@@ -46,6 +47,8 @@ pub(crate) const BRACES_RULES: u32 = 3;
 const REQUEUE_RULES: u32 = 6;
 /// The first version that knows who may do what.
 pub const ACCESS_RULES: u32 = 4;
+/// The first version in which a token names the labels of its workers.
+pub(crate) const TOKEN_LABEL_RULES: u32 = 7;
 /// The first version that knows workers that serve one queue alone.
 pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 /// The first version that knows what one owner may have in a queue.

@@ -8,10 +8,12 @@ pub mod caller;
 
 mod client;
 mod parameter;
+mod role;
 mod service;
 mod trouble;
 
 pub use caller::{CallerProof, NotProven, prove_caller};
 pub use client::{Access, connect, load, network};
 pub use parameter::ask_parameter;
+pub use role::{NotAssumed, Role};
 pub use service::{Service, SignedRequest};

@@ -57,7 +57,7 @@ def certify() -> None:
     issue, ssm = ["millgrid", "cluster", "issue-cert", "--ca", "ca", "--out", "certs"], boto3.client("ssm")
     run(*issue, "--role", "client", "--name", "ada")
     for slot in SLOTS:
-        run(*issue, "--role", "coordinator", "--name", slot, "--hosts", f"{slot}.lab.internal,grid.lab.internal")
+        run(*issue, "--role", "renewer", "--name", slot, "--hosts", f"{slot}.lab.internal,grid.lab.internal")
         run(*issue, "--role", "issuer", "--name", slot)
         for part, ending in SECRETS.items():
             secret = Path(f"certs/{slot}{ending}").read_text()

@@ -130,6 +130,21 @@ def test_coordinators_send_events_where_a_bus_is_named(grids: dict[str, Grid], n
     assert rights == [[BUS]] * count
 
 
+def test_with_folders_of_owners_no_worker_reaches_data_by_its_own_role(grids: dict[str, Grid]) -> None:
+    grid = grids["examples/production"]
+    config = next(told["config"] for told in grid.told() if told["role"] == "coordinator")
+    assert re.fullmatch(r"s3://[^/]+/jobs/\{owner\}/,s3://example-results/\{queue\}/", config["data_write"])
+    assert [role["labels"] for role in config["aws_role"]] == [{"data": "clinical"}]
+    policies = {one["name"]: json.loads(one["policy"])["Statement"] for one in grid.resources("aws_iam_role_policy")}
+
+    def reached(policy: str, action: str) -> list[str]:
+        return [resource for one in policies[policy] if action in one["Action"] for resource in one["Resource"]]
+
+    assert reached("coordinator", "sts:AssumeRole") == [config["data_role"]]
+    assert {"/grid/" in one for one in reached("worker", "s3:GetObject")} == {True}
+    assert {"/grid/" in one for one in reached("data", "s3:GetObject")} == {False}
+
+
 def test_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:
     state = json.loads(grid.state.read_text())
     pools = 0

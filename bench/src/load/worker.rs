@@ -187,6 +187,7 @@ impl Worker {
             capacity: Some(capacity),
             version: "bench".to_owned(),
             machine: None,
+            knows_folders: false,
         }))
     }
 

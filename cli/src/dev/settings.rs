@@ -93,6 +93,7 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
         "scratch_size": format!("{}M", share.free_disk_mib.max(1)),
         "s3_endpoint": record.s3_url(),
         "s3_region": REGION,
+        "s3_share_credentials": true,
         "secrets_dir": text(state.secrets())?,
         "labels": { "zone": ZONES[number % ZONES.len()], "instance_type": INSTANCE_TYPE },
     });

@@ -42,7 +42,7 @@ What has moved is found as before, by ls, show, logs, explain, wait and --after;
   millgrid cluster owners
   millgrid cluster backup now
   millgrid cluster init-ca --out ca
-  millgrid cluster issue-cert --ca ca --role coordinator --name c1 --hosts 10.0.1.5
+  millgrid cluster issue-cert --ca ca --role renewer --name c1 --hosts 10.0.1.5      # c1 signs its own by it
   millgrid cluster issue-cert --ca ca --role issuer --name c1      # by it c1 issues certificates to others
   millgrid cluster bootstrap --endpoint https://10.0.1.5:7070,https://10.0.2.5:7070,https://10.0.3.5:7070")]
 pub struct Args {

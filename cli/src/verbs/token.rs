@@ -7,7 +7,11 @@ use proto::v1::{CreateTokenRequest, ListTokensRequest, RevokeTokenRequest, UserR
 use serde::Serialize;
 
 use crate::{
-    failure::Failure, grammar::numbers, scope::Scope, submission::build::proto_duration, verbs::role::Role,
+    failure::Failure,
+    grammar::{numbers, pairs},
+    scope::Scope,
+    submission::build::proto_duration,
+    verbs::role::Role,
     view::access::Token,
 };
 
@@ -15,6 +19,7 @@ use crate::{
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid token create --role worker --pool cpu          # as `token` in the configuration of any number of workers
+  millgrid token create --role worker --pool cpu --label data=clinical
   millgrid token create --role submitter --queue gpu --uses 1 --expires 1h
   millgrid login --token mg1.CgtodHRwczov...              # who has one comes in by it
   millgrid token revoke 3f2a9c0b1d4e                      # and is put out again")]
@@ -36,6 +41,9 @@ enum Verb {
         /// The queue in which people have that role, or that alone workers serve; all by default
         #[arg(long, value_name = "QUEUE")]
         queue: Option<String>,
+        /// A label of its workers, who can't give themselves any but facts of their machines; may be repeated
+        #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
+        label: Vec<(String, String)>,
         /// How many machines or people come in by it; any number by default
         #[arg(long, value_name = "N", value_parser = numbers::limit::<u32>, allow_hyphen_values = true)]
         uses: Option<u32>,
@@ -93,7 +101,7 @@ struct Created {
 pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let grid = scope.grid()?;
     match args.verb {
-        Verb::Create { role, pool, queue, uses, expires, description } => {
+        Verb::Create { role, pool, queue, label, uses, expires, description } => {
             let is_worker = role == TokenRole::Worker;
             if !is_worker && pool.is_some() {
                 return Err(
@@ -110,6 +118,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
                 role: role.of_people().into(),
                 queue: queue.unwrap_or_default(),
                 uses: uses.unwrap_or(0),
+                labels: label.into_iter().collect(),
                 lifetime: expires.map(proto_duration),
                 ..CreateTokenRequest::default()
             };

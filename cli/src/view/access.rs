@@ -1,10 +1,12 @@
 //! Who may come in, and do what.
 
+use std::collections::BTreeMap;
+
 use proto::v1::{self, UserRole};
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, text,
+    Row, or_dash, pairs, text,
     times::{Moment, age, from_now, local, moment},
 };
 
@@ -102,6 +104,7 @@ pub struct Token {
     role: String,
     pool: Option<String>,
     queue: Option<String>,
+    labels: BTreeMap<String, String>,
     uses_left: Option<u32>,
     create_time: Moment,
     expire_time: Moment,
@@ -116,6 +119,7 @@ impl From<&v1::Token> for Token {
             role: if token.pool.is_empty() { word(token.role()) } else { "worker".to_owned() },
             pool: text(&token.pool),
             queue: text(&token.queue),
+            labels: token.labels.clone(),
             uses_left: token.uses_left,
             create_time: moment(token.create_time),
             expire_time: moment(token.expire_time),
@@ -128,7 +132,7 @@ impl Row for Token {
     fn headers(wide: bool) -> Vec<&'static str> {
         let mut headers = vec!["ID", "ROLE", "POOL/QUEUE", "USES LEFT", "EXPIRES", "DESCRIPTION"];
         if wide {
-            headers.extend(["CREATED", "BY"]);
+            headers.extend(["CREATED", "BY", "LABELS"]);
         }
         headers
     }
@@ -146,7 +150,7 @@ impl Row for Token {
             or_dash(self.description.clone()),
         ];
         if wide {
-            cells.extend([age(self.create_time), or_dash(self.creator.clone())]);
+            cells.extend([age(self.create_time), or_dash(self.creator.clone()), or_dash(text(&pairs(&self.labels)))]);
         }
         cells
     }

@@ -10,12 +10,14 @@ use proto::v1::{self, Role};
 use scheduler::{State, TOKEN, token_id};
 
 use crate::{
+    audit,
     calls::Asker,
     core::desk::Desk,
+    folders,
     jobs::stamp,
     proposals::Waiter,
     refusal::{self, Code, invalid},
-    rights::Rights,
+    rights::{self, Rights},
     submission::duration_ms,
 };
 
@@ -35,8 +37,18 @@ pub(crate) fn get_caller(desk: &Desk, asker: &Asker) -> Response {
 pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
-    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, .. } = asked;
-    Ok(Command::CreateToken(CreateToken { request, secret_hash, description, pool, role, queue, uses, lifetime_ms }))
+    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, .. } = asked;
+    Ok(Command::CreateToken(CreateToken {
+        request,
+        secret_hash,
+        description,
+        pool,
+        role,
+        queue,
+        uses,
+        lifetime_ms,
+        labels,
+    }))
 }
 
 pub(crate) fn revoke_token(asker: &Asker, mut asked: v1::RevokeTokenRequest) -> Command {
@@ -66,6 +78,12 @@ fn subject_of(text: &str) -> String {
     format!("serial:{}", digits.trim_start_matches('0'))
 }
 
+/// Refuses a job with secrets or folders that aren't its owner's.
+pub(crate) fn check_job(desk: &Desk, caller: &Caller, spec: &v1::JobSpec) -> Result<(), Refusal> {
+    rights::check_secrets(desk.state(), caller, spec)?;
+    folders::check_job(&desk.settings().folders, &caller.name, spec)
+}
+
 pub(crate) fn allowed() -> Response {
     Response::Allowed(AllowedResponse {})
 }
@@ -79,21 +97,28 @@ pub(crate) fn admit(desk: &mut Desk, asker: &Asker, asked: AdmitRequest) -> Resu
     }
     match asked.proof {
         None => Err(invalid("proof", "there is no proof", "send one")),
-        Some(Proof::Proven(caller))
-            if caller.role() == Role::Client && Rights::of(desk.state(), &caller).roles().is_empty() =>
-        {
-            // A provider may know the whole world.
-            let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
-            let message = format!("`{}` has no role here", caller.name);
-            Err(refusal::refusal(Code::PermissionDenied, "NO_ROLE", message, &hint))
+        Some(Proof::Proven(caller)) => {
+            let checked = check_welcome(desk.state(), &caller);
+            audit::note_login(desk, &caller, checked.as_ref().err());
+            checked.map(|()| desk.reply(asker.call, allowed()))
         }
-        Some(Proof::Renewal(caller) | Proof::Proven(caller)) => {
+        Some(Proof::Renewal(caller)) => {
             check_believed(desk.state(), &caller)?;
             desk.reply(asker.call, allowed());
             Ok(())
         }
         Some(Proof::Token(secret_hash)) => use_token(desk, asker, secret_hash, &asked.key_hash),
     }
+}
+
+/// Refuses a login of a client without a role, since a provider may know the whole world.
+fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
+    if caller.role() == Role::Client && Rights::of(state, caller).roles().is_empty() {
+        let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
+        let message = format!("`{}` has no role here", caller.name);
+        return Err(refusal::refusal(Code::PermissionDenied, "NO_ROLE", message, &hint));
+    }
+    check_believed(state, caller)
 }
 
 /// Refuses whoever was put out, whatever they still show.

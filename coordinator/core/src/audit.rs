@@ -1,10 +1,14 @@
 //! Who did what: read off the log, so that every member knows the same. Of what was refused before it came to the log, the
 //! leader puts a word into it.
 
-use proto::internal::{Caller, Command, Entry, NoteRefusal, Refusal, Request, command::Command as Kind};
+use proto::internal::{
+    AllowedResponse, AuditRequest, Caller, Command, Entry, NoteRefusal, Refusal, Request,
+    call_request::Request as Asked, call_response::Response, command::Command as Kind, stream_jobs::item::Item,
+};
+use proto::v1::Role;
 use scheduler::{Outcome, Rejection, name_of, request_of};
 
-use crate::{core::desk::Desk, limits, proposals::Waiter};
+use crate::{core::desk::Desk, proposals::Waiter, refusal::Code};
 
 /// Something that somebody asked for. No secret is in it: no command line, environment, script or token.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,9 +45,10 @@ pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Reject
             command => request_of(command)?,
         };
         let refused = outcome.as_ref().err().map(|rejection| rejection.reason.to_owned()).unwrap_or_default();
-        Some((request, name_of(command).to_owned(), target(command, outcome.as_ref().ok()), refused))
+        Some((request, action(command).to_owned(), target(command, outcome.as_ref().ok()), refused))
     });
-    let audited = asked.map(|(request, action, target, refused): (&Request, _, _, _)| Audited {
+    let denied = entry.commands.iter().filter_map(|command| denied_item(command.command.as_ref()?));
+    let audited = asked.chain(denied).map(|(request, action, target, refused): (&Request, _, _, _)| Audited {
         index,
         wall_ms: entry.wall_ms,
         owner: request.owner.clone(),
@@ -54,6 +59,16 @@ pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Reject
         refused,
     });
     audited.collect()
+}
+
+/// The name of a command; one that gives as well as takes away has two.
+fn action(command: &Kind) -> &'static str {
+    match command {
+        Kind::SetRole(set) if set.revoked => "RevokeRole",
+        Kind::SetSecret(set) if set.revoked => "RevokeSecret",
+        Kind::SetRevocation(set) if set.lifted => "LiftRevocation",
+        command => name_of(command),
+    }
 }
 
 fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
@@ -82,19 +97,72 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
     }
 }
 
-/// Puts a refusal into the log. Whoever is refused all the time makes no more than a few entries a second.
-pub(crate) fn note_refusal(desk: &mut Desk, caller: &Caller, call: &str, jobs: &[u64], refused: &Refusal) {
-    let due = desk.now_ms() >= desk.refusal_noted_ms() + limits::REFUSAL_PAUSE_MS;
-    if !due || desk.state().rules_version() < scheduler::ACCESS_RULES {
-        return;
+/// A line for the first job of a stream's message that its owner had no right to submit.
+fn denied_item(command: &Kind) -> Option<(&Request, String, String, String)> {
+    let Kind::StreamJobs(stream) = command else { return None };
+    stream.items.iter().zip(0..).find_map(|(item, position)| match &item.item {
+        Some(Item::Refusal(why)) if why.code == Code::PermissionDenied as i32 => {
+            let target = format!("item {}", stream.first_sequence.saturating_add(position));
+            Some((stream.request.as_ref()?, name_of(command).to_owned(), target, why.reason.clone()))
+        }
+        _ => None,
+    })
+}
+
+/// Puts a refusal into the log, within the caller's budget.
+pub(crate) fn note_refusal(
+    desk: &mut Desk,
+    caller: &Caller,
+    (call, asked): (&str, &Asked),
+    jobs: &[u64],
+    refused: &Refusal,
+) {
+    let call = match asked {
+        Asked::CheckAdmin(check) if !check.call.is_empty() => &check.call,
+        _ => call,
+    };
+    if desk.may_note(&caller.name) {
+        let target = jobs.first().map(|job| format!("job {job}")).unwrap_or_default();
+        note(desk, caller, request_id(asked), call, &target, &refused.reason);
     }
-    desk.note_refusal_now();
-    let request = Request { owner: caller.name.clone(), from: caller.address.clone(), ..Request::default() };
-    let target = jobs.first().map(|job| format!("job {job}")).unwrap_or_default();
-    let (call, reason) = (call.to_owned(), refused.reason.clone());
-    let note = NoteRefusal { request: Some(request), call, target, reason };
-    // Full: work goes first.
+}
+
+/// Puts a login by AWS or OIDC into the log, likewise. A worker that is let in would only use the budget up.
+pub(crate) fn note_login(desk: &mut Desk, caller: &Caller, refused: Option<&Refusal>) {
+    if (caller.role() == Role::Client || refused.is_some()) && desk.may_note(&caller.name) {
+        note(desk, caller, "", "IssueCertificate", "", refused.map_or("", |refused| &refused.reason));
+    }
+}
+
+/// Puts an admin's call into the log that a front has answered by itself.
+pub(crate) fn note_call(desk: &mut Desk, asked: AuditRequest) -> Response {
+    note(desk, &asked.caller.unwrap_or_default(), "", &asked.call, &asked.target, &asked.reason);
+    Response::Allowed(AllowedResponse {})
+}
+
+fn note(desk: &mut Desk, caller: &Caller, id: &str, call: &str, target: &str, reason: &str) {
+    // The caller chose these texts, and nothing has validated them.
+    let cut = |text: &str| text.chars().take(proto::limits::NAME_BYTES).filter(|one| !one.is_control()).collect();
+    let request =
+        Request { owner: caller.name.clone(), from: caller.address.clone(), id: cut(id), ..Request::default() };
+    let note =
+        NoteRefusal { request: Some(request), call: call.to_owned(), target: cut(target), reason: reason.to_owned() };
+    // The note is dropped under older rules, and when the queue of proposals is full: work goes first.
     let _ = desk.propose(Kind::NoteRefusal(note), Waiter::Nobody);
+}
+
+fn request_id(asked: &Asked) -> &str {
+    macro_rules! of {
+        ($($call:ident)*) => {
+            match asked {
+                $(Asked::$call(asked) => &asked.request_id,)*
+                _ => "",
+            }
+        };
+    }
+    of!(SubmitJob SubmitJobs CancelJob RetryJob HoldJob ReleaseJob SetJob RemoveJob CreateQueue SetQueue DeleteQueue
+        SetQuota SetFairShare SetLicense SetHistory CreateToken RevokeToken SetRole SetRevocation SetSecret DrainWorker
+        CordonWorker UncordonWorker SetPool DeletePool)
 }
 
 /// Whether anybody asked for any of these commands.

@@ -19,7 +19,7 @@ use crate::{
     paces::Paces,
     proposals::Waiter,
     refusal::{self, invalid},
-    rights::{self, Deed, Need, Rights},
+    rights::{Deed, Need, Rights},
     submission,
 };
 
@@ -94,7 +94,6 @@ fn submission(
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let mut jobs = Vec::with_capacity(request.specs.len());
     for spec in request.specs {
-        rights::check_secrets(desk.state(), &asker.caller, &spec)?;
         jobs.push(submission::admit(spec, desk, Some(asker), &mut effort)?);
     }
     for edge in request.edges {

@@ -185,5 +185,7 @@ pub const STAGING_TOLD: usize = 16;
 pub const STAGING_BYTES: usize = 256;
 /// Of these, how many an explanation tells.
 pub const STAGING_EXPLAINED: usize = 3;
-/// Between two refusals that are put into the log, milliseconds of local time.
-pub const REFUSAL_PAUSE_MS: u64 = 200;
+/// Refusals and logins that are put into the log in one period.
+pub const AUDIT_NOTES: usize = 600;
+/// That period.
+pub const AUDIT_PERIOD_MS: u64 = 60_000;

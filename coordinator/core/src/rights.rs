@@ -235,7 +235,8 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     Err(refusal::refusal(Code::PermissionDenied, "SECRET_NOT_GRANTED", message, &hint))
 }
 
-fn queue_of(spec: &JobSpec) -> &str {
+/// The queue that a job goes to.
+pub(crate) fn queue_of(spec: &JobSpec) -> &str {
     if spec.queue.is_empty() { "default" } else { &spec.queue }
 }
 

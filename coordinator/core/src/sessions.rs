@@ -4,13 +4,14 @@
 //! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
 //! entry that clears the note. So nobody here ever promises time that another leader has already taken back.
 
+mod certified;
 mod machines;
 mod notes;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::Timestamp;
-use proto::internal::{DrainWorker, ExpireSession, NoteSilence, OpenSession, WorkerReport, command::Command};
+use proto::internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command};
 use proto::v1::{
     self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged, coordinator_message::Message,
     report_item, worker_message,
@@ -106,10 +107,8 @@ enum Stream {
     /// Opened; its first message is not here yet.
     New {
         worker: String,
-        /// That its certificate says; empty: the worker says it.
-        pool: String,
-        /// The only queue that its certificate lets it serve.
-        queue: Option<String>,
+        /// What its certificate says; absent if that was made by hand.
+        grant: Option<Box<Grant>>,
     },
     /// A session is being opened or taken up.
     Opening {
@@ -221,21 +220,25 @@ impl Sessions {
     pub(crate) fn connected(&mut self, Asker { call, caller, .. }: Asker, certificate_expire_s: i64) {
         let shown = Shown { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
         self.certificates.insert(call, shown);
-        let grant = caller.grant.unwrap_or_default();
-        let queue = grant.roles.into_iter().next().map(|bound| bound.queue);
-        self.streams.insert(call, Stream::New { worker: caller.name, pool: grant.pool, queue });
+        self.streams.insert(call, Stream::New { worker: caller.name, grant: caller.grant.map(Box::new) });
     }
 
     /// A worker's stream has sent a message that isn't for another part of the core.
     pub(crate) fn message(&mut self, desk: &mut Desk, call: CallId, message: Option<worker_message::Message>) {
         let Some(stream) = self.streams.get(&call) else { return };
         match (stream, message) {
-            (Stream::New { worker, pool, queue }, Some(worker_message::Message::Open(mut open))) => {
+            (Stream::New { worker, grant }, Some(worker_message::Message::Open(mut open))) => {
                 let worker = worker.clone();
-                if !pool.is_empty() {
-                    open.pool.clone_from(pool);
+                if desk.settings().folders.limit() && !open.knows_folders {
+                    let message = "this grid limits the folders of jobs, which this worker's release would ignore";
+                    return desk.finish(call, Err(invalid("version", message, "upgrade the worker")));
                 }
-                open.labels.extend(queue.clone().map(|queue| (scheduler::QUEUE_LABEL.to_owned(), queue)));
+                if let Some(grant) = grant {
+                    if open.resume.is_some() && !certified::covers(grant, desk.state(), &worker) {
+                        return self.end_stream(desk, call, "the certificate is for another pool or queue");
+                    }
+                    certified::impose(grant, &mut open);
+                }
                 self.open_stream(desk, call, worker, open);
             }
             (Stream::Attached { session }, Some(worker_message::Message::Renew(renew))) => {
@@ -363,6 +366,7 @@ impl Sessions {
             worker: view.worker,
             grid_prefix: desk.settings().grid_prefix.clone(),
             unknown: unknown.to_vec(),
+            limits_folders: desk.settings().folders.limit(),
         };
         if let Some(Stream::Opening { machine, .. }) = self.streams.insert(call, Stream::Attached { session }) {
             standing.notes.machine = machine;

@@ -2,6 +2,8 @@
 
 use scheduler::Pool;
 
+use crate::folders::Patterns;
+
 /// The settings of one coordinator's core. Times are milliseconds.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -19,6 +21,8 @@ pub struct Settings {
     pub pools: Vec<Pool>,
     /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`.
     pub grid_prefix: String,
+    /// The folders of S3 that jobs may use.
+    pub folders: Patterns,
     /// The place that this coordinator's log is on, for people who are told that it is almost full.
     pub disk: String,
     /// A worker renews its session so often.
@@ -55,6 +59,7 @@ impl Settings {
             leaving: Vec::new(),
             pools: Vec::new(),
             grid_prefix: String::new(),
+            folders: Patterns::default(),
             disk: String::new(),
             renew_interval_ms: 3_000,
             session_lifetime_ms: 30_000,

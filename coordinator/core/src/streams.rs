@@ -13,13 +13,13 @@ use proto::v1::{JobSpec, StreamJobsRequest, StreamJobsResponse, stream_jobs_resp
 use scheduler::{Decided, Outcome, Rejection};
 
 use crate::{
-    CallId,
+    CallId, access,
     calls::Asker,
     core::desk::Desk,
     limits,
     proposals::Waiter,
     refusal::{self, invalid},
-    rights::{self, Need, Rights},
+    rights::{Need, Rights},
     submission,
 };
 
@@ -124,7 +124,7 @@ fn item(desk: &Desk, spec: JobSpec, asker: &Asker, effort: &mut Effort) -> strea
 
 /// Rights may have changed since the stream began.
 fn check_rights(desk: &Desk, asker: &Asker, spec: &JobSpec) -> Result<(), Refusal> {
-    rights::check_secrets(desk.state(), &asker.caller, spec)?;
+    access::check_job(desk, &asker.caller, spec)?;
     if asker.caller.grant.is_none() {
         return Ok(());
     }

@@ -17,7 +17,16 @@ pub(crate) fn unfold(
     asked: TaskCall,
 ) -> Result<(Asker, Request), Refusal> {
     let TaskCall { attempt: Some(key), request: Some(request) } = asked else { return Err(nothing_asked()) };
-    let request = request.request.ok_or_else(nothing_asked)?;
+    let mut request = request.request.ok_or_else(nothing_asked)?;
+    if let (Request::GetFolders(asked), Some((owner, queue))) = (&mut request, state.whose(key.job_id)) {
+        queue.clone_into(&mut asked.queue);
+        let session = state.session_of(&worker.name).map(|(session, _)| session);
+        // Accepted outputs are published whatever has become of their owner's roles, so no grant is checked.
+        if session.is_some_and(|session| state.publication(session, &key).is_some()) {
+            let caller = Caller { role: Role::Client.into(), name: owner.to_owned(), ..Caller::default() };
+            return Ok((Asker { call, caller, parent: None }, request));
+        }
+    }
     let index = state.index_of(key.job_id, key.ordinal);
     let submitter = submitter_of(state, worker, &key)?;
     let caller = match &request {

@@ -22,8 +22,8 @@ pub struct Identity {
     pub expires_s: i64,
     /// On what grounds its holder is here; absent: the grid's own authority says so.
     pub grant: Option<Grant>,
-    /// Of the certificate, hexadecimal, without zeros in front.
-    pub serial: String,
+    /// Of the certificate and of the authorities shown with it: hexadecimal, without zeros in front.
+    pub serials: Vec<String>,
     /// From where its holder calls.
     pub address: String,
     /// Its public key: an X.509 SubjectPublicKeyInfo, DER.
@@ -48,7 +48,7 @@ impl Identity {
             name,
             expires_s: 0,
             grant: None,
-            serial: String::new(),
+            serials: Vec::new(),
             address: String::new(),
             public_key: Vec::new(),
         }
@@ -62,7 +62,7 @@ impl Identity {
     /// Whether its certificate isn't believed any more.
     pub fn is_revoked(&self, revoked: &Revocations) -> bool {
         revoked.has(&self.name)
-            || revoked.has(&format!("{SERIAL}{}", self.serial))
+            || self.serials.iter().any(|serial| revoked.has(&format!("{SERIAL}{serial}")))
             || self.grant.as_ref().is_some_and(|grant| !grant.source.is_empty() && revoked.has(&grant.source))
     }
 }
@@ -114,7 +114,7 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
         return Err(Unidentified::Name);
     }
     let grant = grant_of(&parsed)?;
-    // Coordinators are made by the grid's own authority alone.
+    // An issuer, whose certificates have a grant, makes no coordinator.
     if grant.is_some() && role == Role::Coordinator {
         return Err(Unidentified::Role);
     }
@@ -123,10 +123,43 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
         name: name.to_owned(),
         expires_s: parsed.validity().not_after.timestamp(),
         grant,
-        serial: format!("{:x}", parsed.serial),
+        serials: vec![format!("{:x}", parsed.serial)],
         address: String::new(),
         public_key: parsed.public_key().raw.to_vec(),
     })
+}
+
+/// Reads the identity that a verified chain (DER, the holder's certificate first) gives. `verifies` says whether the holder's
+/// certificate leads to a root by way of the given authorities alone: a caller may show any number of unrelated ones.
+///
+/// A root signs anything, an issuer signs callers with a grant, and a renewer signs the coordinator of its own name.
+pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bool) -> Result<Identity, Unidentified> {
+    let (holder, authorities) = chain.split_first().ok_or(Unidentified::None)?;
+    let mut identity = identify(Some(holder.as_ref()))?;
+    let mut renewer = None;
+    for der in authorities {
+        let (_, authority) = X509Certificate::from_der(der.as_ref()).map_err(|_| Unidentified::Malformed)?;
+        identity.serials.push(format!("{:x}", authority.serial));
+        match renewed_by(&authority) {
+            Some(name) if identity.role == Role::Coordinator && name == identity.name => {
+                renewer = Some((der, authority.validity().not_after.timestamp()));
+            }
+            Some(_) => return Err(Unidentified::Grounds),
+            None => {}
+        }
+    }
+    match renewer {
+        // The process that has the one key has the other, so ending its connections sooner would only disturb replication.
+        Some((der, expires_s)) if verifies(std::slice::from_ref(der)) => Ok(Identity { expires_s, ..identity }),
+        None if identity.grant.is_some() || verifies(&[]) => Ok(identity),
+        _ => Err(Unidentified::Grounds),
+    }
+}
+
+/// The name of the coordinator whose renewer this is, if it is one.
+pub fn renewed_by<'a>(authority: &'a X509Certificate<'a>) -> Option<&'a str> {
+    let is_renewer = only(authority.subject(), X509Name::iter_organizational_unit) == Some(grant::RENEWER);
+    is_renewer.then(|| only(authority.subject(), X509Name::iter_common_name).unwrap_or_default())
 }
 
 /// On what grounds a certificate was issued, if it says so.

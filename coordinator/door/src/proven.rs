@@ -1,5 +1,7 @@
 //! What comes of a proof.
 
+use std::collections::BTreeMap;
+
 use proto::v1::Role;
 
 /// Who has proved to be somebody, as the grid knows them.
@@ -13,6 +15,8 @@ pub struct Proven {
     pub groups: Vec<String>,
     /// Of a worker; empty for anybody else.
     pub pool: String,
+    /// Of a worker, likewise.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// Why a proof isn't believed.

@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use coordinator_core::folders::Patterns;
 use coordinator_door::proxy::Subnet;
 use scheduler::Pool;
 
@@ -54,7 +55,7 @@ pub struct Config {
     pub zone: String,
     /// PEM file of the grid's own certificate authority.
     pub ca: PathBuf,
-    /// PEM file of this member's certificate.
+    /// PEM file of this member's renewer, or of its certificate.
     pub cert: PathBuf,
     /// PEM file of its private key.
     pub key: PathBuf,
@@ -66,7 +67,11 @@ pub struct Config {
     pub oidc: Option<oidc::Settings>,
     /// Whom the grid lets in by AWS; absent: nobody.
     pub aws: Option<aws::Settings>,
-    /// How long such certificates live.
+    /// The folders of S3 that jobs may use.
+    pub folders: Patterns,
+    /// The IAM role from which owners get credentials for their folders; absent: workers use their own.
+    pub data_role: Option<String>,
+    /// How long the certificates of issuer and renewer live.
     pub certificate_life: Duration,
     /// How soon a silent leader is replaced.
     pub election: Election,
@@ -184,6 +189,8 @@ impl fmt::Debug for Config {
             .field("issuer_key", &"(redacted)")
             .field("oidc", &self.oidc)
             .field("aws", &self.aws)
+            .field("folders", &self.folders)
+            .field("data_role", &self.data_role)
             .field("certificate_life", &self.certificate_life)
             .field("election", &self.election)
             .field("grid_prefix", &self.grid_prefix)

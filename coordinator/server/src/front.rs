@@ -15,14 +15,15 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 use coordinator_core::{allows, answered_anywhere, refusal};
 use futures::{Stream, stream};
 use prost::Message;
-use proto::internal::{CallRequest, CheckAdminRequest, TaskCall, call_request, call_response};
+use proto::internal::{AuditRequest, CallRequest, CheckAdminRequest, TaskCall, call_request, call_response};
 use proto::v1::{AttemptKey, GetFairShareRequest, Role};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, Extensions, Response, Status};
 
 use crate::{
     accounts::{Account, Held},
     calls::{Call, Sink, Way, overloaded},
+    credentials::Broker,
     identity::Identity,
     member::{Member, Running},
     relay::NotSent,
@@ -45,6 +46,7 @@ pub struct Front {
     member: Arc<Member>,
     stored: Arc<Stored>,
     knocks: Knocks,
+    broker: Option<Arc<Broker>>,
 }
 
 /// In the head of a stream: the address of the leader, where that is another coordinator.
@@ -56,7 +58,8 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 impl Front {
     /// The services of `member`, which reads the logs of ended tasks from `stored`.
     pub fn new(member: Arc<Member>, stored: Arc<Stored>) -> Self {
-        Self { member, stored, knocks: Knocks::default() }
+        let broker = Broker::new(member.config()).map(Arc::new);
+        Self { member, stored, knocks: Knocks::default(), broker }
     }
 
     /// Makes a call that has one answer. One that no leader had taken yet is made again until a leader does.
@@ -126,11 +129,27 @@ impl Front {
     }
 
     /// Likewise for those that an admin alone may make.
-    async fn check_admin(&self, extensions: &Extensions) -> Result<(), Status> {
+    async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
         if has_grounds(extensions)? {
-            self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest {})).await?;
+            self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
+                .await?;
         }
         Ok(())
+    }
+
+    /// Puts an admin's call that doesn't pass the core into the audit log, as it came out. The process's own log has it also
+    /// when there is no leader.
+    fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
+        let (Ok(running), Ok(caller)) = (self.running(), identity(extensions)) else { return };
+        let reason = refused.map(|why| status::reason(why).unwrap_or_else(|| "FAILED".to_owned())).unwrap_or_default();
+        let (call, target) = (call.to_owned(), format!("{target:.128}"));
+        tracing::info!(caller = caller.name, from = caller.address, call, on = target, reason, "an admin's call");
+        let request =
+            call_request::Request::Audit(AuditRequest { caller: Some(caller.caller()), call, target, reason });
+        let (own, deadline) = (Identity::of_coordinator(running.name_of(running.id())), Instant::now() + STREAM_WAIT);
+        tokio::spawn(timeout_at(deadline, async move {
+            route(&running, &own, &Arc::default(), request, false, deadline).await.ok()?.next().await
+        }));
     }
 
     fn running(&self) -> Result<Arc<Running>, Status> {

@@ -67,6 +67,9 @@ impl Issuer {
         if !parsed.is_ca() {
             return Err(unusable("issuer_cert", cert, &"it is no authority's"));
         }
+        if crate::identity::renewed_by(&parsed).is_some() {
+            return Err(unusable("issuer_cert", cert, &"it is a renewer, which belongs in `cert`"));
+        }
         let expires_s = parsed.validity().not_after.timestamp();
         let signs =
             KeyPair::from_pem(&read("issuer_key", key)?).map_err(|error| unusable("issuer_key", key, &error))?;
@@ -123,7 +126,7 @@ fn grant_name(held: Option<&Grant>) -> Result<SanType, rcgen::Error> {
     Ok(SanType::URI(grant::to_uri(held.unwrap_or(&Grant::default())).try_into()?))
 }
 
-fn subject(unit: &str, name: &str) -> DistinguishedName {
+pub(crate) fn subject(unit: &str, name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::OrganizationName, grant::ORGANIZATION);
     subject.push(DnType::OrganizationalUnitName, unit);

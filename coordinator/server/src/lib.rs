@@ -32,6 +32,7 @@ mod calls;
 mod channels;
 mod claim;
 mod clock;
+mod credentials;
 mod culprits;
 mod disk;
 mod duty;

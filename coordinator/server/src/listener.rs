@@ -31,7 +31,7 @@ use tracing::{debug, warn};
 use crate::{
     accounts::{Account, Accounts},
     balancer, clock,
-    identity::{Identity, Unidentified, identify},
+    identity::{Identity, Unidentified},
     places::{Place, Places},
     tls::{Port, Tls},
 };
@@ -140,16 +140,12 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
             let Some(shaking) = begin_handshake(&handshakes, address) else { return };
             match timeout(HANDSHAKE_TIMEOUT, handshake(stream, &tls.acceptor(terms.port))).await {
                 Ok(Ok(stream)) => {
-                    let certificates = stream.get_ref().1.peer_certificates();
-                    let certificate = certificates.and_then(|chain| chain.first());
-                    let by_hand = || certificate.is_some_and(|certificate| tls.is_signed_by_root(certificate));
-                    let identity = identify(certificate.map(AsRef::as_ref)).and_then(|identity| {
-                        let identity = Identity { address: address.ip().to_string(), ..identity };
-                        match identity {
-                            identity if identity.is_revoked(&terms.revoked.borrow()) => Err(Unidentified::Revoked),
-                            identity if identity.grant.is_some() || by_hand() => Ok(Arc::new(identity)),
-                            _ => Err(Unidentified::Grounds),
+                    let chain = stream.get_ref().1.peer_certificates().unwrap_or_default();
+                    let identity = tls.identify(chain).and_then(|identity| {
+                        if identity.is_revoked(&terms.revoked.borrow()) {
+                            return Err(Unidentified::Revoked);
                         }
+                        Ok(Arc::new(Identity { address: address.ip().to_string(), ..identity }))
                     });
                     drop(shaking);
                     // Whoever isn't anybody yet is told apart by where they come from. No certificate's name has a control

@@ -1,7 +1,10 @@
 //! Certificates of both ends: nothing is served or dialled without them, but for the one call by which one gets a certificate.
 
+mod renewal;
+
 use std::{
     fmt,
+    ops::Range,
     path::Path,
     sync::{Arc, PoisonError, RwLock},
     time::Duration,
@@ -23,7 +26,7 @@ use crate::{
     channels::Dials,
     clock,
     config::{Config, Invalid},
-    identity::identify,
+    identity::{Identity, Unidentified, identify, identify_chain},
     issuing::Issuer,
 };
 
@@ -50,7 +53,7 @@ pub enum Port {
 }
 
 /// The content of the three files.
-#[derive(PartialEq)]
+#[derive(Clone, PartialEq)]
 struct Pems {
     ca: Vec<u8>,
     cert: Vec<u8>,
@@ -67,7 +70,9 @@ struct Loaded {
     dials: ClientTlsConfig,
     expires_s: i64,
     root_expires_s: i64,
-    /// Rises with each change of the files.
+    /// While the wall clock is in this span of seconds, the certificate needs no renewal.
+    fresh_s: Range<i64>,
+    /// Rises with each change of the files, and with each renewal.
     edition: u64,
 }
 
@@ -85,9 +90,11 @@ impl Tls {
         }
     }
 
-    /// Whether one of the grid's own authorities signed this certificate itself, and no issuer in its name.
-    pub fn is_signed_by_root(&self, certificate: &CertificateDer<'_>) -> bool {
-        self.loaded().roots.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
+    /// Who has shown this chain in a handshake.
+    pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, Unidentified> {
+        identify_chain(chain, |authorities| {
+            self.loaded().roots.verify_client_cert(&chain[0], authorities, UnixTime::now()).is_ok()
+        })
     }
 
     /// For dialling other members: with the certificate of this moment.
@@ -104,7 +111,7 @@ impl Tls {
         })
     }
 
-    /// When this member's certificate ends, in seconds since the Unix epoch.
+    /// When this member's certificate ends, or the renewer that signs it, in seconds since the Unix epoch.
     pub fn expires_s(&self) -> i64 {
         self.loaded().expires_s
     }
@@ -112,6 +119,21 @@ impl Tls {
     /// When the first of the grid's own authorities ends, likewise.
     pub fn root_expires_s(&self) -> i64 {
         self.loaded().root_expires_s
+    }
+
+    /// Renews by what was last read, so that damaged files don't let the certificate expire.
+    fn renew_if_due(&self, config: &Config) {
+        let before = self.loaded();
+        if before.fresh_s.contains(&(clock::wall_ms() / 1_000)) {
+            return;
+        }
+        match Loaded::new(config, before.pems.clone(), before.edition + 1) {
+            Ok(now) => {
+                *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(now);
+                info!("this coordinator's certificate was renewed");
+            }
+            Err(invalid) => error!(%invalid, "this coordinator's certificate can't be renewed"),
+        }
     }
 
     /// Follows the files of certificate, key and authorities for as long as the process lives. Files that can't be used are
@@ -128,6 +150,7 @@ impl Tls {
                 }
             }
             sleep(LOOK).await;
+            self.renew_if_due(&config);
             let before = self.loaded();
             let changed = Pems::read(&config).and_then(|pems| {
                 (pems != before.pems).then(|| Loaded::new(&config, pems, before.edition + 1)).transpose()
@@ -173,9 +196,10 @@ impl Loaded {
             let builder = WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), Arc::clone(&provider));
             with(builder).build().map_err(|error| unusable("ca", &config.ca, &error))
         };
-        let chain = certificates("cert", &config.cert, &pems.cert)?;
-        let expires_s = own(config, &chain)?;
-        let key = PrivateKeyDer::from_pem_slice(&pems.key).map_err(|error| unusable("key", &config.key, &error))?;
+        let shown = renewal::shown(config, &pems)?;
+        let chain = certificates("cert", &config.cert, &shown.cert)?;
+        check_own(config, &chain)?;
+        let key = PrivateKeyDer::from_pem_slice(&shown.key).map_err(|error| unusable("key", &config.key, &error))?;
         let server = |verifier: Arc<dyn ClientCertVerifier>, protocol: &[u8]| {
             let mut server = ServerConfig::builder_with_provider(Arc::clone(&provider))
                 .with_safe_default_protocol_versions()
@@ -194,16 +218,17 @@ impl Loaded {
             roots: demanding,
             dials: ClientTlsConfig::new()
                 .ca_certificate(Certificate::from_pem(&pems.ca))
-                .identity(TonicIdentity::from_pem(&pems.cert, &pems.key)),
+                .identity(TonicIdentity::from_pem(&shown.cert, &shown.key)),
             pems,
-            expires_s,
+            expires_s: shown.expires_s,
+            fresh_s: shown.fresh_s,
             root_expires_s,
             edition,
         })
     }
 }
 
-/// A certificate is renewed by hand, and forgotten easily.
+/// What the root has signed is replaced by hand, and forgotten easily.
 fn warn_of_end(cert: &Path, expires_s: i64) {
     let left_s = expires_s.saturating_sub(clock::wall_ms() / 1000);
     let (cert, hint) = (cert.display(), "issue one with `millgrid cluster issue-cert`, and put it in its place");
@@ -214,12 +239,12 @@ fn warn_of_end(cert: &Path, expires_s: i64) {
     }
 }
 
-/// Makes sure that the certificate is this member's, and says when it ends.
-fn own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<i64, Invalid> {
+/// Makes sure that the certificate is this member's.
+fn check_own(config: &Config, chain: &[CertificateDer<'static>]) -> Result<(), Invalid> {
     let identity =
         identify(chain.first().map(AsRef::as_ref)).map_err(|error| unusable("cert", &config.cert, &error))?;
     if identity.role == Role::Coordinator && identity.name == config.name {
-        return Ok(identity.expires_s);
+        return Ok(());
     }
     Err(Invalid::Value {
         field: "cert",

@@ -47,6 +47,16 @@ fn several_values_are_a_list_or_a_text_with_commas() {
 }
 
 #[test]
+fn folders_and_their_role_are_checked() {
+    let around = ["--grid-prefix", "s3://b/grid/", "--data-read", "s3://b/"];
+    let hint = "choose a folder that is neither inside nor around `grid_prefix`";
+    refused(GOOD, None, &around, &format!("`data_read`: `s3://b/` can't be used; {hint}"));
+    let role = "arn:aws:iam::123456789012:role/data";
+    let hint = "set `data_read` or `data_write`, too";
+    refused(GOOD, None, &["--data-role", role], &format!("`data_role`: `{role}` can't be used; {hint}"));
+}
+
+#[test]
 fn a_mistake_in_the_file_is_told_with_its_line() {
     refused(
         &format!("{GOOD}listen = 7070"),
@@ -80,7 +90,7 @@ fn a_mistake_elsewhere_is_told_with_its_key() {
          peer_listen, http_listen, health_listen, proxy_subnets, \
          address, peer_address, join, bootstrap, replace_after, stop_pause, zone, ca, \
          cert, key, issuer_cert, issuer_key, certificate_life, oidc_issuer, oidc_alias, oidc_client_id, oidc_audience, \
-         oidc_groups_claim, oidc_algorithms, aws_region, aws_sts_endpoint, aws_accounts, aws_role, election, grid_prefix, backup_interval, s3_endpoint, pool, fleet_command, max_connections, snapshot_commands, snapshot_mib, log_entries_kept, history_pause, \
+         oidc_groups_claim, oidc_algorithms, aws_region, aws_sts_endpoint, aws_accounts, aws_role, data_read, data_write, data_role, election, grid_prefix, backup_interval, s3_endpoint, pool, fleet_command, max_connections, snapshot_commands, snapshot_mib, log_entries_kept, history_pause, \
          event_bus, event_endpoint, trace_endpoint, newest_rules, log, log_format",
     );
     let many = "`snapshot_mib`: invalid type: found string \"many\", expected u64";

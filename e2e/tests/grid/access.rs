@@ -24,6 +24,13 @@ impl<'g> User<'g> {
         Running::start(command.envs(self.environment.variables()).args(arguments)).output()
     }
 
+    /// For raw calls to one coordinator.
+    pub fn connect(&self, endpoint: &str) -> client::Grid {
+        let [ca, cert, key] =
+            ["CA", "CERT", "KEY"].map(|name| fs::read(self.environment.get(&format!("MILLGRID_{name}"))).unwrap());
+        client::Grid::connect(client::Settings::new(vec![endpoint.to_owned()], ca, cert, key)).unwrap()
+    }
+
     /// The exit code of a command, which has to say something kind where it is refused.
     fn code(&self, arguments: &[&str]) -> i32 {
         let output = self.millgrid(arguments);

@@ -7,16 +7,18 @@ use std::{
 };
 
 use e2e::{Cluster, Machine, Place, Running, bare_millgrid, eventually, text, until};
+use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use crate::SOON;
 
 const ALL: [&str; 3] = ["c1", "c2", "c3"];
 
-/// A cluster whose coordinators issue certificates that live so long.
-fn issuing(life: &str) -> Cluster {
+/// A cluster whose coordinators issue certificates that live so long, their own too.
+pub fn issuing(life: &str) -> Cluster {
     let mut grid = Cluster::prepare(Place::Loopback);
     let ca = grid.certificates();
     for name in ALL {
+        grid.issue(&ca, "renewer", name);
         grid.issue(&ca, "issuer", name);
         grid.set(name, "MILLGRID_COORDINATOR_ISSUER_CERT", format!("{}/{name}-issuer.pem", ca.display()));
         grid.set(name, "MILLGRID_COORDINATOR_ISSUER_KEY", format!("{}/{name}-issuer.key", ca.display()));
@@ -26,7 +28,7 @@ fn issuing(life: &str) -> Cluster {
 }
 
 /// A new grid makes tokens once it has raised its rules.
-fn token(grid: &Cluster, role: &str) -> String {
+pub fn token(grid: &Cluster, role: &str) -> String {
     let create = ["token", "create", "--role", role, "-o", "json"];
     let made = eventually("a token", SOON, || Some(grid.millgrid(create)).filter(|made| made.code == 0));
     text(&made.json(), "secret").to_owned()
@@ -42,6 +44,7 @@ fn as_user(grid: &Cluster, arguments: &[&str]) -> Running {
 fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost() {
     let seconds = std::env::var("MILLGRID_TEST_RENEWAL_SECONDS").map_or(35, |seconds| seconds.parse().unwrap());
     let mut grid = issuing("20s");
+    let started = Instant::now();
     grid.start();
     let machine = Machine::start_with_token(&grid.file(""), &token(&grid, "worker"));
     let listed = || grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
@@ -70,7 +73,37 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
     let issuer = |name| fs::read_to_string(grid.certificates().join(format!("{name}-issuer.pem"))).unwrap();
     let last = chain();
     assert!(ALL.iter().any(|name| last.ends_with(&issuer(name))), "a former issuer still signs");
+    // These connections are new, and the coordinators' first certificates have expired.
+    grid.check_replicas();
+    for name in ALL {
+        grid.millgrid(["ls", "--endpoint", &grid.endpoint(name)]).ok();
+        let renewals = grid.log(name).matches("this coordinator's certificate was renewed").count() as u64;
+        assert!((2..=started.elapsed().as_secs() / 12).contains(&renewals), "{name} renewed {renewals} times");
+    }
     println!("{seconds} s, {} certificates of the worker, {tasks} tasks, no session lost", seen.len());
+}
+
+#[test]
+fn a_leaked_issuer_is_revoked_with_all_that_it_signed() {
+    let mut grid = issuing("1h");
+    let read = |name: &str| fs::read_to_string(grid.certificates().join(name)).unwrap();
+    let root = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
+    let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
+    (params.is_ca, params.serial_number) = (IsCa::Ca(BasicConstraints::Constrained(0)), Some(0x1eac.into()));
+    for name in ALL {
+        let file = grid.certificates().join(format!("{name}-issuer.pem"));
+        fs::write(&file, params.signed_by(&key, &root).unwrap().pem()).unwrap();
+        fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
+    }
+    grid.start();
+    let login = ["login", "--token", &token(&grid, "submitter")];
+    as_user(&grid, &login).output().ok();
+    as_user(&grid, &["ls"]).output().ok();
+    ALL.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
+    grid.millgrid(["cluster", "revoke", "serial:1EAC"]).ok();
+    until("the user is out", SOON, || as_user(&grid, &["ls"]).output().code == 4);
+    as_user(&grid, &login).output().ok();
+    as_user(&grid, &["ls"]).output().ok();
 }
 
 #[test]

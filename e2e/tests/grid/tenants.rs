@@ -5,10 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{Grid, Machine, Options, Output, Running, Test, eventually, text};
+use e2e::{Grid, Machine, Options, Output, Running, Test, bare, eventually, text};
 use proto::{
     inside,
-    v1::{AttemptKey, GetJobRequest, JobSpec, SubmitJobsRequest, job_service_client::JobServiceClient},
+    v1::{AttemptKey, GetJobRequest, JobSpec, ParentTask, SubmitJobsRequest, job_service_client::JobServiceClient},
 };
 use tonic::{Code, Request};
 
@@ -22,17 +22,27 @@ struct Tenant<'g> {
 }
 
 impl<'g> Tenant<'g> {
-    /// Its worker claims the pool and the queue of `other`.
+    /// Its worker claims the pool, the queue and the labels of `other`.
     fn new(grid: &'g Test, name: &str, other: &str) -> Self {
         grid.millgrid(["queue", "create", name]).ok();
+        grid.millgrid(["pool", "create", name, "--max", "0", "--cpus", "1", "--mem", "1G", "--price", "own=3600"]).ok();
         let token =
             |more: &[&str]| grid.millgrid([&["token", "create", "--queue", name, "--role"], more].concat()).ok().stdout;
-        let lies = format!("pool = '{other}'\nlabels = {{ 'millgrid/queue' = '{other}' }}\n");
-        let machine = Machine::start_with_token_and(&grid.work(), token(&["worker", "--pool", name]).trim(), &lies);
+        let lies = format!(
+            "pool = '{other}'\nlabels = {{ 'millgrid/queue' = '{other}', \
+             team = '{other}', trusted = 'yes', instance_type = 'own' }}\n"
+        );
+        let machine = Machine::start_with_token_and(
+            &grid.work(),
+            token(&["worker", "--pool", name, "--label", &format!("team={name}")]).trim(),
+            &lies,
+        );
         let worker = eventually("its worker has joined", SOON, || {
             let all = grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
             all.as_array()?.iter().find(|one| one["pool"] == name).map(|one| text(one, "name").to_owned())
         });
+        let labels = &grid.millgrid(["worker", "show", &worker, "-o", "json"]).ok().json()["labels"];
+        assert!(labels["team"] == name && labels["instance_type"] == "own" && labels["trusted"].is_null(), "{labels}");
         let tenant = Self { grid, home: grid.file(name), machine, worker };
         tenant.millgrid(&["login", "--token", &token(&["submitter"])]).ok();
         tenant
@@ -101,4 +111,52 @@ fn neither_user_gets_the_tasks_of_the_other_nor_a_place_on_her_worker() {
         assert_eq!(refused.await.unwrap_err().code(), Code::PermissionDenied);
     });
     assert_eq!(text(&grid.job(hers), "state"), "running");
+}
+
+#[test]
+fn neither_user_delays_or_bills_the_other() {
+    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let (ann, bob) = (Tenant::new(&grid, "ann", "bob"), Tenant::new(&grid, "bob", "ann"));
+    let [her, him] =
+        [&ann, &bob].map(|one| text(&one.millgrid(&["whoami", "-o", "json"]).ok().json(), "name").to_owned());
+    let bill = |by: &str, name: &str| {
+        let sums = grid.millgrid(["ls", "--all", "--cost", "--by", by, "-o", "json"]).ok().json();
+        let sum = sums.as_array().unwrap().iter().find(|sum| sum["name"] == name).unwrap();
+        (sum["jobs"].as_u64().unwrap(), sum["cost"].as_f64().unwrap())
+    };
+    // His most urgent tasks wait for her worker, under a request id that she is about to use.
+    let flood =
+        ["--array", "0-9999", "--priority", "1000", "--constraint", "team=ann", "--request-id", "1", "--", "true"];
+    bob.millgrid(&[&["submit", "--queue", "bob"][..], &flood].concat()).ok();
+    grid.millgrid(["queue", "quota", "ann", "--max-queued", "1"]).ok();
+    let hers =
+        ann.millgrid(&["submit", "--queue", "ann", "--request-id", "1", "--wait", "--", "sleep", "0.2"]).ok().id();
+    let before = bill("owner", &her);
+    assert!(before.0 == 1 && before.1 > 0.0, "{before:?}");
+
+    bob.millgrid(&["retry", &hers.to_string()]).exits(4);
+    bob.millgrid(&["pool", "set", "ann", "--price", "own=9999"]).exits(4);
+    let program = bare("millgrid").get_program().to_string_lossy().into_owned();
+    let script =
+        format!("sleep 0.2; {program} submit --queue bob --hold -- true && {program} submit --queue ann -- true");
+    let (label, user) = (format!("owner={her}"), format!("USER={her}"));
+    bob.millgrid(&["run", "--queue", "bob", "--label", &label, "--env", &user, "--", "sh", "-c", &script]).exits(4);
+    // A raw submit claims to come from her task.
+    let parent = Some(ParentTask { job_id: hers, index: 0, attempt: 1 });
+    let spec = JobSpec { queue: "bob".to_owned(), command: vec!["true".to_owned()], parent, ..JobSpec::default() };
+    let forged = |channel| {
+        let specs = vec![spec.clone()];
+        let mut request = Request::new(SubmitJobsRequest { specs, request_id: "2".to_owned(), edges: Vec::new() });
+        let attempt = inside::attempt_text(&AttemptKey { job_id: hers, ordinal: 0, attempt: 1 });
+        request.metadata_mut().insert(inside::ATTEMPT_HEADER, attempt.parse().unwrap());
+        async move { JobServiceClient::new(channel).submit_jobs(request).await }
+    };
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        bob.connect(&bob.home.join(".config/millgrid/identity/grid")).call(forged).await.unwrap();
+        let by_worker = bob.connect(&bob.machine.state().join("identity")).call(forged).await;
+        assert_eq!(by_worker.unwrap_err().code(), Code::PermissionDenied);
+    });
+    assert_eq!([bill("owner", &her), bill("queue", "ann")], [before; 2]);
+    let his = bill("owner", &him);
+    assert!(his.0 == 4 && his.1 > 0.0, "{his:?}");
 }

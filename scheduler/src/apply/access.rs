@@ -33,6 +33,11 @@ impl State {
                     .hint("give either the one or the other"));
             }
         }
+        if create.pool.is_empty() && !create.labels.is_empty() {
+            return Err(Rejection::invalid("labels", "only workers have labels").hint("give `--role worker`"));
+        }
+        proto::labels::check_certified(&create.labels)
+            .map_err(|problem| Rejection::invalid("labels", problem).hint("change `--label`"))?;
         if !(1..=limits::LONGEST_TOKEN_MS).contains(&create.lifetime_ms) {
             return Err(Rejection::invalid("lifetime", "a token lives for up to 365 days"));
         }
@@ -201,6 +206,7 @@ impl Step<'_> {
             pool: create.pool.clone(),
             role: create.role(),
             queue: create.queue.clone(),
+            labels: create.labels.clone(),
             uses_left: (create.uses > 0).then_some(create.uses),
             until_ms: *time_ms + create.lifetime_ms,
             created_ms: *wall_ms,

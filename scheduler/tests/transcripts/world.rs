@@ -262,6 +262,7 @@ impl World {
                 pool: line.get("pool").unwrap_or_default().to_owned(),
                 role: role(line) as i32,
                 queue: line.get("queue").unwrap_or_default().to_owned(),
+                labels: pairs(line.get("labels")),
                 uses: line.number("uses").unwrap_or(0) as u32,
                 lifetime_ms: line.get("for").map_or(3_600_000, milliseconds),
             }),

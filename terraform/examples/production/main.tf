@@ -54,13 +54,17 @@ module "grid" {
     }
   }
 
+  owner_folders = {
+    read  = ["example-reference-data/"]
+    write = ["example-results/{queue}/"]
+  }
+
   pools = {
     cpu = {
       instance_types = ["m7i.4xlarge", "m7a.4xlarge", "m6i.4xlarge", "m6a.4xlarge"]
       max_size       = 200
       spot           = true
-      read           = ["example-reference-data/"]
-      write          = ["example-results/cpu/"]
+      labels         = { data = "clinical" }
     }
   }
 }

@@ -4,7 +4,7 @@ data "aws_caller_identity" "me" {}
 data "aws_region" "here" {}
 
 locals {
-  # A slot's files: its certificate for the others and for callers, and the authority by which it lets callers in.
+  # A slot's files: the renewer by which it signs its own certificates, and the authority by which it lets callers in.
   secrets = {
     for slot in keys(var.slots) : slot => {
       "${slot}.pem"        = "ssm:/${var.name}/${slot}/cert"
@@ -66,6 +66,7 @@ resource "aws_launch_template" "slot" {
     secrets      = local.secrets[each.key]
     config       = local.config[each.key]
     worker_roles = var.worker_roles
+    labels       = var.worker_labels
   }))
 
   iam_instance_profile {

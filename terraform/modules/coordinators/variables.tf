@@ -95,6 +95,12 @@ variable "worker_roles" {
   description = "For each pool the ARN of the role by which its workers come in."
 }
 
+variable "worker_labels" {
+  type        = map(map(string))
+  default     = {}
+  description = "For each pool the labels that the certificates of its workers name."
+}
+
 variable "config" {
   type        = map(string)
   default     = {}

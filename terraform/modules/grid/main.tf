@@ -48,6 +48,15 @@ locals {
     }
   }
   sharing = { for name, pool in var.pools : name => pool if var.shared_files != null && pool.shared_files }
+
+  data = var.owner_folders == null ? null : merge(var.owner_folders, {
+    write = concat(["${module.storage.bucket}/jobs/{owner}/"], var.owner_folders.write)
+  })
+  data_config = var.owner_folders == null ? {} : {
+    data_read  = join(",", formatlist("s3://%s", local.data.read))
+    data_write = join(",", formatlist("s3://%s", local.data.write))
+    data_role  = module.iam.data_role
+  }
 }
 
 module "network" {
@@ -82,13 +91,14 @@ module "iam" {
   slots                = keys(local.slots)
   bucket_arn           = module.storage.bucket_arn
   kms_key_arn          = module.storage.kms_key_arn
+  data                 = local.data
   event_bus_arn        = var.event_bus_arn
   permissions_boundary = var.permissions_boundary
   pools = {
     for name, pool in var.pools : name => {
       # What jobs read and write, unless said otherwise, is in the grid's bucket.
-      read         = pool.read
-      write        = concat(["${module.storage.bucket}/jobs/"], pool.write)
+      read         = var.owner_folders == null ? pool.read : []
+      write        = var.owner_folders == null ? concat(["${module.storage.bucket}/jobs/"], pool.write) : []
       kms_key_arns = pool.kms_key_arns
       secrets      = pool.secrets
       metrics_mode = pool.metrics_mode
@@ -114,7 +124,8 @@ module "coordinators" {
   domain        = local.domain
   grid_prefix   = "s3://${module.storage.bucket}/grid/"
   worker_roles  = module.iam.worker_roles
-  config        = merge(var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn }, var.coordinators.config)
+  worker_labels = { for name, pool in var.pools : name => pool.labels }
+  config        = merge(var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn }, local.data_config, var.coordinators.config)
   files         = local.logging["coordinators"]
   client_cidrs  = local.client_cidrs
   proxy_cidrs   = [for zone in local.zones : local.load_balancer_subnets[zone].cidr_block]
@@ -171,7 +182,6 @@ module "pool" {
   authority        = var.authority
   root             = each.value.root
   scratch_gib      = each.value.scratch_gib
-  labels           = each.value.labels
   config           = each.value.config
   files            = local.logging["workers"]
   outward_ports    = each.value.outward_ports

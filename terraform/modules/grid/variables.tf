@@ -50,12 +50,30 @@ variable "pools" {
   description = <<-TEXT
     Kinds of machines for tasks, by their names. `instance_types` of one shape; `max_size`, the most machines; `spot`, for about a third of the
     price; `read` and `write`, folders of S3 beside the grid's own bucket, as BUCKET/PREFIX/, with the keys of these buckets; `secrets`,
-    parameters that jobs may have. modules/pool says more of the others.
+    parameters that jobs may have; `labels` of its workers. modules/pool says more of the others.
   TEXT
 
   validation {
     condition     = alltrue([for name in keys(var.pools) : can(regex("^[a-z][a-z0-9-]{0,30}$", name)) && !can(regex("^c[0-9]$", name))])
     error_message = "Name a pool by lower-case letters, digits and -, and not c1 to c9, as coordinators are called."
+  }
+}
+
+variable "owner_folders" {
+  type        = object({ read = optional(list(string), []), write = optional(list(string), []), kms_key_arns = optional(list(string), []) })
+  default     = null
+  description = <<-TEXT
+    Keeps the data of users apart (docs/access.md). Jobs then reach `jobs/{owner}/` in the grid's bucket and these folders, written as
+    BUCKET/PREFIX/ with `{owner}` or `{queue}`, by credentials of their owner. `read` and `write` of pools no longer count. Null: all users
+    share what a pool reaches.
+  TEXT
+
+  validation {
+    condition = alltrue([
+      for folder in try(concat(var.owner_folders.read, var.owner_folders.write), []) :
+      can(regex("^[a-z0-9][a-z0-9.-]{2,62}/(([A-Za-z0-9_.=@-]+|[{]owner[}]|[{]queue[}])/)*$", folder))
+    ])
+    error_message = "Write folders as BUCKET/PREFIX/, with a slash at the end; {owner} and {queue} are whole parts of the prefix."
   }
 }
 

@@ -31,6 +31,16 @@ data "aws_iam_policy_document" "coordinator" {
     }
   }
 
+  dynamic "statement" {
+    for_each = var.data == null ? [] : [1]
+
+    content {
+      sid       = "OwnersData"
+      actions   = ["sts:AssumeRole"]
+      resources = [local.data_role_arn]
+    }
+  }
+
   # The slot's volume: made with its tag, and only with that.
   statement {
     sid       = "MakeVolume"

@@ -24,6 +24,12 @@ variable "event_bus_arn" {
   description = "The bus of EventBridge to which coordinators may send events; null: none."
 }
 
+variable "data" {
+  type        = object({ read = list(string), write = list(string), kms_key_arns = list(string) })
+  default     = null
+  description = "Folders for which coordinators hand out credentials per owner, as `BUCKET/PREFIX/`, and the keys of their buckets; null: none."
+}
+
 variable "pools" {
   type = map(object({
     read         = optional(list(string), [])

@@ -75,7 +75,6 @@ resource "aws_launch_template" "this" {
     files       = local.files
     endpoint    = var.endpoint
     config      = local.config
-    labels      = var.labels
   }))
 
   iam_instance_profile {

@@ -125,12 +125,6 @@ variable "config" {
   }
 }
 
-variable "labels" {
-  type        = map(string)
-  default     = {}
-  description = "Labels that jobs can ask for. The machine adds its zone, type and life cycle."
-}
-
 variable "files" {
   type        = map(string)
   default     = {}

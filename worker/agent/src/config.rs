@@ -137,6 +137,9 @@ pub struct Keys {
     /// Region of the buckets.
     #[arg(long)]
     s3_region: Option<String>,
+    /// Whether tasks get this worker's own credentials for `s3_endpoint`, and with them everybody's data; false by default.
+    #[arg(long)]
+    s3_share_credentials: Option<bool>,
     /// Format of the log on stderr; text by default.
     #[arg(long)]
     log: Option<LogFormat>,
@@ -206,6 +209,8 @@ pub struct Config {
     pub s3_endpoint: Option<String>,
     /// Region of the buckets.
     pub s3_region: Option<String>,
+    /// Whether tasks get this worker's own credentials for `s3_endpoint`.
+    pub s3_share_credentials: bool,
     /// Format of the log.
     pub log: LogFormat,
 }
@@ -353,6 +358,7 @@ impl Config {
             labels: with_known(written.labels),
             s3_endpoint: written.s3_endpoint,
             s3_region: written.s3_region,
+            s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
             log: written.log.unwrap_or_default(),
         })
     }

@@ -151,6 +151,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
+    joining::warn_of_labels(&config);
     staging.spawn(joining::keep_fresh(config.endpoints.clone(), config.files.clone(), config.grounds.clone()));
     let secrets = inside::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
     inside::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
@@ -375,10 +376,10 @@ impl Agent {
                 }
             }
             Output::Feed { input } => self.feed(input),
-            Output::SessionOpened { stream, session, cluster_id, grid_prefix, worker } => {
+            Output::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;
-                self.stand_on(Grounds { session, cluster_id, grid_prefix });
+                self.stand_on(Grounds { session, cluster_id, grid_prefix, limits_folders });
                 self.session_stream = Some(stream);
                 self.want_inputs();
             }

@@ -13,7 +13,10 @@ pub use client::CertificateFiles as Files;
 use client::{Error, JoinToken, Settings, certificate_validity, new_key, obtain, renewal_window};
 use proto::v1::issue_certificate_request::{AwsProof, Proof, RenewalProof};
 
-use crate::{config::Problem, files};
+use crate::{
+    config::{Config, Problem},
+    files,
+};
 
 /// Below the state directory.
 const FOLDER: &str = "identity";
@@ -141,6 +144,15 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
             }
             Err(error) => return Err(refused(error.to_string())),
         }
+    }
+}
+
+/// Says which labels of the configuration the grid won't take from this worker.
+pub fn warn_of_labels(config: &Config) {
+    let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
+    if config.grounds.is_some() && !ignored.is_empty() {
+        let hint = "give them by `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
+        tracing::warn!("the labels {ignored:?} count only as this worker's certificate has them; {hint}");
     }
 }
 

@@ -22,7 +22,7 @@ use crate::{
 
 /// Variables of the agent's own that tasks get.
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "MILLGRID_DEV"];
-/// Variables that tasks get when the grid's S3 isn't AWS, whose tasks have roles of their own.
+/// Variables that tasks get with `s3_share_credentials`.
 const S3_INHERITED: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// Between SIGTERM and SIGKILL, unless the job says otherwise.
 const GRACE_MS: u64 = 30_000;
@@ -106,7 +106,7 @@ impl Launcher {
         inherited.push(entry(ENDPOINT_VARIABLE, inside::endpoint(config).as_bytes()));
         if let Some(endpoint) = &config.s3_endpoint {
             inherited.push(entry("AWS_ENDPOINT_URL_S3", endpoint.as_bytes()));
-            inherited.extend(S3_INHERITED.iter().filter_map(|name| own(name)));
+            inherited.extend(S3_INHERITED.iter().filter(|_| config.s3_share_credentials).filter_map(|name| own(name)));
             match &config.s3_region {
                 Some(region) => inherited.push(entry("AWS_REGION", region.as_bytes())),
                 None => inherited.extend(own("AWS_REGION")),

@@ -3,6 +3,7 @@
 use std::{
     fs, io,
     path::{Path, PathBuf},
+    sync::Arc,
 };
 
 use proto::v1::{Cause, Output};
@@ -102,7 +103,7 @@ pub async fn fetch(
     places: &Places,
     stage: &Stage,
     blobs: &Blobs,
-    grid: &Coordinators,
+    grid: &Arc<Coordinators>,
     server: Option<(&ForkServer, &Path)>,
 ) -> Result<(), Failure> {
     let work = places.directory.join(WORK);
@@ -115,8 +116,12 @@ pub async fn fetch(
         }
     }
     let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
-    let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix).await;
-    staged.map_err(|failure| staging(Cause::StageIn, failure))?;
+    if !inputs.is_empty() {
+        let stage = stage.for_owner(grid, &places.grounds, task.key).await;
+        let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
+        let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix).await;
+        staged.map_err(|failure| staging(Cause::StageIn, failure))?;
+    }
     if let Some(checkpoint) = &plan.spec().checkpoint {
         let restored = stage.checkpoints(&places.grounds, task.key).restore(&work, &checkpoint.path).await;
         restored.map_err(|failure| staging(Cause::StageIn, failure))?;

@@ -19,6 +19,7 @@ mod manifest;
 mod notes;
 mod object;
 mod output;
+mod owner;
 mod place;
 mod publish;
 mod requests;
@@ -108,6 +109,8 @@ pub struct UploadLabels {
 #[derive(Clone)]
 pub struct Stage {
     inner: Arc<Inner>,
+    /// Absent: it acts with the worker's own rights.
+    owner: Option<Arc<owner::Owner>>,
 }
 
 struct Inner {
@@ -118,6 +121,7 @@ struct Inner {
     cache_dir: PathBuf,
     transfers: Semaphore,
     requests: Semaphore,
+    folders: Arc<owner::Answers>,
 }
 
 impl Stage {
@@ -141,13 +145,16 @@ impl Stage {
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
         let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
-        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests }) })
+        Ok(Stage {
+            inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests, folders: Arc::default() }),
+            owner: None,
+        })
     }
 
-    /// Stores a small object.
+    /// Stores a small object of the grid's own.
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let client = self.client().await;
+        let client = self.own_client().await;
         let send = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone())).send();
         self.ask(send).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
@@ -164,7 +171,14 @@ impl Stage {
         request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
+    /// The client for inputs and outputs.
     async fn client(&self) -> &Client {
+        let own = self.own_client().await;
+        self.owner.as_ref().map_or(own, |owner| owner.client(own))
+    }
+
+    /// The client for the grid's own objects.
+    async fn own_client(&self) -> &Client {
         self.inner.client.get_or_init(|| storage::connect(self.inner.access.clone())).await
     }
 }

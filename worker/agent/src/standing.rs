@@ -17,6 +17,9 @@ pub struct Grounds {
     pub cluster_id: String,
     /// Bucket and prefix of the grid's own objects; ends in a slash.
     pub grid_prefix: String,
+    /// Whether inputs and outputs are limited to the folders of each job's owner.
+    #[serde(default)]
+    pub limits_folders: bool,
 }
 
 impl Grounds {
@@ -43,7 +46,8 @@ mod tests {
     fn a_successor_reads_what_was_left() {
         let folder = tempfile::tempdir().unwrap();
         assert_eq!(Grounds::read(folder.path()), Grounds::default());
-        let grounds = Grounds { session: 3, cluster_id: "c".into(), grid_prefix: "s3://b/p/".into() };
+        let grounds =
+            Grounds { session: 3, cluster_id: "c".into(), grid_prefix: "s3://b/p/".into(), limits_folders: true };
         grounds.write(folder.path()).unwrap();
         assert_eq!(Grounds::read(folder.path()), grounds);
         fs::write(folder.path().join(FILE), "{").unwrap();

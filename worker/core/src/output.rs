@@ -157,6 +157,8 @@ pub enum Output {
         cluster_id: String,
         /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`.
         grid_prefix: String,
+        /// Whether inputs and outputs are limited to the folders of each job's owner.
+        limits_folders: bool,
         /// The name that the certificate gives this worker.
         worker: String,
     },

@@ -146,6 +146,7 @@ impl Core {
             capacity: Some(self.settings.capacity),
             version: self.settings.version.clone(),
             machine: Some(self.settings.machine.clone()),
+            knows_folders: true,
         };
         self.send(stream, worker_message::Message::Open(open));
     }
@@ -202,6 +203,7 @@ impl Core {
             session: opened.session,
             cluster_id: opened.cluster_id,
             grid_prefix: opened.grid_prefix,
+            limits_folders: opened.limits_folders,
             worker: opened.worker,
         });
     }

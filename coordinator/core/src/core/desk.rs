@@ -15,6 +15,7 @@ use crate::{
     calls::Calls,
     clock::Clock,
     limits,
+    note_budget::NoteBudget,
     observer::{Observer, Work},
     proposals::{Proposals, Waiter},
     reads::{Reader, Reads},
@@ -55,8 +56,7 @@ pub(crate) struct Desk {
     pub(super) observer: Observer,
     /// No new work is taken while this coordinator leads.
     pub(super) disk_is_low: bool,
-    /// When a refusal was last put into the log, local time.
-    refusal_noted_ms: u64,
+    notes: NoteBudget,
 }
 
 impl Desk {
@@ -75,7 +75,7 @@ impl Desk {
             outputs: Vec::new(),
             observer: Observer::default(),
             disk_is_low: false,
-            refusal_noted_ms: 0,
+            notes: NoteBudget::default(),
         }
     }
 
@@ -125,13 +125,9 @@ impl Desk {
         self.wall.own_at(self.now_ms)
     }
 
-    /// When a refusal was last put into the log.
-    pub(crate) fn refusal_noted_ms(&self) -> u64 {
-        self.refusal_noted_ms
-    }
-
-    pub(crate) fn note_refusal_now(&mut self) {
-        self.refusal_noted_ms = self.now_ms;
+    /// Whether the audit log takes another note about a caller now; if so, it is counted.
+    pub(crate) fn may_note(&mut self, caller: &str) -> bool {
+        self.notes.take(caller, self.now_ms)
     }
 
     /// The open calls, and whose they are.

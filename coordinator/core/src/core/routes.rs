@@ -8,8 +8,9 @@ use super::{Core, desk::Desk};
 use crate::{
     CallId, access, audit,
     calls::Asker,
+    folders,
     history::{self, Purpose},
-    holdings, jobs,
+    holdings, jobs, limits,
     observer::Work,
     operations,
     proposals::Waiter,
@@ -169,6 +170,7 @@ calls! {
     SetHistory(asked)     CLIENTS Write Need::all() => operations::set_history(&asker, asked);
 
     GetCaller(_)          CLIENTS Read Need::Nothing => access::get_caller(desk, &asker);
+    GetFolders(asked)     CLIENTS LeaderRead folders::need(asked) => folders::get(desk, &asker, &asked);
     CreateToken(asked)    CLIENTS Write Need::Admin => access::create_token(&asker, asked);
     ListTokens(_)         CLIENTS Read Need::Admin =>
         Response::ListTokens(v1::ListTokensResponse { tokens: desk.state().tokens() });
@@ -186,6 +188,7 @@ calls! {
     Admit(asked)          COORDINATORS Write Need::Nothing => access::admit(desk, &asker, asked);
     // Of a front that answers by itself.
     CheckAdmin(_)         CLIENTS Read Need::Admin => access::allowed();
+    Audit(asked)          COORDINATORS Write Need::Nothing => audit::note_call(desk, asked);
 
     GetWorker(asked)      CLIENTS LeaderRead Need::AnyRole => queries::get_worker(desk, sessions, &asked);
     ListWorkers(asked)    CLIENTS LeaderRead Need::AnyRole => queries::list_workers(desk, sessions, &asked);
@@ -303,20 +306,41 @@ impl Core {
 
     /// Refuses what the caller may not do, and leaves a word of it in the log.
     fn check_rights(&mut self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
+        let Err(refused) = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request)) else {
+            return Ok(());
+        };
+        if refused.code == refusal::Code::PermissionDenied as i32 {
+            if !self.leads() {
+                // The front then asks the leader, who alone can write to the log.
+                return Err(refusal::not_leader());
+            }
+            let jobs = need_of(request).jobs();
+            audit::note_refusal(&mut self.desk, &asker.caller, (call_name(request), request), &jobs, &refused);
+        }
+        Err(refused)
+    }
+
+    fn check_roles(&self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
         let caller = &asker.caller;
         if caller.grant.is_none() || caller.role() != Role::Client {
             return Ok(());
         }
         let need = need_of(request);
         let whose = |job: u64| self.history.state_for(&self.desk, asker.call, job).whose(job);
-        let checked = Rights::of(self.desk.state(), caller).check(&need, whose);
-        if let Err(refused) = &checked
-            && self.leads()
-        {
-            audit::note_refusal(&mut self.desk, caller, call_name(request), &need.jobs(), refused);
-        }
-        checked?;
+        Rights::of(self.desk.state(), caller).check(&need, whose)?;
         self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
+    }
+
+    fn check_jobs(&self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
+        let specs = match request {
+            Request::SubmitJob(asked) => asked.spec.as_slice(),
+            Request::SubmitJobs(asked) => &asked.specs,
+            Request::PlanJobs(asked) => &asked.specs,
+            _ => &[],
+        };
+        // A request with more jobs is refused for their number.
+        let mut specs = specs.iter().take(limits::JOBS_IN_A_SUBMIT);
+        specs.try_for_each(|spec| access::check_job(&self.desk, &asker.caller, spec))
     }
 
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land

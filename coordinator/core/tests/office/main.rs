@@ -1,6 +1,7 @@
 //! A coordinator that comes into office: what arrived before it could serve anybody is served then.
 #![allow(clippy::unwrap_used)]
 
+mod access;
 mod bounds;
 mod office;
 mod one_caller;

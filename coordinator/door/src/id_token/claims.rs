@@ -68,7 +68,7 @@ pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) ->
         return Err(refused(message, "have the provider choose a shorter or a plainer `sub`"));
     }
     let groups = groups(claims.others.get(&settings.groups_claim), &name);
-    Ok(Proven { role: Role::Client, name, groups, pool: String::new() })
+    Ok(Proven { role: Role::Client, name, groups, pool: String::new(), labels: Default::default() })
 }
 
 /// Of a token that was got by `millgrid login`.

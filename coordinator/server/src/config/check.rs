@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
+use coordinator_core::folders::Patterns;
 use coordinator_door::proxy::Subnet;
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
@@ -30,6 +31,10 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
     };
     let name = name("name", given("name", keys.name)?)?;
     let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
+    let folders = Patterns {
+        read: folders("data_read", &keys.data_read.unwrap_or_default(), &grid_prefix)?,
+        write: folders("data_write", &keys.data_write.unwrap_or_default(), &grid_prefix)?,
+    };
     Ok(Config {
         bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
         name,
@@ -65,6 +70,8 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
             })?),
         },
         aws: aws(keys.aws_region, keys.aws_sts_endpoint, keys.aws_accounts, keys.aws_role)?,
+        data_role: keys.data_role.filter(|arn| !arn.is_empty()).map(|arn| data_role(arn, &folders)).transpose()?,
+        folders,
         certificate_life: match humantime::parse_duration(&keys.certificate_life) {
             Ok(life) if (SHORTEST_CERTIFICATE..=LONGEST_CERTIFICATE).contains(&life) => life,
             _ => return Err(word("certificate_life", &keys.certificate_life, "write a time from `10s` to `7d`")),
@@ -156,17 +163,39 @@ fn aws(
             "`aws_region` is missing: whoever is let in by AWS signs for one region".to_owned(),
         ));
     };
+    for role in &roles {
+        let invalid = |problem| Invalid::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
+        proto::labels::check_certified(&role.labels).map_err(invalid)?;
+    }
     let accounts = accounts.unwrap_or_default();
     let settings = aws::Settings {
         region,
         endpoint,
-        roles: roles.into_iter().map(|role| aws::WorkerRole { arn: role.arn, pool: role.pool }).collect(),
+        roles: roles
+            .into_iter()
+            .map(|role| aws::WorkerRole { arn: role.arn, pool: role.pool, labels: role.labels })
+            .collect(),
         accounts: accounts.split(',').map(|one| one.trim().to_owned()).filter(|one| !one.is_empty()).collect(),
     };
     settings
         .check()
         .map_err(|unusable| Invalid::Unreadable(format!("`aws_region` and what belongs to it: {unusable}")))?;
     Ok(Some(settings))
+}
+
+fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
+    let check = |one: &str| match Patterns::check(one, grid_prefix) {
+        Ok(()) => Ok(one.to_owned()),
+        Err(hint) => Err(word(field, one, hint)),
+    };
+    text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(check).collect()
+}
+
+fn data_role(arn: String, folders: &Patterns) -> Result<String, Invalid> {
+    if !matches!(arn.split(':').collect::<Vec<_>>()[..], ["arn", _, "iam", "", _, role] if role.starts_with("role/")) {
+        return Err(word("data_role", &arn, "write it as arn:aws:iam::ACCOUNT:role/NAME"));
+    }
+    if folders.limit() { Ok(arn) } else { Err(word("data_role", &arn, "set `data_read` or `data_write`, too")) }
 }
 
 fn given<T>(key: &str, value: Option<T>) -> Result<T, Invalid> {

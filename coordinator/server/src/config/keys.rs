@@ -3,7 +3,7 @@
 //! A new key is a field here, a field of `Config`, and a line in `check`. The tests of this crate write its row in
 //! `docs/grid.md` with `UPDATE_GOLDEN=1`.
 
-use std::path::PathBuf;
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Deserializer, Serialize};
@@ -100,7 +100,7 @@ pub(super) struct Keys {
     /// PEM file of the certificate authority.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// PEM file of this member's certificate.
+    /// PEM file of this member's renewer, by which it signs its own certificates; or of one certificate.
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
     /// PEM file of its private key.
@@ -113,7 +113,7 @@ pub(super) struct Keys {
     /// PEM file of its private key.
     #[arg(long, value_name = "FILE")]
     pub issuer_key: Option<PathBuf>,
-    /// How long such certificates live, at most 7 days; whoever has one renews it in time.
+    /// How long the certificates of issuer and renewer live, at most 7 days; whoever has one renews it in time.
     #[arg(long, value_name = "TIME", default_value = "12h")]
     pub certificate_life: String,
     /// The provider of identities (OpenID Connect) whose people come in: the issuer's URL, exactly as its tokens have it.
@@ -148,6 +148,17 @@ pub(super) struct Keys {
     #[arg(skip)]
     #[serde(skip_serializing)]
     pub aws_role: Vec<AwsRole>,
+    /// Folders that jobs may read; with this or `data_write`, they reach no others.
+    #[arg(long, value_name = "URL,...")]
+    #[serde(deserialize_with = "with_commas")]
+    pub data_read: Option<String>,
+    /// Folders that jobs may read and write, e.g. s3://lab/home/{owner}/,s3://lab/teams/{queue}/
+    #[arg(long, value_name = "URL,...")]
+    #[serde(deserialize_with = "with_commas")]
+    pub data_write: Option<String>,
+    /// The IAM role from which each owner gets credentials for these folders; without it, workers use their own.
+    #[arg(long, value_name = "ARN")]
+    pub data_role: Option<String>,
     /// `default` (1 to 2 s) or `fast` (0.5 to 1 s).
     #[arg(long, default_value = "default")]
     pub election: String,
@@ -222,6 +233,8 @@ pub(super) struct LargestWorker {
 pub(super) struct AwsRole {
     pub arn: String,
     pub pool: String,
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
 }
 
 /// A text with commas, or a list of texts.

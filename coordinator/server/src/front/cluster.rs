@@ -17,7 +17,7 @@ use tokio::{
     time::{Instant, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status};
 
 use super::{Answers, Front, route};
 use crate::{
@@ -75,8 +75,110 @@ impl ClusterService for Front {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        self.check_admin(&extensions).await?;
-        let identity = super::identity(&extensions)?;
+        self.check_admin(&extensions, "TransferLeader").await?;
+        let target = request.member.clone();
+        let moved = self.transfer(&extensions, request).await;
+        self.audit(&extensions, "TransferLeader", &target, moved.as_ref().err());
+        moved
+    }
+
+    async fn get_member(&self, request: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
+        self.check_caller(request.extensions()).await?;
+        Ok(Response::new(self.member.describe()))
+    }
+
+    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Result<Response<Member>, Status> {
+        self.check_admin(request.extensions(), "Bootstrap").await?;
+        self.member.bootstrap(request.get_ref()).await.map(Response::new)
+    }
+
+    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
+        self.check_admin(request.extensions(), "CreateBackup").await?;
+        let (running, member) = (self.running()?, Arc::clone(&self.member));
+        let turn = member.backups().try_lock_owned().map_err(|_| {
+            let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
+            status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
+        })?;
+        // It goes on when whoever asked gives up.
+        let making = tokio::spawn(async move {
+            let made = backups::make(&running, member.bucket()).await;
+            drop(turn);
+            made.map(|backup| described(&member, &backup))
+        });
+        let made = making.await.map_err(|_| status::internal("the backup ended"))?;
+        let made = made.map_err(|trouble| no_backup(&trouble));
+        self.audit(request.extensions(), "CreateBackup", "", made.as_ref().err());
+        made.map(Response::new)
+    }
+
+    async fn list_backups(
+        &self,
+        request: Request<ListBackupsRequest>,
+    ) -> Result<Response<ListBackupsResponse>, Status> {
+        self.check_admin(request.extensions(), "ListBackups").await?;
+        let all = backups::list(self.member.bucket()).await.map_err(|trouble| no_backup(&trouble.into()))?;
+        let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
+        Ok(Response::new(ListBackupsResponse { backups }))
+    }
+
+    type ReadAuditStream = Answers<ReadAuditResponse>;
+
+    async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<Self::ReadAuditStream>, Status> {
+        self.check_admin(request.extensions(), "ReadAudit").await?;
+        let files = audit::Files::of(&self.member.config().data_dir);
+        let ReadAuditRequest { since, owner } = request.into_inner();
+        // RFC 3339 in UTC sorts as times do.
+        let since = since.and_then(|time| u64::try_from(time.seconds).ok()).map(Duration::from_secs);
+        let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
+        let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
+        // Read no faster than it is taken.
+        let (sender, receiver) = mpsc::channel(2);
+        tokio::task::spawn_blocking(move || {
+            let mut lines = Vec::new();
+            let read = files.read(0, |text, line| {
+                if line.time < since || (!owner.is_empty() && line.owner != owner) {
+                    return !sender.is_closed();
+                }
+                lines.push(text.trim_end().to_owned());
+                let send = lines.len() >= AUDIT_LINES;
+                !send || sender.blocking_send(Ok(ReadAuditResponse { lines: std::mem::take(&mut lines) })).is_ok()
+            });
+            // Closed: whoever asked has gone.
+            let _ = match read {
+                Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
+                Err(error) => sender.blocking_send(Err(status::internal(&format!("can't read who did what: {error}")))),
+            };
+        });
+        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
+    }
+
+    async fn change_members(
+        &self,
+        request: Request<ChangeMembersRequest>,
+    ) -> Result<Response<ChangeMembersResponse>, Status> {
+        self.check_admin(request.extensions(), "ChangeMembers").await?;
+        let running = self.running()?;
+        let leader = led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
+        let (_, extensions, request) = request.into_parts();
+        let target = format!("{} {}", request.change().as_str_name(), request.member);
+        let changed = if leader == running.id() {
+            running.change_members(request).await.map(Response::new)
+        } else {
+            let channel = running.channels().relay(leader).ok_or_else(status::no_leader)?;
+            RelayServiceClient::new(channel).change_members(request).await
+        };
+        self.audit(&extensions, "ChangeMembers", &target, changed.as_ref().err());
+        changed
+    }
+}
+
+impl Front {
+    async fn transfer(
+        &self,
+        extensions: &Extensions,
+        request: TransferLeaderRequest,
+    ) -> Result<Response<TransferLeaderResponse>, Status> {
+        let identity = super::identity(extensions)?;
         let running = self.running()?;
         let wanted = match request.member.as_str() {
             "" => None,
@@ -121,88 +223,6 @@ impl ClusterService for Front {
                 "",
             )),
         }
-    }
-
-    async fn get_member(&self, request: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
-        self.check_caller(request.extensions()).await?;
-        Ok(Response::new(self.member.describe()))
-    }
-
-    async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Result<Response<Member>, Status> {
-        self.check_admin(request.extensions()).await?;
-        self.member.bootstrap(request.get_ref()).await.map(Response::new)
-    }
-
-    async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
-        self.check_admin(request.extensions()).await?;
-        let (running, member) = (self.running()?, Arc::clone(&self.member));
-        let turn = member.backups().try_lock_owned().map_err(|_| {
-            let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
-            status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
-        })?;
-        // It goes on when whoever asked gives up.
-        let making = tokio::spawn(async move {
-            let made = backups::make(&running, member.bucket()).await;
-            drop(turn);
-            made.map(|backup| described(&member, &backup))
-        });
-        let made = making.await.map_err(|_| status::internal("the backup ended"))?;
-        made.map(Response::new).map_err(|trouble| no_backup(&trouble))
-    }
-
-    async fn list_backups(
-        &self,
-        request: Request<ListBackupsRequest>,
-    ) -> Result<Response<ListBackupsResponse>, Status> {
-        self.check_admin(request.extensions()).await?;
-        let all = backups::list(self.member.bucket()).await.map_err(|trouble| no_backup(&trouble.into()))?;
-        let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
-        Ok(Response::new(ListBackupsResponse { backups }))
-    }
-
-    type ReadAuditStream = Answers<ReadAuditResponse>;
-
-    async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<Self::ReadAuditStream>, Status> {
-        self.check_admin(request.extensions()).await?;
-        let files = audit::Files::of(&self.member.config().data_dir);
-        let ReadAuditRequest { since, owner } = request.into_inner();
-        // RFC 3339 in UTC sorts as times do.
-        let since = since.and_then(|time| u64::try_from(time.seconds).ok()).map(Duration::from_secs);
-        let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
-        let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
-        // Read no faster than it is taken.
-        let (sender, receiver) = mpsc::channel(2);
-        tokio::task::spawn_blocking(move || {
-            let mut lines = Vec::new();
-            let read = files.read(0, |text, line| {
-                if line.time < since || (!owner.is_empty() && line.owner != owner) {
-                    return !sender.is_closed();
-                }
-                lines.push(text.trim_end().to_owned());
-                let send = lines.len() >= AUDIT_LINES;
-                !send || sender.blocking_send(Ok(ReadAuditResponse { lines: std::mem::take(&mut lines) })).is_ok()
-            });
-            // Closed: whoever asked has gone.
-            let _ = match read {
-                Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
-                Err(error) => sender.blocking_send(Err(status::internal(&format!("can't read who did what: {error}")))),
-            };
-        });
-        Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
-    }
-
-    async fn change_members(
-        &self,
-        request: Request<ChangeMembersRequest>,
-    ) -> Result<Response<ChangeMembersResponse>, Status> {
-        self.check_admin(request.extensions()).await?;
-        let running = self.running()?;
-        let leader = led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
-        if leader == running.id() {
-            return running.change_members(request.into_inner()).await.map(Response::new);
-        }
-        let channel = running.channels().relay(leader).ok_or_else(status::no_leader)?;
-        RelayServiceClient::new(channel).change_members(request.into_inner()).await
     }
 }
 

@@ -85,18 +85,35 @@ service! {
             }
         }
 
+        async fn get_folders(&self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
+            let (_, extensions, message) = request.into_parts();
+            let broker = self.broker.clone().filter(|_| message.credentials);
+            let answer = self.unary(&extensions, call_request::Request::GetFolders(message)).await?;
+            let call_response::Response::Folders(mut folders) = answer else {
+                return Err(status::internal("an answer of another kind"));
+            };
+            if let Some(broker) = broker.filter(|_| folders.limited) {
+                folders.credentials = Some(broker.credentials(&folders).await?);
+            }
+            Ok(Response::new(folders))
+        }
+
         async fn issue_certificate(
             &self,
             request: Request<IssueCertificateRequest>,
         ) -> Result<Response<IssuedCertificate>, Status> {
             let (_, extensions, message) = request.into_parts();
-            let place = self.knocks.take(&extensions)?;
-            let issued = self.issue(&extensions, message).await;
-            if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
-                sleep(WRONG_PROOF).await;
-            }
-            drop(place);
-            issued.map(Response::new)
+            let (place, front) = (self.knocks.take(&extensions)?, self.clone());
+            // In a task of its own, so that a guesser who hangs up doesn't get the place back sooner.
+            let issuing = tokio::spawn(async move {
+                let issued = front.issue(&extensions, message).await;
+                if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+                    sleep(WRONG_PROOF).await;
+                }
+                drop(place);
+                issued
+            });
+            issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)
         }
     }
 }
@@ -183,7 +200,13 @@ impl Front {
         if !token.pool.is_empty() {
             // A binding without a role names the only queue that the worker serves.
             let bound = (!token.queue.is_empty()).then(|| RoleBinding { queue: token.queue, ..RoleBinding::default() });
-            let grant = Grant { source, pool: token.pool, roles: bound.into_iter().collect(), ..Grant::default() };
+            let grant = Grant {
+                source,
+                pool: token.pool,
+                labels: token.labels,
+                roles: bound.into_iter().collect(),
+                ..Grant::default()
+            };
             let name = format!("{wished}-{}", &key_hash.to_hex()[..KEY_DIGITS]);
             return Ok(Caller { role: Role::Worker.into(), name, grant: Some(grant), ..Caller::default() });
         }
@@ -195,9 +218,9 @@ impl Front {
 
     /// Who is known by the word of somebody whom the grid trusts, if they weren't put out.
     async fn welcome(&self, address: &str, proven: Proven) -> Result<Caller, Status> {
-        let Proven { role, name, groups, pool } = proven;
+        let Proven { role, name, groups, pool, labels } = proven;
         let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + PEOPLES_TIME_S };
-        let grant = Grant { groups, pool, until_s, ..Grant::default() };
+        let grant = Grant { groups, pool, labels, until_s, ..Grant::default() };
         let caller = Caller { role: role.into(), name, grant: Some(grant), address: address.to_owned() };
         self.admit(address, Proof::Proven(caller.clone()), &[]).await?;
         Ok(caller)

@@ -10,6 +10,7 @@ mod service;
 mod used;
 
 use std::{
+    collections::BTreeMap,
     net::IpAddr,
     time::{Duration, SystemTime},
 };
@@ -45,6 +46,8 @@ pub struct WorkerRole {
     pub arn: String,
     /// Of the workers.
     pub pool: String,
+    /// Of the workers.
+    pub labels: BTreeMap<String, String>,
 }
 
 /// What is wrong with [`Settings`].

@@ -113,6 +113,7 @@ pub(super) fn start(
     core_settings.sends_ends = config.sends_ends();
     core_settings.cut_pause_ms = config.history_pause.as_millis() as u64;
     core_settings.grid_prefix = config.grid_prefix.clone();
+    core_settings.folders = config.folders.clone();
     core_settings.disk = format!("{} on `{}`", config.data_dir.display(), config.name);
 
     let inbox = Arc::new(Inbox::default());

@@ -163,3 +163,33 @@ async fn refuses_the_unidentified(authority: &Authority, port: u16, issued: &Iss
         assert_eq!(status.code(), Code::Unauthenticated, "{path}");
     }
 }
+
+#[tokio::test]
+async fn a_renewer_makes_its_own_coordinator_alone_and_an_issuer_makes_none() {
+    let root = Authority::new();
+    let node = Node::new(&root, "c1");
+    let (renewer, issuer) = (root.below("renewer", "c2"), root.below("issuer", "c2"));
+    let forged = issuer.below("renewer", "c2");
+    // The first of each chain signs.
+    for (case, chain, unit, name, expected) in [
+        ("its own", &[&renewer][..], "coordinator", "c2", true),
+        ("another coordinator", &[&renewer], "coordinator", "c3", false),
+        ("an admin", &[&renewer], "client", "c2", false),
+        ("by an issuer", &[&issuer], "coordinator", "c2", false),
+        ("beside a true renewer", &[&issuer, &renewer], "coordinator", "c2", false),
+        ("by a renewer below an issuer", &[&forged, &issuer], "coordinator", "c2", false),
+    ] {
+        let mut issued = chain[0].issue("millgrid", unit, name);
+        issued.certificate.extend(chain.iter().map(|authority| &*authority.pem));
+        let accepted = match root.connect(node.addresses.peer.port(), Some(&issued)).await {
+            Ok(peers) => {
+                let code = call(&peers, "/millgrid.v1.ClusterService/GetMember").await.unwrap_err().code();
+                // This port doesn't serve the method, which only a known caller is told.
+                code == Code::Unimplemented
+            }
+            Err(_) => false,
+        };
+        assert_eq!(accepted, expected, "{case}");
+    }
+    node.stop();
+}

@@ -36,7 +36,7 @@ use tonic_types::StatusExt;
 pub struct Authority {
     pub folder: TempDir,
     issuer: Issuer<'static, KeyPair>,
-    pem: String,
+    pub pem: String,
 }
 
 /// A certificate and its key, as PEM.
@@ -65,6 +65,16 @@ impl Authority {
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth, ExtendedKeyUsagePurpose::ServerAuth];
         let certificate = params.signed_by(&key, &self.issuer).unwrap().pem();
         Issued { certificate, key: key.serialize_pem() }
+    }
+
+    /// An intermediate authority with this subject; its certificate is to be shown behind those that it signs.
+    pub fn below(&self, unit: &str, common: &str) -> Authority {
+        let key = KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.distinguished_name = name("millgrid", unit, common);
+        let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
+        Authority { folder: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key), pem }
     }
 
     /// A connection as whoever `issued` names; as nobody without.

@@ -158,10 +158,13 @@ impl Agent {
             .collect();
         let (stage, work, former) = (self.stage.clone(), record.directory.join(WORK), record.memo.former.clone());
         let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
-        let grid_prefix = self.grounds.grid_prefix.clone();
+        let (grid, grounds) = (Arc::clone(&self.grid), self.grounds.clone());
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
-            let result = stage.stage_out(&work, user, &outputs, &former, &labels, &grid_prefix).await;
+            let result = match stage.for_owner(&grid, &grounds, key).await {
+                Ok(stage) => stage.stage_out(&work, user, &outputs, &former, &labels, &grounds.grid_prefix).await,
+                Err(failure) => Err(failure),
+            };
             let result = result.map_err(|failure| prepare::staging(Cause::StageOut, failure));
             Event::Input(Input::StagedOut { key, result })
         };
@@ -170,10 +173,19 @@ impl Agent {
 
     pub(super) fn publish(&mut self, key: Key, manifest: Manifest, index: u64) {
         let (stage, events, works) = (self.stage.clone(), self.events.clone(), self.works.clone());
-        let (labels, grid_prefix) = (self.labels(key, index), self.grounds.grid_prefix.clone());
+        let (labels, grid, grounds) = (self.labels(key, index), Arc::clone(&self.grid), self.grounds.clone());
         let working = self.staging.spawn(async move {
             // It goes on by itself for as long as S3 has trouble; what fails then has failed for good.
-            let published = stage.publish(&manifest, &labels, &grid_prefix);
+            let published = async {
+                let stage = loop {
+                    match stage.for_owner(&grid, &grounds, key).await {
+                        // A minute of tries has passed.
+                        Err(failure) if failure.retryable => tracing::warn!(%failure, "cannot publish yet"),
+                        answer => break answer?,
+                    }
+                };
+                stage.publish(&manifest, &labels, &grounds.grid_prefix).await
+            };
             let result = works
                 .follow(key, "publishes its outputs", published)
                 .await

@@ -6,6 +6,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use proto::folders::Use;
+
 use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Selected};
 
 /// Pages of a bucket's open uploads that are looked through for one output, a thousand each; the rest is left to the
@@ -32,6 +34,7 @@ impl Stage {
     }
 
     async fn abort_among(&self, prefix: &str, keys: &BTreeSet<String>) -> Result<(), StageFailure> {
+        self.check_folder(Use::Write, &ObjectUrl::parse(prefix)?)?;
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
         let (mut key_marker, mut upload_marker) = (None, None);
         for _ in 0..PAGES {

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt, stream};
+use proto::folders::Use;
 use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
@@ -40,6 +41,7 @@ impl Stage {
         }
         let url = ObjectUrl::parse(&input.source)?;
         url.check_free(grid_prefix)?;
+        self.check_folder(Use::Read, &url)?;
         if !input.source.ends_with('/') {
             return Ok(vec![Wanted::new(Source::Object(url, input.etag), input.path)?]);
         }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use futures::{StreamExt, stream};
-use proto::v1;
+use proto::{folders::Use, v1};
 
 use super::{MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select};
 use crate::room::Rights;
@@ -33,6 +33,7 @@ impl Stage {
         });
         let selected = selected.await.map_err(|stopped| StageFailure::transient("outputs", stopped))??;
         selected.iter().try_for_each(|file| file.object.check_free(grid_prefix))?;
+        selected.iter().try_for_each(|file| self.check_folder(Use::Write, &file.object))?;
 
         if !former.is_empty() {
             self.abort_former(&selected, outputs, former).await;

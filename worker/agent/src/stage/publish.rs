@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aws_sdk_s3::types::ChecksumType;
 use futures::{StreamExt, TryStreamExt, stream};
-use proto::v1;
+use proto::{folders::Use, v1};
 
 use super::{
     MAX_REQUESTS, Stage, StageFailure, UploadLabels,
@@ -39,7 +39,9 @@ impl Stage {
             }
         };
         for entry in &entries {
-            ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() }.check_free(grid_prefix)?;
+            let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
+            object.check_free(grid_prefix)?;
+            self.check_folder(Use::Write, &object)?;
         }
         let etags: Vec<String> = stream::iter(entries)
             .map(|entry| async move { self.complete(&entry, labels).await })

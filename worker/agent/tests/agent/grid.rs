@@ -297,6 +297,7 @@ impl Connection {
             worker: "w1".into(),
             grid_prefix: "s3://dev/.millgrid/".into(),
             unknown: Vec::new(),
+            limits_folders: false,
         }));
     }
 

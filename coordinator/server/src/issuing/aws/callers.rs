@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::Role;
 
-use super::{Proven, Refused, Settings, Unusable, service::Caller};
+use super::{Proven, Refused, Settings, Unusable, WorkerRole, service::Caller};
 
 /// Roles and accounts that are let in.
 pub struct Callers {
-    /// The pool of each role that makes workers, by account and name. Partitions don't matter: the STS of one knows
+    /// Each role that makes workers, by account and name. Partitions don't matter: the STS of one knows
     /// nobody of another.
-    workers: BTreeMap<(String, String), String>,
+    workers: BTreeMap<(String, String), WorkerRole>,
     accounts: BTreeSet<String>,
 }
 
@@ -20,7 +20,7 @@ impl Callers {
         let mut workers = BTreeMap::new();
         for role in &settings.roles {
             let (account, name) = role_of(&role.arn).ok_or_else(|| Unusable::Role(role.arn.clone()))?;
-            if workers.insert(key(account, name), role.pool.clone()).is_some() {
+            if workers.insert(key(account, name), role.clone()).is_some() {
                 return Err(Unusable::SameRole(role.arn.clone()));
             }
         }
@@ -39,7 +39,7 @@ impl Callers {
             hint: "use the credentials of a role; those of an account's root, or federated ones, don't do".to_owned(),
         })?;
         if let Somebody::Role { name, session } = somebody
-            && let Some(pool) = self.workers.get(&key(account, name))
+            && let Some(role) = self.workers.get(&key(account, name))
         {
             if !is_instance(session) {
                 return Err(Refused {
@@ -48,8 +48,8 @@ impl Callers {
                     hint: "workers take the credentials of their instance's profile; use another role".to_owned(),
                 });
             }
-            let (name, pool) = (session.to_owned(), pool.clone());
-            return Ok(Proven { role: Role::Worker, name, groups: Vec::new(), pool });
+            let (name, pool, labels) = (session.to_owned(), role.pool.clone(), role.labels.clone());
+            return Ok(Proven { role: Role::Worker, name, groups: Vec::new(), pool, labels });
         }
         if !self.accounts.contains(account) {
             return Err(Refused {
@@ -62,7 +62,7 @@ impl Callers {
             Somebody::Role { name, .. } => format!("aws:{account}/{name}"),
             Somebody::User { name } => format!("aws:{account}/user/{name}"),
         };
-        Ok(Proven { role: Role::Client, name, groups: Vec::new(), pool: String::new() })
+        Ok(Proven { role: Role::Client, name, groups: Vec::new(), pool: String::new(), labels: BTreeMap::new() })
     }
 }
 

@@ -31,6 +31,7 @@ fn settings(endpoint: String) -> Settings {
         roles: vec![WorkerRole {
             arn: "arn:aws:iam::123456789012:role/millgrid/worker".to_owned(),
             pool: "cpu".to_owned(),
+            labels: [("team".to_owned(), "ml".to_owned())].into(),
         }],
         accounts: vec!["123456789012".to_owned()],
     }
@@ -73,6 +74,7 @@ async fn the_grid_knows_callers_by_what_aws_says() {
         let sts = Sts::new(settings(fake::start(key.clone()).await));
         let found = match sts.verify(&proof(&key), BINDING).await {
             Ok(proven) if proven.role == proto::v1::Role::Worker => {
+                assert_eq!(proven.labels["team"], "ml");
                 format!("worker {} of {}", proven.name, proven.pool)
             }
             Ok(proven) => format!("client {}{}", proven.name, proven.pool),
@@ -166,7 +168,7 @@ fn settings_that_would_let_in_others_are_refused() {
         assert!(found.starts_with(expected), "{found}, expected: {expected}");
     };
     fn also(settings: &mut Settings, arn: &str) {
-        settings.roles.push(WorkerRole { arn: arn.to_owned(), pool: "gpu".to_owned() });
+        settings.roles.push(WorkerRole { arn: arn.to_owned(), pool: "gpu".to_owned(), labels: Default::default() });
     }
     check(|_| (), "good");
     check(|settings| settings.endpoint = None, "good");

@@ -67,6 +67,7 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
         name: "oidc:corp/ada".to_owned(),
         groups: vec!["staff".to_owned()],
         pool: String::new(),
+        labels: Default::default(),
     };
     assert_eq!(ada, expected);
     let ci = provider.verify(&key.sign(&machine(&stand.issuer, json!({}))), BINDING).await.unwrap();

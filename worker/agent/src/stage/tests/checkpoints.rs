@@ -10,7 +10,7 @@ use crate::{
 
 impl Grid {
     fn checkpoints(&self, attempt: u32) -> Checkpoints {
-        let grounds = Grounds { session: 1, cluster_id: "c".into(), grid_prefix: PREFIX.into() };
+        let grounds = Grounds { session: 1, cluster_id: "c".into(), grid_prefix: PREFIX.into(), ..Grounds::default() };
         self.stage.checkpoints(&grounds, worker_core::Key { job: 7, ordinal: 3, attempt })
     }
 

@@ -1,0 +1,154 @@
+//! Which folders of S3 belong to which owner: the configuration's patterns, filled in for a caller.
+//!
+//! *Invariant*: two names never give one folder, and no name gives a folder inside that of another.
+
+use proto::{
+    folders::Use,
+    internal::{Refusal, call_response::Response},
+    v1::{Folders, GetFoldersRequest, JobSpec},
+};
+
+use crate::{
+    calls::Asker,
+    core::desk::Desk,
+    refusal::{self, Code},
+    rights::{self, Need},
+};
+
+const OWNER: &str = "{owner}";
+const QUEUE: &str = "{queue}";
+
+/// Folders such as `s3://lab/home/{owner}/`. Without any, jobs use whatever their worker can reach.
+#[derive(Debug, Clone, Default)]
+pub struct Patterns {
+    /// To be read only.
+    pub read: Vec<String>,
+    /// To be read and written.
+    pub write: Vec<String>,
+}
+
+impl Patterns {
+    /// Whether jobs are limited at all.
+    pub fn limit(&self) -> bool {
+        !self.read.is_empty() || !self.write.is_empty()
+    }
+
+    /// The way out, if a text can't be one of the patterns.
+    pub fn check(pattern: &str, grid_prefix: &str) -> Result<(), &'static str> {
+        let is_name = |part: &str| {
+            !matches!(part, "" | "." | "..")
+                && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.=@".contains(&byte))
+        };
+        let path = pattern.strip_prefix("s3://").and_then(|path| path.strip_suffix('/'));
+        let mut parts = path.unwrap_or_default().split('/');
+        if !parts.next().is_some_and(is_name) || !parts.all(|part| is_name(part) || part == OWNER || part == QUEUE) {
+            return Err(
+                "write s3://BUCKET/FOLDER/.../, where a folder is {owner}, {queue}, or letters, digits and -_.=@",
+            );
+        }
+        let fixed = pattern.split('{').next().unwrap_or_default();
+        if !grid_prefix.is_empty() && (grid_prefix.starts_with(fixed) || fixed.starts_with(grid_prefix)) {
+            return Err("choose a folder that is neither inside nor around `grid_prefix`");
+        }
+        Ok(())
+    }
+
+    /// The folders of an owner's jobs in a queue; without its name, those that they have in every queue.
+    fn of(&self, owner: &str, queue: &str) -> Folders {
+        if !self.limit() {
+            return Folders::default();
+        }
+        let fill = |patterns: &[String]| {
+            let usable = patterns.iter().filter(|pattern| !queue.is_empty() || !pattern.contains(QUEUE));
+            usable.map(|pattern| pattern.replace(OWNER, &escaped(owner)).replace(QUEUE, &escaped(queue))).collect()
+        };
+        let (read, write) = (fill(&self.read), fill(&self.write));
+        Folders { limited: true, owner: owner.to_owned(), read, write, credentials: None }
+    }
+}
+
+/// A name as one folder, without anything that a path, an IAM policy or `--in SRC:DST` would interpret.
+fn escaped(name: &str) -> String {
+    let mut folder = String::with_capacity(name.len());
+    for byte in name.bytes() {
+        match byte {
+            b':' => folder.push('='),
+            b'/' => folder.push('~'),
+            b'.' if !folder.is_empty() => folder.push('.'),
+            _ if byte.is_ascii_alphanumeric() || b"-_@".contains(&byte) => folder.push(byte.into()),
+            _ => folder += &format!(",{byte:02x}"),
+        }
+    }
+    folder
+}
+
+/// A caller gets the folders that a job of theirs would get.
+pub(crate) fn need(asked: &GetFoldersRequest) -> Need {
+    if asked.queue.is_empty() {
+        return Need::SubmitSomewhere;
+    }
+    Need::submit([&JobSpec { queue: asked.queue.clone(), ..JobSpec::default() }])
+}
+
+/// Answers `GetFolders`; the front adds the credentials.
+pub(crate) fn get(desk: &Desk, asker: &Asker, asked: &GetFoldersRequest) -> Result<Response, Refusal> {
+    if !asked.queue.is_empty() && desk.state().queue(&asked.queue).is_none() {
+        return Err(refusal::not_found("queue", "there is no such queue", "list them with `millgrid queue ls`"));
+    }
+    Ok(Response::Folders(desk.settings().folders.of(&asker.caller.name, &asked.queue)))
+}
+
+/// Refuses a job that names a place outside its folders, whatever its placeholders become. The worker checks each object.
+pub(crate) fn check_job(patterns: &Patterns, owner: &str, spec: &JobSpec) -> Result<(), Refusal> {
+    // The queue's name isn't validated yet, and one that is too long is refused later.
+    if !patterns.limit() || spec.queue.len() > proto::limits::QUEUE_NAME_BYTES {
+        return Ok(());
+    }
+    let folders = patterns.of(owner, rights::queue_of(spec));
+    let inputs = spec.inputs.iter().map(|input| ("inputs", Use::Read, &input.source));
+    let outputs = spec.outputs.iter().map(|output| ("outputs", Use::Write, &output.prefix));
+    for (field, wanted, url) in inputs.chain(outputs).filter(|(.., url)| url.starts_with("s3://")) {
+        let possible = match url.split_once('{') {
+            None => folders.allow(wanted, url),
+            Some((fixed, _)) => folders.open_to(wanted).any(|one| one.starts_with(fixed) || fixed.starts_with(one)),
+        };
+        if !possible {
+            let message = format!("this job may not use `{url:.200}`");
+            let refused =
+                refusal::refusal(Code::PermissionDenied, "FOREIGN_FOLDER", message, &folders.describe(wanted));
+            return Err(Refusal { field: field.to_owned(), ..refused });
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_one_folder_of_its_own() {
+        for (name, folder) in [
+            ("ann.lee@corp", "ann.lee@corp"),
+            ("aws:1/user/ann", "aws=1~user~ann"),
+            ("aws=1~", "aws,3d1,7e"),
+            ("..", ",2e."),
+            ("*?,", ",2a,3f,2c"),
+            ("${queue}", ",24,7bqueue,7d"),
+        ] {
+            assert_eq!(escaped(name), folder);
+        }
+    }
+
+    #[test]
+    fn a_pattern_is_a_whole_folder_apart_from_the_grids_own() {
+        let is_good = |pattern| Patterns::check(pattern, "s3://b/grid/").is_ok();
+        assert!(is_good("s3://ref/") && is_good("s3://b/jobs/{queue}/{owner}/"));
+        for wrong in "s3://c/{owner} s3://c/{owner}-{queue}/ s3://{owner}/ s3://c/*/ s3://c/../ s3:// c/ s3://b/ \
+                      s3://b/{owner}/ s3://b/grid/logs/"
+            .split(' ')
+        {
+            assert!(!is_good(wrong), "{wrong}");
+        }
+    }
+}

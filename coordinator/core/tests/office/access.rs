@@ -1,0 +1,84 @@
+//! What a worker's certificate, and the attempts that it holds, entitle it to.
+
+use coordinator_core::{CallId, Core, Input, Settings, folders::Patterns};
+use proto::internal::{
+    CallRequest, Caller, Grant, TaskCall, WorkerConnect, call_request::Request, call_response::Response,
+};
+use proto::v1::{
+    AttemptKey, Capacity, Cause, Ended, GetFoldersRequest, JobSpec, Manifest, ManifestEntry, OpenSession, Output, Role,
+    SubmitJobRequest, WorkerMessage, open_session::Resume, worker_message,
+};
+use scheduler::State;
+
+use super::office::Office;
+
+const ATTEMPT: AttemptKey = AttemptKey { job_id: 1, ordinal: 0, attempt: 1 };
+
+/// A grid that limits folders, with the worker `w1` of pool `cpu`.
+fn office() -> Office {
+    let folders = Patterns { read: Vec::new(), write: vec!["s3://b/{queue}/{owner}/".to_owned()] };
+    let core = Core::new(Settings { folders, ..Settings::new("c".to_owned(), 7) }, 0, State::new());
+    let mut office = Office { core, ..Office::new() };
+    office.elect();
+    office.take_office();
+    connect(&mut office, 1, worker("w1", "cpu"), None);
+    office
+}
+
+fn worker(name: &str, pool: &str) -> Caller {
+    let grant = Some(Grant { pool: pool.to_owned(), ..Grant::default() });
+    Caller { name: name.to_owned(), role: Role::Worker.into(), grant, ..Caller::default() }
+}
+
+fn connect(office: &mut Office, call: u64, caller: Caller, resume: Option<Resume>) {
+    let (call, capacity) = (CallId(call), Some(Capacity { cpu_milli: 1_000, ..Capacity::default() }));
+    office.step(Input::Open { call, caller, request: Request::WorkerConnect(WorkerConnect::default()) });
+    let open = OpenSession { capacity, resume, knows_folders: true, ..OpenSession::default() };
+    office.step(Input::Worker { call, message: WorkerMessage { message: Some(worker_message::Message::Open(open)) } });
+}
+
+#[test]
+fn a_worker_that_would_ignore_folders_gets_no_session() {
+    let mut office = office();
+    office.connect_worker(2);
+    assert_eq!((office.sessions().len(), &*office.refused[0].1.hint), (1, "upgrade the worker"));
+}
+
+#[test]
+fn a_session_is_not_resumed_with_a_certificate_for_another_pool() {
+    let mut office = office();
+    for (call, pool) in [(2, "other"), (3, "cpu")] {
+        connect(
+            &mut office,
+            call,
+            worker("w1", pool),
+            Some(Resume { session: 1, connection: call, ..Resume::default() }),
+        );
+    }
+    assert_eq!(office.sessions(), [(CallId(1), 1), (CallId(3), 1)]);
+}
+
+#[test]
+fn folders_are_for_the_worker_that_runs_or_publishes_the_attempt() {
+    let mut office = office();
+    let outputs = vec![Output { glob: "a".to_owned(), prefix: "s3://b/default/ann/".to_owned(), ..Output::default() }];
+    let spec = Some(JobSpec { command: vec!["true".to_owned()], outputs, ..JobSpec::default() });
+    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    connect(&mut office, 3, worker("w2", "cpu"), None);
+    let folders = |office: &mut Office| {
+        ["w1", "w2"].map(|name| {
+            let request = Some(Request::GetFolders(GetFoldersRequest { queue: "other".to_owned(), credentials: true }));
+            let asked = TaskCall { attempt: Some(ATTEMPT), request: Some(Box::new(CallRequest { request })) };
+            let call = CallId(100 + office.finished.len() as u64);
+            office.step(Input::Open { call, caller: worker(name, "cpu"), request: Request::TaskCall(Box::new(asked)) });
+            match office.answers.iter().find(|(to, _)| *to == call) {
+                Some((_, Response::Folders(folders))) => folders.write.concat(),
+                _ => office.refused.last().unwrap().1.reason.clone(),
+            }
+        })
+    };
+    assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
+    let manifest = Some(Manifest { entries: vec![ManifestEntry::default()], entry_count: 1, ..Manifest::default() });
+    office.report_end(1, ATTEMPT, Ended { cause: Cause::ExitCode.into(), manifest, ..Ended::default() });
+    assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
+}

@@ -1,0 +1,35 @@
+//! Which labels a worker may give itself, and which its certificate has to name.
+
+use std::collections::BTreeMap;
+
+use crate::limits;
+
+/// Bytes of all labels in a certificate, which travels with every handshake and every relayed call.
+const CERTIFIED_BYTES: usize = 2 << 10;
+
+/// Facts that differ between the machines of one token, and that only the machine knows.
+const FACTS: &[&str] =
+    &["architecture", "images", "instance_type", "lifecycle", "machine", "python", "sandbox", "zone"];
+
+/// Whether a worker's own word counts for this label, unless its certificate names another value.
+pub fn is_self_reported(name: &str) -> bool {
+    // A worker that names a queue only gets fewer tasks.
+    FACTS.contains(&name) || name.starts_with("sandbox_") || name == "millgrid/queue"
+}
+
+/// Says why these labels can't be put into a certificate.
+pub fn check_certified(labels: &BTreeMap<String, String>) -> Result<(), String> {
+    // The other half is left to the facts and to the labels of the pool.
+    let most = limits::LABELS / 2;
+    let texts = || labels.keys().chain(labels.values());
+    if labels.len() > most || texts().map(String::len).sum::<usize>() > CERTIFIED_BYTES {
+        return Err(format!("a certificate holds at most {most} labels of {CERTIFIED_BYTES} bytes in all"));
+    }
+    if texts().any(|text| text.len() > limits::LABEL_BYTES || text.contains(char::is_control)) {
+        return Err(format!("a label has more than {} bytes, or control characters", limits::LABEL_BYTES));
+    }
+    match ["", "pool", "machine"].into_iter().find(|name| labels.contains_key(*name)) {
+        Some(name) => Err(format!("a certificate can't have a label called `{name}`")),
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,143 @@
+//! Staging with the rights of a job's owner: the folders, and the credentials, that a coordinator names for an attempt.
+
+use std::{
+    collections::HashMap,
+    fmt,
+    sync::{Arc, Mutex, OnceLock, PoisonError},
+    time::{Duration, Instant},
+};
+
+use aws_credential_types::provider::{error::CredentialsError, future};
+use aws_sdk_s3::{
+    Client,
+    config::{Credentials, IdentityCache, ProvideCredentials},
+};
+use proto::{
+    folders::Use,
+    inside::{ATTEMPT_HEADER, attempt_text},
+    v1::{Folders, GetFoldersRequest, identity_service_client::IdentityServiceClient},
+};
+use worker_core::Key;
+
+use super::{Stage, StageFailure, object::ObjectUrl};
+use crate::{connection::Coordinators, standing::Grounds};
+
+/// An answer is used for all tasks of its job for so long. Its credentials live for half an hour at least.
+const REUSE: Duration = Duration::from_secs(60);
+/// Jobs whose answers are kept.
+const MOST_JOBS: usize = 1_024;
+
+/// Recent answers, by session and job: another session may be with another grid.
+pub(super) type Answers = Mutex<HashMap<(u64, u64), (Instant, Arc<Folders>)>>;
+
+/// The rights of one attempt.
+pub(super) struct Owner {
+    folders: Arc<Folders>,
+    source: Source,
+    client: OnceLock<Client>,
+}
+
+/// Asks for folders and credentials in the name of an attempt, also in the middle of a transfer of hours.
+#[derive(Clone)]
+struct Source {
+    grid: Arc<Coordinators>,
+    answers: Arc<Answers>,
+    session: u64,
+    attempt: Key,
+}
+
+impl Stage {
+    /// The stage for the inputs and outputs of an attempt. Nobody is asked unless the grid limits folders.
+    pub async fn for_owner(
+        &self,
+        grid: &Arc<Coordinators>,
+        grounds: &Grounds,
+        attempt: Key,
+    ) -> Result<Stage, StageFailure> {
+        // Without a session on record it isn't known whether the grid does.
+        if !grounds.limits_folders && grounds.session != 0 {
+            return Ok(self.clone());
+        }
+        let answers = Arc::clone(&self.inner.folders);
+        let source = Source { grid: Arc::clone(grid), answers, session: grounds.session, attempt };
+        let owner = Owner { folders: source.folders().await?, source, client: OnceLock::new() };
+        Ok(Stage { owner: Some(Arc::new(owner)), ..self.clone() })
+    }
+
+    /// Refuses an object outside the owner's folders.
+    pub(super) fn check_folder(&self, wanted: Use, object: &ObjectUrl) -> Result<(), StageFailure> {
+        let Some(owner) = &self.owner else { return Ok(()) };
+        let url = object.to_string();
+        if owner.folders.allow(wanted, &url) {
+            return Ok(());
+        }
+        Err(StageFailure::permanent(&url, format!("access denied: {}", owner.folders.describe(wanted))))
+    }
+}
+
+impl Owner {
+    /// The worker's client with the owner's credentials, where the grid hands some out. Both share their connections.
+    pub fn client<'a>(&'a self, own: &'a Client) -> &'a Client {
+        if self.folders.credentials.is_none() {
+            return own;
+        }
+        self.client.get_or_init(|| {
+            // The SDK's cache would keep an entry for every attempt, for ever.
+            let config = own.config().to_builder().identity_cache(IdentityCache::no_cache());
+            Client::from_conf(config.credentials_provider(self.source.clone()).build())
+        })
+    }
+}
+
+impl Source {
+    async fn folders(&self) -> Result<Arc<Folders>, StageFailure> {
+        let answers = || self.answers.lock().unwrap_or_else(PoisonError::into_inner);
+        let job = (self.session, self.attempt.job);
+        if let Some((_, folders)) = answers().get(&job).filter(|(since, _)| since.elapsed() < REUSE) {
+            return Ok(Arc::clone(folders));
+        }
+        let answer = self.grid.call(|channel| {
+            let mut request = tonic::Request::new(GetFoldersRequest { credentials: true, queue: String::new() });
+            let attempt = attempt_text(&self.attempt.into()).parse().expect("digits and dots");
+            request.metadata_mut().insert(ATTEMPT_HEADER, attempt);
+            async move { IdentityServiceClient::new(channel).get_folders(request).await }
+        });
+        let folders = Arc::new(answer.await.map_err(|refused| {
+            let failure = refused.failure("its folders on S3");
+            StageFailure { detail: failure.detail, retryable: failure.retryable }
+        })?);
+        let mut answers = answers();
+        if answers.len() >= MOST_JOBS {
+            answers.clear();
+        }
+        answers.insert(job, (Instant::now(), Arc::clone(&folders)));
+        Ok(folders)
+    }
+}
+
+impl ProvideCredentials for Source {
+    fn provide_credentials<'a>(&'a self) -> future::ProvideCredentials<'a>
+    where
+        Self: 'a,
+    {
+        future::ProvideCredentials::new(async {
+            let folders = self.folders().await.map_err(CredentialsError::provider_error)?;
+            let given = folders.credentials.clone();
+            let given = given.ok_or_else(|| CredentialsError::not_loaded("a coordinator has no `data_role`"))?;
+            Ok(Credentials::new(
+                given.access_key_id,
+                given.secret_access_key,
+                Some(given.session_token),
+                None,
+                "millgrid",
+            ))
+        })
+    }
+}
+
+/// The SDK logs its providers, and the answers hold secrets.
+impl fmt::Debug for Source {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(formatter, "the owner of {}", self.attempt)
+    }
+}
