@@ -5,9 +5,11 @@
 //! feature `grpc`).
 
 pub mod entry;
+pub mod folders;
 pub mod grant;
 pub mod image;
 pub mod inside;
+pub mod labels;
 pub mod limits;
 pub mod locality;
 pub mod outputs;

@@ -14,6 +14,7 @@
 //!   backlog, metrics mode and confirmed stops.
 //! - **7**: images, and their digests with the ends of attempts.
 //! - **7**: reused outputs, and an outbox that takes each end once and of which each owner has a share.
+//! - **7**: labels of tokens.
 
 use proto::internal::RaiseRules;
 
@@ -54,6 +55,8 @@ pub(crate) const BRACES_RULES: u32 = 3;
 const REQUEUE_RULES: u32 = 6;
 /// The first version that knows who may do what.
 pub const ACCESS_RULES: u32 = 4;
+/// The first version in which a token names the labels of its workers.
+pub(crate) const TOKEN_LABEL_RULES: u32 = 7;
 /// The first version that knows workers that serve one queue alone.
 pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 /// The first version that knows what one owner may have in a queue.

@@ -2,6 +2,7 @@
 
 mod images;
 mod cgroup2;
+mod deny;
 mod infrastructure;
 pub mod leftovers;
 mod python;

@@ -55,6 +55,11 @@ module "grid" {
     }
   }
 
+  owner_folders = {
+    read  = ["example-reference-data/"]
+    write = ["example-results/{queue}/"]
+  }
+
   pools = {
     cpu = {
       instance_types = ["m7i.4xlarge", "m7a.4xlarge", "m6i.4xlarge", "m6a.4xlarge"]
@@ -62,8 +67,7 @@ module "grid" {
       spot           = true
       sandbox        = "required"
       task_logs      = true
-      read           = ["example-reference-data/"]
-      write          = ["example-results/cpu/"]
+      labels         = { data = "clinical" }
     }
   }
 }

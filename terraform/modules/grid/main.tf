@@ -59,6 +59,15 @@ locals {
     var.coordinators.config,
   )
   sharing = { for name, pool in var.pools : name => pool if var.shared_files != null && pool.shared_files }
+
+  data = var.owner_folders == null ? null : merge(var.owner_folders, {
+    write = concat(["${module.storage.bucket}/jobs/{owner}/"], var.owner_folders.write)
+  })
+  data_config = var.owner_folders == null ? {} : {
+    data_read  = join(",", formatlist("s3://%s", local.data.read))
+    data_write = join(",", formatlist("s3://%s", local.data.write))
+    data_role  = module.iam.data_role
+  }
 }
 
 module "network" {
@@ -93,14 +102,15 @@ module "iam" {
   slots                = keys(local.slots)
   bucket_arn           = module.storage.bucket_arn
   kms_key_arn          = module.storage.kms_key_arn
+  data                 = local.data
   event_bus_arn        = var.event_bus_arn
   traces               = var.traces
   permissions_boundary = var.permissions_boundary
   pools = {
     for name, pool in var.pools : name => {
       # What jobs read and write, unless said otherwise, is in the grid's bucket.
-      read         = pool.read
-      write        = concat(["${module.storage.bucket}/jobs/"], pool.write)
+      read         = var.owner_folders == null ? pool.read : []
+      write        = var.owner_folders == null ? concat(["${module.storage.bucket}/jobs/"], pool.write) : []
       kms_key_arns = pool.kms_key_arns
       secrets      = pool.secrets
       metrics_mode = pool.metrics_mode
@@ -127,6 +137,7 @@ module "coordinators" {
   domain        = local.domain
   grid_prefix   = "s3://${module.storage.bucket}/grid/"
   worker_roles  = module.iam.worker_roles
+  worker_labels = { for name, pool in var.pools : name => pool.labels }
   config        = local.coordinator_config
   files         = local.agent_files["coordinators"]
   client_cidrs  = local.client_cidrs
@@ -184,7 +195,6 @@ module "pool" {
   authority        = var.authority
   root             = each.value.root
   scratch_gib      = each.value.scratch_gib
-  labels           = each.value.labels
   config           = each.value.config
   files            = local.agent_files["workers"]
   outward_ports    = each.value.outward_ports

@@ -30,6 +30,12 @@ variable "traces" {
   description = "Whether coordinators may send traces to X-Ray."
 }
 
+variable "data" {
+  type        = object({ read = list(string), write = list(string), kms_key_arns = list(string) })
+  default     = null
+  description = "Folders for which coordinators hand out credentials per owner, as `BUCKET/PREFIX/`, and the keys of their buckets; null: none."
+}
+
 variable "pools" {
   type = map(object({
     read         = optional(list(string), [])

@@ -147,6 +147,9 @@ pub struct Keys {
     /// Region of the buckets.
     #[arg(long)]
     s3_region: Option<String>,
+    /// Whether tasks get this worker's own credentials for `s3_endpoint`, and with them everybody's data; false by default.
+    #[arg(long)]
+    s3_share_credentials: Option<bool>,
     /// Format of the log on stderr; text by default.
     #[arg(long)]
     log: Option<LogFormat>,
@@ -220,6 +223,8 @@ pub struct Config {
     pub s3_region: Option<String>,
     /// The log group of CloudWatch Logs that gets the tasks' output.
     pub task_log_group: Option<String>,
+    /// Whether tasks get this worker's own credentials for `s3_endpoint`.
+    pub s3_share_credentials: bool,
     /// Format of the log.
     pub log: LogFormat,
 }
@@ -384,6 +389,7 @@ impl Config {
             s3_region: written.s3_region,
             task_log_group: crate::cloudwatch::group(written.task_log_group)
                 .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
+            s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
             log: written.log.unwrap_or_default(),
         })
     }

@@ -79,7 +79,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         println!("   nothing is checked: {needs}");
         return Ok(Tally::default());
     }
-    let debian = made(surroundings, &surroundings.workspace.target.join("xtask/cgroup2"), DEBIAN)?;
+    let debian = made(surroundings, &surroundings.workspace.target.join("xtask/cgroup2"), DEBIAN, &[])?;
     let folder = tempfile::Builder::new().prefix("millgrid-cgroup2-").tempdir()?;
     let root = folder.path().join("root");
     fill(surroundings, &root, &debian.join("busybox"))?;

@@ -42,7 +42,7 @@ pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
 #[test]
 fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
     let Some(mut keeper) = start() else { return };
-    for (job, room) in [(1, room(&keeper, USER)), (2, Some(Room { user: USER, sandbox: None }))] {
+    for (job, room) in [(1, room(&keeper, USER)), (2, Some(Room { user: USER, sandbox: None, alias: None }))] {
         let task = shell(&keeper, job, USER, &format!("{ROOM}; exec sleep 100"));
         keeper.send([Message::Spawn(Spawn { room, memory_mib: 64, ..task })]);
         keeper.started(key(job));
