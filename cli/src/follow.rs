@@ -41,7 +41,7 @@ pub struct Selection {
     pub quiet: bool,
     /// Only lines that match.
     pub grep: Option<Pattern>,
-    /// Only attempts that had not ended by then.
+    /// Only lines that were written since.
     pub since: Moment,
     /// Lines begin with the name of their task even if its job has no other.
     pub named: bool,
@@ -143,7 +143,8 @@ fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
     let (attempt, stream) = (selection.attempt, selection.stream.into());
-    ReadLogsRequest { job_id, index, attempt, stream, follow, copies: true, ..ReadLogsRequest::default() }
+    let since_ms = selection.since.map_or(0, |since| since.as_millisecond().max(0) as u64);
+    ReadLogsRequest { job_id, index, attempt, stream, follow, since_ms, copies: true, ..ReadLogsRequest::default() }
 }
 
 /// Copies a task's log to its end. A task that never started has none.

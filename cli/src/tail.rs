@@ -63,7 +63,9 @@ pub async fn read(
         }
         let start = start.unwrap_or(0);
         let from = cut(&content, lines);
-        let all_there = start == 0 || from > 0 || window >= MAX_WINDOW;
+        // With a time to begin at, fewer bytes come than the window has room for.
+        let is_short = content.len() as u64 + lost < window as u64;
+        let all_there = start == 0 || is_short || from > 0 || window >= MAX_WINDOW;
         if all_there {
             let end = start as i64 + content.len() as i64 + lost as i64;
             return Ok(Tail { content: content.split_off(from), lost_bytes: lost, end });

@@ -132,6 +132,9 @@ impl Logs {
         let mut request = self.request;
         request.stdout_offset = from(self.stdout, request.stdout_offset);
         request.stderr_offset = from(self.stderr, request.stderr_offset);
+        if self.later {
+            request.since_ms = 0;
+        }
         // Offsets hold for the attempt that was being read alone.
         if self.attempt != 0 {
             request.attempt = self.attempt;

@@ -40,7 +40,7 @@ pub struct Args {
     /// Only the last lines of each task and stream
     #[arg(long, value_name = "N")]
     tail: Option<usize>,
-    /// Only attempts that ran within this time, e.g. 5m; each is shown from its beginning
+    /// Only lines that were written within this time, e.g. 5m
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     since: Option<Duration>,
     /// Only lines that match this regular expression; applied after --tail
@@ -71,10 +71,6 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let mut jobs = Vec::new();
     for selector in &args.selectors {
         jobs.push((selector, scope::job(&grid, scope::job_id(&grid, selector.job).await?).await?));
-    }
-    let spans_since = |job: &v1::Job| selection.is_too_early(job.start_time) && !selection.is_too_early(job.end_time);
-    if args.tail.is_none() && jobs.iter().any(|(_, job)| spans_since(job)) {
-        scope.note("lines carry no times: `--since` selects whole attempts; `--tail N` shortens them");
     }
     let (mut whole, mut listed) = (Vec::new(), Vec::new());
     for (selector, job) in &jobs {

@@ -51,6 +51,8 @@ struct StreamRead {
     stream: LogStream,
     /// Where to go on; negative: so many bytes before the end.
     offset: i64,
+    /// Lines from before this time are skipped; 0 once the first byte was sent.
+    since_ms: u64,
     asked: Option<Asked>,
     ended: bool,
 }
@@ -192,7 +194,13 @@ impl Logs {
         let streams = [(LogStream::Stdout, request.stdout_offset), (LogStream::Stderr, request.stderr_offset)]
             .into_iter()
             .filter(|(stream, _)| wanted(*stream))
-            .map(|(stream, offset)| StreamRead { stream, offset, asked: None, ended: false })
+            .map(|(stream, offset)| StreamRead {
+                stream,
+                offset,
+                since_ms: request.since_ms,
+                asked: None,
+                ended: false,
+            })
             .collect();
         let only = (request.attempt > 0).then_some(request.attempt);
         let read = Read {
@@ -248,7 +256,7 @@ impl Logs {
                     if let Some(read) = self.reads.get_mut(&call) {
                         read.attempt = attempt;
                         for stream in &mut read.streams {
-                            (stream.offset, stream.ended) = (0, false);
+                            (stream.offset, stream.since_ms, stream.ended) = (0, 0, false);
                         }
                     }
                 }
@@ -272,6 +280,7 @@ impl Logs {
                 attempt: Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt }),
                 stream: stream.stream as i32,
                 offset: stream.offset,
+                since_ms: stream.since_ms,
                 max_bytes: limits::LOG_PIECE_BYTES,
                 follow: read.follow && !ended,
             };
@@ -314,6 +323,7 @@ impl Logs {
         if data.data.is_empty() && !data.end {
             return;
         }
+        one.since_ms = 0;
         read.untaken.sent(data.data.len(), desk.now_ms());
         let response = ReadLogsResponse {
             stream: stream as i32,
@@ -335,6 +345,7 @@ impl Logs {
             [one] => one.stream,
             _ => LogStream::Unspecified,
         };
+        let since_ms = open.iter().map(|stream| stream.since_ms).max().unwrap_or_default();
         let (mut stdout_offset, mut stderr_offset) = (0, 0);
         for stream in open {
             match stream.stream {
@@ -358,6 +369,7 @@ impl Logs {
             copies: lost && read.copies,
             stdout_offset,
             stderr_offset,
+            since_ms,
             stream: stream as i32,
         };
         read.untaken.sent(0, desk.now_ms());

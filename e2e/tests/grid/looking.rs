@@ -4,6 +4,7 @@ use std::{
     fs::{self, File},
     io::Write,
     process::{Command, Stdio},
+    time::Instant,
 };
 
 use e2e::{Environment, Grid, Options, Running, until};
@@ -96,4 +97,37 @@ fn logs_of_an_array_are_filtered_by_time_attempt_and_pattern() {
     }
     grid.millgrid(["logs", &job, "--attempt", "3"]).exits(3);
     grid.millgrid(["logs", &job, "--grep", "("]).exits(2).complains(&["--grep", "unclosed"]);
+}
+
+#[test]
+fn since_selects_the_lines_of_running_and_of_stored_logs() {
+    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    // Task 1 has a log for a bundle, task 70000 one for objects of its own.
+    let script = "seq {index}; echo old >&2; until [ -e on ]; do sleep 0.1; done; echo new; until [ -e end ]; do sleep 0.1; done";
+    let id = grid.submit_shell(&["--array", "1,70000", "--chdir", grid.work().to_str().unwrap()], script);
+    let logs = |options: &[&str]| {
+        let output = grid.millgrid([&["logs", "1"], options].concat()).ok();
+        output.stdout + &output.stderr
+    };
+    until("both have written", SOON, || logs(&["--stderr"]).matches("old").count() == 2);
+    until("the lines are old", SOON, || logs(&["--since", "1s", "--tail", "1"]).is_empty());
+    let between = Instant::now();
+    // The margin is for the start of the command, by which the time that it asks for is later than `between`.
+    until("the lines are older", SOON, || logs(&["--since", "5s", "--tail", "1"]).is_empty());
+    let check = || {
+        for options in [&[][..], &["--tail", "5"]] {
+            until(&format!("new lines alone with {options:?}"), SOON, || {
+                let since = format!("{}ms", between.elapsed().as_millis());
+                logs(&[&["--since", &since], options].concat()) == "1.1 | new\n1.70000 | new\n"
+            });
+        }
+    };
+    fs::write(grid.file("on"), "").unwrap();
+    check();
+    fs::write(grid.file("end"), "").unwrap();
+    grid.wait_for_end(id, SOON);
+    let find = format!("find '{}' -name stdout.times", grid.state().display());
+    until("the worker has deleted its spools", SOON, || grid.shell(&find).stdout.is_empty());
+    check();
+    assert_eq!(logs(&["--since", "1h"]).lines().count(), 70_005);
 }

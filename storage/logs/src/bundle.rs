@@ -5,7 +5,7 @@ use bytes::Bytes;
 use proto::v1::{AttemptKey, LogStream};
 use serde::{Deserialize, Serialize};
 
-use crate::name;
+use crate::{name, times::Mark};
 
 /// So many bytes of a bundle's end are read at first; the index is nearly always in them.
 pub const TAIL: u64 = 64 << 10;
@@ -38,6 +38,9 @@ pub struct Body {
     /// Of its only chunk, in hexadecimal; empty from workers of older releases.
     #[serde(default)]
     hash: String,
+    /// Empty for short attempts, and from workers of older releases.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    times: Vec<Mark>,
 }
 
 /// The index, or where it is.
@@ -57,10 +60,15 @@ pub enum Index {
 impl Bundle {
     /// Appends one stream of one attempt.
     pub fn add(&mut self, key: &AttemptKey, stream: LogStream, body: &[u8]) {
+        self.add_timed(key, stream, body, Vec::new());
+    }
+
+    /// Appends one stream of one attempt, with its time index.
+    pub fn add_timed(&mut self, key: &AttemptKey, stream: LogStream, body: &[u8], times: Vec<Mark>) {
         let (offset, length) = (self.bytes.len() as u64, body.len() as u64);
         let AttemptKey { job_id: job, ordinal, attempt } = *key;
         let hash = blake3::hash(body).to_hex().to_string();
-        self.logs.push(Body { job, ordinal, attempt, stream: name(stream).to_owned(), offset, length, hash });
+        self.logs.push(Body { job, ordinal, attempt, stream: name(stream).to_owned(), offset, length, hash, times });
         self.bytes.extend_from_slice(body);
     }
 
@@ -93,6 +101,11 @@ pub fn parse(json: &[u8]) -> Option<Vec<Body>> {
 /// Offset and length of a stream, in bytes.
 pub fn find(index: &[Body], attempt: &AttemptKey, stream: LogStream) -> Option<(u64, u64)> {
     body(index, attempt, stream).map(|body| (body.offset, body.length))
+}
+
+/// The time index of a stream; empty if it has none.
+pub fn times(index: &[Body], attempt: &AttemptKey, stream: LogStream) -> Vec<Mark> {
+    body(index, attempt, stream).map(|body| body.times.clone()).unwrap_or_default()
 }
 
 /// The hashes of an attempt's chunks, standard output's first.

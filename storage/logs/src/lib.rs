@@ -6,6 +6,7 @@
 pub mod bundle;
 pub mod copies;
 pub mod proof;
+pub mod times;
 
 use proto::v1::{AttemptKey, LogStream};
 
@@ -20,6 +21,11 @@ pub fn bundle_key(session: u64, number: u32) -> String {
 /// The key of one stream of a long log, below the grid's prefix.
 pub fn stream_key(session: u64, attempt: &AttemptKey, stream: LogStream) -> String {
     format!("{}.{}", attempt_key(session, attempt), name(stream))
+}
+
+/// The key of the time index of one stream of a long log, below the grid's prefix.
+pub fn times_key(session: u64, attempt: &AttemptKey, stream: LogStream) -> String {
+    format!("{}.times", stream_key(session, attempt, stream))
 }
 
 /// The key of the hashes of a long log's chunks, those of standard output first; below the grid's prefix.

@@ -4,13 +4,14 @@ use std::{
     collections::BTreeMap,
     io,
     os::unix::fs::FileExt,
-    path::PathBuf,
+    path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard},
-    time::Duration,
+    time::{Duration, UNIX_EPOCH},
 };
 
 use bytes::Bytes;
 use proto::v1::{LogData, LogStream, ReadLog, WorkerMessage, worker_message};
+use stored_logs::times::{self, Mark};
 use tokio::{
     sync::mpsc,
     time::{Instant, sleep},
@@ -99,8 +100,9 @@ impl Spools {
         let until = Instant::now() + PATIENCE;
         let gone = LogData { request: request.request, gone: true, ..Default::default() };
         let Some(key) = request.attempt.map(Key::from) else { return gone };
+        let earliest = self.earliest(key, request).await;
         loop {
-            let found = match self.look(key, request) {
+            let found = match self.look(key, request, earliest) {
                 Ok(Found::Gone) if expected => Ok(Found::Nothing),
                 found => {
                     // They have come; when they are gone again, they are gone.
@@ -129,11 +131,23 @@ impl Spools {
         }
     }
 
-    fn look(&self, key: Key, request: &ReadLog) -> io::Result<Found> {
+    fn path(&self, key: Key, stream: LogStream) -> PathBuf {
+        self.directory(key).join(if stream == LogStream::Stderr { STDERR } else { STDOUT })
+    }
+
+    /// The offset before which everything is older than the reader wants.
+    async fn earliest(&self, key: Key, request: &ReadLog) -> u64 {
+        if request.since_ms == 0 {
+            return 0;
+        }
+        let (spool, since_ms) = (self.path(key, request.stream()), request.since_ms);
+        tokio::task::spawn_blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
+    }
+
+    fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<Found> {
         // Before the length is read: what is whole now doesn't grow any more.
         let Some(stage) = self.lock().get(&key).copied() else { return Ok(Found::Gone) };
-        let name = if request.stream() == LogStream::Stderr { STDERR } else { STDOUT };
-        let file = match files::open(&self.directory(key).join(name)) {
+        let file = match files::open(&self.path(key, request.stream())) {
             Ok(file) => file,
             // Not started yet, or never.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -148,6 +162,7 @@ impl Spools {
             Ok(offset) => offset.min(length),
             Err(_) => length.saturating_sub(request.offset.unsigned_abs()),
         };
+        let offset = offset.max(earliest.min(length));
         let wanted = u64::from(request.max_bytes.clamp(1, MAX_BYTES)).min(length - offset);
         if wanted == 0 && stage == SpoolState::Open {
             return Ok(Found::Nothing);
@@ -165,6 +180,17 @@ impl Spools {
     fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, SpoolState>> {
         self.known.lock().expect("nothing panics under this lock")
     }
+}
+
+/// When a spool was written: the keeper's marks, and one for its last write. What can't be read is left out.
+pub fn time_index(spool: &Path) -> Vec<Mark> {
+    let mut marks = times::parse(&files::read(&spool.with_added_extension("times")).unwrap_or_default());
+    let last = || {
+        let facts = files::open(spool).ok()?.metadata().ok()?;
+        Some((facts.modified().ok()?.duration_since(UNIX_EPOCH).ok()?.as_millis() as u64, facts.len()))
+    };
+    marks.extend(last());
+    marks
 }
 
 #[cfg(test)]
@@ -191,6 +217,7 @@ mod tests {
             offset,
             max_bytes: 4,
             follow,
+            since_ms: 0,
         };
         spools.answer(request, expected, sender);
         match answers.recv().await.unwrap().message.unwrap() {

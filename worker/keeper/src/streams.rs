@@ -9,6 +9,8 @@
 //! What can't be stored (the disk is full) is thrown away, so that no task hangs for it, and so is all that follows, so
 //! that the file holds a beginning without gaps. The task's end says how much that was, and it is no success.
 
+mod times;
+
 use std::{
     collections::HashMap,
     fs::{self, File, OpenOptions},
@@ -76,6 +78,7 @@ struct Spool {
     /// None until there is something to write.
     file: Option<File>,
     lost: Option<Lost>,
+    times: times::Times,
 }
 
 /// What a task wrote and nobody will read.
@@ -109,7 +112,7 @@ impl Streams {
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
         let number = self.newest.fetch_add(1, Ordering::Relaxed);
         epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
-        let spool = Mutex::new(Spool { path: path.into(), file: None, lost: None });
+        let spool = Mutex::new(Spool { path: path.into(), file: None, lost: None, times: Default::default() });
         let pipe = Arc::new(Pipe { name, reader, writer, spool });
         self.all().insert(number, Arc::clone(&pipe));
         Ok((number, pipe))
@@ -206,6 +209,7 @@ impl Pipe {
 
 impl Spool {
     fn store(&mut self, mut data: &[u8]) {
+        self.times.note(&self.path, data);
         while !data.is_empty() && self.lost.is_none() {
             match self.write(data) {
                 Ok(length) => data = &data[length..],

@@ -12,7 +12,7 @@ use proto::v1::{LogStream, ReadLogsResponse};
 use stored_logs::{
     bundle, bundle_key, hashes_key,
     proof::{CHUNK, HASH, hashes_len, proof},
-    stream_key,
+    stream_key, times, times_key,
 };
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
@@ -63,6 +63,8 @@ struct Place {
     length: u64,
     /// The hashes of its chunks, proven; none: nobody knows what it should be.
     hashes: Option<Bytes>,
+    /// Its time index; empty if there is none, or the reader has no use for it.
+    times: Vec<times::Mark>,
 }
 
 /// What one stream of one attempt is.
@@ -158,7 +160,7 @@ impl Stored {
             Err(missing) => return Ok(Err(missing)),
         };
         let end = piece.length.min(place.length);
-        let mut at = piece.from;
+        let mut at = piece.from.max(times::offset_at(&place.times, log.since_ms).min(end));
         while at < end {
             // Chunks are read whole, as each is proven whole.
             let chunk = at / CHUNK;
@@ -207,7 +209,8 @@ impl Stored {
                 }
             };
             let hashes = hashes.map(|hashes| proven(log, piece.stream, hashes, &key)).transpose()?;
-            return Ok(Place { key, begin: 0, length: u64::MAX, hashes });
+            let times = self.times(log, piece.stream).await?;
+            return Ok(Place { key, begin: 0, length: u64::MAX, hashes, times });
         }
         let key = bundle_key(log.session, log.bundle);
         let (tail, size) = self.get_when_there(&key, &format!("bytes=-{}", bundle::TAIL)).await?;
@@ -225,7 +228,19 @@ impl Stored {
             true => None,
             false => Some(proven(log, piece.stream, bundle::hashes(&index, &attempt), &key)?),
         };
-        Ok(Place { key, begin, length, hashes })
+        Ok(Place { key, begin, length, hashes, times: bundle::times(&index, &attempt, piece.stream) })
+    }
+
+    /// The time index of one stream of a long log.
+    async fn times(&self, log: &StoredLog, stream: LogStream) -> Result<Vec<times::Mark>, Missing> {
+        if log.since_ms == 0 {
+            return Ok(Vec::new());
+        }
+        let key = times_key(log.session, &log.attempt.unwrap_or_default(), stream);
+        match self.get(&key, &range(0, times::STORED_BYTES)).await {
+            Err(Missing::Absent) => Ok(Vec::new()),
+            read => Ok(times::parse(&read?.0)),
+        }
     }
 
     async fn get_when_there(&self, key: &str, range: &str) -> Result<(Bytes, u64), Missing> {

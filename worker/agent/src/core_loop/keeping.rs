@@ -102,7 +102,7 @@ impl Agent {
             record.logs = Logs::Leaving;
             let spool = |name, length| (record.directory.join(name), length);
             let (stdout, stderr) = (spool(STDOUT, exit.stdout_bytes), spool(STDERR, exit.stderr_bytes));
-            exit.log_bundle = uploads.assign(key.into(), stdout, stderr);
+            exit.log_bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
             record.bundle = exit.log_bundle;
         } else {
             exit.log_bundle = record.bundle;

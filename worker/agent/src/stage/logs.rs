@@ -17,7 +17,7 @@ use std::{
 
 use bytes::Bytes;
 use proto::v1::{AttemptKey, LogStream};
-use stored_logs::{bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key};
+use stored_logs::{bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key, times, times_key};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc},
@@ -28,7 +28,7 @@ use super::{
     notes::{Note, Notes},
 };
 
-use crate::files;
+use crate::{files, spools::time_index};
 
 pub use super::notes::{LeftLog, Leftover, leftovers};
 
@@ -46,6 +46,9 @@ const MAX_UPLOADS: usize = 4;
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// Numbers set aside on disk at once.
 const RESERVE: u32 = 1_000;
+
+/// The logs of attempts that ran so long are stored with a time index; for shorter ones their end is exact enough.
+const TIMED_MS: u64 = 1_000;
 
 /// Bytes read at once where a log isn't kept in memory.
 const READ_BYTES: usize = 256 << 10;
@@ -103,11 +106,16 @@ struct Open {
 struct Spools {
     key: AttemptKey,
     streams: [(LogStream, PathBuf, u64); 2],
+    is_timed: bool,
 }
 
 impl Spools {
     fn new(key: AttemptKey, stdout: (PathBuf, u64), stderr: (PathBuf, u64)) -> Spools {
-        Spools { key, streams: [(LogStream::Stdout, stdout.0, stdout.1), (LogStream::Stderr, stderr.0, stderr.1)] }
+        Spools {
+            key,
+            streams: [(LogStream::Stdout, stdout.0, stdout.1), (LogStream::Stderr, stderr.0, stderr.1)],
+            is_timed: true,
+        }
     }
 
     fn noted(&self) -> LeftLog {
@@ -141,10 +149,10 @@ impl LogUploads {
 
     /// Takes the logs of an ended attempt, each a spool and its length in bytes, and returns the number of the
     /// bundle they go into; 0: into objects of their own, or there is nothing to upload.
-    pub fn assign(&self, key: AttemptKey, stdout: (PathBuf, u64), stderr: (PathBuf, u64)) -> u32 {
+    pub fn assign(&self, key: AttemptKey, stdout: (PathBuf, u64), stderr: (PathBuf, u64), run_ms: u64) -> u32 {
         let length = stdout.1 + stderr.1;
         let large = are_long(stdout.1, stderr.1);
-        let spools = Spools::new(key, stdout, stderr);
+        let spools = Spools { is_timed: run_ms >= TIMED_MS, ..Spools::new(key, stdout, stderr) };
         if length == 0 {
             // Nobody to tell means nobody who minds.
             let _ = self.inner.uploaded.send(key);
@@ -261,10 +269,13 @@ impl Inner {
 
     async fn upload_alone(&self, spools: Vec<Spools>, session: u64, note: Note) {
         let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
-        for Spools { key, streams } in &spools {
+        for Spools { key, streams, is_timed } in &spools {
             // First: whoever finds a log finds what proves it.
             self.store_hashes(&self.url(&hashes_key(session, key)), streams).await;
             for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
+                if *is_timed {
+                    self.store_times(&self.url(&times_key(session, key, *stream)), path.clone()).await;
+                }
                 let url = self.url(&stream_key(session, key, *stream));
                 let mut delay = RETRY_DELAYS.0;
                 while let Err(failure) = self.stage.put_file(&url, path, *length).await {
@@ -281,6 +292,15 @@ impl Inner {
 
     fn url(&self, key: &str) -> String {
         format!("{}{key}", self.grid_prefix)
+    }
+
+    /// Tries once: without its index a log is read from its beginning.
+    async fn store_times(&self, url: &str, spool: PathBuf) {
+        let read = tokio::task::spawn_blocking(move || times::text(&times::thinned(&time_index(&spool)))).await;
+        let Some(text) = read.ok().filter(|text| !text.is_empty()) else { return };
+        if let Err(failure) = self.stage.put_object(url, text.into()).await {
+            tracing::warn!(%failure, "cannot upload the time index of a log");
+        }
     }
 
     async fn store_hashes(&self, url: &str, streams: &[(LogStream, PathBuf, u64); 2]) {
@@ -305,9 +325,10 @@ async fn pause(delay: &mut Duration, failure: &StageFailure) {
 
 fn bundle(spools: &[Spools]) -> Vec<u8> {
     let mut bundle = Bundle::default();
-    for Spools { key, streams } in spools {
+    for Spools { key, streams, is_timed } in spools {
         for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
             match files::read_start(path, *length) {
+                Ok(body) if *is_timed => bundle.add_timed(key, *stream, &body, times::thinned(&time_index(path))),
                 Ok(body) => bundle.add(key, *stream, &body),
                 Err(error) => tracing::warn!(path = %path.display(), %error, "a log is lost"),
             }

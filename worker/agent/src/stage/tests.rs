@@ -332,17 +332,17 @@ async fn small_logs_share_a_bundle_and_large_ones_are_alone() {
     let (logs, mut uploaded) = LogUploads::new(grid.stage.clone(), PREFIX.into(), 5);
     let key = |ordinal| AttemptKey { job_id: 1, ordinal, attempt: 2 };
     let none = || spool(&grid, "none", b"");
-    assert_eq!(logs.assign(key(0), none(), none()), 0);
+    assert_eq!(logs.assign(key(0), none(), none(), 0), 0);
     assert_eq!(uploaded.recv().await, Some(key(0)));
 
-    assert_eq!(logs.assign(key(1), spool(&grid, "1", b"one\n"), none()), 1);
-    assert_eq!(logs.assign(key(2), none(), spool(&grid, "2", b"two\n")), 1);
+    assert_eq!(logs.assign(key(1), spool(&grid, "1", b"one\n"), none(), 0), 1);
+    assert_eq!(logs.assign(key(2), none(), spool(&grid, "2", b"two\n"), 0), 1);
     assert_eq!((uploaded.recv().await, uploaded.recv().await), (Some(key(1)), Some(key(2))));
     let bundle = fs::read(grid.object(".grid/logs/5/1")).unwrap();
     assert!(bundle.starts_with(b"one\ntwo\n{\"v\":1,"));
 
     let large = vec![b'x'; 300 << 10];
-    assert_eq!(logs.assign(key(3), spool(&grid, "3", &large), spool(&grid, "4", b"small")), 0);
+    assert_eq!(logs.assign(key(3), spool(&grid, "3", &large), spool(&grid, "4", b"small"), 0), 0);
     assert_eq!(uploaded.recv().await, Some(key(3)));
     assert!(fs::read(grid.object(".grid/logs/5/1.3.2.stdout")).unwrap() == large);
     assert_eq!(fs::read(grid.object(".grid/logs/5/1.3.2.stderr")).unwrap(), b"small");
@@ -351,7 +351,7 @@ async fn small_logs_share_a_bundle_and_large_ones_are_alone() {
 
     // A bundle never has a number that an agent before used in this session.
     let (logs, mut uploaded) = LogUploads::new(grid.stage.clone(), PREFIX.into(), 5);
-    let number = logs.assign(key(4), spool(&grid, "5", b"five"), none());
+    let number = logs.assign(key(4), spool(&grid, "5", b"five"), none(), 0);
     assert!(number > 1);
     assert_eq!(uploaded.recv().await, Some(key(4)));
     assert!(grid.object(&format!(".grid/logs/5/{number}")).exists());
@@ -370,9 +370,9 @@ async fn what_a_dead_agent_promised_is_stored_under_the_same_names() {
     };
     // It dies before anything of its runs.
     runtime.shutdown_background();
-    assert_eq!(dead.assign(key(1), spool(&grid, "1", b"one\n"), none()), 1);
-    assert_eq!(dead.assign(key(2), none(), spool(&grid, "2", b"two\n")), 1);
-    assert_eq!(dead.assign(key(3), spool(&grid, "3", &large), none()), 0);
+    assert_eq!(dead.assign(key(1), spool(&grid, "1", b"one\n"), none(), 0), 1);
+    assert_eq!(dead.assign(key(2), none(), spool(&grid, "2", b"two\n"), 0), 1);
+    assert_eq!(dead.assign(key(3), spool(&grid, "3", &large), none(), 0), 0);
     // An escaped process writes on; what was promised is what is stored.
     spool(&grid, "1", b"one\nand more");
 
@@ -403,7 +403,7 @@ async fn a_full_bundle_does_not_wait() {
     let numbers: Vec<u32> = (0..22)
         .map(|ordinal| {
             let key = AttemptKey { job_id: 1, ordinal, attempt: 1 };
-            logs.assign(key, spool(&grid, &ordinal.to_string(), &body), spool(&grid, "none", b""))
+            logs.assign(key, spool(&grid, &ordinal.to_string(), &body), spool(&grid, "none", b""), 0)
         })
         .collect();
     assert_eq!(numbers[..21], [1; 21]);

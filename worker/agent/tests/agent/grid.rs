@@ -396,7 +396,8 @@ impl Connection {
 
     pub async fn log(&mut self, key: AttemptKey, stream: LogStream, offset: i64, follow: bool) -> LogData {
         let attempt = Some(key);
-        let request = ReadLog { request: 77, attempt, stream: stream.into(), offset, max_bytes: 65536, follow };
+        let request =
+            ReadLog { request: 77, attempt, stream: stream.into(), offset, max_bytes: 65536, follow, since_ms: 0 };
         self.send(Down::ReadLog(request));
         loop {
             if let Up::LogData(data) = self.message().await {

@@ -1,0 +1,57 @@
+//! When the lines of a log were written: a sparse index beside each stream, for reads that begin at a time.
+//!
+//! As text, the index has a line `MILLISECONDS OFFSET` for each mark. Any subset of the marks is valid too: a missing mark
+//! makes a read begin earlier, never later.
+
+/// A time in milliseconds since the Unix epoch, and the offset up to which the stream had been written by then.
+pub type Mark = (u64, u64);
+
+/// Marks that are stored with one stream.
+const STORED: usize = 4096;
+/// Longest text of so many marks, in bytes.
+pub const STORED_BYTES: u64 = STORED as u64 * 42;
+
+/// Reads the text form. Lines that are damaged or unfinished are skipped.
+pub fn parse(text: &[u8]) -> Vec<Mark> {
+    let mark = |line: &[u8]| {
+        let (time_ms, offset) = str::from_utf8(line).ok()?.strip_suffix('\n')?.split_once(' ')?;
+        Some((time_ms.parse().ok()?, offset.parse().ok()?))
+    };
+    text.split_inclusive(|byte| *byte == b'\n').filter_map(mark).collect()
+}
+
+/// Writes the text form.
+pub fn text(marks: &[Mark]) -> String {
+    marks.iter().map(|(time_ms, offset)| format!("{time_ms} {offset}\n")).collect()
+}
+
+/// The offset before which everything is known to be older than `since_ms`.
+pub fn offset_at(marks: &[Mark], since_ms: u64) -> u64 {
+    marks.iter().take_while(|(time_ms, _)| *time_ms < since_ms).last().map_or(0, |(_, offset)| *offset)
+}
+
+/// The marks to store: all of the newest, and an even sample of the others.
+pub fn thinned(marks: &[Mark]) -> Vec<Mark> {
+    let (old, new) = marks.split_at(marks.len().saturating_sub(STORED / 2));
+    old.iter().step_by(old.len().div_ceil(STORED / 2).max(1)).chain(new).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_read_begins_behind_what_is_known_to_be_older() {
+        let marks = parse(b"1000 4\njunk\n3000 9\n5000 12\n7000 2");
+        assert_eq!([0, 1000, 1001, 4000, 9000].map(|since_ms| offset_at(&marks, since_ms)), [0, 0, 4, 9, 12]);
+        assert_eq!(offset_at(&[(5000, 4), (1000, 9)], 2000), 0, "a clock that was set back hides nothing");
+    }
+
+    #[test]
+    fn stored_marks_are_bounded_and_keep_the_newest() {
+        let marks: Vec<Mark> = (u64::MAX - 100_000..u64::MAX).map(|number| (number, number)).collect();
+        let stored = text(&thinned(&marks));
+        assert!(stored.len() as u64 <= STORED_BYTES);
+        assert!(parse(stored.as_bytes()).ends_with(&marks[98_000..]));
+    }
+}
