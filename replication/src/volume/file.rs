@@ -8,7 +8,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{Advice, FlockOperation, fadvise, flock};
+use rustix::fs::{FlockOperation, flock};
 
 use super::{Volume, failed, sync_failed};
 use crate::Failure;
@@ -171,9 +171,16 @@ impl Volume for FileVolume {
         Ok(bytes)
     }
 
+    // Elsewhere this crate is compiled only into the command line, whose simulation of pools has no files.
+    #[cfg(not(target_os = "linux"))]
+    fn forget_cached(&mut self, _name: &str) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
+
+    #[cfg(target_os = "linux")]
     fn forget_cached(&mut self, name: &str) -> io::Result<()> {
         let file = File::open(self.path.join(name))?;
-        match fadvise(&file, 0, None, Advice::DontNeed) {
+        match rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::DontNeed) {
             // File systems in memory know no advice, and have nothing behind the cache to read.
             Ok(()) | Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::NOSYS) => Ok(()),
             Err(error) => Err(error.into()),
