@@ -1,6 +1,7 @@
 //! What is measured; `bench/README.md` says it for people.
 
 mod array;
+mod command_line;
 mod dispatch;
 mod failover;
 mod grid_start;
@@ -24,7 +25,7 @@ pub struct Measurement {
 }
 
 /// All of them.
-pub const MEASUREMENTS: [Measurement; 10] = [
+pub const MEASUREMENTS: [Measurement; 11] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
     Measurement { bars: &submits::BARS, measure: submits::measure },
@@ -33,6 +34,7 @@ pub const MEASUREMENTS: [Measurement; 10] = [
     Measurement { bars: &million::BARS, measure: million::measure },
     Measurement { bars: &sessions::BARS, measure: sessions::measure },
     Measurement { bars: &reads::BARS, measure: reads::measure },
+    Measurement { bars: &command_line::BARS, measure: command_line::measure },
     Measurement { bars: &failover::BARS, measure: failover::measure },
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];

@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "bench", bin_name = "cargo xtask bench")]
 struct Options {
-    /// One figure's name; all if left out
+    /// One figure's name, or the start of several and a `*`; all if left out
     name: Option<String>,
     /// How to write the result
     #[arg(short, long, value_enum, default_value = "table")]
@@ -38,9 +38,11 @@ enum Format {
 
 fn main() -> anyhow::Result<ExitCode> {
     let options = Options::parse();
-    let chosen = |name: &str| options.name.as_ref().is_none_or(|wanted| wanted == name);
+    let is_meant =
+        |wanted: &str, name: &str| wanted.strip_suffix('*').map_or(wanted == name, |start| name.starts_with(start));
+    let chosen = |name: &str| options.name.as_ref().is_none_or(|wanted| is_meant(wanted, name));
     let known: Vec<&str> = figures::MEASUREMENTS.iter().flat_map(|one| one.bars).map(|bar| bar.name).collect();
-    if let Some(name) = options.name.as_deref().filter(|name| !known.contains(name)) {
+    if let Some(name) = options.name.as_deref().filter(|_| !known.iter().any(|name| chosen(name))) {
         eprintln!("error: there is no figure `{name}`; there are: {}", known.join(", "));
         return Ok(ExitCode::from(2));
     }
