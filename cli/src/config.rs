@@ -133,7 +133,10 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Doubt>), 
 /// From now on the project's file is followed, as long as it claims no more.
 pub fn trust(path: &Path) -> Result<(), Failure> {
     let text = project::read(path)?;
-    let text = text.ok_or_else(|| Failure::not_found(format!("there is no `{}` in this folder", path.display())))?;
+    let text = text.ok_or_else(|| {
+        Failure::not_found(format!("there is no `{}` in this folder", path.display()))
+            .hint("change to the folder of the project first")
+    })?;
     project::trust(path, project::Claims::of(&parse(&text, &path.display().to_string())?))
 }
 

@@ -94,12 +94,18 @@ impl Failure {
 
     /// A file that can't be read or written: usage, since its name was given.
     pub fn file(what: &str, path: &Path, error: &io::Error) -> Self {
-        let why = match error.kind() {
-            io::ErrorKind::NotFound => "there is no such file".to_owned(),
-            io::ErrorKind::PermissionDenied => "permission denied".to_owned(),
-            _ => error.to_string(),
+        let (why, hint) = match error.kind() {
+            io::ErrorKind::NotFound => {
+                ("there is no such file".to_owned(), "check the path, and that its folder exists")
+            }
+            io::ErrorKind::PermissionDenied => {
+                ("permission denied".to_owned(), "check its owner and mode with `ls -ld`")
+            }
+            io::ErrorKind::IsADirectory => ("it is a directory".to_owned(), "name a file"),
+            io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "make room, or name a place on another disk"),
+            _ => (error.to_string(), "check the path, or name another"),
         };
-        Self::said(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display()))
+        Self::said(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
     }
 
     fn said(code: Code, reason: &'static str, message: String) -> Self {
@@ -188,8 +194,15 @@ impl Failure {
 
     /// Its own hint, or else the one for its kind: no error is reported without a next step.
     fn way_out(&self, verb: &str) -> String {
+        let specific = some(self.hint_text()).unwrap_or(match self.reason() {
+            "JOB_ENDED" => "`millgrid retry JOB` gives an ended job new attempts",
+            "NOTHING_TO_RETRY" | "TASK_NOT_FOUND" => "`millgrid show JOB --tasks` lists its tasks and their states",
+            "PUBLISHING" => "`millgrid wait JOB` returns when its outputs are there",
+            "QUEUE_NOT_FOUND" => "list them with `millgrid queue ls`",
+            _ => "",
+        });
         match self.exit_code() {
-            _ if !self.hint_text().is_empty() => self.hint_text().to_owned(),
+            _ if !specific.is_empty() => specific.to_owned(),
             2 | 3 => format!("see `{verb} --help`"),
             4 => "`millgrid whoami` shows what you may do".to_owned(),
             5 | 124 => "try again, or with a longer `--timeout`; `millgrid doctor` looks for the cause".to_owned(),
@@ -304,7 +317,8 @@ impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         match error {
             // What the user would have to change is the command line.
-            client::Error::Settings { field, problem } => Self::usage("", format!("{field}: {problem}")),
+            client::Error::Settings { field, problem } => Self::usage("", format!("{field}: {problem}"))
+                .hint("`millgrid config explain` shows where this setting comes from"),
             other => Self::Grid(other),
         }
     }
@@ -312,7 +326,13 @@ impl From<client::Error> for Failure {
 
 impl From<crate::identity::Problem> for Failure {
     fn from(problem: crate::identity::Problem) -> Self {
-        Self::said(problem.code(), "IDENTITY", problem.to_string())
+        use crate::identity::Problem;
+        let hint = match problem {
+            Problem::File { .. } | Problem::Exists(_) => "`--out DIR` names the folder that is written to",
+            Problem::Authority { .. } | Problem::NoAuthority(_) => "`--ca DIR` names the folder that `init-ca` wrote",
+            Problem::Role(_) | Problem::Name(_) | Problem::Host(_) | Problem::Certificate(_) => "",
+        };
+        Self::said(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
     }
 }
 
@@ -323,6 +343,7 @@ impl From<io::Error> for Failure {
             Self::BrokenPipe
         } else {
             Self::local(format!("can't write the output: {error}"))
+                .hint("send it to another file, or make room on its disk")
         }
     }
 }

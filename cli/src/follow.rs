@@ -11,20 +11,21 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::{self, LogStream, ReadLogsRequest, TaskState};
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use crate::{
     failure::Failure,
     grammar::pattern::Pattern,
-    outcome,
+    outcome, scope,
     terminal::{self, Sink},
     view::times::{Moment, moment},
 };
 
 /// Tasks of an array that are followed at once.
 const PARALLEL: usize = 16;
-/// When a job has ended and nothing came of its logs for so long, nothing more will.
-const GRACE: Duration = Duration::from_secs(5);
+/// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
+const QUIET_ROUNDS: u32 = 5;
+const ROUND: Duration = Duration::from_secs(1);
 /// Of several tasks each line is held until it is whole. One longer than this is written in pieces, and that is said.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
@@ -315,20 +316,20 @@ impl Followers {
         }
     }
 
-    /// Waits for the rest of the logs, as long as something comes.
+    /// Waits for the rest of the logs, as long as something comes or the grid is away.
     async fn finish(&mut self) -> Result<(), Failure> {
-        loop {
+        let mut quiet = 0;
+        while quiet < QUIET_ROUNDS {
             let before = self.moved.load(Ordering::Relaxed);
-            match tokio::time::timeout(GRACE, self.copies.join_next()).await {
+            quiet = match timeout(ROUND, self.copies.join_next()).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(ended)) => self.judge(ended)?,
-                Err(_) if self.moved.load(Ordering::Relaxed) != before => {}
-                Err(_) => {
-                    terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");
-                    return Ok(());
-                }
-            }
+                Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
+                Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
+                Err(_) => timeout(ROUND, scope::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
+            };
         }
+        terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");
+        Ok(())
     }
 }
 

@@ -141,10 +141,10 @@ impl Source {
             }
         };
         // A thread of its own, which nobody waits for: a read of a terminal or a pipe can't be broken off.
-        std::thread::Builder::new()
-            .name("stdin".to_owned())
-            .spawn(reader)
-            .map_err(|error| Failure::local(format!("can't start a thread: {error}")))?;
+        std::thread::Builder::new().name("stdin".to_owned()).spawn(reader).map_err(|error| {
+            Failure::local(format!("can't start a thread: {error}"))
+                .hint("end some of your processes, or raise `ulimit -u`")
+        })?;
         let _ = more.send(());
         Ok(Self { pieces, more, kept, kept_from, kept_to, newest_at: 0, newest: Bytes::new(), ended: false })
     }
@@ -168,15 +168,20 @@ impl Source {
         };
         let length = (self.newest_at - offset).min(PIECE_BYTES as u64) as usize;
         let mut piece = vec![0; length];
-        kept.read_exact_at(&mut piece, self.kept_from + offset)
-            .map_err(|error| Failure::local(format!("can't read what was kept of standard input: {error}")))?;
+        kept.read_exact_at(&mut piece, self.kept_from + offset).map_err(|error| {
+            Failure::local(format!("can't read what was kept of standard input: {error}"))
+                .hint("name a folder with room in TMPDIR")
+        })?;
         Ok(Some((piece.into(), false)))
     }
 
     /// Waits for the next piece. May be broken off.
     async fn read(&mut self) -> Result<(), Failure> {
         let piece = match self.pieces.recv().await {
-            Some(piece) => piece.map_err(|error| Failure::local(format!("can't read standard input: {error}")))?,
+            Some(piece) => piece.map_err(|error| {
+                Failure::local(format!("can't read standard input: {error}"))
+                    .hint("give the task no input with `</dev/null`")
+            })?,
             None => Bytes::new(),
         };
         if piece.is_empty() {

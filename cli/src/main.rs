@@ -15,6 +15,7 @@ mod destination;
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
 mod diagnosis;
+mod excerpt;
 mod failure;
 mod follow;
 mod globals;
@@ -159,8 +160,8 @@ fn main() -> ExitCode {
     if let Some(code) = slurm::called(&arguments) {
         return code;
     }
-    let command = Cli::command();
-    let parsed = command.clone().try_get_matches_from(&arguments).and_then(|matches| {
+    let mut command = Cli::command();
+    let parsed = command.try_get_matches_from_mut(&arguments).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         let flags = matches.ids().filter(|id| matches.value_source(id.as_str()) == Some(ValueSource::CommandLine));
         cli.globals.flags = flags.map(ToString::to_string).collect();
@@ -187,7 +188,11 @@ fn main() -> ExitCode {
             runtime.shutdown_background();
             ended
         }
-        Err(error) => Err((Failure::local(format!("can't start threads: {error}")), json)),
+        Err(error) => Err((
+            Failure::local(format!("can't start threads: {error}"))
+                .hint("end some of your processes, or raise `ulimit -u` and `ulimit -n`"),
+            json,
+        )),
     };
     match ended {
         Ok(code) => ExitCode::from(code),

@@ -44,7 +44,7 @@ impl Output {
         match self.format() {
             Format::Table | Format::Wide => line(&printable(&screen())),
             Format::Json | Format::Jsonl => line(&json(thing)?),
-            Format::Csv => line(&json(thing)?),
+            Format::Csv => csv_of(&serde_json::to_value(thing).map_err(|error| Failure::local(error.to_string()))?),
             Format::Id => line(&terminal::one_line(id)),
         }
     }
@@ -161,7 +161,19 @@ fn printable(screen: &str) -> String {
 }
 
 fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
-    serde_json::to_string(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))
+    cli_rows::json(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))
+}
+
+/// Writes an object, or a list of objects, with a column for each field of the first.
+fn csv_of(value: &Value) -> Result<(), Failure> {
+    let rows = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+    let Some(first) = rows.first().and_then(Value::as_object) else { return line(&value.to_string()) };
+    let mut writer = csv::Writer::from_writer(io::stdout().lock());
+    writer.write_record(first.keys()).map_err(csv_failure)?;
+    for row in rows {
+        writer.write_record(first.keys().map(|column| cell(row, column))).map_err(csv_failure)?;
+    }
+    Ok(writer.flush()?)
 }
 
 fn csv_failure(error: csv::Error) -> Failure {

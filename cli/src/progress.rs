@@ -14,7 +14,7 @@ pub struct Progress {
 impl Progress {
     /// Hidden when stderr is no terminal, or when nobody wants it.
     pub fn new(wanted: bool) -> Self {
-        let shown = wanted && !crate::terminal::is_dumb() && has_terminal();
+        let shown = wanted && has_terminal();
         let target = if shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
         let bar = ProgressBar::with_draw_target(Some(0), target);
         if let Ok(style) = ProgressStyle::with_template("{bar:30} {pos}/{len} tasks  {msg}  {elapsed}") {
@@ -35,9 +35,9 @@ impl Progress {
     }
 }
 
-/// Whether stderr can show a bar.
+/// Whether stderr can show a bar, and `NO_COLOR` doesn't forbid it.
 pub fn has_terminal() -> bool {
-    std::io::stderr().is_terminal() && std::env::var_os("TERM").is_none_or(|term| term != "dumb")
+    std::io::stderr().is_terminal() && crate::colour::is_wanted()
 }
 
 impl Drop for Progress {

@@ -77,9 +77,10 @@ impl Store {
         if size > PART_BYTES {
             return self.put_parts(file, size, to).await;
         }
-        let body = ByteStream::from_path(file)
-            .await
-            .map_err(|error| Failure::local(format!("can't read `{}`: {error}", file.display())))?;
+        let body = ByteStream::from_path(file).await.map_err(|error| {
+            Failure::local(format!("can't read `{}`: {error}", file.display()))
+                .hint("check that the file is readable, and that nothing changes it meanwhile")
+        })?;
         let put = self.client.put_object().bucket(&to.bucket).key(&to.key).body(body);
         put.send().await.map_err(|error| failure(&error, "write", to))?;
         Ok(())
@@ -111,7 +112,10 @@ impl Store {
             let offset = number * part_bytes;
             let length = part_bytes.min(size - offset);
             let read = ByteStream::read_from().path(file).offset(offset).length(Length::Exact(length)).build().await;
-            let body = read.map_err(|error| Failure::local(format!("can't read `{}`: {error}", file.display())))?;
+            let body = read.map_err(|error| {
+                Failure::local(format!("can't read `{}`: {error}", file.display()))
+                    .hint("check that the file is readable, and that nothing changes it meanwhile")
+            })?;
             let number = number as i32 + 1;
             let put = self.client.upload_part().bucket(&to.bucket).key(&to.key).upload_id(id).part_number(number);
             let put = put.body(body).send().await.map_err(|error| failure(&error, "write", to))?;
@@ -131,9 +135,9 @@ impl Store {
         let as_new = std::fs::Permissions::from_mode(0o666);
         let partial = tempfile::Builder::new().permissions(as_new).tempfile_in(folder);
         let mut partial = partial.map_err(|error| unwritable(&error))?;
-        while let Some(piece) =
-            got.body.try_next().await.map_err(|error| Failure::local(format!("can't read {from}: {error}")))?
-        {
+        while let Some(piece) = got.body.try_next().await.map_err(|error| {
+            Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
+        })? {
             partial.write_all(&piece).map_err(|error| unwritable(&error))?;
         }
         partial.persist(file).map_err(|error| unwritable(&error.error))?;
@@ -144,7 +148,9 @@ impl Store {
     pub async fn read(&self, from: &Location) -> Result<Vec<u8>, Failure> {
         let got = self.client.get_object().bucket(&from.bucket).key(&from.key).send().await;
         let got = got.map_err(|error| failure(&error, "read", from))?;
-        let body = got.body.collect().await.map_err(|error| Failure::local(format!("can't read {from}: {error}")))?;
+        let body = got.body.collect().await.map_err(|error| {
+            Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
+        })?;
         Ok(body.to_vec())
     }
 
@@ -168,10 +174,10 @@ fn failure<E: ProvideErrorMetadata + std::error::Error + Send + Sync + 'static>(
     at: &Location,
 ) -> Failure {
     match error.code() {
-        Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")),
-        Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)),
+        Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a `/` at its end"),
+        Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)).hint("check its name, and that AWS_ENDPOINT_URL_S3 and AWS_REGION are those of this grid"),
         Some(code @ ("AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch")) => {
-            Failure::denied(format!("can't {what} {at}: {code}"))
+            Failure::denied(format!("can't {what} {at}: {code}")).hint("S3 is called with your own credentials: check AWS_PROFILE or AWS_ACCESS_KEY_ID, and the bucket's policy")
         }
         _ => Failure::local(format!("can't {what} {at}: {}", with_causes(error)))
             .hint("AWS_ENDPOINT_URL_S3, AWS_REGION and credentials come from the environment; `eval \"$(millgrid dev env)\"` sets them for a local grid"),

@@ -2,7 +2,10 @@
 
 mod renewal;
 
-use std::{path::Path, time::SystemTime};
+use std::{
+    path::Path,
+    time::{Duration, SystemTime},
+};
 
 use proto::v1::GetJobRequest;
 use tokio::time::Instant;
@@ -16,6 +19,9 @@ use crate::{
     output::Output,
     view::times,
 };
+
+/// In the place of no limit.
+const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The surroundings of one verb.
 pub struct Scope {
@@ -38,7 +44,17 @@ impl Scope {
 
     /// The grid. A given `--timeout` ends everything; else each call has the default, and streams have none.
     pub fn grid(&self) -> Result<client::Grid, Failure> {
+        self.connect(self.config.settings()?)
+    }
+
+    /// The grid for verbs that wait for jobs: without `--timeout` their calls outlast any outage.
+    pub fn patient_grid(&self) -> Result<client::Grid, Failure> {
         let mut settings = self.config.settings()?;
+        settings.timeout = YEARS;
+        self.connect(settings)
+    }
+
+    fn connect(&self, mut settings: client::Settings) -> Result<client::Grid, Failure> {
         settings.on_other_release = (!self.globals.quiet).then_some(tell_release);
         self.look_at_certificate(&settings)?;
         // Waiting for it would be in vain: it starts at its user's word alone.

@@ -1,6 +1,6 @@
 //! The commands of Slurm, for tools and fingers that know them: one program that acts by the name it is called by.
 //!
-//! What such a command says on stdout, and how it exits, is what Slurm's own does; `testdata/` has its answers. Options
+//! What such a command says on stdout, and how it exits, is what Slurm's own does; `e2e/slurm/` has its answers. Options
 //! without a meaning here are named on stderr.
 
 mod accounting;
@@ -53,17 +53,37 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
         Ok(code) => ExitCode::from(code),
         Err(Failure::BrokenPipe) => ExitCode::SUCCESS,
         Err(failure) => {
-            tell!("{name}: error: {}", terminal::one_line(&failure.to_string()));
-            let hint = failure.hint_text();
-            if !hint.is_empty() {
-                tell!("{name}: {}", terminal::one_line(hint));
-            }
+            report(name, &failure);
             ExitCode::FAILURE
         }
     })
 }
 
+/// Writes an error in Slurm's manner.
+fn report(name: &str, failure: &Failure) {
+    tell!("{name}: error: {}", terminal::one_line(&failure.to_string()));
+    match failure.hint_text() {
+        "" => tell!("Try \"{name} --help\" for more information"),
+        hint => tell!("{name}: {}", terminal::one_line(hint)),
+    }
+}
+
 fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
+    let all = [
+        batch::SYNTAX,
+        step::SYNTAX,
+        queue::SYNTAX,
+        accounting::SYNTAX,
+        cancel::SYNTAX,
+        nodes::SYNTAX,
+        control::SYNTAX,
+    ];
+    // To squeue and sinfo `-h` means no header.
+    let wants_help =
+        words == ["--help"] || words == ["--usage"] || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
+    if let Some(syntax) = all.iter().find(|syntax| wants_help && syntax.program == name) {
+        return crate::output::line(&syntax.help()).map(|()| 0);
+    }
     // A step of a job becomes its program, for which threads would be in the way.
     let words = match name {
         "srun" => match step::inside(words)? {

@@ -1,6 +1,11 @@
 //! The handle on a grid: one call at a time, retried until it has an answer or no time is left.
 
-use std::{collections::BTreeSet, future::Future, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    future::Future,
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
 
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Response, Status};
@@ -20,12 +25,16 @@ const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 /// Who waits is told after so long that nobody answers.
 const SILENCE_TO_TELL: Duration = Duration::from_secs(5);
 
+/// Calls and streams that wait at the same time share one notice; the next comes after so long at the earliest.
+const BETWEEN_NOTICES: Duration = Duration::from_secs(120);
+
 /// A grid, through whichever of its coordinators answers. Cheap to clone; clones share their connections.
 #[derive(Clone)]
 pub struct Grid {
     connections: Arc<Connections>,
     timeout: Duration,
     deadline: Option<Instant>,
+    last_notice: Arc<Mutex<Option<Instant>>>,
 }
 
 /// The most telling thing that is known when the time of a call runs out; later variants tell more.
@@ -93,7 +102,7 @@ impl Grid {
     /// [`Error::Settings`] when an endpoint is no https URL or the certificates can't be read.
     pub fn connect(settings: Settings) -> Result<Self, Error> {
         let connections = Arc::new(Connections::new(&settings)?);
-        Ok(Self { connections, timeout: settings.timeout, deadline: None })
+        Ok(Self { connections, timeout: settings.timeout, deadline: None, last_notice: Arc::default() })
     }
 
     /// The same grid, with everything over at `deadline`: calls, streams and their retries.
@@ -164,6 +173,15 @@ impl Grid {
         self.connections.discard(connection).await;
     }
 
+    /// Logs why a call is still waiting, unless another call has just done so.
+    pub(crate) fn notice(&self, text: &str) {
+        let mut last = self.last_notice.lock().unwrap_or_else(PoisonError::into_inner);
+        if last.is_none_or(|last| last.elapsed() >= BETWEEN_NOTICES) {
+            *last = Some(Instant::now());
+            tracing::warn!("{text}");
+        }
+    }
+
     pub(crate) fn pauses(&self) -> Pauses {
         Pauses::new(self.connections.len())
     }
@@ -226,7 +244,7 @@ impl Grid {
             }
             if !told && started.elapsed() > SILENCE_TO_TELL {
                 told = true;
-                tracing::warn!("no coordinator answers; still trying ({best})");
+                self.notice(&format!("no coordinator answers; still trying ({best})"));
             }
             let wake = Instant::now() + pauses.next_pause();
             tokio::time::sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;

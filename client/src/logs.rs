@@ -113,7 +113,7 @@ impl Logs {
             }
             if let Some(answer) = passing.as_ref().filter(|_| !told && started.elapsed() >= TROUBLE_TO_TELL) {
                 told = true;
-                tracing::warn!("the log can't be read yet; still trying ({})", answer.message);
+                self.grid.notice(&format!("the log can't be read yet; still trying ({})", answer.message));
             }
             self.grid.discard(connection).await;
             self.open = None;

@@ -118,10 +118,12 @@ impl Doubt {
 
 /// Remembers that the file may decide what it claims.
 pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
-    let memory = memory::trusted().ok_or_else(|| Failure::local("there is no HOME to remember it in"))?;
+    let memory = memory::trusted()
+        .ok_or_else(|| Failure::local("there is no HOME to remember it in").hint("set HOME to a folder of yours"))?;
     let unwritable = |error: &io::Error| Failure::file("write", &memory, error);
     let mut trusted = known(&memory).map_err(|error| Failure::file("read", &memory, &error))?;
-    let path = absolute(path).ok_or_else(|| Failure::local("there is no current directory"))?;
+    let path = absolute(path)
+        .ok_or_else(|| Failure::local("there is no current directory").hint("change to a folder that exists"))?;
     trusted.insert(path, claims);
     // Folders that are gone need no answer any more.
     trusted.retain(|path, _| Path::new(path).exists());

@@ -36,7 +36,7 @@ pub enum Failure {
          --state /var/lib/millgrid-dev"
     )]
     Closed(PathBuf),
-    #[error("there is no leader now")]
+    #[error("there is no leader now; `millgrid dev status` shows which coordinators to restart")]
     NoLeader,
     #[error(
         "the port {port} is busy, and this state was made with it; free it, or begin another grid with --state DIR"
@@ -54,17 +54,17 @@ pub enum Failure {
     Ended { name: String, how: String, log: PathBuf, tail: String },
     #[error("{what} within {seconds} s; logs are in {logs}")]
     TooLate { what: String, seconds: u64, logs: PathBuf },
-    #[error("still alive: {0}")]
+    #[error("still alive: {0}; run the command again, as root if the grid was started so")]
     Alive(String),
     #[error("interrupted")]
     Interrupted,
-    #[error("{member} can't be bootstrapped: {message}")]
+    #[error("{member} can't be bootstrapped: {message}; begin another grid with --state DIR")]
     Bootstrap { member: String, message: String },
     #[error(transparent)]
     Identity(#[from] identity::Problem),
     #[error(transparent)]
     S3(#[from] dev_s3::Failure),
-    #[error("can't {what} `{path}`: {source}")]
+    #[error("can't {what} `{path}`: {source}; check its rights and its disk, or choose another --state")]
     File { what: &'static str, path: PathBuf, source: io::Error },
     #[error("{0}")]
     Other(String),

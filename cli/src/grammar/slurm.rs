@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use proto::{limits::LABEL_BYTES, v1::Constraint};
+
 use super::{
-    Malformed, array, numbers, resources,
+    Malformed, array, needs, numbers, resources,
     selector::{JobRef, Selector},
 };
 
@@ -67,6 +69,34 @@ pub fn gpus(text: &str) -> Result<u32, Malformed> {
     }
 }
 
+/// A number of processes, from 1 to a million.
+pub fn count(text: &str) -> Result<u64, Malformed> {
+    text.parse()
+        .ok()
+        .filter(|count| (1..=1_000_000).contains(count))
+        .ok_or_else(|| Malformed::new("not a number from 1"))
+}
+
+/// Whether one machine satisfies this value of `--nodes`: `1`, or `1-MAX`.
+pub fn allows_one_node(text: &str) -> bool {
+    text == "1" || text.strip_prefix("1-").is_some_and(|most| count(most).is_ok())
+}
+
+/// Features joined by `&`, which are labels of workers here.
+pub fn constraints(text: &str) -> Result<Vec<Constraint>, Malformed> {
+    text.split('&').filter(|part| !part.is_empty()).map(needs::constraint).collect()
+}
+
+/// Licenses, e.g. `matlab:2,solver`.
+pub fn licenses(text: &str) -> Result<Vec<(String, u32)>, Malformed> {
+    text.split(',').map(|part| needs::license(&part.replacen(':', "=", 1))).collect()
+}
+
+/// An account, a comment or a wckey as a label, cut to the length that one may have.
+pub fn label(name: &str, value: &str) -> Option<(String, String)> {
+    (!value.is_empty()).then(|| (name.to_owned(), value[..value.floor_char_boundary(LABEL_BYTES)].to_owned()))
+}
+
 /// A signal that a job gets before its time is over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signal {
@@ -126,7 +156,11 @@ pub fn dependencies(text: &str) -> Result<Vec<(After, JobRef)>, Malformed> {
     }
     let mut all = Vec::new();
     for part in text.split(',') {
-        let (kind, jobs) = part.split_once(':').unwrap_or((part, ""));
+        let (kind, jobs) = part.split_once(':').unwrap_or(match numbers::whole::<u64>(part) {
+            // A bare number is the old form of `afterany`.
+            Some(_) => ("afterany", part),
+            None => (part, ""),
+        });
         let kind = match kind.to_ascii_lowercase().as_str() {
             "afterok" => After::Success,
             "afterany" => After::Any,
@@ -239,8 +273,7 @@ mod tests {
             (After::Element, id(45)),
         ];
         assert_eq!(jobs, expected);
-        for text in ["singleton", "after:41", "afterok:41?afterok:42", "afterok", "afterok:41_3", "afterok:", "41", ""]
-        {
+        for text in ["singleton", "after:41", "afterok:41?afterok:42", "afterok", "afterok:41_3", "afterok:", ""] {
             assert!(dependencies(text).is_err(), "{text:?}");
         }
     }

@@ -35,7 +35,9 @@ words!(
 pub fn job_state(text: &str) -> Result<JobState, Malformed> {
     let named = JobState::from_str_name(&format!("JOB_STATE_{}", text.to_ascii_uppercase()));
     named.filter(|state| *state != JobState::Unspecified && text.to_ascii_lowercase() == text).ok_or_else(|| {
-        Malformed::new("not a state; states are waiting, queued, running, succeeded, failed, cancelled, skipped")
+        let known = "waiting, queued, running, succeeded, failed, cancelled, skipped";
+        let near = nearest(text, known.split(", ")).map(|near| format!("; did you mean `{near}`?")).unwrap_or_default();
+        Malformed::new(format!("not a state; states are {known}{near}"))
     })
 }
 

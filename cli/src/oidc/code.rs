@@ -46,7 +46,10 @@ type Answer = Result<String, Problem>;
 
 /// Shows the address, and waits until somebody has signed in there.
 pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failure> {
-    let unheard = |error| Failure::local(format!("can't listen on 127.0.0.1 for the provider's answer: {error}"));
+    let unheard = |error| {
+        Failure::local(format!("can't listen on 127.0.0.1 for the provider's answer: {error}"))
+            .hint("log in with a token instead: `millgrid login --token-file FILE`")
+    };
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unheard)?;
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(unheard)?);
     let (verifier, state) = (random(), random());

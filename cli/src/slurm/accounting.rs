@@ -11,7 +11,7 @@ use super::{
 };
 use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
     command_follows: false,
     options: "accounts,A= allclusters,L allocations,X allusers,a array batch-script brief,b cluster= clusters,M= completion,c \
@@ -56,7 +56,11 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut list = |name: &str| -> Vec<String> {
         given.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
     };
-    let selectors = list("jobs")
+    let jobs = list("jobs");
+    // Steps of `srun` have no records here, and `42.0` asks for no other step.
+    let is_numbered = |job: &String| job.split_once('.').is_some_and(|(_, step)| step != "batch");
+    let without_script = !jobs.is_empty() && jobs.iter().all(is_numbered);
+    let selectors = jobs
         .iter()
         .map(|job| slurm::selector(job.split('.').next().unwrap_or_default()))
         .collect::<Result<Vec<_>, _>>();
@@ -105,7 +109,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
             Column::MemoryUsed => String::new(),
             _ => columns::value(line, column, Manner::Accounting),
         })?;
-        if !whole && line.state() != state::PENDING {
+        if !whole && !without_script && line.state() != state::PENDING {
             write(&cells, &join, |(_, column)| step(line, column))?;
         }
     }

@@ -11,7 +11,7 @@ pub use self::{
 use bytes::Bytes;
 use proto::{
     template,
-    v1::{IndexRange, JobSpec, LocalFile, PlanJobsRequest},
+    v1::{IndexRange, Job, JobSpec, JobState, LocalFile, PlanJobsRequest},
 };
 
 use super::{
@@ -21,7 +21,7 @@ use super::{
 };
 use crate::{
     failure::Failure,
-    outcome::Outcome,
+    grammar::array,
     output,
     scope::Scope,
     submission::{
@@ -48,17 +48,28 @@ pub const SYNTAX: Syntax = Syntax {
         tmp= tres-bind= tres-per-task= uid= use-min-nodes verbose,v wait,W wait-all-nodes= wckey= wrap=",
 };
 
+/// The exit code for an option that can't be read.
+const BAD_OPTION: u8 = 255;
+
 /// Submits.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?;
+    let report = |failure: Failure| super::report(SYNTAX.program, &failure);
+    let Ok(mut given) = SYNTAX.parse(words).map_err(report) else { return Ok(BAD_OPTION) };
     let script = script::read(&mut given)?;
-    let lines = lines(&script)?;
+    let Ok(lines) = lines(&script).map_err(report) else { return Ok(BAD_OPTION) };
     let (parsable, quiet) = (given.flag("parsable"), given.flag("quiet"));
     let mut given = given.over(SYNTAX.environment("SBATCH_")).over(lines);
     let (waits, tests) = (given.flag("wait"), given.flag("test-only"));
     let quiet = quiet | given.flag("quiet");
     let parsable = parsable | given.flag("parsable");
-    let asked = Asked::new(&mut given, &script.name, Streams::Files)?;
+    // In Slurm the controller reads the array, so a wrong one is a refusal and not a bad option.
+    if let Some(Err(problem)) = given.clone().take("array").as_deref().map(array::parse) {
+        return Err(Failure::usage(
+            "",
+            format!("Batch job submission failed: Invalid job array specification: {problem}"),
+        ));
+    }
+    let Ok(asked) = Asked::new(&mut given, &script.name, Streams::Files).map_err(report) else { return Ok(BAD_OPTION) };
     if let Some(remark) = given.remark().filter(|_| !quiet) {
         tell!("sbatch: {remark}");
     }
@@ -85,16 +96,13 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         ended = wait::for_job(&grid, job.id, |_| {}) => ended?,
         () = wait::interrupt() => return Err(wait::interrupted(&[job.id])),
     };
-    Ok(exit_code(Outcome::of_job(&ended)))
+    Ok(exit_code(&ended))
 }
 
-/// Slurm has no codes of its own for what no script ended by itself.
-fn exit_code(outcome: Outcome) -> u8 {
-    match outcome {
-        Outcome::Own(code) if code <= 123 => code,
-        Outcome::Succeeded => 0,
-        _ => 1,
-    }
+/// The highest exit code of a script, and 1 for any other end but success.
+fn exit_code(job: &Job) -> u8 {
+    let codes = job.failures.iter().map(|group| group.exit_code).chain([job.exit_code]).flatten();
+    if job.state() == JobState::Succeeded { 0 } else { codes.map(|code| code as u8).fold(1, u8::max) }
 }
 
 /// The options of the script's own lines.
@@ -106,8 +114,10 @@ fn lines(script: &Script) -> Result<Given, Failure> {
         let words = words.ok_or_else(|| at(Failure::usage("", "a quote is not closed")))?;
         // Of two lines the later one counts.
         given = SYNTAX.parse(words).map_err(at)?.over(given);
+        if let Some(word) = given.words.first() {
+            return Err(at(Failure::usage("", format!("Invalid directive found in batch script: {word}"))));
+        }
     }
-    given.words.clear();
     Ok(given)
 }
 

@@ -19,7 +19,7 @@ use crate::{
     terminal::tell,
 };
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "scancel",
     command_follows: false,
     options: "account,A= batch,b clusters,M= cron,c ctld full,f hurry,H interactive,i jobname= me name,n= nodelist,w= partition,p= \
@@ -50,6 +50,9 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     // All of a job is ended at once, its script and its steps.
     given.pass(&["batch", "full", "verbose", "ctld", "hurry"]);
+    if given.take("clusters").is_some_and(|names| !names.split(',').any(|name| ["all", "millgrid"].contains(&name))) {
+        given.decline("clusters");
+    }
     // What can't narrow the choice would make it too wide.
     if let Some(remark) = given.remark() {
         return Err(Failure::usage("", remark).hint("nothing was cancelled"));

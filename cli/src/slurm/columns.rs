@@ -23,6 +23,8 @@ pub enum Column {
     Comment,
     Cpus,
     CpuSeconds,
+    CpuTime,
+    CpuUsed,
     Dependency,
     Elapsed,
     ElapsedSeconds,
@@ -83,12 +85,13 @@ pub const QUEUE: [(char, &str, &str, Column); 28] = [
 ];
 
 /// The fields of `sacct`, with their widths.
-pub const ACCOUNTING: [(&str, usize, Column); 36] = [
+pub const ACCOUNTING: [(&str, usize, Column); 37] = [
     ("Account", 10, Column::Account),
     ("AllocCPUS", 10, Column::Cpus),
     ("AllocNodes", 10, Column::NodeCount),
     ("Cluster", 10, Column::Cluster),
     ("Comment", 14, Column::Comment),
+    ("CPUTime", 10, Column::CpuTime),
     ("CPUTimeRAW", 10, Column::CpuSeconds),
     ("DerivedExitCode", 15, Column::ExitCode),
     ("Elapsed", 10, Column::Elapsed),
@@ -116,7 +119,7 @@ pub const ACCOUNTING: [(&str, usize, Column); 36] = [
     ("State", 10, Column::State),
     ("Submit", 19, Column::Submit),
     ("Timelimit", 10, Column::TimeLimit),
-    ("TotalCPU", 10, Column::CpuSeconds),
+    ("TotalCPU", 10, Column::CpuUsed),
     ("User", 9, Column::User),
     ("WCKey", 10, Column::Nothing),
     ("WorkDir", 20, Column::WorkDir),
@@ -145,8 +148,10 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let reason = if state == state::PENDING { line.reason } else { state.reason };
     let limit =
         spec.and_then(|spec| spec.time_limit.as_ref()).map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
+    let reserved_seconds = || elapsed(line).as_secs().saturating_mul(cpus(resources));
+    let or_null = |text: String| if text.is_empty() && manner == Manner::Queue { "(null)".to_owned() } else { text };
     match column {
-        Column::Account => label("account").unwrap_or_default(),
+        Column::Account => or_null(label("account").unwrap_or_default()),
         Column::ArrayJob => job.id.to_string(),
         Column::ArrayTask => match &line.part {
             Part::Whole(_) => "N/A".to_owned(),
@@ -154,12 +159,14 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
             Part::Waiting(indexes) => indexes.clone(),
         },
         Column::Cluster => "millgrid".to_owned(),
-        Column::Comment => label("comment").unwrap_or_default(),
+        Column::Comment => or_null(label("comment").unwrap_or_default()),
         Column::Cpus => cpus(resources).to_string(),
-        Column::CpuSeconds => task.map_or(0.0, |task| task.cpu_seconds).round().to_string(),
+        Column::CpuSeconds => reserved_seconds().to_string(),
+        Column::CpuTime => span(Duration::from_secs(reserved_seconds())),
+        Column::CpuUsed => span(Duration::from_secs(task.map_or(0.0, |task| task.cpu_seconds) as u64)),
         Column::Dependency => {
             let after = spec.map(|spec| spec.after.as_slice()).unwrap_or_default();
-            after.iter().map(|after| after.job_id.to_string()).collect::<Vec<_>>().join(",")
+            or_null(after.iter().map(|after| after.job_id.to_string()).collect::<Vec<_>>().join(","))
         }
         Column::Elapsed => span(elapsed(line)),
         Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
@@ -167,6 +174,7 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::ExitCode => exit_code(line),
         Column::Id => line.id(),
         Column::Memory if resources.memory_mib == 0 => "0".to_owned(),
+        Column::Memory if resources.memory_mib.is_multiple_of(1024) => format!("{}G", resources.memory_mib >> 10),
         Column::Memory => format!("{}M", resources.memory_mib),
         Column::MemoryUsed => task.map(|task| format!("{}K", task.max_memory_mib << 10)).unwrap_or_default(),
         Column::Name => job.name.clone(),

@@ -18,7 +18,7 @@ use crate::{
     terminal::tell,
 };
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "scontrol",
     command_follows: false,
     options: "all,a clusters,M= details,d federation,F future hide local oneliner,o quiet,Q sibling uid,u= verbose,v json yaml",

@@ -83,8 +83,10 @@ pub fn list<T>(text: &str, find: impl Fn(&str) -> Option<(T, usize, bool)>) -> R
         let invalid = || Failure::usage("", format!("Invalid field requested: \"{part}\""));
         let (column, usual, right) = find(name).ok_or_else(invalid)?;
         let left = width.is_some_and(|width| width.starts_with('-'));
-        let width =
-            width.map(|width| width.trim_start_matches('-').parse::<usize>().map_err(|_| invalid())).transpose()?;
+        let right = right || width.is_some_and(|width| width.starts_with('.'));
+        let width = width
+            .map(|width| width.trim_start_matches(['-', '.']).parse::<usize>().map_err(|_| invalid()))
+            .transpose()?;
         Ok(Cell { column, width: width.unwrap_or(usual).min(MAX_WIDTH), right: right && !left })
     };
     text.split(',').map(str::trim).filter(|part| !part.is_empty()).map(cell).collect()

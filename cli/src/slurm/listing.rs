@@ -240,7 +240,8 @@ async fn waiting(
         pages < PENDING_PAGES || (spread && tasks.len() <= MAX_LINES)
     });
     all.await?;
-    if spread {
+    // The last element that waits has a line of its own, as in Slurm.
+    if spread || (tasks.len() == 1 && job.task_count > 1) {
         return Ok(tasks.into_iter().map(|task| Part::Element(Box::new(task))).collect());
     }
     if tasks.is_empty() {

@@ -7,16 +7,17 @@ use proto::v1::{Queue, Worker, WorkerState};
 use super::{layout::Letters, words::Syntax};
 use crate::{failure::Failure, scope::Scope, terminal::tell};
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",
     command_follows: false,
     options: "all,a clusters,M= dead,d exact,e federation format,o= Format,O= future,F hide iterate,i= list-reasons,R local long,l \
         Node,N nodes,n= noconvert noheader,h partition,p= reservation,T responding,r sort,S= states,t= summarize,s verbose,v",
 };
 
-const FORMAT: &str = "%9P %.5a %.10l %.6D %.6t %N";
-const BY_NODE: &str = "%N %.6D %.9P %.6t";
-const SUMMARY: &str = "%9P %.5a %.10l %.15F %N";
+/// The usual formats, behind a first column that is as wide as its names.
+const FORMAT: &str = " %.5a %.10l %.6D %.6t %N";
+const BY_NODE: &str = " %.6D %.9P %6t";
+const SUMMARY: &str = " %.5a %.10l %.16F %N";
 
 /// A queue, and workers of one state.
 struct Row<'a> {
@@ -37,7 +38,6 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         FORMAT
     };
     let format = given.take("format").or_else(|| std::env::var("SINFO_FORMAT").ok());
-    let letters = Letters::parse(format.as_deref().unwrap_or(usual), column)?;
     let headers = !given.flag("noheader");
     let partitions = given.take("partition");
     let states = given.take("states").map(|states| states.to_ascii_lowercase());
@@ -54,6 +54,11 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     };
     let grid = scope.grid()?;
     let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
+    let first = match by_node {
+        true => format!("%{}N", workers.iter().map(|worker| worker.name.len() + 1).fold(9, usize::max)),
+        false => format!("%{}P", queues.iter().map(|queue| queue.name.len()).fold(9, usize::max)),
+    };
+    let letters = Letters::parse(&format.unwrap_or(first + usual), column)?;
     if headers {
         letters.line(|letter| header(letter).to_owned())?;
     }

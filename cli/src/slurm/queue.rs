@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",
     command_follows: false,
     options: "account,A= all,a array,r array-unique clusters,M= federation format,o= Format,O= hide iterate,i= jobs,j= \

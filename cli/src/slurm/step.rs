@@ -9,14 +9,16 @@ use super::{
     pattern,
     words::{Given, Syntax},
 };
-use crate::{failure::Failure, scope::Scope, terminal::tell, verbs::run};
+use crate::{failure::Failure, grammar::slurm, scope::Scope, terminal::tell, verbs::run};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
+/// `a` where the steps of a job append to their files.
+pub const OPEN_MODE: &str = "SLURM_OPEN_MODE";
 /// Processes of one step.
 const MAX_PROCESSES: u32 = 10_000;
 
-const SYNTAX: Syntax = Syntax {
+pub(super) const SYNTAX: Syntax = Syntax {
     program: "srun",
     command_follows: true,
     options: "accel-bind= account,A= acctg-freq= bb= bbf= bcast? begin,b= bcast-exclude= chdir,D= cluster-constraint= clusters,M= \
@@ -113,7 +115,8 @@ impl Step {
         let mut file =
             |name: &str| given.take(name).filter(|name| !matches!(name.as_str(), "all" | "none")).unwrap_or_default();
         let (output, error, input) = (file("output"), file("error"), file("input"));
-        let append = given.take("open-mode").is_some_and(|mode| mode.starts_with('a'));
+        let append =
+            given.take("open-mode").or_else(|| std::env::var(OPEN_MODE).ok()).is_some_and(|mode| mode.starts_with('a'));
         Ok(Self {
             command,
             count,
@@ -181,7 +184,7 @@ fn command(given: &mut Given) -> Result<Vec<String>, Failure> {
 }
 
 fn one_machine(given: &mut Given) -> Result<(), Failure> {
-    match given.take("nodes").filter(|nodes| !matches!(nodes.as_str(), "1" | "1-1")) {
+    match given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
         Some(nodes) => Err(Failure::usage("", format!("--nodes={nodes}: a job is on one machine here"))),
         None => Ok(()),
     }
@@ -189,7 +192,7 @@ fn one_machine(given: &mut Given) -> Result<(), Failure> {
 
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
 pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
-    let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SRUN_"));
+    let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
     let arguments = command(&mut given)?;
     let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
     let label = given.flag("label");
@@ -200,7 +203,7 @@ pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes.unwrap_or(1) {
-        1 if !label => "#!/bin/sh\nexec \"$@\"\n".to_owned(),
+        1 if !label => "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned(),
         count => format!("#!/bin/sh\nexec srun --ntasks={count} {} \"$@\"\n", if label { "--label" } else { "" }),
     };
     let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, scope)?;

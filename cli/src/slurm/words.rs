@@ -43,6 +43,11 @@ impl Given {
         self.values.retain(|name, _| !names.contains(name));
     }
 
+    /// Adds an option to those that [`Given::remark`] names.
+    pub fn decline(&mut self, option: &'static str) {
+        self.values.insert(option, String::new());
+    }
+
     /// These, with `others` where nothing was said here.
     pub fn over(mut self, others: Self) -> Self {
         for (name, value) in others.values {
@@ -71,7 +76,7 @@ impl Syntax {
             .arg(rest);
         let matches = command.try_get_matches_from(words).map_err(|error| {
             let (message, _) = diagnosis::of(&error);
-            Failure::usage("", message).hint(format!("Try \"man {}\" for more information", self.program))
+            Failure::usage("", message).hint(format!("Try \"{} --help\" for more information", self.program))
         })?;
         let given = |name: &str| {
             let values: Vec<&str> = matches.get_many::<String>(name)?.map(String::as_str).collect();
@@ -81,6 +86,21 @@ impl Syntax {
             values: self.names().filter_map(|(name, ..)| Some((name, given(name)?))).collect(),
             words: matches.get_many::<String>(WORDS).unwrap_or_default().cloned().collect(),
         })
+    }
+
+    /// The answer to `--help`. Tools search it for the options that they may use.
+    pub fn help(&self) -> String {
+        let option = |(name, letter, takes): (&str, Option<char>, Option<char>)| {
+            let letter = letter.map(|letter| format!("-{letter},")).unwrap_or_default();
+            let value = takes.map_or("", |takes| if takes == '=' { "=VALUE" } else { "[=VALUE]" });
+            format!("\n  {letter:3} --{name}{value}")
+        };
+        format!(
+            "Usage: {0} [OPTIONS...] [ARGUMENTS...]\n\nSlurm's {0} for a Millgrid grid. Options mean what Slurm's manual says; one that \
+             has no\nmeaning here is named on stderr when it is used.\n{1}",
+            self.program,
+            self.names().map(option).collect::<String>()
+        )
     }
 
     /// What the environment says: `SBATCH_PARTITION`, and the like.

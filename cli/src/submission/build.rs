@@ -38,6 +38,8 @@ pub struct Built {
     pub after_last: Vec<Dependency>,
     /// What jobs of before have, and this one gets, too.
     pub former: Former,
+    /// The partition that its script names; see [`super::send::choose_partition`].
+    pub partition: Option<String>,
     /// The first rows, as JSON, if it has such.
     pub first_rows: Vec<String>,
     /// What its submitter should know.
@@ -77,11 +79,12 @@ pub fn assemble(
     command: Vec<String>,
     queue: Option<&str>,
 ) -> Result<Built, Failure> {
-    let mut notes = Vec::new();
+    let (mut notes, mut partition) = (Vec::new(), None);
     if let Some(script) = &mut script {
         options = options.over(std::mem::take(&mut script.options));
         if let Some(rest) = &script.slurm {
             options = rest.complete(options);
+            partition = rest.partition.clone().filter(|_| options.queue.is_none());
         }
         notes = std::mem::take(&mut script.notes);
     }
@@ -186,7 +189,7 @@ pub fn assemble(
     if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::limits::SPEC_BYTES) {
         return Err(script::too_large(&name));
     }
-    Ok(Built { spec, chunks, after_last, former, first_rows, notes })
+    Ok(Built { spec, chunks, after_last, former, partition, first_rows, notes })
 }
 
 fn check(spec: &JobSpec) -> Result<(), Failure> {
@@ -280,7 +283,8 @@ fn variables(variables: Vec<Variable>) -> Result<BTreeMap<String, String>, Failu
             Ok(value) => Ok((name, proto::template::literal(&value).into_owned())),
             Err(env::VarError::NotPresent) => Err(Failure::usage("env", format!("`{name}` is not set here"))
                 .hint(format!("give its value, `--env {name}=VALUE`"))),
-            Err(env::VarError::NotUnicode(_)) => Err(Failure::usage("env", format!("`{name}` is not UTF-8 text"))),
+            Err(env::VarError::NotUnicode(_)) => Err(Failure::usage("env", format!("`{name}` is not UTF-8 text"))
+                .hint("give the value in a file, with `--in FILE`")),
         },
     };
     variables.into_iter().map(value).collect()

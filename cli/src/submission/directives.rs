@@ -3,7 +3,7 @@
 use clap::{Args, FromArgMatches, builder::Resettable};
 
 use super::{options::Options, sbatch};
-use crate::{diagnosis, failure::Failure};
+use crate::{diagnosis, excerpt, failure::Failure};
 
 /// What begins a line with options.
 const MARK: &str = "#MILLGRID";
@@ -37,7 +37,13 @@ fn parse(name: &str, head: &str) -> Result<Options, Failure> {
     let mut words = Vec::new();
     for (position, line) in head.lines().enumerate() {
         let Some(rest) = line.strip_prefix(MARK).filter(|rest| rest.starts_with([' ', '\t'])) else { continue };
-        let at = |failure: String| Failure::usage("", format!("{name}:{}: {failure}", position + 1));
+        let at = |failure: String| {
+            Failure::usage("", format!("{name}:{}: {failure}", position + 1)).excerpt(excerpt::of_options(
+                position + 1,
+                line,
+                &failure,
+            ))
+        };
         let split = shlex::split(rest).ok_or_else(|| at("a quote is not closed".to_owned()))?;
         // Each line by itself first, so that a mistake is told with its line.
         options(&split).map_err(|(message, hint)| at(message).hint(hint))?;

@@ -127,7 +127,8 @@ fn of_text(
             } else {
                 format!("there are {}", known.join(", "))
             };
-            return Err(Failure::usage("set", format!("nothing in {} is called `{{{name}}}`; {known}", document.name)));
+            return Err(Failure::usage("set", format!("nothing in {} is called `{{{name}}}`; {known}", document.name))
+                .hint("use it as a placeholder in the file, or leave this `--set` out"));
         }
     }
     let jobs = order.into_iter().filter_map(|job| jobs[job].take()).collect();

@@ -146,7 +146,8 @@ impl Input {
         } else {
             let content = File::open(file).map_err(|error| unreadable(&error))?;
             if content.metadata().is_ok_and(|metadata| metadata.is_dir()) {
-                return Err(Failure::usage(option, format!("`{}` is a directory", file.display())));
+                return Err(Failure::usage(option, format!("`{}` is a directory", file.display()))
+                    .hint("name a file; for a task per file in it: `ls FOLDER | millgrid submit --each-line - ...`"));
             }
             (file.display().to_string(), Box::new(content))
         };

@@ -4,6 +4,7 @@ use proto::{template, v1::IndexRange};
 
 use super::options::Options;
 use crate::{
+    excerpt,
     failure::Failure,
     grammar::{
         Malformed, array,
@@ -32,6 +33,10 @@ pub struct Theirs {
 #[derive(Debug, Default)]
 pub struct Rest {
     mib_per_cpu: Option<u64>,
+    /// Processes that the job has room for.
+    processes: Option<u64>,
+    /// The queue, if the grid has one of this name and no other is chosen.
+    pub partition: Option<String>,
 }
 
 impl Rest {
@@ -41,7 +46,7 @@ impl Rest {
         if let Some(mib) = self.mib_per_cpu.filter(|_| options.mem.is_none()) {
             options.mem = Some(mib.saturating_mul(options.cpus.unwrap_or(DEFAULT_CPU_MILLI)).div_ceil(1000));
         }
-        let env = variables(&options);
+        let env = variables(&options, self.processes);
         options.over(Options { env, ..Options::default() })
     }
 }
@@ -52,7 +57,10 @@ pub fn read(name: &str, head: &str) -> Result<Option<Theirs>, Failure> {
     let mut found = false;
     for (number, words) in lines(head) {
         found = true;
-        let at = |problem: String| Failure::usage("", format!("{name}:{number}: {problem}"));
+        let at = |problem: String| {
+            let marked = excerpt::of_options(number, head.lines().nth(number - 1).unwrap_or_default(), &problem);
+            Failure::usage("", format!("{name}:{number}: {problem}")).excerpt(marked)
+        };
         let words = words.ok_or_else(|| at("a quote is not closed".to_owned()))?;
         reader.line(words).map_err(|problem| {
             at(problem).hint("options on the command line and `#MILLGRID` lines stand above `#SBATCH` lines")
@@ -70,11 +78,12 @@ pub fn lines(head: &str) -> impl Iterator<Item = (usize, Option<Vec<String>>)> {
     })
 }
 
-fn variables(options: &Options) -> Vec<Variable> {
+fn variables(options: &Options, processes: Option<u64>) -> Vec<Variable> {
     let mut variables = numbers(options);
     if let Some(cpus) = options.cpus {
-        variables.push(given("SLURM_CPUS_PER_TASK", (cpus / 1000).max(1)));
+        variables.push(given("SLURM_CPUS_PER_TASK", (cpus / 1000 / processes.unwrap_or(1)).max(1)));
     }
+    variables.extend(processes.map(|count| given("SLURM_NTASKS", count)));
     variables
 }
 
@@ -139,6 +148,7 @@ pub fn surroundings(options: &Options, processes: Option<u64>, directory: &str) 
 struct Reader {
     options: Options,
     rest: Rest,
+    gpus_per_process: Option<u32>,
     left_out: Vec<String>,
 }
 
@@ -187,9 +197,21 @@ impl Reader {
                 options.after_element = of(After::Element, &all);
             }
             "--hold" | "-H" => options.hold = true,
-            // A job is one process on one machine, or one for each index.
-            "--nodes" | "-N" | "--ntasks" | "-n" | "--ntasks-per-node" => {
-                return Ok(matches!(value, Some("1" | "1-1")));
+            "--no-requeue" => options.at_most_once = true,
+            "--partition" | "-p" => self.rest.partition = Some(needed()?.to_owned()),
+            "--gpus" | "-G" | "--gpus-per-node" | "--gres" => options.gpus = Some(slurm::gpus(needed()?)?),
+            "--gpus-per-task" => self.gpus_per_process = Some(slurm::gpus(needed()?)?),
+            "--tmp" => options.scratch = slurm::mib(needed()?)?.map(|mib| mib.div_ceil(1024)),
+            "--constraint" | "-C" => options.needs.constraint = slurm::constraints(needed()?)?,
+            "--licenses" | "-L" => options.needs.license = slurm::licenses(needed()?)?,
+            "--ntasks" | "-n" => self.rest.processes = Some(slurm::count(needed()?)?),
+            "--ntasks-per-node" => self.rest.processes = self.rest.processes.or(Some(slurm::count(needed()?)?)),
+            "--nodes" | "-N" => return Ok(slurm::allows_one_node(needed()?)),
+            "--account" | "-A" | "--comment" | "--wckey" => {
+                let name = option.strip_prefix("--").unwrap_or("account");
+                options.label.extend(slurm::label(name, needed()?));
+                // An account is only a label here: nothing is charged to it.
+                return Ok(name != "account");
             }
             _ => return Ok(false),
         }
@@ -202,7 +224,12 @@ impl Reader {
         }
     }
 
-    fn end(self, name: &str) -> Theirs {
+    fn end(mut self, name: &str) -> Theirs {
+        if let Some(count) = self.rest.processes {
+            self.options.cpus = Some(self.options.cpus.unwrap_or(DEFAULT_CPU_MILLI).saturating_mul(count));
+        }
+        let gpus = self.gpus_per_process.map(|each| each.saturating_mul(self.rest.processes.unwrap_or(1) as u32));
+        self.options.gpus = self.options.gpus.or(gpus);
         let left_out = self.left_out.join(", ");
         let note = (!left_out.is_empty())
             .then(|| format!("`{name}`: these options of its #SBATCH lines have no meaning here: {left_out}"));
@@ -251,7 +278,7 @@ module load x
         assert_eq!((array.ranges[0].last, array.ranges[0].step, array.max_running), (99, 3, Some(10)));
         assert_eq!((options.after.len(), options.after_any.len()), (2, 1));
         let note = theirs.note.unwrap();
-        assert!(note.ends_with(": -p, --output, --exclusive, --mail-type"), "{note}");
+        assert!(note.ends_with(": --output, --exclusive, --mail-type"), "{note}");
         assert!(read("job.sh", "#!/bin/sh\necho\n#SBATCH --mem=9G\n").unwrap().is_none());
     }
 

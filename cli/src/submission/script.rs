@@ -70,7 +70,8 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     };
     let body = body.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(body);
     if body.is_empty() {
-        return Err(Failure::usage("", format!("the script `{name}` is empty")));
+        return Err(Failure::usage("", format!("the script `{name}` is empty"))
+            .hint("write its commands into it, or give one command behind `--`"));
     }
     let asked = directives::read(&name, &body)?;
     notes.extend(asked.note);

@@ -2,7 +2,9 @@
 
 use std::collections::{BTreeMap, btree_map};
 
-use proto::v1::{Dependency, Job, JobSpec, SubmitJobRequest, SubmitJobsRequest, submit_jobs_request::Edge};
+use proto::v1::{
+    Dependency, GetQueueRequest, Job, JobSpec, SubmitJobRequest, SubmitJobsRequest, submit_jobs_request::Edge,
+};
 
 use super::{build::Built, placeholders, upload};
 use crate::{failure::Failure, grammar::selector::JobRef, scope};
@@ -30,6 +32,20 @@ pub async fn send_all(
         specs.push(spec);
     }
     Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
+}
+
+/// Puts a job into the queue that its script names as a partition. A script from another cluster may name one that this grid
+/// doesn't have: then the job keeps its queue, and gets a note.
+pub async fn choose_partition(built: &mut Built, scope: &scope::Scope) -> Result<(), Failure> {
+    let Some(name) = built.partition.take() else { return Ok(()) };
+    match scope.grid()?.queues().get(GetQueueRequest { name: name.clone() }).await {
+        Ok(_) => built.spec.queue = name,
+        Err(client::Error::Refused(answer)) => {
+            built.notes.push(format!("`#SBATCH --partition={name}` is left out: {}", answer.message));
+        }
+        Err(error) => return Err(error.into()),
+    }
+    Ok(())
 }
 
 fn named(request_id: Option<String>) -> Result<String, Failure> {
@@ -65,15 +81,20 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
 fn take_over(spec: &mut JobSpec, former: &super::build::Former, specs: &BTreeMap<u64, JobSpec>) -> Result<(), Failure> {
     if let Some(job) = former.rows {
         let array = specs.get(&job).and_then(|spec| spec.array.clone()).filter(|array| array.rows.is_some());
-        let array = array.ok_or_else(|| Failure::usage("", format!("job {job} has no rows that could be taken")))?;
+        let array = array.ok_or_else(|| {
+            Failure::usage("", format!("job {job} has no rows that could be taken"))
+                .hint("name a file with the rows instead")
+        })?;
         let names = array.rows.as_ref().map(|rows| rows.placeholders.clone()).unwrap_or_default();
         placeholders::check(spec, &names)?;
         spec.array = Some(array);
     }
     for (job, path) in &former.files {
         let file = specs.get(job).and_then(|spec| spec.files.iter().find(|file| file.path == *path));
-        let file =
-            file.ok_or_else(|| Failure::usage("", format!("no file `{path}` travelled along with job {job}")))?;
+        let file = file.ok_or_else(|| {
+            Failure::usage("", format!("no file `{path}` travelled along with job {job}"))
+                .hint("name a local file or an object on S3 instead")
+        })?;
         spec.files.push(file.clone());
     }
     Ok(())

@@ -79,7 +79,8 @@ async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> 
     let from = if from.is_prefix() { from } else { Location { key: format!("{}/", from.key), ..from } };
     let objects = store.list(&from).await?;
     if objects.is_empty() {
-        return Err(Failure::not_found(format!("there is nothing below {from}")));
+        return Err(Failure::not_found(format!("there is nothing below {from}"))
+            .hint("check the prefix; a single object has no `/` at its end"));
     }
     for object in &objects {
         let below = object.key.strip_prefix(&from.key).unwrap_or(&object.key);

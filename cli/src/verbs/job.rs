@@ -234,8 +234,10 @@ async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<Out
         true => None,
         false => Some(read_by_hash(store, &stored.etags_url, &stored.etags_hash).await?),
     };
-    proto::outputs::objects(stored, &manifest, etags.as_deref())
-        .map_err(|error| Failure::local(format!("{} is no manifest: {error}", stored.url)))
+    proto::outputs::objects(stored, &manifest, etags.as_deref()).map_err(|error| {
+        Failure::local(format!("{} is no manifest: {error}", stored.url))
+            .hint("`millgrid retry JOB` writes the outputs anew")
+    })
 }
 
 async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, Failure> {
@@ -244,7 +246,8 @@ async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, 
     };
     let content = store.read(&location).await?;
     if blake3::hash(&content).as_bytes() != hash {
-        return Err(Failure::local(format!("{url} is damaged: its content is not what its hash says")));
+        return Err(Failure::local(format!("{url} is damaged: its content is not what its hash says"))
+            .hint("`millgrid retry JOB` writes the outputs anew"));
     }
     Ok(content)
 }

@@ -53,10 +53,12 @@ impl Folder {
     fn of(context: &str) -> Result<Self, Failure> {
         let odd = context.is_empty() || context.contains(['/', '\0']) || context.starts_with('.');
         if odd {
-            return Err(Failure::usage("context", format!("`{context}` can't be a context's name")));
+            return Err(Failure::usage("context", format!("`{context}` can't be a context's name"))
+                .hint("use letters, digits, `-` and `_`"));
         }
-        let file =
-            config::user_file().ok_or_else(|| Failure::usage("", "there is no HOME to keep a certificate in"))?;
+        let file = config::user_file().ok_or_else(|| {
+            Failure::usage("", "there is no HOME to keep a certificate in").hint("set HOME to a folder of yours")
+        })?;
         Ok(Self(file.with_file_name("identity").join(context)))
     }
 
@@ -98,7 +100,8 @@ pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
         cert: folder.file("cert.pem"),
         key: folder.file("key.pem"),
     };
-    let file = config::user_file().ok_or_else(|| Failure::local("there is no HOME any more"))?;
+    let file = config::user_file()
+        .ok_or_else(|| Failure::local("there is no HOME any more").hint("set HOME to a folder of yours"))?;
     contexts::write(&file, &name, &context, true)?;
     let until = local(moment(issued.expire_time));
     scope.note(&format!(
@@ -132,7 +135,9 @@ impl Shown {
             Err(_) if text.starts_with("ey") && text.matches('.').count() == 2 => {
                 Ok(Self::IdToken(text.trim().to_owned()))
             }
-            Err(error) => Err(Failure::usage("token", error)),
+            Err(error) => {
+                Err(Failure::usage("token", error).hint("give the token as `millgrid token create` printed it"))
+            }
         }
     }
 }
@@ -160,8 +165,10 @@ async fn by_others(
         Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
         Shown::Aws => {
             let signed = storage::prove_caller(&door.aws_region, &binding).await;
-            let storage::CallerProof { date, authorization, session_token } =
-                signed.map_err(|not_proven| Failure::denied(not_proven.to_string()))?;
+            let storage::CallerProof { date, authorization, session_token } = signed.map_err(|not_proven| {
+                Failure::denied(not_proven.to_string())
+                    .hint("check your credentials with `aws sts get-caller-identity`")
+            })?;
             Proof::Aws(AwsProof { date, authorization, session_token })
         }
         _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),

@@ -67,7 +67,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         since: args.since.and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),
         named: args.selectors.len() > 1,
     };
-    let grid = scope.grid()?;
+    let grid = if args.follow { scope.patient_grid()? } else { scope.grid()? };
     let mut jobs = Vec::new();
     for selector in &args.selectors {
         jobs.push((selector, scope::job(&grid, scope::job_id(&grid, selector.job).await?).await?));

@@ -71,7 +71,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     if !skipped.is_empty() {
         let numbers: Vec<String> = skipped.iter().map(u64::to_string).collect();
         let (jobs, numbers) = (counted(numbers.len() as u64, "dependent job"), numbers.join(" "));
-        scope.note(&format!("tasks of {jobs} stay skipped; to run them too: millgrid retry {numbers} --skipped"));
+        scope.note(&format!("tasks of {jobs} stay skipped; to run them too:"));
+        scope.note(&format!("  millgrid retry {numbers} --skipped"));
     }
     Ok(code)
 }

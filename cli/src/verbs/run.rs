@@ -45,6 +45,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
     let words = Words { script: args.script, command: args.command };
     let mut built = build::build(args.options, words, scope.config.queue.as_deref())?;
+    send::choose_partition(&mut built, scope).await?;
     built.notes.iter().for_each(|note| scope.note(note));
     let spec = &mut built.spec;
     // What is staged lies in the attempt's own directory, so that a task with it starts there.
@@ -66,7 +67,7 @@ pub async fn mirror(
     // An array's tasks would each want all of it.
     let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
     built.spec.takes_input = takes_input;
-    let grid = scope.grid()?;
+    let grid = scope.patient_grid()?;
     let job = send::send(built, request_id, &grid).await?;
     let _input = takes_input.then(|| Sending(tokio::spawn(input::send(grid.clone(), job.id, scope.globals.quiet))));
     if scope.globals.verbose > 0 {
@@ -110,7 +111,10 @@ impl Drop for Sending {
 
 /// Tasks of a grid on this machine see the caller's files.
 fn current_directory() -> Result<String, Failure> {
-    let here =
-        std::env::current_dir().map_err(|error| Failure::local(format!("there is no current directory: {error}")))?;
-    here.into_os_string().into_string().map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8")))
+    let here = std::env::current_dir().map_err(|error| {
+        Failure::local(format!("there is no current directory: {error}")).hint("change to a folder that exists")
+    })?;
+    here.into_os_string().into_string().map_err(|path| {
+        Failure::local(format!("the path {path:?} is not UTF-8")).hint("name another directory with `--chdir`")
+    })
 }

@@ -81,7 +81,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     }
     let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
     let words = Words { script: args.script, command: args.command };
-    let built = build::build(args.options, words, scope.config.queue.as_deref())?;
+    let mut built = build::build(args.options, words, scope.config.queue.as_deref())?;
+    send::choose_partition(&mut built, scope).await?;
     built.notes.iter().for_each(|note| scope.note(note));
     let grid = scope.grid()?;
     if args.plan {
@@ -158,6 +159,7 @@ pub fn finish(job: &Job, scope: &Scope) -> Result<u8, Failure> {
         _ => {
             if let Some(why) = wait::why(job) {
                 tell!("error: {}", crate::terminal::one_line(&why));
+                tell!("hint: `millgrid explain {}` says more", job.id);
             }
         }
     }

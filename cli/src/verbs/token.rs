@@ -101,8 +101,9 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
                 );
             }
             let settings = scope.config.settings()?;
-            let token = JoinToken::draw(settings.endpoints, &settings.ca_pem)
-                .ok_or_else(|| Failure::usage("ca", "there is no certificate in the authority's file"))?;
+            let token = JoinToken::draw(settings.endpoints, &settings.ca_pem).ok_or_else(|| {
+                Failure::usage("ca", "there is no certificate in the authority's file").hint("name the grid's `ca.pem`")
+            })?;
             let request = CreateTokenRequest {
                 secret_hash: token.secret_hash(),
                 description,

@@ -100,7 +100,7 @@ async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &R
         tokio::select! {
             biased;
             event = events.recv() => match event {
-                None => return Err(Failure::local("the terminal can't be read any more")),
+                None => return Err(Failure::local("the terminal can't be read any more").hint("`millgrid top --once` needs no terminal")),
                 Some(Event::Key(key)) => {
                     match (key.code, key.modifiers) {
                         (KeyCode::Char('c'), KeyModifiers::CONTROL) => return Ok(130),

@@ -56,7 +56,7 @@ struct Awaited {
 
 /// Waits for the end of jobs and tasks.
 pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
-    let grid = scope.grid()?;
+    let grid = scope.patient_grid()?;
     let mut awaited = Vec::new();
     for selector in args.selectors {
         let job = scope::job_id(&grid, selector.job).await?;
@@ -66,7 +66,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     ids.sort_unstable();
     ids.dedup();
     if ids.len() > MAX_JOBS {
-        return Err(Failure::usage("", format!("{} jobs, {MAX_JOBS} at most at once", ids.len())));
+        return Err(Failure::usage("", format!("{} jobs, {MAX_JOBS} at most at once", ids.len()))
+            .hint("wait for them in parts, e.g. with `xargs -n 500 millgrid wait`"));
     }
     let mut newest = BTreeMap::new();
     for id in &ids {

@@ -26,7 +26,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 22] = [
+const LAYERS: [Layer; 23] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic", "tonic-prost"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -64,9 +64,10 @@ const LAYERS: [Layer; 22] = [
     Layer { package: "stored-logs", members: &["proto"], others: Others::Pure(&["serde", "serde_json"]) },
     Layer {
         package: "cli",
-        members: &["proto", "client", "fetch", "forecast", "storage", "dev-s3"],
+        members: &["proto", "client", "fetch", "forecast", "storage", "cli-rows", "dev-s3"],
         others: Others::Not(&["raft"]),
     },
+    Layer { package: "cli-rows", members: &[], others: Others::Not(&OUTSIDE) },
     Layer { package: "dev-s3", members: &[], others: Others::Not(&["raft", "tonic"]) },
     Layer {
         package: "simulation",

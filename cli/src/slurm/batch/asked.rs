@@ -15,17 +15,14 @@ use crate::{
     failure::Failure,
     grammar::{
         Malformed, array,
-        needs::{self, DEFAULT_CPU_MILLI},
+        needs::DEFAULT_CPU_MILLI,
         pairs::Variable,
         resources,
         retrying::RetryOn,
-        slurm::{self, After},
+        slurm::{self, After, count},
     },
     submission::{options::Options, sbatch},
 };
-
-/// Labels are short; what a comment says beyond that is left out.
-const LABEL_BYTES: usize = proto::limits::LABEL_BYTES;
 
 /// A job as it was asked for.
 #[derive(Debug)]
@@ -73,6 +70,9 @@ impl Asked {
             options.retries = Some(REQUEUES);
             options.retrying.retry_on = vec![RetryOn(vec![rule])];
         }
+        if surroundings.append {
+            options.env.push(Variable::Given(step::OPEN_MODE.to_owned(), "a".to_owned()));
+        }
         if let Some(warning) = warning {
             options.env.push(Variable::Given(step::SIGNAL.to_owned(), warning));
         }
@@ -86,16 +86,9 @@ fn read<T>(given: &mut Given, name: &str, parse: impl Fn(&str) -> Result<T, Malf
     value.map_err(|problem| Failure::usage("", format!("Invalid --{name} specification: {problem}")))
 }
 
-fn count(text: &str) -> Result<u64, Malformed> {
-    text.parse()
-        .ok()
-        .filter(|count| (1..=1_000_000).contains(count))
-        .ok_or_else(|| Malformed::new("not a number from 1"))
-}
-
 /// How large a task of the grid is: all processes of a job are on one machine. Returns their number, if one was given.
 fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failure> {
-    if let Some(nodes) = given.take("nodes").filter(|nodes| !matches!(nodes.as_str(), "1" | "1-1")) {
+    if let Some(nodes) = given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
         return Err(Failure::usage("", format!("--nodes={nodes}: a job is on one machine here"))
             .hint("ask for its cpus with --ntasks and --cpus-per-task, or make an array of what needs no other"));
     }
@@ -107,6 +100,15 @@ fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failur
     }
     let per_cpu = read(given, "mem-per-cpu", slurm::mib)?.flatten();
     options.mem = match read(given, "mem", slurm::mib)? {
+        Some(None) => {
+            given.decline("mem=0");
+            None
+        }
+        // No shell fits into that. Snakemake asks for it for arrays whose rules name no memory.
+        Some(Some(1)) => {
+            given.decline("mem=1");
+            None
+        }
         Some(mib) => mib,
         None => per_cpu.map(|mib| mib.saturating_mul(options.cpus.unwrap_or(DEFAULT_CPU_MILLI)).div_ceil(1000)),
     };
@@ -140,24 +142,14 @@ fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
         options.after_failed = of(After::Failure);
         options.after_element = of(After::Element);
     }
-    options.needs.constraint = read(given, "constraint", |text| {
-        text.split('&').filter(|part| !part.is_empty()).map(needs::constraint).collect::<Result<Vec<_>, _>>()
-    })?
-    .unwrap_or_default();
-    options.needs.license = read(given, "licenses", |text| {
-        text.split(',').map(|part| needs::license(&part.replacen(':', "=", 1))).collect::<Result<Vec<_>, _>>()
-    })?
-    .unwrap_or_default();
+    options.needs.constraint = read(given, "constraint", slurm::constraints)?.unwrap_or_default();
+    options.needs.license = read(given, "licenses", slurm::licenses)?.unwrap_or_default();
     Ok(())
 }
 
 /// What is only there to be found again.
 fn labels(given: &mut Given) -> Vec<(String, String)> {
-    let label = |name: &str| {
-        let mut value = given.take(name).filter(|value| !value.is_empty())?;
-        value.truncate(value.floor_char_boundary(LABEL_BYTES));
-        Some((name.to_owned(), value))
-    };
+    let label = |name: &str| slurm::label(name, &given.take(name)?);
     ["account", "comment", "wckey"].into_iter().filter_map(label).collect()
 }
 

@@ -29,6 +29,7 @@ pub async fn run(words: &[String], one_line: bool, scope: &Scope) -> Result<u8, 
             let now = columns::time(Some(Timestamp::now()), Manner::Queue);
             output::line(&format!("Configuration data as of {now}"))?;
             output::line(&format!("ClusterName             = {}", "millgrid"))?;
+            output::line(&format!("MaxArraySize            = {}", proto::ranges::MAX_ARRAY_TASKS))?;
             output::line(&format!("MinJobAge               = {} sec", queue::KEPT.as_secs()))?;
             output::line(&format!("SLURM_VERSION           = {}", "22.05.8"))?;
             Ok(0)

@@ -3,7 +3,10 @@
 use std::{
     fs::{File, OpenOptions},
     io::{self, BufRead, BufReader, PipeReader, Read, Write},
-    os::unix::process::{CommandExt, ExitStatusExt},
+    os::unix::{
+        fs::OpenOptionsExt,
+        process::{CommandExt, ExitStatusExt},
+    },
     path::Path,
     process::{Command, ExitStatus, Stdio},
     time::{Duration, SystemTime},
@@ -142,7 +145,9 @@ pub fn redirect(command: &mut Command, step: &Step, rank: u32) -> Result<Labelle
         // Relative to where the process starts.
         let path = Path::new(step.directory.as_deref().unwrap_or_default()).join(step.file(name, rank));
         let mut options = OpenOptions::new();
-        options.create(true).write(true).append(step.append).truncate(!step.append);
+        // Processes that share a file append to it, and only the first of them empties it.
+        let is_first = rank == 0 || step.file(name, rank) != step.file(name, 0);
+        options.create(true).write(true).custom_flags(libc::O_APPEND).truncate(is_first && !step.append);
         options.open(&path).map_err(|error| Failure::file("write", &path, &error))
     };
     if !step.input.is_empty() {

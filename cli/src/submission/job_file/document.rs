@@ -9,12 +9,10 @@ use toml::{
 
 use super::vars::Vars;
 use crate::{
+    excerpt,
     failure::Failure,
     grammar::{Malformed, words},
 };
-
-/// Letters of a line that are shown.
-const SHOWN: usize = 110;
 
 /// The text of a file, and what it is called.
 #[derive(Debug, Clone, Copy)]
@@ -32,7 +30,9 @@ impl<'t> Document<'t> {
             let span = error.span().unwrap_or(0..0);
             let (place, excerpt) = self.show(&span);
             let message = error.message().lines().collect::<Vec<_>>().join("; ");
-            Failure::usage("", format!("{place}: not TOML: {message}")).excerpt(excerpt)
+            Failure::usage("", format!("{place}: not TOML: {message}"))
+                .hint("texts stand in double quotes, lists in `[ ]`; `millgrid job export JOB` prints an example")
+                .excerpt(excerpt)
         })
     }
 
@@ -41,17 +41,7 @@ impl<'t> Document<'t> {
         let at = span.start.min(self.text.len());
         let begin = self.text[..at].rfind('\n').map_or(0, |newline| newline + 1);
         let number = self.text[..at].matches('\n').count() + 1;
-        let line = self.text[begin..].lines().next().unwrap_or_default();
-        let before = self.text[begin..at].chars().count();
-        let marked = self.text[at..span.end.clamp(at, self.text.len())].lines().next().unwrap_or_default();
-        // Of a long line, what is around the place.
-        let skipped = before.saturating_sub(SHOWN / 2) * usize::from(line.chars().count() > SHOWN);
-        let shown: String =
-            line.chars().skip(skipped).take(SHOWN).map(|letter| if letter == '\t' { ' ' } else { letter }).collect();
-        let marks = "^".repeat(marked.chars().count().clamp(1, SHOWN.saturating_sub(before - skipped).max(1)));
-        let margin = " ".repeat(number.to_string().len());
-        let excerpt =
-            vec![format!("  {number} | {shown}"), format!("  {margin} | {}{marks}", " ".repeat(before - skipped))];
+        let excerpt = excerpt::of(number as u64, &self.text[begin..], at - begin..span.end.max(at) - begin);
         (format!("{}:{number}", self.name), excerpt)
     }
 }
@@ -73,7 +63,9 @@ impl<'d> Field<'d> {
     /// A failure that shows this value.
     pub fn wrong(&self, message: impl Display) -> Failure {
         let (place, excerpt) = self.place();
-        Failure::usage("", format!("{place}: {message}")).excerpt(excerpt)
+        Failure::usage("", format!("{place}: {message}"))
+            .hint("`millgrid schema job` describes every field")
+            .excerpt(excerpt)
     }
 
     /// File, line and field, and the line.

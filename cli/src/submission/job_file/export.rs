@@ -45,7 +45,10 @@ impl Lines {
 
 /// Writes the file of a job. Its rows and local files aren't written out: they are named by the job's number.
 pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
-    let cannot = |what: &str| Failure::conflict(format!("job {id} can't be written as a file: {what}"));
+    let cannot = |what: &str| {
+        Failure::conflict(format!("job {id} can't be written as a file: {what}"))
+            .hint("`millgrid show JOB -o json` has its spec, and `millgrid retry JOB` runs it again")
+    };
     if spec.fork_server.is_some() || spec.answers {
         return Err(cannot("it runs functions of a Python program").hint("run that program again"));
     }

@@ -21,7 +21,9 @@ pub fn order(document: Document<'_>, jobs: &mut [Job<'_>]) -> Result<(Vec<usize>
     for (number, job) in jobs.iter().enumerate() {
         if let Some(id) = job.id.filter(|id| ids.insert(*id, number).is_some()) {
             let (place, excerpt) = job.place.of(document, "id");
-            return Err(Failure::usage("", format!("{place}: another job is called `{id}`, too")).excerpt(excerpt));
+            return Err(Failure::usage("", format!("{place}: another job is called `{id}`, too"))
+                .hint("give each `[[job]]` an `id` of its own")
+                .excerpt(excerpt));
         }
     }
     let mut waits: Vec<Vec<(usize, After<'_>)>> = Vec::with_capacity(jobs.len());

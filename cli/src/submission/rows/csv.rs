@@ -3,23 +3,23 @@
 use std::{
     cell::Cell,
     collections::BTreeMap,
-    fmt::Write,
     io::{self, BufRead, Chain, Read},
     rc::Rc,
 };
 
 use csv::{ErrorKind, ReaderBuilder, StringRecord};
 use proto::v1::JobSpec;
-use serde_json::Value;
 
 use super::{Input, Writer, names_of, not_utf8, remark};
 use crate::{
+    excerpt,
     failure::Failure,
     submission::{chunks::CHUNK_BYTES, placeholders},
 };
 
 /// Stands behind the file as a row of its own. Where a quote isn't closed it is part of the last field instead.
 const END: &str = "\n\0end\n";
+const END_ROW: &str = "\0end";
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
 pub(super) fn read(
@@ -34,37 +34,23 @@ pub(super) fn read(
             .hint("the first line has the names of the columns, e.g. `sample,fastq`"));
     }
     let header = Header::new(&file, &record)?;
-    let named = || header.columns.iter().flatten().map(|column| column.name.as_str());
+    let named = || header.columns.iter().flatten().map(String::as_str);
     let names: Vec<String> = named().flat_map(names_of).collect();
     placeholders::check(spec, &names).map_err(|failure| header.separated_otherwise(&file.name, failure))?;
     let notes = remark(spec, named());
-    let mut row = String::new();
+    let mut row = Vec::new();
     while file.next(&mut record)? {
         if record.len() != header.columns.len() {
             return Err(header.wrong_length(&file, &record));
         }
-        row.clear();
-        for (field, column) in record.iter().zip(&header.columns) {
-            let Some(column) = column else { continue };
-            row.push(if row.is_empty() { '{' } else { ',' });
-            row.push_str(&column.key);
-            write!(row, "{}", Value::String(field.to_owned())).expect("a text takes everything");
-        }
-        row.push('}');
-        writer.add(&row, || file.place(&record))?;
+        writer.add(cli_rows::object(&header.columns, &record, &mut row), || file.place(&record))?;
     }
     Ok((names, notes))
 }
 
-struct Column {
-    name: String,
-    /// As it begins in JSON.
-    key: String,
-}
-
 struct Header {
     /// None for one without a name, such as the index that pandas writes: it is left out.
-    columns: Vec<Option<Column>>,
+    columns: Vec<Option<String>>,
 }
 
 impl Header {
@@ -74,10 +60,12 @@ impl Header {
         for (position, name) in record.iter().map(str::trim).enumerate() {
             if let Some(first) = seen.insert(name.to_owned(), position + 1).filter(|_| !name.is_empty()) {
                 let problem = format!("columns {first} and {} have one name, `{name}`", position + 1);
-                return Err(file.wrong(record, &problem).hint("rename one of them"));
+                return Err(file
+                    .wrong(record, &problem)
+                    .excerpt(marked(file.line_of(record), record, position))
+                    .hint("rename one of them"));
             }
-            let key = format!("{}:", Value::String(name.to_owned()));
-            columns.push((!name.is_empty()).then(|| Column { name: name.to_owned(), key }));
+            columns.push((!name.is_empty()).then(|| name.to_owned()));
         }
         if columns.iter().all(Option::is_none) {
             return Err(file
@@ -91,6 +79,7 @@ impl Header {
         let (fields, columns) = (record.len(), self.columns.len());
         let of = |count: usize| if count == 1 { "1 field".to_owned() } else { format!("{count} fields") };
         let wrong = file.wrong(record, &format!("{}, but the header has {columns}", of(fields)));
+        let wrong = wrong.excerpt(marked(file.line_of(record), record, columns));
         let lines = newlines(record);
         if lines > 0 {
             let last = file.line_of(record) + lines;
@@ -100,14 +89,14 @@ impl Header {
             return wrong.hint("put a text that has commas in double quotes");
         }
         let missing = self.columns[fields..].iter().flatten().next();
-        let missing = missing.map_or("the last column".to_owned(), |column| format!("`{}`", column.name));
+        let missing = missing.map_or("the last column".to_owned(), |column| format!("`{column}`"));
         wrong.hint(format!("nothing is there for {missing}; an empty field needs its comma, too"))
     }
 
     /// Whoever misses a column in a table of one may have another separator than a comma.
     fn separated_otherwise(&self, name: &str, failure: Failure) -> Failure {
         let [Some(only)] = self.columns.as_slice() else { return failure };
-        match only.name.chars().find(|letter| matches!(letter, ';' | '\t' | '|')) {
+        match only.chars().find(|letter| matches!(letter, ';' | '\t' | '|')) {
             None => failure,
             Some(separator) => failure.hint(format!(
                 "the columns of `{name}` are separated by {separator:?}; save it with commas between them"
@@ -119,7 +108,7 @@ impl Header {
 /// The rows of a file.
 struct Records {
     name: String,
-    reader: csv::Reader<Bounded>,
+    reader: cli_rows::Reader,
     begun: Rc<Cell<u64>>,
     /// Whether lines end as those of DOS do: then the newline behind a row is read with the next one.
     dos: bool,
@@ -134,26 +123,25 @@ impl Records {
         let content = Bounded { content: input.content.chain(END.as_bytes()), read: 0, begun: Rc::clone(&begun) };
         let mut builder = ReaderBuilder::new();
         builder.has_headers(false).flexible(true).buffer_capacity(READ_AHEAD_BYTES);
-        Ok(Self { name: input.name, reader: builder.from_reader(content), begun, dos })
+        Ok(Self { name: input.name, reader: builder.from_reader(Box::new(content)), begun, dos })
     }
 
     /// False behind the last.
     fn next(&mut self, record: &mut StringRecord) -> Result<bool, Failure> {
         self.begun.set(self.reader.position().byte());
-        match self.reader.read_record(record) {
-            Ok(false) => return Ok(false),
-            Ok(true) => {}
-            Err(error) => return Err(self.failure(error)),
-        }
-        let last = record.get(record.len().saturating_sub(1)).unwrap_or_default();
-        if last == END.trim_matches('\n') && record.len() == 1 {
+        let Some(last) = cli_rows::read(&mut self.reader, record).map_err(|error| self.failure(error))? else {
+            return Ok(false);
+        };
+        let (is_end, is_open) = (last == END_ROW, last.ends_with(END));
+        if is_end && record.len() == 1 {
             return Ok(false);
         }
-        if last.ends_with(END) {
+        if is_open {
             // Nothing ends it, so that it has all newlines up to here.
             let line = self.reader.position().line() - newlines(record);
             let problem = format!("{}:{line}: a quote is opened here and never closed", self.name);
             return Err(Failure::usage("each-csv", problem)
+                .excerpt(marked(line, record, record.len() - 1))
                 .hint("close it; a quote within a quoted text is written twice, `\"\"`"));
         }
         Ok(true)
@@ -187,6 +175,18 @@ impl Records {
     fn place(&self, record: &StringRecord) -> String {
         format!("{}:{}", self.name, self.line_of(record))
     }
+}
+
+/// A row with a mark under the field at `position`, or behind its end. The row is put together from its fields, since stdin
+/// can't be read twice.
+fn marked(line: u64, record: &StringRecord, position: usize) -> Vec<String> {
+    let quoted = |field: &str| match field.contains([',', '"', '\n']) {
+        true => format!("\"{}\"", field.replace('"', "\"\"")),
+        false => field.to_owned(),
+    };
+    let fields: Vec<String> = record.iter().map(quoted).collect();
+    let start = fields.iter().take(position).map(|field| field.len() + 1).sum();
+    excerpt::of(line, &fields.join(","), start..start + fields.get(position).map_or(0, String::len))
 }
 
 fn newlines(record: &StringRecord) -> u64 {

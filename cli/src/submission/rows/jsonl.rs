@@ -6,7 +6,7 @@ use proto::v1::JobSpec;
 use serde_json::Value;
 
 use super::{Input, Writer, names_of, remark};
-use crate::{failure::Failure, submission::placeholders};
+use crate::{excerpt, failure::Failure, submission::placeholders};
 
 pub(super) fn read(
     input: &mut Input,
@@ -21,11 +21,15 @@ pub(super) fn read(
         if line.is_empty() {
             continue;
         }
-        let at = |problem: String| Failure::usage("each-jsonl", format!("{}{problem}", input.place()));
+        let marked = |span| excerpt::of(input.line, line, span);
+        let at = |problem: String| {
+            Failure::usage("each-jsonl", format!("{}{problem}", input.place())).excerpt(marked(0..line.len()))
+        };
         let row: Value = line.parse().map_err(|error: serde_json::Error| {
             let (text, column) = (error.to_string(), error.column());
             let problem = text.split(" at line ").next().unwrap_or_default().to_owned();
             at(format!(":{column}: not JSON: {problem}"))
+                .excerpt(marked(column.saturating_sub(1)..column))
                 .hint(r#"write an object a line, e.g. `{"lr": 0.1, "seed": 3}`"#)
         })?;
         let Some(keys) = row.as_object() else {

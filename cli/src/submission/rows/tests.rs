@@ -132,3 +132,15 @@ fn a_column_that_braces_cannot_hold_is_told() {
     assert_eq!(remark(&spec("{row.größe} {ok}"), columns()).len(), 1);
     assert_eq!(remark(&spec("{ok} {other}"), columns()).len(), 0);
 }
+
+proptest::proptest! {
+    #![proptest_config(proptest::test_runner::Config { cases: 64, failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn any_text_of_a_table_reaches_its_placeholder(text in r#"([{}a,"\\\r\n\x01]|\PC){0,20}"#) {
+        let table = format!("a,b\n\"{}\",x\n", text.replace('"', "\"\""));
+        let row: serde_json::Value = read_text(Source::Csv, table.as_bytes(), &[]).unwrap()[0].parse().unwrap();
+        let expanded = proto::template::expand("{a}", |name| row[name].as_str().map(str::to_owned));
+        proptest::prop_assert_eq!(expanded, Ok(text));
+    }
+}

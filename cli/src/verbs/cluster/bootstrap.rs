@@ -112,8 +112,10 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
 }
 
 fn remember(settings: &client::Settings, cluster_id: &str) -> Result<(), Failure> {
-    client::accept_cluster(settings, cluster_id)
-        .map_err(|error| Failure::local(format!("the cluster can't be remembered: {error}")))
+    client::accept_cluster(settings, cluster_id).map_err(|error| {
+        Failure::local(format!("the cluster can't be remembered: {error}"))
+            .hint("check that your home folder is writable")
+    })
 }
 
 async fn members(settings: &client::Settings, timeout: Duration) -> Result<Vec<Member>, Failure> {

@@ -91,7 +91,10 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let trace = match (&args.trace, args.history) {
         (Some(path), _) => read(path)?,
         (None, Some(since)) => past::trace(&scope.grid()?, since).await?,
-        (None, None) => return Err(Failure::usage("trace", "a trace is needed")),
+        (None, None) => {
+            return Err(Failure::usage("trace", "a trace is needed")
+                .hint("give `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));
+        }
     };
     let trace = std::sync::Arc::new(trace);
     let play = |policy| {
@@ -102,7 +105,9 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let mut outcomes = Vec::new();
     for played in playing {
         let outcome = played.await.map_err(|error| Failure::local(format!("the simulation broke: {error}")))?;
-        outcomes.push(outcome.map_err(|stuck| Failure::infeasible(stuck.to_string()))?);
+        outcomes.push(outcome.map_err(|stuck| {
+            Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
+        })?);
     }
     if let Some(bound) = outcomes.last_mut() {
         bound.machine_ms = trace.least_machine_ms(&terms.machine);
@@ -143,7 +148,8 @@ fn terms(args: &Args, pool: Option<&v1::Pool>) -> Result<Terms, Failure> {
     let max = max.ok_or_else(|| needed("max", "how many machines there may be"))?;
     let min = args.min.or(pool.map(|pool| pool.min)).unwrap_or_default();
     if min > max {
-        return Err(Failure::usage("min", format!("{min} machines are more than the {max} that there are at most")));
+        return Err(Failure::usage("min", format!("{min} machines are more than the {max} that there are at most"))
+            .hint("lower `--min`, or raise `--max`"));
     }
     let span = |said: Option<Duration>, of_pool: Option<prost_types::Duration>, default: Duration| {
         let of_pool = of_pool.and_then(|span| Duration::try_from(span).ok());
@@ -180,5 +186,8 @@ fn read(path: &Path) -> Result<Trace, Failure> {
         let message = format!("`{}` has more than {} MiB", path.display(), TRACE_BYTES >> 20);
         return Err(Failure::usage("trace", message).hint("cut it, e.g. to one month"));
     }
-    Trace::read(&text).map_err(|malformed| Failure::usage("trace", format!("`{}`: {malformed}", path.display())))
+    Trace::read(&text).map_err(|malformed| {
+        Failure::usage("trace", format!("`{}`: {malformed}", path.display()))
+            .hint("a trace in CSV has `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`")
+    })
 }

@@ -24,7 +24,10 @@ pub async fn run(file: &Path, args: Args, scope: &Scope) -> Result<u8, Failure> 
             .hint("give one of the two"));
     }
     let flow = job_file::read(file, &args.given.set, &args.options, scope.config.queue.as_deref())?;
-    let Flow { jobs, edges, positions, request_id } = flow;
+    let Flow { mut jobs, edges, positions, request_id } = flow;
+    for built in &mut jobs {
+        send::choose_partition(built, scope).await?;
+    }
     positions.iter().flat_map(|position| &jobs[*position].notes).for_each(|note| scope.note(note));
     let several = jobs.len() > 1;
     if several && args.follow {
@@ -32,7 +35,8 @@ pub async fn run(file: &Path, args: Args, scope: &Scope) -> Result<u8, Failure> 
             .hint("wait for them with `--wait`, and follow one with `millgrid logs -f`"));
     }
     if args.wait && jobs.len() > wait::MAX_JOBS {
-        return Err(Failure::usage("wait", format!("{} jobs, {} at most at once", jobs.len(), wait::MAX_JOBS)));
+        return Err(Failure::usage("wait", format!("{} jobs, {} at most at once", jobs.len(), wait::MAX_JOBS))
+            .hint("submit without `--wait`, and `millgrid wait` for the last jobs of the flow"));
     }
     let grid = scope.grid()?;
     if args.plan {
