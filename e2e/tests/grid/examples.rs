@@ -11,11 +11,6 @@ const NOT_RUN: &[(&str, &str)] = &[
     ("token revoke", "its token is made up"),
     ("cluster bootstrap", "its hosts are made up"),
     ("--group", "it needs AWS"),
-    ("-- make", "it needs make"),
-    ("--watch", "it never ends"),
-    ("millgrid top", "it needs a terminal"),
-    ("millgrid progress", "only a task may call it"),
-    ("millgrid notify", "only a task may call it"),
 ];
 
 /// The files and objects that examples name.
@@ -23,6 +18,7 @@ const FILES: &str = r#"set -e
     mkdir -p inputs ~/.zfunc ~/.config/fish/completions ~/.local/share/bash-completion/completions
     for file in script.sh job.sh solve; do printf '#!/bin/sh\ntrue\n' > $file; chmod +x $file; done
     for file in urls.txt names.txt reads.fq inputs/a ca.pem ann.pem ann.key; do echo a > $file; done
+    echo 'all:' > Makefile
     printf 'lr,depth\n1,2\n' > params.csv; echo '{"lr": 1}' > params.jsonl
     printf 'vars = { lr = "1" }\n[[job]]\ncommand = ["echo", "{lr}"]\n' > job.toml
     printf 'submit_seconds,tasks,cpus,memory_mib,seconds\n0,2,1,100,60\n' > jobs.csv
@@ -127,7 +123,13 @@ fn run_all(grid: &Grid, examples: &[String]) {
         if has(&["simulate"]) {
             grid.shell("millgrid pool set cpu --max 2").ok();
         }
-        let output = grid.shell(&with_jobs(example, job));
+        let line = with_jobs(example, job);
+        let output = grid.shell(&match line.strip_prefix("millgrid") {
+            // Only a task may call these.
+            Some(rest) if has(&["progress", "notify"]) => format!("millgrid run -- $(command -v millgrid){rest}"),
+            _ if has(&["--watch"]) => format!("MILLGRID_TIMEOUT=3s {line} || [ $? = 124 ]"),
+            _ => line,
+        });
         // The machine that runs the test may be smaller than what an example asks for.
         let is_too_large = output.code == 7 && has(&["--mem", "--gpus", "--scratch"]);
         if output.code != 0 && !is_too_large {
