@@ -20,4 +20,4 @@ while IFS= read -r line; do
     '$ '*) echo "$line"; eval "${line:2}" </dev/null || echo "[exit $?]" ;;
     '## '*) echo "$line" ;;
   esac
-done <"$1"
+done <"$1" | sed 's/ $/ [end]/' # Editors would strip blanks at the end of a line.
