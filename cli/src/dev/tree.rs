@@ -88,12 +88,13 @@ async fn signal_until(
     done: impl Fn(&Stat) -> bool,
     patience: Duration,
 ) -> Vec<ProcessId> {
-    let until = Instant::now() + patience;
+    // Patience begins after the first search, which on a busy machine may take longer than all of it.
+    let mut until = None;
     let mut signalled = Vec::new();
     loop {
         let mut left = find();
         left.retain(|process| process.stat().is_some_and(|stat| !done(&stat)));
-        if left.is_empty() || Instant::now() > until {
+        if left.is_empty() || Instant::now() > *until.get_or_insert(Instant::now() + patience) {
             return left;
         }
         for process in left {
