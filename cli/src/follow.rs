@@ -11,20 +11,21 @@ use std::{
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::{self, LogStream, ReadLogsRequest, TaskState};
-use tokio::{sync::Semaphore, task::JoinSet};
+use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use crate::{
     failure::Failure,
     grammar::pattern::Pattern,
-    outcome,
+    outcome, scope,
     terminal::{self, Sink},
     view::times::{Moment, moment},
 };
 
 /// Tasks of an array that are followed at once.
 const PARALLEL: usize = 16;
-/// When a job has ended and nothing came of its logs for so long, nothing more will.
-const GRACE: Duration = Duration::from_secs(5);
+/// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
+const QUIET_ROUNDS: u32 = 5;
+const ROUND: Duration = Duration::from_secs(1);
 /// Of several tasks each line is held until it is whole. One longer than this is written in pieces, and that is said.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
@@ -41,7 +42,7 @@ pub struct Selection {
     pub quiet: bool,
     /// Only lines that match.
     pub grep: Option<Pattern>,
-    /// Only attempts that had not ended by then.
+    /// Only lines that were written since.
     pub since: Moment,
     /// Lines begin with the name of their task even if its job has no other.
     pub named: bool,
@@ -143,7 +144,8 @@ fn prefixed(prefix: &str, grep: Option<&Pattern>, line: &mut Vec<u8>, data: &[u8
 /// A request for what one task writes.
 pub fn request(job_id: u64, index: u64, selection: &Selection, follow: bool) -> ReadLogsRequest {
     let (attempt, stream) = (selection.attempt, selection.stream.into());
-    ReadLogsRequest { job_id, index, attempt, stream, follow, copies: true, ..ReadLogsRequest::default() }
+    let since_ms = selection.since.map_or(0, |since| since.as_millisecond().max(0) as u64);
+    ReadLogsRequest { job_id, index, attempt, stream, follow, since_ms, copies: true, ..ReadLogsRequest::default() }
 }
 
 /// Copies a task's log to its end. A task that never started has none.
@@ -314,20 +316,20 @@ impl Followers {
         }
     }
 
-    /// Waits for the rest of the logs, as long as something comes.
+    /// Waits for the rest of the logs, as long as something comes or the grid is away.
     async fn finish(&mut self) -> Result<(), Failure> {
-        loop {
+        let mut quiet = 0;
+        while quiet < QUIET_ROUNDS {
             let before = self.moved.load(Ordering::Relaxed);
-            match tokio::time::timeout(GRACE, self.copies.join_next()).await {
+            quiet = match timeout(ROUND, self.copies.join_next()).await {
                 Ok(None) => return Ok(()),
-                Ok(Some(ended)) => self.judge(ended)?,
-                Err(_) if self.moved.load(Ordering::Relaxed) != before => {}
-                Err(_) => {
-                    terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");
-                    return Ok(());
-                }
-            }
+                Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
+                Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
+                Err(_) => timeout(ROUND, scope::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
+            };
         }
+        terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");
+        Ok(())
     }
 }
 

@@ -56,6 +56,7 @@ locals {
     { cloudwatch_grid = var.name },
     var.event_bus_arn == null ? {} : { event_bus = var.event_bus_arn },
     var.traces ? { trace_endpoint = "http://${local.collector}/v1/traces" } : {},
+    local.data_config,
     var.coordinators.config,
   )
   sharing = { for name, pool in var.pools : name => pool if var.shared_files != null && pool.shared_files }

@@ -13,6 +13,8 @@ mod handover;
 
 pub(crate) use handover::Held;
 
+mod times;
+
 use std::{
     collections::HashMap,
     fs::{self, File, OpenOptions},
@@ -80,6 +82,7 @@ struct Spool {
     /// None until there is something to write.
     file: Option<File>,
     lost: Option<Lost>,
+    times: times::Times,
 }
 
 /// What a task wrote and nobody will read.
@@ -113,7 +116,7 @@ impl Streams {
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
         let number = self.newest.fetch_add(1, Ordering::Relaxed);
         epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
-        let spool = Mutex::new(Spool { path: path.into(), file: None, lost: None });
+        let spool = Mutex::new(Spool { path: path.into(), file: None, lost: None, times: Default::default() });
         let pipe = Arc::new(Pipe { name, reader, writer, spool });
         self.all().insert(number, Arc::clone(&pipe));
         Ok((number, pipe))
@@ -210,6 +213,7 @@ impl Pipe {
 
 impl Spool {
     fn store(&mut self, mut data: &[u8]) {
+        self.times.note(&self.path, data);
         while !data.is_empty() && self.lost.is_none() {
             match self.write(data) {
                 Ok(length) => data = &data[length..],

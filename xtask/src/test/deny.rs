@@ -88,7 +88,7 @@ fn program(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
     let folder = surroundings.workspace.target.join("xtask/deny").join(VERSION);
     let install =
         format!("micromamba create --quiet --yes --prefix \"$PWD/env\" --channel conda-forge cargo-deny={VERSION}");
-    Ok(Some(made(surroundings, &folder, &install)?.join("env/bin/cargo-deny")))
+    Ok(Some(made(surroundings, &folder, &install, &[])?.join("env/bin/cargo-deny")))
 }
 
 impl Deny<'_> {
@@ -117,7 +117,7 @@ impl Deny<'_> {
 
     /// The same steps with a local database in the place of the real one, one licence less, and no registry.
     fn planted(&self, config: &str, folder: &Path) -> anyhow::Result<Tally> {
-        let database = made(self.surroundings, &folder.join("database"), PLANT)?;
+        let database = made(self.surroundings, &folder.join("database"), PLANT, &[])?;
         let stricter = config
             .replace("[advisories]\n", &format!("[advisories]\ndb-path = {:?}\n", folder.join("fetched")))
             .replace("\"ISC\",", "")
