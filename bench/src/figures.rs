@@ -9,6 +9,7 @@ mod million;
 mod reads;
 mod sessions;
 mod spawn;
+mod staging;
 mod submits;
 
 use std::time::Duration;
@@ -23,7 +24,10 @@ pub struct Measurement {
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
 }
 
-/// All of them.
+/// Measured only when it is asked for, since it needs other programs to compare with.
+pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: staging::measure };
+
+/// All others.
 pub const MEASUREMENTS: [Measurement; 10] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },

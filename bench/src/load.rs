@@ -9,4 +9,5 @@ pub mod fleet;
 pub mod grid;
 mod metrics;
 pub mod process;
+pub mod s3;
 mod worker;

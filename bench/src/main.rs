@@ -21,7 +21,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 #[derive(Parser)]
 #[command(name = "bench", bin_name = "cargo xtask bench")]
 struct Options {
-    /// One figure's name; all if left out
+    /// One figure's name, or `staging`; all but those of staging if left out
     name: Option<String>,
     /// How to write the result
     #[arg(short, long, value_enum, default_value = "table")]
@@ -37,15 +37,18 @@ enum Format {
 }
 
 fn main() -> anyhow::Result<ExitCode> {
-    let options = Options::parse();
+    let mut options = Options::parse();
+    let is_staging = options.name.as_ref().is_some_and(|name| name.starts_with("staging"));
+    let measurements = if is_staging { &[figures::STAGING][..] } else { &figures::MEASUREMENTS };
+    options.name.take_if(|name| name == "staging");
     let chosen = |name: &str| options.name.as_ref().is_none_or(|wanted| wanted == name);
-    let known: Vec<&str> = figures::MEASUREMENTS.iter().flat_map(|one| one.bars).map(|bar| bar.name).collect();
+    let known: Vec<&str> = measurements.iter().flat_map(|one| one.bars).map(|bar| bar.name).collect();
     if let Some(name) = options.name.as_deref().filter(|name| !known.contains(name)) {
         eprintln!("error: there is no figure `{name}`; there are: {}", known.join(", "));
         return Ok(ExitCode::from(2));
     }
     let mut figures: Vec<Figure> = Vec::new();
-    for measurement in &figures::MEASUREMENTS {
+    for measurement in measurements {
         if measurement.bars.iter().any(|bar| chosen(bar.name)) {
             figures.extend(measure(measurement).into_iter().filter(|figure| chosen(figure.name)));
         }

@@ -20,7 +20,8 @@ pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
     let runs = |job: &&mut Job| job.tasks.is_some_and(|counts| counts.running + counts.leased > 0);
     let mut running: Vec<&mut Job> = jobs.iter_mut().filter(runs).collect();
     for jobs in running.chunks_mut(MAX_JOBS) {
-        let Some(all) = list(grid, jobs.iter().map(|job| job.id).collect(), None).await else { return };
+        let job_ids = jobs.iter().map(|job| job.id).collect();
+        let Some(all) = list(grid, ListProgressRequest { job_ids, index: None, staging: true }).await else { return };
         for job in jobs {
             job.progress = all.iter().find(|one| one.job_id == job.id).cloned();
         }
@@ -32,7 +33,8 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
     if outcome::task_ended(task) {
         return None;
     }
-    let all = list(grid, vec![task.job_id], Some(task.index)).await?;
+    let all =
+        list(grid, ListProgressRequest { job_ids: vec![task.job_id], index: Some(task.index), staging: true }).await?;
     Some(view::progress::Progress::from(all.first()?).words())
 }
 
@@ -45,7 +47,8 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
     let mut before = Vec::new();
     loop {
         sleep(PERIOD).await;
-        let Some(now) = list(grid, jobs.to_vec(), None).await else { continue };
+        let request = ListProgressRequest { job_ids: jobs.to_vec(), index: None, staging: false };
+        let Some(now) = list(grid, request).await else { continue };
         for one in now.iter().filter(|one| !before.contains(*one)) {
             if progress::has_terminal() {
                 // The line takes the place of the bar, which is drawn below it at its next change.
@@ -57,7 +60,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
     }
 }
 
-async fn list(grid: &client::Grid, job_ids: Vec<u64>, index: Option<u64>) -> Option<Vec<Progress>> {
-    let answer = timeout(PATIENCE, grid.jobs().progress(ListProgressRequest { job_ids, index })).await;
+async fn list(grid: &client::Grid, request: ListProgressRequest) -> Option<Vec<Progress>> {
+    let answer = timeout(PATIENCE, grid.jobs().progress(request)).await;
     Some(answer.ok()?.ok()?.progress)
 }

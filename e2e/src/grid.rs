@@ -309,6 +309,16 @@ impl Grid {
         self.environment.lock().unwrap().get(name)
     }
 
+    /// Restarts a worker's agent with another S3 endpoint than the grid's own.
+    #[track_caller]
+    pub fn point_worker_at(&self, name: &str, url: &str) {
+        let config = self.state.join(format!("config/{name}.toml"));
+        let text = fs::read_to_string(&config).unwrap();
+        fs::write(config, text.replace(&self.variable("AWS_ENDPOINT_URL_S3"), url)).unwrap();
+        self.dev("kill", &[name, "--agent-only"]).ok();
+        self.dev("restart", &[name]).ok();
+    }
+
     /// The file behind `s3://dev/KEY`.
     pub fn object(&self, key: &str) -> PathBuf {
         self.state.join("s3/dev").join(key)

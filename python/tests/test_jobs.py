@@ -71,7 +71,7 @@ def test_files_travel_and_outputs_are_published(client: millgrid.DevClient, tmp_
         ["sh", "-c", "wc -w < words > res/count.txt; ls"],
         script="#!/bin/sh\nmkdir -p res\nexec \"$@\"\n",
         inputs={"words": tmp_path / "in.txt"},
-        outputs={"res/*.txt": "s3://dev/out/{job}/", "*.log": millgrid.Output("s3://dev/out/", optional=True)},
+        outputs={"res/*.txt": "s3://dev/out/{job}/", "*.log": millgrid.Output("s3://dev/out/", optional=True, stream=True)},
     )
     job.wait(60).raise_for_status()
     (found,) = job.outputs()

@@ -2,19 +2,50 @@
 
 from __future__ import annotations
 
+import os
+import re
+import subprocess
 import sys
 import time
+from importlib.util import find_spec
+from pathlib import Path
 from typing import Any
 
 import pytest
 
 import millgrid
 
+EXAMPLES = Path(__file__).resolve().parent.parent / "examples" / "checkpoints"
+
 
 def test_a_requeued_task_finds_its_checkpoint(client: millgrid.DevClient) -> None:
     script = "echo $MILLGRID_ATTEMPT >> ckpt/steps; [ $MILLGRID_ATTEMPT = 2 ] || exit 85; cat ckpt/steps"
     job = client.submit([], script=script, checkpoint="ckpt:10m", requeue_exit=85)
     assert "".join(job.wait(60).raise_for_status().logs()) == "1\n2\n"
+
+
+def test_the_submitit_example_goes_on_after_its_time_limit(client: millgrid.DevClient, tmp_path: Path) -> None:
+    command = [sys.executable, str(EXAMPLES / "with_submitit.py")]
+    environment = {**os.environ, **client.grid.environment()}
+    said = subprocess.check_output(command, text=True, timeout=120, cwd=tmp_path, env=environment)
+    total, starts = map(int, re.findall(r"\d+", said))
+    assert total == sum(number**2 for number in range(45)) and starts > 1
+
+
+@pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is too large for the extra `test`: `pip install torch`")
+def test_the_pytorch_example_ends_the_same_after_a_spot_reclaim(own_grid: millgrid.DevClient) -> None:
+    def train() -> millgrid.Job:
+        command = [sys.executable, str(EXAMPLES / "train.py"), "10000"]
+        return own_grid.submit(command, checkpoint="ckpt:1s", requeue_exit=85)
+
+    job = train()
+    while "begins" not in "".join(job.logs()):
+        job.raise_for_status()
+        time.sleep(0.05)
+    own_grid.grid.command("spot", str(job.tasks()[0].worker), "--notice", "30s")
+    resumed, calm = ("".join(one.wait(600).raise_for_status().logs()).splitlines() for one in (job, train()))
+    assert calm[0] == "begins at step 0" != resumed[0]
+    assert calm[1] == resumed[1]
 
 
 @pytest.mark.parametrize(

@@ -5,6 +5,7 @@
 #![deny(missing_docs)]
 
 pub mod caller;
+pub mod direct;
 
 mod client;
 mod parameter;

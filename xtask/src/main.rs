@@ -35,7 +35,8 @@ enum Command {
     /// Measure the figures of the README
     Bench {
         /// One figure's name; all if left out. `pools`: pools beside AWS's target
-        /// tracking. `python`, or one of its figures: calls of functions beside Ray and Dask
+        /// tracking. `python`, or one of its figures: calls of functions beside Ray and Dask.
+        /// `staging`: inputs and outputs beside s5cmd
         name: Option<String>,
         /// `json` for one document
         #[arg(short, long, value_parser = ["table", "json"], default_value = "table")]

@@ -17,9 +17,18 @@ pub fn cpu_seconds(pid: u64) -> anyhow::Result<f64> {
 
 /// What the process has in memory, bytes.
 pub fn resident_bytes(pid: u64) -> anyhow::Result<f64> {
+    status_bytes(pid, "VmRSS:")
+}
+
+/// The most that the process has ever had in memory, bytes.
+pub fn peak_bytes(pid: u64) -> anyhow::Result<f64> {
+    status_bytes(pid, "VmHWM:")
+}
+
+fn status_bytes(pid: u64, field: &str) -> anyhow::Result<f64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).context("the process is gone")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("no VmRSS")?;
-    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("VmRSS is no number")?;
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).context("its status tells no memory")?;
+    let kib: f64 = line.trim().trim_end_matches(" kB").parse().context("its memory is no number")?;
     Ok(kib * 1024.0)
 }
 

@@ -97,7 +97,7 @@ pub fn published(glob: &str, prefix: &str) -> Result<v1::Output, Malformed> {
     if prefix.strip_prefix("s3://").and_then(|rest| rest.split('/').next()).is_none_or(str::is_empty) {
         return Err(not_an_output());
     }
-    Ok(v1::Output { glob: glob.to_owned(), prefix: prefix.to_owned(), optional: false })
+    Ok(v1::Output { glob: glob.to_owned(), prefix: prefix.to_owned(), optional: false, stream: false })
 }
 
 /// The value of `--checkpoint`: a folder, and behind the first `:` the time between two saves.

@@ -64,7 +64,7 @@ pub struct Words {
 
 /// Builds the job of a command line. `queue` is the configuration's.
 pub fn build(mut options: Options, mut words: Words, queue: Option<&str>) -> Result<Built, Failure> {
-    split_optional_outputs(&mut options, &mut words)?;
+    split_marked_outputs(&mut options, &mut words)?;
     let script = words.script.first().map(|path| script::read(path)).transpose()?;
     let command = words.script.into_iter().skip(1).chain(words.command).collect();
     assemble(options, script, command, queue)
@@ -85,7 +85,11 @@ pub fn assemble(
         }
         notes = std::mem::take(&mut script.notes);
     }
-    add_optional_outputs(&mut options)?;
+    add_marked_outputs(&mut options)?;
+    if !options.out_stream.is_empty() && options.output.is_empty() {
+        return Err(Failure::usage("out-stream", "the job has no outputs")
+            .hint("name one, e.g. `--out-stream 'res/*=s3://bucket/prefix/'`"));
+    }
     if script.is_none() && command.first().is_none_or(String::is_empty) {
         return Err(Failure::usage("", "no command is given")
             .hint("put it behind `--`, e.g. `millgrid submit -- echo hello`, or name a script"));
@@ -216,28 +220,35 @@ fn check(spec: &JobSpec) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `--out-optional` stands alone or with a `GLOB=PREFIX`; a word behind it that is none is the script.
-fn split_optional_outputs(options: &mut Options, words: &mut Words) -> Result<(), Failure> {
-    for value in &mut options.out_optional {
-        if !value.contains("=s3://") && !matches!(value.as_str(), "" | "1" | "true") {
+/// `--out-optional` and `--out-stream` stand alone or with a `GLOB=PREFIX`; a word behind them that is none is the script.
+fn split_marked_outputs(options: &mut Options, words: &mut Words) -> Result<(), Failure> {
+    for value in options.out_optional.iter_mut().chain(&mut options.out_stream) {
+        if !names_output(value) && !matches!(value.as_str(), "" | "1" | "true") {
             words.script.insert(0, std::mem::take(value));
         }
     }
-    add_optional_outputs(options)
+    add_marked_outputs(options)
 }
 
-/// Joins what `--out-optional` says to the outputs. Alone it is kept for those that a script may name.
-fn add_optional_outputs(options: &mut Options) -> Result<(), Failure> {
-    let (outputs, all): (Vec<String>, Vec<String>) =
-        std::mem::take(&mut options.out_optional).into_iter().partition(|value| value.contains("=s3://"));
-    for value in outputs {
-        let output = staging::output(&value).map_err(|problem| Failure::usage("out-optional", problem))?;
-        options.output.push(Output { optional: true, ..output });
+/// Whether a word is meant as `GLOB=PREFIX`, rightly written or not.
+fn names_output(word: &str) -> bool {
+    word.contains("s3://") || (word.contains(['=', '*']) && !Path::new(word).exists())
+}
+
+/// Joins what these two options say to the outputs. Alone they are kept for the outputs that a script may name.
+fn add_marked_outputs(options: &mut Options) -> Result<(), Failure> {
+    for (option, values, optional, stream) in
+        [("out-optional", &mut options.out_optional, true, false), ("out-stream", &mut options.out_stream, false, true)]
+    {
+        for value in values.extract_if(.., |value| names_output(value)) {
+            let output = staging::output(&value).map_err(|problem| Failure::usage(option, problem))?;
+            options.output.push(Output { optional, stream, ..output });
+        }
     }
-    if !all.is_empty() {
-        options.output.iter_mut().for_each(|output| output.optional = true);
+    for output in &mut options.output {
+        output.optional |= !options.out_optional.is_empty();
+        output.stream |= !options.out_stream.is_empty();
     }
-    options.out_optional = all;
     Ok(())
 }
 

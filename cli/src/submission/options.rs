@@ -87,6 +87,9 @@ pub struct Options {
     /// Globs may match nothing: all of them, or the one given here as GLOB=PREFIX
     #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "")]
     pub out_optional: Vec<String>,
+    /// Upload while the task runs: all outputs, or the one given here as GLOB=PREFIX; they still appear at its success
+    #[arg(long, env = "MILLGRID_SUBMIT_OUT_STREAM", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "")]
+    pub out_stream: Vec<String>,
     /// A folder of the task's that its next attempt gets back; saved every TIME [default: 5m] and when the task is stopped
     #[arg(long, env = "MILLGRID_SUBMIT_CHECKPOINT", hide_env = true, value_parser = staging::checkpoint, value_name = "DIR[:TIME]")]
     pub checkpoint: Option<proto::v1::Checkpoint>,
@@ -180,6 +183,7 @@ impl Options {
             input: if self.input.is_empty() { script.input } else { self.input },
             output: if self.output.is_empty() { script.output } else { self.output },
             out_optional: if self.out_optional.is_empty() { script.out_optional } else { self.out_optional },
+            out_stream: if self.out_stream.is_empty() { script.out_stream } else { self.out_stream },
             checkpoint: self.checkpoint.or(script.checkpoint),
             requeue_exit: self.requeue_exit.or(script.requeue_exit),
             after: list(self.after, script.after),

@@ -12,13 +12,14 @@ pub struct Progress {
     total: Option<u64>,
     message: Option<String>,
     message_index: Option<u64>,
+    staging: Vec<String>,
 }
 
 impl From<&v1::Progress> for Progress {
     fn from(progress: &v1::Progress) -> Self {
         let (done, total) = (progress.total > 0).then_some((progress.done, progress.total)).unzip();
         let (message, message_index) = text(&progress.message).map(|text| (text, progress.message_index)).unzip();
-        Self { done, total, message, message_index }
+        Self { done, total, message, message_index, staging: progress.staging.clone() }
     }
 }
 
@@ -32,6 +33,6 @@ impl Progress {
     /// `40/100 (40%), phase 2`
     pub fn words(&self) -> String {
         let numbers = self.done.zip(self.total).map(|(done, total)| format!("{done}/{total}{}", self.percent()));
-        numbers.into_iter().chain(self.message.clone()).collect::<Vec<_>>().join(", ")
+        numbers.into_iter().chain(self.message.clone()).chain(self.staging.clone()).collect::<Vec<_>>().join(", ")
     }
 }

@@ -33,6 +33,8 @@ pub struct Spec {
     at_most_once: bool,
     checkpoint: Option<Checkpoint>,
     requeue_exit: Option<u32>,
+    /// Globs of the outputs that are uploaded while a task runs.
+    streamed: Vec<String>,
     after: Vec<Dependency>,
 }
 
@@ -124,6 +126,7 @@ impl From<&v1::JobSpec> for Spec {
                 .as_ref()
                 .map(|one| Checkpoint { path: one.path.clone(), interval: span(&one.interval) }),
             requeue_exit: some(spec.requeue_exit),
+            streamed: spec.outputs.iter().filter(|one| one.stream).map(|one| one.glob.clone()).collect(),
             after: spec.after.iter().map(after).collect(),
         }
     }
@@ -154,6 +157,7 @@ impl Spec {
         }
         let from = self.checkpoint.iter().map(|checkpoint| format!("from the checkpoint `{}`", checkpoint.path));
         line("resumes", from.chain(self.requeue_exit.map(|code| format!("after exit code {code}"))).collect());
+        line("streams", self.streamed.clone());
         line("after", self.after.iter().map(Dependency::words).collect());
         lines
     }

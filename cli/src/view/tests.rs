@@ -190,6 +190,7 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
             r#""retries":3,"retry_on":[{"cause":"exit_code","exit_codes":[75,76],"memory_factor":null,"max_memory_mib":null},"#,
             r#"{"cause":"out_of_memory","exit_codes":[],"memory_factor":1.5,"max_memory_mib":8192}],"#,
             r#""min_backoff":null,"max_backoff":null,"at_most_once":false,"checkpoint":null,"requeue_exit":null,"#,
+            r#""streamed":[],"#,
             r#""after":[{"job_id":41,"condition":"exit_code","exit_codes":[3]}]}"#
         ),
     );

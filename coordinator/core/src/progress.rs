@@ -12,6 +12,7 @@ use crate::{
     limits,
     refusal::{self, invalid},
     rights::{Deed, Rights},
+    sessions::Sessions,
     staging,
 };
 
@@ -74,6 +75,7 @@ impl Progress {
     pub(crate) fn list(
         &self,
         state: &State,
+        sessions: &Sessions,
         asker: &Asker,
         request: &ListProgressRequest,
     ) -> Result<Response, Refusal> {
@@ -82,23 +84,30 @@ impl Progress {
             return Err(invalid("job_ids", message, "ask in several calls"));
         }
         let rights = Rights::of(state, &asker.caller);
+        let silent = Reports::default();
         let of_job = |job_id: &u64| {
-            let reports = self.0.get(job_id)?;
+            let reports = self.0.get(job_id).unwrap_or(&silent);
             let whose = state.whose(*job_id).filter(|whose| rights.may(Deed::See, *whose))?;
             let fitted = |sum: u128| u64::try_from(sum).unwrap_or(u64::MAX);
             let (done, total) = match request.index {
-                Some(index) => reports.by_index.get(&index).map(|report| (report.done, report.total))?,
+                Some(index) => reports.by_index.get(&index).map_or((0, 0), |report| (report.done, report.total)),
                 None => (fitted(reports.done), fitted(reports.total)),
             };
             let message_index = request.index.unwrap_or(reports.speaker);
             let said = reports.by_index.get(&message_index).filter(|_| rights.may(Deed::Read, whose));
             let message = said.map(|report| report.message.clone()).unwrap_or_default();
-            (total > 0 || !message.is_empty()).then_some(v1::Progress {
+            // Each job costs a look at every session.
+            let staging = match request.staging && request.job_ids.len() == 1 {
+                true => staging::sentences(state, sessions.staging_of(*job_id), request.index),
+                false => Vec::new(),
+            };
+            (total > 0 || !message.is_empty() || !staging.is_empty()).then_some(v1::Progress {
                 job_id: *job_id,
                 done,
                 total,
                 message,
                 message_index,
+                staging,
             })
         };
         Ok(Response::ListProgress(ListProgressResponse {

@@ -1,4 +1,4 @@
-//! What workers say of staging that takes long. It is for people alone: `explain` says why a task that has a worker
+//! What workers say of staging that takes long. It is for people alone: `explain` and `show` say why a task that has a worker
 //! doesn't go on.
 
 use proto::v1::{Explanation, Staging};
@@ -35,6 +35,17 @@ pub(crate) fn explain<'a>(
         explanation.summary.push_str("; ");
         explanation.summary.push_str(&sentence);
     }
+}
+
+/// The same sentences by themselves, for a job or for its task with this index.
+pub(crate) fn sentences<'a>(
+    state: &State,
+    said: impl Iterator<Item = (u64, &'a Staging)>,
+    index: Option<u64>,
+) -> Vec<String> {
+    let index_of = |one: &Staging| one.attempt.and_then(|key| state.index_of(key.job_id, key.ordinal));
+    let asked = said.filter(|(_, one)| index.is_none() || index_of(one) == index);
+    asked.filter_map(|(session, one)| sentence(state, None, session, one)).take(limits::STAGING_EXPLAINED).collect()
 }
 
 /// Nothing if the staging is for another task than the one asked for, or for one that this worker doesn't hold.

@@ -453,7 +453,7 @@ mod tests {
         let spec = JobSpec {
             command: vec!["true".into()],
             inputs: vec![Input { source: source.into(), path: "in".into() }],
-            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), optional: true }],
+            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), optional: true, stream: false }],
             ..JobSpec::default()
         };
         let field =

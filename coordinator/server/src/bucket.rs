@@ -168,6 +168,19 @@ impl Bucket {
         Ok(names)
     }
 
+    /// One page of the names of all objects below a folder, at any depth, and the token of the next page.
+    pub async fn page_below(
+        &self,
+        folder: &str,
+        token: Option<String>,
+    ) -> Result<(Vec<String>, Option<String>), Trouble> {
+        let folder = self.key(folder);
+        let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
+        let page = request.set_continuation_token(token).send().await.map_err(trouble)?;
+        let names = page.contents().iter().filter_map(|object| object.key()?.strip_prefix(&folder));
+        Ok((names.map(str::to_owned).collect(), page.next_continuation_token))
+    }
+
     /// Removes an object.
     pub async fn delete(&self, key: &str) -> Result<(), Trouble> {
         let request = self.client().await?.delete_object().bucket(&self.name).key(self.key(key));

@@ -13,6 +13,7 @@
 
 pub mod anew;
 pub mod backups;
+pub mod checkpoints;
 pub mod config;
 pub mod ending;
 pub mod events;

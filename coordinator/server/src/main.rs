@@ -142,6 +142,7 @@ async fn serve(config: Config) -> Exit {
     tokio::spawn(Arc::clone(&member).keep_claim());
     tokio::spawn(Arc::clone(&member).keep_founding());
     tokio::spawn(coordinator::events::send(Arc::clone(&member)));
+    tokio::spawn(coordinator::checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());
     tokio::spawn(backups::keep(Arc::clone(&member)));
     tokio::select! {

@@ -177,7 +177,7 @@ async fn texts(jobs: &Jobs, victim: &Victim) {
     let labels = (0..10_000).map(|number| (format!("label-{number}"), "x".repeat(20))).collect();
     submit(jobs, "many labels", JobSpec { labels, ..plain() }).await;
     for glob in ["**/".repeat(1_000) + "*", "{a,".repeat(1_000), "[!".repeat(1_000), "a/".repeat(50_000)] {
-        let output = Output { glob, prefix: "s3://dev/out/".to_owned(), optional: true };
+        let output = Output { glob, prefix: "s3://dev/out/".to_owned(), optional: true, stream: false };
         submit(jobs, "a glob", JobSpec { outputs: vec![output], hold: false, ..plain() }).await;
     }
     victim.check("texts that are expensive to read").await;
@@ -210,7 +210,7 @@ async fn flows(jobs: &Jobs, victim: &Victim) {
 /// The grid's own objects are nobody's inputs and outputs.
 async fn places(jobs: &Jobs, victim: &Victim) {
     for place in ["s3://dev/.millgrid/", "s3://dev/.millgrid/logs/x", "s3://dev/.millgrid/{job}/"] {
-        let output = Output { glob: "*".to_owned(), prefix: place.to_owned(), optional: true };
+        let output = Output { glob: "*".to_owned(), prefix: place.to_owned(), optional: true, stream: false };
         let code = submit(jobs, place, JobSpec { outputs: vec![output], ..plain() }).await.0;
         assert_eq!(code, Code::InvalidArgument, "an output to {place}");
         let input = Input { source: place.to_owned(), path: "x".to_owned() };

@@ -93,3 +93,43 @@ fn a_checkpoint_is_read_with_the_rights_of_its_task_and_restored_as_its_own() {
     assert_eq!(log(&grid, id, &[]), "1\n2\n");
     assert!(grid.millgrid(["show", &id.to_string()]).ok().stdout.contains("may not read"));
 }
+
+#[test]
+fn spot_notices_again_and_again_lose_no_step_that_was_written() {
+    const NOTICES: usize = 4;
+    let grid = Grid::start(Options { workers: NOTICES as u32 + 1, cpus: 1, ..Options::default() });
+    let script = format!(
+        "step=$(cat ckpt/step || echo 0)
+        until [ {{attempt}} -gt {NOTICES} ]; do
+            step=$((step + 1)); echo $step >> {}-{{attempt}}; echo $step > next; mv next ckpt/step; sleep 0.05
+        done; echo $step",
+        grid.file("steps").display()
+    );
+    let id = grid.submit_shell(&["--checkpoint", "ckpt:1s", "--backoff", "10ms..10ms"], &script);
+    for attempt in 1..=NOTICES {
+        grid.wait_for_lines(&format!("steps-{attempt}"), 5, SOON);
+        grid.dev("spot", &[text(&grid.task(id), "worker"), "--notice", "30s"]).ok();
+    }
+    let kept: usize = succeeds(&grid, id).trim().parse().unwrap();
+    let begun: usize = (1..=NOTICES).map(|attempt| grid.lines(&format!("steps-{attempt}")).len()).sum();
+    // Each notice may meet one step that is under way.
+    assert!((kept..=kept + NOTICES).contains(&begun), "{begun} steps begun, {kept} kept");
+}
+
+#[test]
+fn a_checkpoint_stays_as_long_as_its_task_can_be_retried() {
+    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
+    let [_, removed, newest] = ["moves", "removed", "newest"].map(|word| {
+        let id = grid.submit_shell(&["--checkpoint", "ckpt"], &format!("cat ckpt/x || ! echo {word} > ckpt/x"));
+        grid.wait_for_state(id, "failed", SOON);
+        assert!(is_stored(&grid, "checkpoints", word));
+        id
+    });
+    grid.millgrid(["job", "rm", &removed.to_string()]).ok();
+    until("that of the removed job goes", SOON, || !is_stored(&grid, "checkpoints", "removed"));
+    assert!(is_stored(&grid, "checkpoints", "moves"));
+    grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
+    until("that of the job in the history goes", EXPIRY, || !is_stored(&grid, "checkpoints", "moves"));
+    grid.millgrid(["retry", &newest.to_string()]).ok();
+    assert_eq!(succeeds(&grid, newest), "newest\n");
+}

@@ -49,6 +49,7 @@ mod stored;
 mod submitting;
 mod sweeps;
 mod tenants;
+mod transfers;
 mod workers;
 
 use std::time::Duration;

@@ -2,6 +2,7 @@
 
 mod escapes;
 mod limits;
+mod races;
 
 use std::{
     fs,

@@ -31,10 +31,11 @@ Store = Callable[[bytes], bytes]
 
 @dataclass(frozen=True)
 class Output:
-    """Where outputs go; `optional`: a pattern without a match is fine."""
+    """Where outputs go; `optional`: a pattern without a match is fine; `stream`: uploaded while the task runs."""
 
     prefix: str
     optional: bool = False
+    stream: bool = False
 
 
 class Needs(TypedDict, total=False):
@@ -157,7 +158,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
         _below(glob, "outputs")
         if not re.match(r"s3://[^/]+", to.prefix):
             raise refuse("outputs", f"`{to.prefix}` is not `s3://bucket/prefix/`", "e.g. 's3://lab/out/{job}/'")
-        spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional)
+        spec.outputs.add(glob=glob, prefix=to.prefix, optional=to.optional, stream=to.stream)
     _resuming(spec, options)
     _check_placeholders(spec)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:

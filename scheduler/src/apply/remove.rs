@@ -13,6 +13,11 @@ impl State {
         self.jobs.remains(job).is_some_and(|gone| gone.is_removed())
     }
 
+    /// How many jobs were removed.
+    pub fn removed_jobs(&self) -> u64 {
+        self.jobs.removed()
+    }
+
     /// Owners whose newest job was removed. `last` goes on meaning that job, so that a repeated `job rm last` hits no other.
     pub(crate) fn removed_newest(&self) -> impl Iterator<Item = (&Arc<str>, &u64)> {
         self.indexes.newest.iter().filter(|(_, job)| self.was_removed(**job))

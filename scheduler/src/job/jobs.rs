@@ -125,6 +125,11 @@ impl Jobs {
         self.len - self.here - self.removed - self.unused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
+    /// How many were removed.
+    pub fn removed(&self) -> u64 {
+        self.removed
+    }
+
     /// How many have not left.
     pub fn here(&self) -> u64 {
         self.here

@@ -5,6 +5,7 @@ mod contact;
 mod copies;
 mod input;
 mod keeping;
+mod streaming;
 mod work;
 
 use std::{
@@ -221,12 +222,14 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
             }
             ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
-            _ = disks.tick() => agent.look_at_disks(),
+            _ = disks.tick() => {
+                agent.look_at_disks();
+                agent.step(Input::Staging { staging: agent.works.lasting() });
+            }
             _ = machine.tick() => {
                 // Under systemd an agent whose loop stands still is restarted; its tasks go on. Elsewhere nothing is sent.
                 let _ = sd_notify::notify(&[NotifyState::Ready, NotifyState::Watchdog]);
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
-                agent.step(Input::Staging { staging: agent.works.lasting() });
                 agent.begin_copies();
             }
         }

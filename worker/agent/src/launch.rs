@@ -215,6 +215,7 @@ impl Plan {
                 glob: values.expand_glob(&output.glob)?,
                 prefix: values.expand(&output.prefix)?,
                 optional: output.optional,
+                stream: output.stream,
             })
         };
         self.spec().outputs.iter().map(expand).collect()

@@ -105,6 +105,7 @@ fn run(config: Config) -> ExitCode {
 }
 
 fn serve(config: Config) -> anyhow::Result<()> {
+    stage::memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     // Others move data; more would take cpus from the tasks.

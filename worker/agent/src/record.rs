@@ -7,7 +7,7 @@ use prost::Message;
 use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
 
-use crate::{inside, launch::Launch, saver::Saver};
+use crate::{inside, launch::Launch, saver::Saver, stage::streaming::Streamer};
 
 /// One attempt.
 #[derive(Debug)]
@@ -22,6 +22,8 @@ pub struct Record {
     pub working: Option<AbortHandle>,
     /// Saves its checkpoint while its process runs.
     pub saver: Option<Saver>,
+    /// Uploads outputs while its process runs; taken by the stage-out.
+    pub streamer: Option<Streamer>,
     /// Where its logs are.
     pub logs: Logs,
     /// The bundle they go into; 0: none.
@@ -57,6 +59,7 @@ impl Record {
             launch: None,
             working: None,
             saver: None,
+            streamer: None,
             logs: Logs::Spooled,
             bundle: 0,
             scratch,

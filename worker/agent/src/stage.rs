@@ -9,13 +9,16 @@
 mod archive;
 mod cache;
 pub mod checkpoint;
+mod checksum;
 mod copies;
+mod direct;
 mod download;
 mod failure;
 mod former;
 mod input;
 pub mod logs;
 mod manifest;
+pub mod memory;
 mod notes;
 mod object;
 mod output;
@@ -23,6 +26,8 @@ mod place;
 mod publish;
 mod requests;
 mod select;
+mod sparse;
+pub mod streaming;
 mod upload;
 mod web;
 
@@ -44,13 +49,18 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::{files, staging::tried};
 pub use failure::StageFailure;
 use object::ObjectUrl;
+pub use output::Earlier;
 
 /// Bytes of a part of an object, in either direction.
 const PART_LEN: u64 = 8 << 20;
-/// Parts under way at once, in both directions together; each is held in memory.
+/// Parts of one object under way at once.
 const MAX_TRANSFERS: usize = 8;
-/// Small requests under way at once, for each call.
-const MAX_REQUESTS: usize = 16;
+/// Memory for the transfers of all tasks, in both directions. Each takes 1 MiB at least, so this bounds their connections too.
+const TRANSFER_MIB: u64 = 64;
+/// So few bytes are read or written sooner than another thread wakes up for them.
+const QUICK_BYTES: u64 = 128 << 10;
+/// Objects under way at once, for each call.
+const MAX_REQUESTS: usize = 32;
 /// Requests of all tasks of the worker that wait for their answers at once; each has a connection.
 const WORKER_REQUESTS: usize = 64;
 /// How often the SDK tries a request in all.
@@ -114,6 +124,8 @@ struct Inner {
     access: Access,
     /// Connected by whoever is the first to need it: the machine may have to be asked where S3 is.
     client: OnceCell<Client>,
+    direct: OnceCell<storage::direct::Direct>,
+    placer: place::Placer,
     cache: cache::Cache,
     cache_dir: PathBuf,
     transfers: Semaphore,
@@ -140,8 +152,9 @@ impl Stage {
 
     fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
-        let (transfers, requests) = (Semaphore::new(MAX_TRANSFERS), Semaphore::new(WORKER_REQUESTS));
-        Ok(Stage { inner: Arc::new(Inner { access, client, cache, cache_dir, transfers, requests }) })
+        let (transfers, requests) = (Semaphore::new(TRANSFER_MIB as usize), Semaphore::new(WORKER_REQUESTS));
+        let (direct, placer) = Default::default();
+        Ok(Stage { inner: Arc::new(Inner { access, client, direct, placer, cache, cache_dir, transfers, requests }) })
     }
 
     /// Stores a small object.
@@ -165,8 +178,16 @@ impl Stage {
     }
 
     async fn client(&self) -> &Client {
-        self.inner.client.get_or_init(|| storage::connect(self.inner.access.clone())).await
+        self.inner.client.get_or_init(|| Box::pin(storage::connect(self.inner.access.clone()))).await
     }
+}
+
+/// Reads or writes so many bytes of a file; on a thread that may block, unless they are few.
+async fn on_disk<T: Send + 'static>(
+    bytes: u64,
+    work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
+) -> std::io::Result<T> {
+    if bytes <= QUICK_BYTES { work() } else { tokio::task::spawn_blocking(work).await? }
 }
 
 #[cfg(test)]

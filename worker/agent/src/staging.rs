@@ -13,7 +13,7 @@ use proto::v1;
 use worker_core::Key;
 
 /// What takes no longer is nobody's concern.
-const PATIENCE: Duration = Duration::from_secs(3);
+const PATIENCE: Duration = Duration::from_secs(1);
 /// Between two words in the log about the same.
 const REMINDER: Duration = Duration::from_secs(30);
 /// Attempts that the leader is told of at once, the oldest first.
@@ -34,7 +34,7 @@ struct Work {
     activity: &'static str,
     since: Instant,
     trouble: Mutex<Trouble>,
-    /// Bytes of the downloads that have begun, and how many of them are here.
+    /// Bytes of the transfers that are known, and how many of them have arrived.
     expected: AtomicU64,
     arrived: AtomicU64,
 }
@@ -66,7 +66,9 @@ impl Works {
     pub fn lasting(&self) -> Vec<v1::Staging> {
         let mut works = lock(&self.0);
         works.retain(|work| work.strong_count() > 0);
-        let works: Vec<Arc<Work>> = works.iter().filter_map(Weak::upgrade).collect();
+        let mut works: Vec<Arc<Work>> = works.iter().filter_map(Weak::upgrade).collect();
+        // Of the attempts that share an input, the one that fetches it has the numbers.
+        works.sort_by_cached_key(|work| work.arrived.load(Ordering::Relaxed) == 0 && lock(&work.trouble).why.is_none());
         works.iter().filter(|work| work.since.elapsed() >= PATIENCE).take(TOLD).map(|work| work.tell()).collect()
     }
 }
@@ -82,7 +84,8 @@ impl Work {
             trouble.logged = Some(Instant::now());
         }
         let [arrived, expected] = [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
-        let amount = if expected == 0 { String::new() } else { format!(" ({arrived} of {expected} MiB)") };
+        let amount =
+            if expected == 0 { String::new() } else { format!(" ({} of {expected} MiB)", arrived.min(expected)) };
         v1::Staging {
             attempt: Some(self.key.into()),
             activity: format!("{}{amount}", self.activity),
@@ -97,12 +100,12 @@ pub fn tried(trouble: Option<String>) {
     let _ = WORK.try_with(|work| lock(&work.trouble).why = trouble);
 }
 
-/// Notes that a download of so many bytes begins.
+/// Notes that so many bytes more are to be transferred.
 pub fn expect(bytes: u64) {
     let _ = WORK.try_with(|work| work.expected.fetch_add(bytes, Ordering::Relaxed));
 }
 
-/// Notes that so many bytes of a download are here.
+/// Notes that so many bytes have arrived, here or on S3.
 pub fn arrived(bytes: u64) {
     let _ = WORK.try_with(|work| work.arrived.fetch_add(bytes, Ordering::Relaxed));
 }
@@ -121,8 +124,8 @@ mod tests {
         let key = Key { job: 1, ordinal: 0, attempt: 1 };
         let work = works.follow(key, "fetches its inputs", async {
             tried(Some("S3 answers with 503".to_owned()));
-            assert!(works.lasting().is_empty(), "it has only begun");
             let entry = WORK.with(Arc::clone);
+            assert!(works.lasting().is_empty() || entry.since.elapsed() >= PATIENCE, "it has only begun");
             let told = entry.tell();
             assert_eq!((told.activity.as_str(), told.trouble.as_str()), ("fetches its inputs", "S3 answers with 503"));
             tried(None);

@@ -312,7 +312,7 @@ fn key(word: &str) -> Option<Key> {
 
 /// Jobs from 100 on have outputs, those from 200 to 299 a limit of 5 s; jobs from 10 to 99 need two cpus, others one.
 fn job(id: u64) -> GrantedJob {
-    let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), optional: false };
+    let output = proto::v1::Output { glob: "*".into(), prefix: "s3://b/".into(), optional: false, stream: false };
     let spec = JobSpec {
         outputs: if id >= 100 { vec![output] } else { Vec::new() },
         checkpoint: has_checkpoint(id).then(Default::default),

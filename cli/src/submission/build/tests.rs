@@ -84,7 +84,7 @@ fn needs_retries_and_limits_become_parts_of_the_spec() {
 
 #[test]
 fn what_cannot_be_meant_is_refused_here() {
-    let table: [(&[&str], &str); 38] = [
+    let table: [(&[&str], &str); 40] = [
         (&[], "no command"),
         (&["--"], "no command"),
         (&["--cpus", "0", "--", "x"], "--cpus"),
@@ -110,6 +110,8 @@ fn what_cannot_be_meant_is_refused_here() {
         (&["--at-most-once", "--retries", "1", "--", "x"], "--at-most-once"),
         (&["--at-most-once", "--checkpoint", "c", "--", "x"], "--at-most-once"),
         (&["--at-most-once", "--requeue-exit", "85", "--", "x"], "--at-most-once"),
+        (&["--out-stream", "--", "x"], "--out-stream"),
+        (&["--out-stream", "a=/tmp", "--", "x"], "--out-stream"),
         (&["--checkpoint", "../c", "--", "x"], "--checkpoint"),
         (&["--checkpoint", "c:5", "--", "x"], "--checkpoint"),
         (&["--requeue-exit", "0", "--", "x"], "--requeue-exit"),

@@ -186,10 +186,12 @@ fn codes(codes: &[u32]) -> Value {
 }
 
 fn published(output: &Output) -> Value {
-    if !output.optional {
+    if !output.optional && !output.stream {
         return output.prefix.as_str().into();
     }
-    InlineTable::from_iter([("to", Value::from(output.prefix.as_str())), ("optional", true.into())]).into()
+    let marks = [("optional", output.optional), ("stream", output.stream)];
+    let marks = marks.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, true.into()));
+    InlineTable::from_iter([("to", Value::from(output.prefix.as_str()))].into_iter().chain(marks)).into()
 }
 
 fn condition(after: &Dependency) -> Value {

@@ -243,7 +243,7 @@ fn staged(entry: &Entry<'_>, folder: &Path) -> Result<Staged, Failure> {
     }
 }
 
-/// `"*.bam" = "s3://..."`, or `{ to = "s3://...", optional = true }`, or a list of such.
+/// `"*.bam" = "s3://..."`, or `{ to = "s3://...", optional = true, stream = true }`, or a list of such.
 fn published(entry: &Entry<'_>) -> Result<Vec<Output>, Failure> {
     let glob = entry.field.vars.fill(entry.key).map_err(|problem| entry.field.wrong(problem))?;
     match entry.field.value.get_ref() {
@@ -253,18 +253,19 @@ fn published(entry: &Entry<'_>) -> Result<Vec<Output>, Failure> {
 }
 
 fn published_to(glob: &str, field: &Field<'_>) -> Result<Output, Failure> {
-    let (mut prefix, mut optional) = (String::new(), false);
+    let (mut prefix, mut optional, mut stream) = (String::new(), false, false);
     if let DeValue::Table(_) = field.value.get_ref() {
         for Entry { key, span, field: value } in field.entries()? {
             match key {
                 "to" => prefix = value.text()?,
                 "optional" => optional = value.flag()?,
-                other => return Err(field.unknown(other, &span, &["to", "optional"])),
+                "stream" => stream = value.flag()?,
+                other => return Err(field.unknown(other, &span, &["to", "optional", "stream"])),
             }
         }
     } else {
         prefix = field.text()?;
     }
     let output = staging::published(glob, &prefix).map_err(|problem| field.wrong(problem))?;
-    Ok(Output { optional, ..output })
+    Ok(Output { optional, stream, ..output })
 }

@@ -265,6 +265,7 @@ fn spec() -> impl Strategy<Value = JobSpec> {
                     glob: glob.clone(),
                     prefix: format!("s3://b/{key}"),
                     optional: at > 1,
+                    stream: at % 2 == 1,
                 })
                 .collect(),
             files: files.iter().map(|(path, _)| LocalFile { path: path.to_string(), ..LocalFile::default() }).collect(),

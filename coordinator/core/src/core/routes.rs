@@ -146,7 +146,7 @@ calls! {
     WriteInput(asked)     CLIENTS Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
     ReportProgress(asked) CLIENTS Write Need::AnyRole => progress.report(&asker, &asked);
     // Jobs that the caller may not see are left out, as in any list.
-    ListProgress(asked)   CLIENTS LeaderRead Need::AnyRole => progress.list(desk.state(), &asker, &asked);
+    ListProgress(asked)   CLIENTS LeaderRead Need::AnyRole => progress.list(desk.state(), sessions, &asker, &asked);
     CancelJob(asked)      CLIENTS Write Need::stop(asked.job_id) => jobs::cancel(desk, &asker, asked);
     RetryJob(asked)       CLIENTS Write Need::change(asked.job_id) => jobs::retry(desk, specs, &asker, asked);
     HoldJob(asked)        CLIENTS Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);

@@ -16,6 +16,8 @@ use crate::{
 
 /// Between two saves, unless the job says otherwise.
 const INTERVAL: Duration = Duration::from_secs(300);
+/// For the last save of a small checkpoint. It outlasts a minute of `SlowDown`.
+const LAST_SAVE: Duration = Duration::from_secs(90);
 
 impl Agent {
     /// Begins the saves of an attempt whose process runs, if its job has a checkpoint. A repeat changes nothing.
@@ -42,8 +44,8 @@ impl Agent {
         let known = record.saver.as_ref().and_then(Saver::saved);
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
         let save = async move {
-            let saved = checkpoints.save(&folder, known).await;
-            let result = saved.map(drop).map_err(|failure| prepare::staging(Cause::StageOut, failure));
+            let saved = checkpoints.save_last(&folder, known, LAST_SAVE).await;
+            let result = saved.map_err(|failure| prepare::staging(Cause::StageOut, failure));
             Event::Input(Input::CheckpointSaved { key, result })
         };
         self.work_on(key, ACTIVITY, save, false);

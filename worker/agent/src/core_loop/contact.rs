@@ -59,6 +59,7 @@ impl Agent {
             from_keeper::Message::Started(started) => {
                 if let Some(key) = keeper::core_key(started.key) {
                     self.begin_saves(key);
+                    self.begin_streaming(key);
                     self.step(Input::Started { key, start_time_ms: started.start_time_ms });
                 }
             }
@@ -120,6 +121,7 @@ impl Agent {
             let exit = process.exited.map(|exited| self.measured(key, exited.into(), left));
             if exit.is_none() {
                 self.begin_saves(key);
+                self.begin_streaming(key);
             }
             processes.push(Adopted { exit, ..adopted });
         }

@@ -77,6 +77,9 @@ impl Agent {
         }
         let Some(record) = self.records.get_mut(&key) else { return exit };
         record.calls = Calls::Over;
+        if let Some(streamer) = &record.streamer {
+            streamer.stop();
+        }
         let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
         exit.unproven = long && !self.grounds.grid_prefix.is_empty();
         if !long {

@@ -16,7 +16,7 @@ use crate::{
     prepare::{self, Places, Ready},
     record::{Logs, Memo, Record},
     room::{self, Room},
-    stage::{ResolvedOutput, UploadLabels},
+    stage::{Earlier, ResolvedOutput, UploadLabels},
     sweeper::{STDERR, STDOUT, WORK},
     vault::Vault,
 };
@@ -148,20 +148,25 @@ impl Agent {
     }
 
     pub(super) fn stage_out(&mut self, key: Key) {
+        let streamer = self.records.get_mut(&key).and_then(|record| record.streamer.take());
         let Some(record) = self.records.get(&key) else { return };
         let outputs: Vec<ResolvedOutput> = record
             .memo
             .outputs
             .iter()
             .cloned()
-            .map(|v1::Output { glob, prefix, optional }| ResolvedOutput { glob, prefix, optional })
+            .map(|v1::Output { glob, prefix, optional, .. }| ResolvedOutput { glob, prefix, optional })
             .collect();
         let (stage, work, former) = (self.stage.clone(), record.directory.join(WORK), record.memo.former.clone());
         let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
         let grid_prefix = self.grounds.grid_prefix.clone();
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
-            let result = stage.stage_out(&work, user, &outputs, &former, &labels, &grid_prefix).await;
+            let mut earlier = Earlier { former, ..Earlier::default() };
+            if let Some(streamer) = streamer {
+                earlier.streamed = streamer.finish().await;
+            }
+            let result = stage.stage_out(&work, user, &outputs, earlier, &labels, &grid_prefix).await;
             let result = result.map_err(|failure| prepare::staging(Cause::StageOut, failure));
             Event::Input(Input::StagedOut { key, result })
         };

@@ -7,10 +7,13 @@
 //! change can tell.
 
 use std::{
+    collections::{HashMap, VecDeque},
     ffi::OsStr,
     fs::{self, File, Permissions},
     hash::{DefaultHasher, Hash, Hasher},
-    io::{self, BufReader, Read},
+    io::{self, BufReader, Read, Seek, SeekFrom},
+    ops::Range,
+    os::fd::AsRawFd,
     os::unix::{
         ffi::OsStrExt,
         fs::{MetadataExt, PermissionsExt},
@@ -23,6 +26,7 @@ use rustix::fs::{Dir, Mode, OFlags, openat, readlinkat, symlinkat};
 use tar::{EntryType, Header};
 use worker_core::outputs::parts;
 
+use super::sparse;
 use crate::files;
 
 /// Files, folders and links of one archive.
@@ -33,10 +37,14 @@ const MAX_NAME_BYTES: usize = 8 << 20;
 const MAX_PATH_BYTES: usize = 1_024;
 /// Bytes of an archive: with S3's 10,000 parts, a part in memory has 27 MiB at most.
 const MAX_BYTES: u64 = 256 << 30;
+/// Smaller files are not searched for holes.
+const SPARSE_BYTES: u64 = 64 << 10;
+/// Extents of all such files of one archive; further holes are stored as zeros.
+const MAX_EXTENTS: usize = 100_000;
 /// The largest files are opened at once, so that the task may rename or delete them during a long upload.
 const HELD_OPEN: usize = 16;
 /// Tar's unit, in bytes.
-const BLOCK: u64 = 512;
+pub(super) const BLOCK: u64 = 512;
 /// A file system's clock is coarse: a file younger than this may change again without a new time.
 const SETTLED: Duration = Duration::from_millis(100);
 
@@ -70,12 +78,21 @@ pub(super) struct Snapshot {
     root: PathBuf,
     /// What is still to be read, last first.
     entries: Vec<(Entry, Option<File>)>,
+    /// Where the files with holes have their data, by path.
+    extents: HashMap<String, Vec<Range<u64>>>,
     /// The file whose content comes next.
-    reading: Option<(io::Take<File>, Version)>,
+    reading: Option<Reading>,
     /// The archive has no more bytes than this.
     pub most_bytes: u64,
     /// Equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
     pub fingerprint: Option<u64>,
+}
+
+struct Reading {
+    file: File,
+    version: Version,
+    /// The ranges that are still to be read.
+    left: VecDeque<Range<u64>>,
 }
 
 #[derive(PartialEq, Eq, Hash)]
@@ -118,9 +135,17 @@ impl Snapshot {
         }
         let settled = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().saturating_sub(SETTLED);
         let entries = scan(root)?;
+        let (mut extents, mut budget) = (HashMap::new(), MAX_EXTENTS);
+        for Entry { path, version, .. } in entries.iter().filter(|entry| entry.version.size >= SPARSE_BYTES) {
+            let data = sparse::extents(&files::open(&root.join(path))?, version.size, &mut budget)?;
+            if sparse::length(&data) < version.size {
+                extents.insert(path.clone(), data);
+            }
+        }
         // Each entry has a header, perhaps two more with long names, and padding behind each.
-        let overhead = entries.len() as u64 * 6 * BLOCK + MAX_NAME_BYTES as u64 + 2 * BLOCK;
-        let most_bytes = entries.iter().map(|entry| entry.version.size).fold(overhead, u64::saturating_add);
+        let overhead = (entries.len() * 6 + (MAX_EXTENTS - budget) + 2) as u64 * BLOCK + MAX_NAME_BYTES as u64;
+        let stored = |entry: &Entry| extents.get(&entry.path).map_or(entry.version.size, |data| sparse::length(data));
+        let most_bytes = entries.iter().map(stored).fold(overhead, u64::saturating_add);
         if most_bytes > MAX_BYTES {
             return Err(Unfit::TooLarge);
         }
@@ -139,6 +164,7 @@ impl Snapshot {
         Ok((!entries.is_empty()).then(|| Self {
             root: root.to_owned(),
             entries,
+            extents,
             reading: None,
             most_bytes,
             fingerprint,
@@ -154,22 +180,30 @@ impl Snapshot {
     pub fn read_part(&mut self, length: u64) -> Result<Vec<u8>, Unfit> {
         let mut part = Vec::with_capacity((length + 16 * BLOCK) as usize);
         while (part.len() as u64) < length && !self.is_read() {
-            if let Some((mut file, version)) = self.reading.take() {
-                let wanted = file.limit().min(length - part.len() as u64);
+            if let Some(Reading { file, version, left }) = &mut self.reading {
+                let range = left.pop_front().unwrap_or_default();
+                let wanted = (range.end - range.start).min(length - part.len() as u64);
+                file.seek(SeekFrom::Start(range.start))?;
                 let count = file.by_ref().take(wanted).read_to_end(&mut part)?;
-                if count as u64 != wanted || Version::of(&file.get_ref().metadata()?) != version {
+                if count as u64 != wanted || Version::of(&file.metadata()?) != *version {
                     return Err(Unfit::Changed);
                 }
-                if file.limit() > 0 {
-                    self.reading = Some((file, version));
-                } else {
-                    part.resize(part.len() + (version.size.next_multiple_of(BLOCK) - version.size) as usize, 0);
+                if range.start + wanted < range.end {
+                    left.push_front(range.start + wanted..range.end);
+                } else if !range.is_empty() {
+                    // Only a file's last range can end inside a block.
+                    part.resize(part.len() + (range.end.next_multiple_of(BLOCK) - range.end) as usize, 0);
+                }
+                if left.is_empty() {
+                    self.reading = None;
                 }
             } else if let Some((entry, held)) = self.entries.pop() {
-                part.extend(entry.header()?);
+                let extents = self.extents.remove(&entry.path);
+                part.extend(entry.header(extents.as_deref())?);
                 if entry.kind == Kind::File {
                     let file = held.map_or_else(|| files::open(&self.root.join(&entry.path)), Ok)?;
-                    self.reading = Some((file.take(entry.version.size), entry.version));
+                    let left = extents.map_or_else(|| std::iter::once(0..entry.version.size).collect(), VecDeque::from);
+                    self.reading = Some(Reading { file, version: entry.version, left });
                 }
             }
         }
@@ -181,8 +215,8 @@ impl Snapshot {
 }
 
 impl Entry {
-    /// What stands in front of its content.
-    fn header(&self) -> io::Result<Vec<u8>> {
+    /// What stands in front of its content; `extents` are those of a file with holes.
+    fn header(&self, extents: Option<&[Range<u64>]>) -> io::Result<Vec<u8>> {
         let (mut header, mut builder) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
         header.set_size(self.version.size);
         header.set_mode(self.version.mode);
@@ -192,9 +226,10 @@ impl Entry {
             Kind::File => EntryType::Regular,
             Kind::Link(_) => EntryType::Symlink,
         });
+        let map = extents.map(|extents| sparse::describe(&mut header, extents)).unwrap_or_default();
         match &self.kind {
             Kind::Link(target) => builder.append_link(&mut header, &self.path, target)?,
-            Kind::Folder | Kind::File => builder.append_data(&mut header, &self.path, io::empty())?,
+            Kind::Folder | Kind::File => builder.append_data(&mut header, &self.path, &map[..])?,
         }
         Ok(std::mem::take(builder.get_mut()))
     }
@@ -249,6 +284,7 @@ fn scan(root: &Path) -> Result<Vec<Entry>, Unfit> {
 pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
     let foreign = || io::Error::new(io::ErrorKind::InvalidData, "it holds something that no checkpoint does");
     let mut archive = tar::Archive::new(BufReader::with_capacity(256 << 10, archive));
+    archive.set_overwrite(false);
     for (count, entry) in archive.entries()?.enumerate() {
         let mut entry = entry?;
         let path = String::from_utf8(entry.path_bytes().into_owned()).map_err(|_| foreign())?;
@@ -268,6 +304,11 @@ pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
                 file.set_permissions(Permissions::from_mode(entry.header().mode()? & 0o777))?;
                 let modified = SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(entry.header().mtime()?));
                 file.set_modified(modified.ok_or_else(foreign)?)?;
+            }
+            EntryType::GNUSparse => {
+                // Only `unpack` skips the holes. It makes a new file or fails, and drops set-id bits.
+                let folder = files::folders(root, above)?;
+                entry.unpack(format!("/proc/self/fd/{}/{name}", folder.as_raw_fd()))?;
             }
             _ => return Err(foreign()),
         }
@@ -303,11 +344,13 @@ mod tests {
 
     #[test]
     fn a_forged_archive_makes_nothing_outside_its_folder() {
-        use EntryType::{Char, Fifo, Link, Regular, Symlink};
+        use EntryType::{Char, Fifo, GNUSparse, Link, Regular, Symlink};
         for entries in [
             &[(Regular, "../x", "")][..],
             &[(Symlink, "up", ".."), (Regular, "up/x", "")],
             &[(Symlink, "x", "../x"), (Regular, "x", "")],
+            &[(Symlink, "x", "../x"), (GNUSparse, "x", "")],
+            &[(Symlink, "up", ".."), (GNUSparse, "up/x", "")],
             &[(Link, "x", "/etc/passwd")],
             &[(Fifo, "x", "")],
             &[(Char, "x", "")],
@@ -319,6 +362,7 @@ mod tests {
                 header.set_link_name_literal(target).unwrap();
                 header.set_entry_type(*kind);
                 header.set_size(0);
+                header.as_gnu_mut().unwrap().set_real_size(0);
                 header.set_mode(0o644);
                 header.set_cksum();
                 archive.append(&header, io::empty()).unwrap();

@@ -11,13 +11,14 @@ use std::{
     io::{self, Seek},
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use futures::{TryStreamExt, future::BoxFuture, stream};
 use worker_core::{Key, outputs::parts};
 
 use super::{
-    MAX_TRANSFERS, Stage, StageFailure,
+    MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
     archive::{self, Snapshot, Unfit},
     object::ObjectUrl,
     upload::{Part, Upload, part_len},
@@ -25,6 +26,10 @@ use super::{
 use crate::{files, room::Rights, standing::Grounds};
 
 const SUBJECT: &str = "checkpoint";
+/// A last save has one second more for so many bytes.
+const BYTES_A_SECOND: u64 = 4 << 20;
+/// No last save takes longer, whatever its size.
+const LONGEST_SAVE: Duration = Duration::from_secs(3_600);
 
 /// The stored checkpoints of one task, as one of its attempts may use them.
 #[derive(Clone)]
@@ -89,7 +94,7 @@ impl Checkpoints {
         let name = name(self.attempt, worker_keeper::boottime_ms());
         let object = ObjectUrl::parse(&format!("{}{name}", self.url()?))?;
         // Nothing is waited for between the look at the folder and the first part, which has the small files.
-        let permit = self.stage.transfer().await;
+        let permit = self.stage.transfer(PART_LEN).await;
         let begun = as_task(user, move || {
             let is_new = |snapshot: &Snapshot| known.is_none() || snapshot.fingerprint != known;
             Snapshot::take(&path)?.filter(is_new).map(next_part).transpose()
@@ -110,6 +115,17 @@ impl Checkpoints {
         Ok(fingerprint)
     }
 
+    /// Saves the folder of a task that has ended and still holds its slot. Gives up after `patience` and the time that the
+    /// folder's size needs on a slow network.
+    pub async fn save_last(&self, folder: &Folder, known: Option<u64>, patience: Duration) -> Result<(), StageFailure> {
+        let Folder { path, user } = folder.clone();
+        let bytes = as_task(user, move || Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))).await?;
+        let limit = LONGEST_SAVE.min(patience + Duration::from_secs(bytes / BYTES_A_SECOND));
+        let late =
+            |_| StageFailure::transient(SUBJECT, format!("its last save did not end within {} s", limit.as_secs()));
+        tokio::time::timeout(limit, self.save(folder, known)).await.map_err(late)?.map(drop)
+    }
+
     /// Reads the parts behind the first one after another, and sends them side by side.
     fn send_rest<'a>(
         &'a self,
@@ -121,7 +137,7 @@ impl Checkpoints {
             if snapshot.is_read() {
                 return Ok::<_, StageFailure>(None);
             }
-            let permit = self.stage.transfer().await;
+            let permit = self.stage.transfer(part_len(snapshot.most_bytes)).await;
             let (snapshot, bytes) = as_task(user, move || next_part(snapshot)).await?;
             let send = async move {
                 let _permit = permit;

@@ -3,33 +3,56 @@
 use std::{
     fs::File,
     io::{self, Read},
+    ops::Range,
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
     time::Duration,
 };
 
-use aws_sdk_s3::{operation::head_object::HeadObjectOutput, types::ChecksumMode};
+use aws_sdk_s3::{primitives::ByteStream, types::ChecksumMode};
 use aws_smithy_checksums::ChecksumAlgorithm;
+use bytes::Bytes;
+use crc_fast::Digest;
 use futures::{StreamExt, TryStreamExt, stream};
+use rustix::fs::{FallocateFlags, fallocate};
+use tokio::time::timeout;
 
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
     cache::{Claim, check_room},
+    checksum::Checksum,
     failure::{Trouble, trouble},
     object::ObjectUrl,
+    on_disk,
 };
 use crate::staging;
 
 /// A body may break off, and an object may be replaced while it is read: so often in all it is tried.
 const TRIES: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+/// A body that is silent so long has broken off.
+const SILENCE: Duration = Duration::from_secs(10);
+/// Bytes of a part that are gathered for one write.
+const BATCH_BYTES: u64 = 1 << 20;
+/// Chunks of one write. A short chunk may keep a long buffer of its connection alive.
+const BATCH_CHUNKS: usize = 32;
 
-struct Head {
-    size: u64,
-    etag: String,
-    /// Of the whole object, where S3 has one: the algorithm and its value in base64.
-    checksum: Option<(ChecksumAlgorithm, String)>,
+pub(super) struct Head {
+    pub size: u64,
+    pub etag: String,
+    /// Absent where S3 has none, and in a list.
+    pub checksum: Option<Checksum>,
+}
+
+/// A part on its way into the file.
+struct Part {
+    /// The bytes of the object that aren't written yet.
+    missing: Range<u64>,
+    /// Of the whole object.
+    checksum: Option<Checksum>,
+    /// Of what is written.
+    crc: Option<Digest>,
 }
 
 impl Stage {
@@ -39,19 +62,43 @@ impl Stage {
         object: &ObjectUrl,
         etag: Option<&str>,
     ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
-        let url = object.to_string();
+        self.fetch_listed(object, etag, None).await
+    }
+
+    /// The same for an object that a list has told of, and whose size the progress counts already. A small one costs one
+    /// request.
+    pub(super) async fn fetch_listed(
+        &self,
+        object: &ObjectUrl,
+        etag: Option<&str>,
+        listed: Option<Head>,
+    ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+        let (url, is_counted) = (object.to_string(), listed.is_some());
+        // The answer to a ranged read has no checksum.
+        let mut listed = listed.filter(|head| head.size <= PART_LEN);
         let mut tries = 0;
         loop {
             tries += 1;
-            let head = self.head(object, etag).await?;
+            let is_listed = listed.is_some();
+            let head = match listed.take() {
+                Some(head) => head,
+                None => self.head(object, etag).await?,
+            };
+            if !is_counted && tries == 1 {
+                staging::expect(head.size);
+            }
             let mut claim = self.inner.cache.claim(&object.bucket, &object.key, &head.etag).await;
             if let Some(file) = claim.file() {
+                // The right to list an object is not the right to read it: S3 is asked before the cache gives it out.
+                if is_listed {
+                    continue;
+                }
+                staging::arrived(head.size);
                 return Ok((claim, file));
             }
             let file = Arc::new(claim.create(head.size).map_err(|error| StageFailure::of_disk(&url, &error))?);
             match self.fill(object, &head, &file).await {
                 Ok(()) => {
-                    verify(&url, &head, file.clone()).await?;
                     let path = claim.keep(&file, head.size).map_err(|error| StageFailure::of_disk(&url, &error))?;
                     return Ok((claim, path));
                 }
@@ -73,14 +120,21 @@ impl Stage {
         let (url, head) = (object.to_string(), self.head(object, None).await?);
         // The file is unpacked beside itself.
         check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
+        staging::expect(head.size);
         match self.fill(object, &head, file).await {
-            Ok(()) => verify(&url, &head, file.clone()).await,
+            Ok(()) => Ok(()),
             Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object was replaced since")),
             Err(Broken::Failed(failure)) => Err(failure),
         }
     }
 
     async fn head(&self, object: &ObjectUrl, etag: Option<&str>) -> Result<Head, StageFailure> {
+        if let Some(response) = self.try_read("HEAD", object, etag, None).await
+            && let Some(Ok(size)) = response.headers().get("content-length").map(str::parse)
+            && let Some(etag) = response.headers().get("etag")
+        {
+            return Ok(Head { size, etag: etag.to_owned(), checksum: Checksum::of_response(&response) });
+        }
         let url = object.to_string();
         let request = self
             .client()
@@ -96,70 +150,121 @@ impl Stage {
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
             return Err(StageFailure::transient(&url, "S3 told neither size nor ETag"));
         };
-        Ok(Head { size, etag: etag.to_owned(), checksum: checksum(&output) })
+        Ok(Head { size, etag: etag.to_owned(), checksum: Checksum::of_head(&output) })
     }
 
+    /// Fetches all parts into the file, and checks the whole.
     async fn fill(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>) -> Result<(), Broken> {
-        staging::expect(head.size);
-        let starts = (0..head.size.div_ceil(PART_LEN)).map(|part| part * PART_LEN);
-        stream::iter(starts)
-            .map(|start| async move {
-                // Held until the part has left the memory: a disk may be slower than the network.
-                let _permit = self.transfer().await;
-                let bytes = self.part(object, head, start).await?;
-                staging::arrived(bytes.len() as u64);
-                let file = file.clone();
-                let write =
-                    move || check_room(&file, bytes.len() as u64).and_then(|()| file.write_all_at(&bytes, start));
-                let written = tokio::task::spawn_blocking(write).await;
-                written
-                    .map_err(io::Error::other)
-                    .and_then(|written| written)
-                    .map_err(|error| Broken::Failed(StageFailure::of_disk(&object.to_string(), &error)))
-            })
-            .buffer_unordered(MAX_TRANSFERS)
-            .try_collect()
-            .await
+        if head.size > PART_LEN {
+            // Writes into allocated blocks are faster. A file system that can't allocate ahead does without.
+            let (file, size) = (Arc::clone(file), head.size);
+            let _ = on_disk(size, move || Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)).await;
+        }
+        let mut parts = stream::iter(0..head.size.div_ceil(PART_LEN))
+            .map(|number| self.part(object, head, file, number * PART_LEN))
+            .buffered(MAX_TRANSFERS);
+        let Some(Part { checksum, mut crc, .. }) = parts.try_next().await? else { return Ok(()) };
+        while let Some(part) = parts.try_next().await? {
+            if let (Some(whole), Some(more)) = (&mut crc, &part.crc) {
+                whole.combine(more);
+            }
+        }
+        let Some(checksum) = checksum else { return Ok(()) };
+        checksum.verify(&object.to_string(), Arc::clone(file), crc).await.map_err(Broken::Failed)
     }
 
     /// A body that breaks off is taken up at the byte where it did.
-    async fn part(&self, object: &ObjectUrl, head: &Head, start: u64) -> Result<Vec<u8>, Broken> {
-        let length = PART_LEN.min(head.size - start) as usize;
-        let url = object.to_string();
-        let mut bytes = Vec::with_capacity(length);
+    async fn part(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>, start: u64) -> Result<Part, Broken> {
+        let (url, missing) = (object.to_string(), start..head.size.min(start + PART_LEN));
+        // A batch, and what the connection reads meanwhile.
+        let _permit = self.transfer((missing.end - start).min(2 * BATCH_BYTES)).await;
+        let mut part = Part { missing, checksum: head.checksum.clone(), crc: None };
         let mut tries = 0;
         loop {
             tries += 1;
-            let request = self
-                .client()
-                .await
-                .get_object()
-                .bucket(&object.bucket)
-                .key(&object.key)
-                .if_match(&head.etag)
-                .range(format!("bytes={}-{}", start + bytes.len() as u64, start + length as u64 - 1));
-            let mut output = self.ask(|| request.clone().send()).await.map_err(|error| match trouble(&error) {
-                Trouble::Changed => Broken::Changed,
-                _ => Broken::Failed(StageFailure::of_request(&url, &error)),
-            })?;
-            let what = loop {
-                match output.body.try_next().await {
-                    Ok(Some(more)) if bytes.len() + more.len() <= length => bytes.extend_from_slice(&more),
-                    Ok(Some(_)) => {
-                        return Err(Broken::Failed(StageFailure::transient(&url, "S3 sent more than was asked for")));
-                    }
-                    Ok(None) if bytes.len() == length => return Ok(bytes),
-                    Ok(None) => break format!("{} bytes came instead of {length}", bytes.len()),
-                    // The error itself says no more than "streaming error".
-                    Err(error) => break anyhow::Error::new(error).root_cause().to_string(),
-                }
-            };
+            let body = self.get(object, head, &mut part).await?;
+            if part.missing.start == start {
+                part.crc = part.checksum.as_ref().and_then(Checksum::crc);
+            }
+            let Some(what) = part.receive(&url, body, file).await.map_err(Broken::Failed)? else { return Ok(part) };
             // An error behind the last byte is a wrong checksum.
-            if tries == TRIES || bytes.len() == length {
+            if tries == TRIES || part.missing.is_empty() {
                 return Err(Broken::Failed(StageFailure::transient(&url, what)));
             }
             tokio::time::sleep(RETRY_DELAY * tries).await;
         }
+    }
+
+    /// Asks for what is missing of a part. A part that is the whole object learns its checksum here.
+    async fn get(&self, object: &ObjectUrl, head: &Head, part: &mut Part) -> Result<ByteStream, Broken> {
+        let range = format!("bytes={}-{}", part.missing.start, part.missing.end - 1);
+        let asks_checksum = part.checksum.is_none() && part.missing == (0..head.size);
+        let direct = self.try_read("GET", object, Some(&head.etag), (!asks_checksum).then_some(&range));
+        if let Some(response) = direct.await {
+            if asks_checksum {
+                part.checksum = Checksum::of_response(&response);
+            }
+            return Ok(ByteStream::new(response.into_body()));
+        }
+        let request = self.client().await.get_object().bucket(&object.bucket).key(&object.key).if_match(&head.etag);
+        let request = if asks_checksum { request.checksum_mode(ChecksumMode::Enabled) } else { request.range(range) };
+        let output = self.ask(|| request.clone().send()).await.map_err(|error| match trouble(&error) {
+            Trouble::Changed => Broken::Changed,
+            _ => Broken::Failed(StageFailure::of_request(&object.to_string(), &error)),
+        })?;
+        if asks_checksum {
+            part.checksum = Checksum::of_get(&output);
+        }
+        Ok(output.body)
+    }
+}
+
+impl Part {
+    /// Writes a body into the file. Returns why it broke off, if it did.
+    async fn receive(
+        &mut self,
+        url: &str,
+        mut body: ByteStream,
+        file: &Arc<File>,
+    ) -> Result<Option<String>, StageFailure> {
+        let disk = |error| StageFailure::of_disk(url, &error);
+        let (mut batch, mut end) = (Vec::new(), self.missing.start);
+        let broken = loop {
+            let more = match timeout(SILENCE, body.try_next()).await {
+                Ok(Ok(Some(more))) => more,
+                Ok(Ok(None)) if end == self.missing.end => break None,
+                Ok(Ok(None)) => break Some(format!("{} bytes too few came", self.missing.end - end)),
+                // The error itself says no more than "streaming error".
+                Ok(Err(error)) => break Some(anyhow::Error::new(error).root_cause().to_string()),
+                Err(_) => break Some("S3 has stopped sending".to_owned()),
+            };
+            end += more.len() as u64;
+            if end > self.missing.end {
+                return Err(StageFailure::transient(url, "S3 sent more than was asked for"));
+            }
+            self.crc.iter_mut().for_each(|crc| crc.update(&more));
+            staging::arrived(more.len() as u64);
+            batch.push(more);
+            if end - self.missing.start >= BATCH_BYTES || batch.len() == BATCH_CHUNKS {
+                self.write(file, std::mem::take(&mut batch), end).await.map_err(disk)?;
+            }
+        };
+        self.write(file, batch, end).await.map_err(disk)?;
+        Ok(broken)
+    }
+
+    async fn write(&mut self, file: &Arc<File>, batch: Vec<Bytes>, end: u64) -> io::Result<()> {
+        let (file, mut offset) = (Arc::clone(file), std::mem::replace(&mut self.missing.start, end));
+        let write = move || {
+            check_room(&file, end - offset)?;
+            for bytes in batch {
+                file.write_all_at(&bytes, offset)?;
+                offset += bytes.len() as u64;
+            }
+            Ok(())
+        };
+        // Even short writes of a long download may have to wait for the disk.
+        on_disk(end, write).await
     }
 }
 
@@ -167,32 +272,6 @@ enum Broken {
     /// It is another version now.
     Changed,
     Failed(StageFailure),
-}
-
-fn checksum(output: &HeadObjectOutput) -> Option<(ChecksumAlgorithm, String)> {
-    let known = [
-        (ChecksumAlgorithm::Crc64Nvme, output.checksum_crc64_nvme()),
-        (ChecksumAlgorithm::Crc32c, output.checksum_crc32_c()),
-        (ChecksumAlgorithm::Crc32, output.checksum_crc32()),
-        (ChecksumAlgorithm::Sha256, output.checksum_sha256()),
-        (ChecksumAlgorithm::Sha1, output.checksum_sha1()),
-    ];
-    // One with a `-N` behind it is a checksum of the checksums of N parts, whose borders aren't told.
-    known.into_iter().find_map(|(algorithm, value)| {
-        value.filter(|value| !value.contains('-')).map(|value| (algorithm, value.to_owned()))
-    })
-}
-
-async fn verify(url: &str, head: &Head, file: Arc<File>) -> Result<(), StageFailure> {
-    let Some((algorithm, expected)) = head.checksum.clone() else { return Ok(()) };
-    let name = algorithm.as_str();
-    let found = tokio::task::spawn_blocking(move || digest(&file, algorithm)).await.map_err(io::Error::other);
-    let found = found.and_then(|found| found).map_err(|error| StageFailure::of_disk(url, &error))?;
-    let found = aws_smithy_types::base64::encode(found);
-    if found == expected {
-        return Ok(());
-    }
-    Err(StageFailure::transient(url, format!("its {name} is {expected}, that of what arrived {found}")))
 }
 
 pub(super) fn digest(file: &File, algorithm: ChecksumAlgorithm) -> io::Result<Vec<u8>> {

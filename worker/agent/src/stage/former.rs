@@ -16,12 +16,18 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Stage {
     /// Aborts the uploads that an earlier attempt has begun for the same files. `former` are the prefixes that `outputs`
-    /// had then, empty where others may have the same; none for a first attempt.
-    pub(super) async fn abort_former(&self, selected: &[Selected], outputs: &[ResolvedOutput], former: &[String]) {
+    /// had then, empty where others may have the same; none for a first attempt. The uploads with the ids `own` stay.
+    pub(super) async fn abort_former(
+        &self,
+        selected: &[Selected],
+        outputs: &[ResolvedOutput],
+        former: &[String],
+        own: &BTreeSet<String>,
+    ) {
         let aborted = async {
             for (output, former) in outputs.iter().zip(former).filter(|(_, former)| !former.is_empty()) {
                 let keys = keys(selected, output, former);
-                if let (false, Err(failure)) = (keys.is_empty(), self.abort_among(former, &keys).await) {
+                if let (false, Err(failure)) = (keys.is_empty(), self.abort_among(former, &keys, own).await) {
                     tracing::debug!(%failure, "cannot look for uploads of earlier attempts");
                 }
             }
@@ -31,7 +37,12 @@ impl Stage {
         }
     }
 
-    async fn abort_among(&self, prefix: &str, keys: &BTreeSet<String>) -> Result<(), StageFailure> {
+    async fn abort_among(
+        &self,
+        prefix: &str,
+        keys: &BTreeSet<String>,
+        own: &BTreeSet<String>,
+    ) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
         let (mut key_marker, mut upload_marker) = (None, None);
         for _ in 0..PAGES {
@@ -41,6 +52,7 @@ impl Stage {
             for upload in page.uploads() {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
                     && keys.contains(key)
+                    && !own.contains(upload_id)
                 {
                     self.abort(&ObjectUrl { bucket: bucket.clone(), key: key.to_owned() }, upload_id).await;
                 }

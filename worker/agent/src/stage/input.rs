@@ -6,7 +6,8 @@ use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
-use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, object::ObjectUrl, place, web};
+use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, download::Head, object::ObjectUrl, web};
+use crate::staging;
 
 /// Downloads from the web of one attempt at a time. A bound for the whole worker would let one job's slow server hold up all.
 const DOWNLOADS: usize = 4;
@@ -44,11 +45,12 @@ impl Stage {
             return Ok(vec![Wanted::new(Source::Object(url, input.etag), input.path)?]);
         }
         let mut found = Vec::new();
-        for object in self.list(&input.source).await? {
+        for (object, head) in self.list_with_heads(&input.source).await? {
             // What ends in a slash is a mark that stands for a folder; and a prefix may be around the grid's own folder.
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
-                found.push(Wanted::new(Source::Object(object, None), path)?);
+                staging::expect(head.as_ref().map_or(0, |head| head.size));
+                found.push(Wanted::new(Source::Listed(object, head), path)?);
             }
         }
         if found.is_empty() {
@@ -60,16 +62,20 @@ impl Stage {
     async fn bring(&self, directory: &Path, wanted: Wanted, downloads: &Semaphore) -> Result<(), StageFailure> {
         let Wanted { source, path } = wanted;
         let url = source.name();
-        let (claim, cached) = match &source {
-            Source::Object(object, etag) => self.fetch(object, etag.as_deref()).await?,
+        let (claim, cached) = match source {
+            Source::Object(object, etag) => self.fetch(&object, etag.as_deref()).await?,
+            Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
             Source::Web(source) => {
                 let _permit = downloads.acquire().await.expect("the semaphore is never closed");
-                self.fetch_from_web(source).await?
+                self.fetch_from_web(&source).await?
             }
         };
-        let (directory, target) = (directory.to_owned(), path.clone());
+        if self.inner.placer.link(&cached, directory, &path) {
+            return Ok(());
+        }
+        let (stage, directory, target) = (self.clone(), directory.to_owned(), path.clone());
         // The claim is held so long: nobody evicts what is being placed.
-        let placed = tokio::task::spawn_blocking(move || place::place(&cached, &directory, &target)).await;
+        let placed = tokio::task::spawn_blocking(move || stage.inner.placer.place(&cached, &directory, &target)).await;
         drop(claim);
         match placed {
             Ok(Ok(())) => Ok(()),
@@ -90,13 +96,15 @@ struct Wanted {
 enum Source {
     /// With the ETag of the only version that will do.
     Object(ObjectUrl, Option<String>),
+    /// Found below a prefix.
+    Listed(ObjectUrl, Option<Head>),
     Web(String),
 }
 
 impl Source {
     fn name(&self) -> String {
         match self {
-            Self::Object(object, _) => object.to_string(),
+            Self::Object(object, _) | Self::Listed(object, _) => object.to_string(),
             Self::Web(source) => web::name(source).to_owned(),
         }
     }

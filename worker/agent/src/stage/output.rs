@@ -5,20 +5,31 @@ use std::path::Path;
 use futures::{StreamExt, stream};
 use proto::v1;
 
-use super::{MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select};
-use crate::room::Rights;
+use super::{
+    MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select,
+    streaming::Streamed,
+};
+use crate::{room::Rights, staging};
+
+/// Uploads that exist before an attempt's outputs are staged.
+#[derive(Default)]
+pub struct Earlier {
+    /// The prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
+    /// left half done is aborted. None for a first attempt.
+    pub former: Vec<String>,
+    /// What this attempt has sent while it ran.
+    pub streamed: Streamed,
+}
 
 impl Stage {
     /// Uploads what the task left and returns what [`Stage::publish`] needs to make it visible. When one upload fails the
-    /// others are taken back. What `user` can't read, whose the task was, is refused; 0: the worker's own. `former` are the
-    /// prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
-    /// left half done is aborted. None for a first attempt.
+    /// others are taken back. What `user` can't read, whose the task was, is refused; 0: the worker's own.
     pub async fn stage_out(
         &self,
         directory: &Path,
         user: u32,
         outputs: &[ResolvedOutput],
-        former: &[String],
+        Earlier { former, mut streamed }: Earlier,
         labels: &UploadLabels,
         grid_prefix: &str,
     ) -> Result<v1::Manifest, StageFailure> {
@@ -35,11 +46,15 @@ impl Stage {
         selected.iter().try_for_each(|file| file.object.check_free(grid_prefix))?;
 
         if !former.is_empty() {
-            self.abort_former(&selected, outputs, former).await;
+            self.abort_former(&selected, outputs, &former, &streamed.upload_ids()).await;
         }
+        selected.iter().for_each(|file| staging::expect(file.size));
         let mut uploads = stream::iter(selected)
-            .map(|file| async move { self.upload(directory, user, &file, labels).await })
-            .buffered(MAX_TRANSFERS);
+            .map(move |file| {
+                let begun = streamed.take(&file);
+                async move { self.upload(directory, user, &file, labels, begun).await }
+            })
+            .buffered(MAX_REQUESTS);
         let mut entries = Vec::new();
         let mut failed = None;
         while let Some(uploaded) = uploads.next().await {

@@ -5,6 +5,7 @@ use std::{
     io,
     os::fd::OwnedFd,
     path::Path,
+    sync::atomic::{AtomicBool, Ordering::Relaxed},
 };
 
 use rustix::fs::{AtFlags, CWD, Mode, OFlags, ResolveFlags, linkat, openat, openat2, renameat, unlinkat};
@@ -15,9 +16,38 @@ use crate::files;
 /// Mode of an input: where the file system can't share blocks, its bytes are the cache's own.
 const INPUT_MODE: Mode = Mode::from_raw_mode(0o444);
 
+/// Places cached files, and remembers whether the file system shares blocks: each try costs a file that is made and deleted.
+#[derive(Default)]
+pub(super) struct Placer {
+    lacks_reflinks: AtomicBool,
+}
+
+impl Placer {
+    /// Like [`place`]; it may take as long as a copy.
+    pub fn place(&self, source: &Path, directory: &Path, path: &str) -> io::Result<()> {
+        place(source, directory, path).map(|way| self.lacks_reflinks.store(way == Way::HardLink, Relaxed))
+    }
+
+    /// Makes a hard link at a free name in a folder that exists, where nothing better can be had. Returns whether it did.
+    pub fn link(&self, source: &Path, directory: &Path, path: &str) -> bool {
+        let parts = parts(path).filter(|_| self.lacks_reflinks.load(Relaxed)).unwrap_or_default();
+        let Some((name, folders)) = parts.split_last() else { return false };
+        let folder = files::directory(&directory.join(folders.join("/")));
+        folder.is_ok_and(|folder| linkat(CWD, source, folder, *name, AtFlags::empty()).is_ok())
+    }
+}
+
+/// How a file was placed.
+#[derive(Debug, PartialEq, Eq)]
+enum Way {
+    Reflink,
+    HardLink,
+    Copy,
+}
+
 /// Puts the content of `source` at `path` below `directory`, making folders; what was there is replaced. No
 /// symbolic link on the way is followed.
-pub(super) fn place(source: &Path, directory: &Path, path: &str) -> io::Result<()> {
+fn place(source: &Path, directory: &Path, path: &str) -> io::Result<Way> {
     let parts = parts(path).ok_or(io::ErrorKind::InvalidInput)?;
     let (name, folders) = parts.split_last().ok_or(io::ErrorKind::InvalidInput)?;
     let folder = files::folders(directory, folders)?;
@@ -33,20 +63,24 @@ fn remove(folder: &OwnedFd, name: &str) -> io::Result<()> {
 }
 
 /// Shares blocks where the file system can; else shares the file; else copies it.
-fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<()> {
+fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<Way> {
     let mut from = files::open(source)?;
-    let temporary = format!(".{name}.staging");
+    // The name itself may be as long as names can be.
+    let temporary = format!(".{}.staging", blake3::hash(name.as_bytes()));
     remove(folder, &temporary)?;
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
     let mut to = File::from(openat(folder, &temporary, flags, INPUT_MODE)?);
     if rustix::fs::ioctl_ficlone(&to, &from).is_ok() {
-        return Ok(renameat(folder, &temporary, folder, name)?);
+        renameat(folder, &temporary, folder, name)?;
+        return Ok(Way::Reflink);
     }
     if linkat(CWD, source, folder, name, AtFlags::empty()).is_ok() {
-        return Ok(unlinkat(folder, &temporary, AtFlags::empty())?);
+        unlinkat(folder, &temporary, AtFlags::empty())?;
+        return Ok(Way::HardLink);
     }
     io::copy(&mut from, &mut to)?;
-    Ok(renameat(folder, &temporary, folder, name)?)
+    renameat(folder, &temporary, folder, name)?;
+    Ok(Way::Copy)
 }
 
 /// Opens a file for reading; links are followed only as long as they lead to what is below `directory`.

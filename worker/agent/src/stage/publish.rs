@@ -59,6 +59,9 @@ impl Stage {
     }
 
     async fn complete(&self, entry: &v1::ManifestEntry, labels: &UploadLabels) -> Result<String, StageFailure> {
+        if let Some(etag) = self.try_complete(entry).await {
+            return Ok(etag);
+        }
         let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
         let parts = completed(entry.part_etags.iter());
         let mut delay = RETRY_DELAYS.0;
@@ -73,7 +76,7 @@ impl Stage {
                 .checksum_crc32_c(base64(entry.checksum))
                 .checksum_type(ChecksumType::FullObject)
                 .multipart_upload(parts.clone());
-            let error = match request.send().await {
+            let error = match self.ask(|| request.clone().send()).await {
                 Ok(output) => return Ok(output.e_tag().unwrap_or_default().to_owned()),
                 Err(error) => error,
             };
@@ -82,7 +85,7 @@ impl Stage {
                 pause(&mut delay, &format!("{object}: {said}")).await;
                 continue;
             }
-            match self.completed_before(&object, labels).await {
+            match Box::pin(self.completed_before(&object, labels)).await {
                 Settled::Ours(etag) => return Ok(etag),
                 Settled::NotOurs => {
                     return Err(StageFailure::transient(&object.to_string(), format!("cannot be completed: {said}")));

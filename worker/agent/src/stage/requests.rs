@@ -9,7 +9,7 @@ use aws_sdk_s3::{
 use futures::{StreamExt, TryStreamExt, stream};
 use tokio::sync::SemaphorePermit;
 
-use super::{MAX_REQUESTS, Stage, StageFailure, object::ObjectUrl};
+use super::{MAX_REQUESTS, Stage, StageFailure, TRANSFER_MIB, download::Head, object::ObjectUrl};
 
 /// Longest pause after the SDK has given up on a `SlowDown`; it doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
@@ -19,9 +19,10 @@ const PAUSES: u32 = 8;
 const MAX_LISTED: usize = 100_000;
 
 impl Stage {
-    /// Waits for the right to hold one part in memory.
-    pub(super) async fn transfer(&self) -> SemaphorePermit<'_> {
-        self.inner.transfers.acquire().await.expect("the semaphore is never closed")
+    /// Waits for the right to hold so many bytes in memory. A part that is larger than the whole bound travels alone.
+    pub(super) async fn transfer(&self, bytes: u64) -> SemaphorePermit<'_> {
+        let mib = bytes.div_ceil(1 << 20).clamp(1, TRANSFER_MIB) as u32;
+        self.inner.transfers.acquire_many(mib).await.expect("the semaphore is never closed")
     }
 
     /// Sends a request, again and again while S3 says `SlowDown`. The SDK's own tries last seconds, and end altogether when
@@ -47,14 +48,22 @@ impl Stage {
 
     /// The objects below a prefix, in the order of their keys.
     pub(super) async fn list(&self, url: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
+        Ok(self.list_with_heads(url).await?.into_iter().map(|(object, _)| object).collect())
+    }
+
+    /// The same, with size and ETag where the list has both.
+    pub(super) async fn list_with_heads(&self, url: &str) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);
         let mut objects = Vec::new();
         while objects.len() < MAX_LISTED {
             let page =
                 self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
-            let keys = page.contents.into_iter().flatten().filter_map(|object| object.key);
-            objects.extend(keys.map(|key| ObjectUrl { bucket: bucket.clone(), key }));
+            objects.extend(page.contents.into_iter().flatten().filter_map(|object| {
+                let size = object.size.and_then(|size| u64::try_from(size).ok());
+                let head = size.zip(object.e_tag).map(|(size, etag)| Head { size, etag, checksum: None });
+                Some((ObjectUrl { bucket: bucket.clone(), key: object.key? }, head))
+            }));
             let Some(token) = page.next_continuation_token else { return Ok(objects) };
             request = request.continuation_token(token);
         }

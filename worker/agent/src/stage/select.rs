@@ -22,6 +22,8 @@ pub(super) struct Selected {
     /// Relative to the task's directory.
     pub path: String,
     pub object: ObjectUrl,
+    /// Bytes when it was found.
+    pub size: u64,
 }
 
 /// Whether it is clear without a walk that there are no outputs, and that this is fine.
@@ -117,13 +119,13 @@ impl Pattern<'_> {
                 return Err(StageFailure::permanent(&self.output.glob, what));
             }
             if entry.file_type().is_file() {
-                found.push(self.selected(path)?);
+                found.push(self.selected(path, entry.metadata().map_or(0, |found| found.len()))?);
             }
         }
         Ok(found)
     }
 
-    fn selected(&self, path: &Path) -> Result<Selected, StageFailure> {
+    fn selected(&self, path: &Path, size: u64) -> Result<Selected, StageFailure> {
         let Some(path) = path.to_str() else {
             let what = format!("the name of {} is not UTF-8", path.display());
             return Err(StageFailure::permanent(&self.output.glob, what));
@@ -131,7 +133,7 @@ impl Pattern<'_> {
         let below = path.strip_prefix(self.glob.folder()).unwrap_or(path);
         let ObjectUrl { bucket, key } = &self.prefix;
         let object = ObjectUrl { bucket: bucket.clone(), key: format!("{key}{below}") };
-        Ok(Selected { path: path.to_owned(), object })
+        Ok(Selected { path: path.to_owned(), object, size })
     }
 
     /// Refuses what is not in the task's directory, whatever its path says.

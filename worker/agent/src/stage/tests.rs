@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod checkpoints;
+mod races;
 mod wire;
 
 use std::{
@@ -64,7 +65,7 @@ impl Grid {
 
     async fn take(&self, glob: &str, prefix: &str) -> Result<Manifest, StageFailure> {
         let output = ResolvedOutput { glob: glob.into(), prefix: prefix.into(), optional: false };
-        self.stage.stage_out(&self.directory(), 0, &[output], &[], &labels(1), PREFIX).await
+        self.stage.stage_out(&self.directory(), 0, &[output], Earlier::default(), &labels(1), PREFIX).await
     }
 
     fn cached(&self) -> usize {
@@ -75,7 +76,11 @@ impl Grid {
 const PREFIX: &str = "s3://dev/.grid/";
 
 fn stage(endpoint: &str, cache_dir: PathBuf) -> Stage {
-    Stage::open(Access::default(), OnceCell::from(client(endpoint)), cache_dir).unwrap()
+    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir).unwrap()
+}
+
+fn access() -> Access {
+    Access { credentials: Some(("key".into(), "secret".into())), ..Access::default() }
 }
 
 fn client(endpoint: &str) -> Client {
@@ -251,7 +256,8 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
     grid.leave("a", "a");
     grid.leave("b", "b");
     let take = async |prefix: &str, former: &[String]| {
-        grid.stage.stage_out(&grid.directory(), 0, &[output(prefix)], former, &labels(1), PREFIX).await.unwrap()
+        let earlier = Earlier { former: former.to_vec(), ..Earlier::default() };
+        grid.stage.stage_out(&grid.directory(), 0, &[output(prefix)], earlier, &labels(1), PREFIX).await.unwrap()
     };
     let open = async || {
         let listed = grid.stage.client().await.list_multipart_uploads().bucket("dev").send().await.unwrap();

@@ -1,6 +1,6 @@
 //! Multipart uploads; that of an output is not completed here.
 
-use std::{fs::File, io, os::unix::fs::FileExt, path::Path, sync::Arc};
+use std::{fs::File, io, path::Path, sync::Arc};
 
 use aws_sdk_s3::{
     primitives::ByteStream,
@@ -9,33 +9,44 @@ use aws_sdk_s3::{
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1;
+use rustix::{buffer::spare_capacity, io::pread};
+use tokio::sync::SemaphorePermit;
 
-use super::{MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, place, select::Selected};
-use crate::room::Rights;
+use super::{
+    MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, on_disk, place, select::Selected,
+    streaming::Begun,
+};
+use crate::{room::Rights, staging};
 
 /// S3's bound on the parts of an upload (docs.aws.amazon.com/AmazonS3/latest/userguide/qfacts.html).
 const MAX_PARTS: u64 = 10_000;
 
 impl Stage {
-    /// Uploads a file; the object appears when the upload is completed.
+    /// Uploads a file; the object appears when the upload is completed. `begun` is what was sent of it while its task ran.
     pub(super) async fn upload(
         &self,
         directory: &Path,
         user: u32,
         selected: &Selected,
         labels: &UploadLabels,
+        begun: Option<Begun>,
     ) -> Result<v1::ManifestEntry, StageFailure> {
-        let Selected { path, object } = selected;
+        let Selected { path, object, .. } = selected;
         let (file, size) = open(directory, user, path)?;
         let file = Arc::new(file);
-        let upload = self.begin_upload(object, Some(labels)).await?;
-        let length = part_len(size);
-        let parts: Result<Vec<Part>, StageFailure> = stream::iter(0..size.div_ceil(length).max(1))
-            .map(|number| upload.send_of(&file, number, length.min(size - number * length), length))
-            .buffered(MAX_TRANSFERS)
-            .try_collect()
-            .await;
-        let parts = parts?;
+        let streamed = match begun {
+            Some(begun) => Box::pin(begun.finish(&file, size)).await,
+            None => None,
+        };
+        let (upload, parts) = match streamed {
+            Some(streamed) => streamed,
+            None => {
+                let upload = self.begin_upload(object, Some(labels)).await?;
+                let sends = stream::iter(0..part_count(size)).map(|number| upload.send_of(&file, size, number));
+                let parts: Vec<Part> = sends.buffered(MAX_TRANSFERS).try_collect().await?;
+                (upload, parts)
+            }
+        };
         Ok(v1::ManifestEntry {
             bucket: object.bucket.clone(),
             key: object.key.clone(),
@@ -53,6 +64,9 @@ impl Stage {
         object: &ObjectUrl,
         labels: Option<&UploadLabels>,
     ) -> Result<Upload, StageFailure> {
+        if let Some(id) = self.try_begin(object, labels).await {
+            return Ok(Upload { stage: self.clone(), object: object.clone(), id });
+        }
         let url = object.to_string();
         let request = self
             .client()
@@ -72,7 +86,7 @@ impl Stage {
     /// Frees what an upload takes. If that fails the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
         let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
-        if let Err(error) = request.upload_id(upload_id).send().await {
+        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id).send()).await {
             tracing::debug!(%object, error = %super::failure::describe(&error), "cannot abort an upload");
         }
     }
@@ -89,8 +103,17 @@ pub(super) struct Upload {
 impl Upload {
     /// Sends the part of this number, from 0. The caller holds a [`Stage::transfer`] for its bytes.
     pub async fn send(&self, number: u64, bytes: Bytes) -> Result<Part, StageFailure> {
-        let (url, checksum) = (self.object.to_string(), crc32c::crc32c(&bytes));
-        let client = self.stage.client().await;
+        let (checksum, length) = (crc_fast::crc32_iscsi(&bytes), bytes.len());
+        let etag = match self.stage.try_part(&self.object, &self.id, number + 1, bytes.clone(), checksum).await {
+            Some(etag) => etag,
+            None => self.send_by_sdk(number, bytes, checksum).await?,
+        };
+        staging::arrived(length as u64);
+        Ok(Part { etag, checksum, length })
+    }
+
+    async fn send_by_sdk(&self, number: u64, bytes: Bytes, checksum: u32) -> Result<String, StageFailure> {
+        let (url, client) = (self.object.to_string(), self.stage.client().await);
         let send = || {
             client
                 .upload_part()
@@ -104,16 +127,43 @@ impl Upload {
                 .send()
         };
         let output = self.stage.ask(send).await.map_err(|error| StageFailure::of_request(&url, &error))?;
-        let etag = output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))?;
-        Ok(Part { etag, checksum, length: bytes.len() })
+        output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))
     }
 
-    async fn send_of(&self, file: &Arc<File>, number: u64, length: u64, stride: u64) -> Result<Part, StageFailure> {
-        let _permit = self.stage.transfer().await;
-        let file = file.clone();
-        let read = tokio::task::spawn_blocking(move || read(&file, number * stride, length)).await;
-        let read = read.map_err(io::Error::other).and_then(|read| read);
-        self.send(number, read.map_err(|error| StageFailure::of_disk(&self.object.to_string(), &error))?).await
+    async fn send_of(&self, file: &Arc<File>, size: u64, number: u64) -> Result<Part, StageFailure> {
+        let (_permit, bytes, ()) = self.read(file, size, number, |_| ()).await?;
+        self.send(number, bytes).await
+    }
+
+    /// Reads a part of a file of `size` bytes. Returns the right to hold it, its bytes, and what `digest` makes of them.
+    pub async fn read<T: Send + 'static>(
+        &self,
+        file: &Arc<File>,
+        size: u64,
+        number: u64,
+        digest: fn(&[u8]) -> T,
+    ) -> Result<(SemaphorePermit<'_>, Bytes, T), StageFailure> {
+        let (file, offset) = (Arc::clone(file), number * part_len(size));
+        let length = part_len(size).min(size - offset);
+        let permit = self.stage.transfer(length).await;
+        let mut bytes = Vec::with_capacity(length as usize);
+        let read = on_disk(length, move || {
+            while (bytes.len() as u64) < length {
+                let next = offset + bytes.len() as u64;
+                if pread(&file, spare_capacity(&mut bytes), next)? == 0 {
+                    return Err(io::ErrorKind::UnexpectedEof.into());
+                }
+            }
+            bytes.truncate(length as usize);
+            Ok((digest(&bytes), bytes))
+        });
+        let (digest, bytes) = read.await.map_err(|error| StageFailure::of_disk(&self.object.to_string(), &error))?;
+        Ok((permit, bytes.into(), digest))
+    }
+
+    /// What S3 calls it.
+    pub fn id(&self) -> &str {
+        &self.id
     }
 
     /// Makes the object appear.
@@ -163,14 +213,16 @@ impl UploadLabels {
     }
 }
 
+#[derive(Clone)]
 pub(super) struct Part {
     etag: String,
     checksum: u32,
-    length: usize,
+    pub length: usize,
 }
 
 fn checksum_of(parts: &[Part]) -> u32 {
-    parts.iter().fold(0, |whole, part| crc32c::crc32c_combine(whole, part.checksum, part.length))
+    let Some((first, others)) = parts.split_first() else { return 0 };
+    others.iter().fold(first.checksum, |whole, part| crc32c::crc32c_combine(whole, part.checksum, part.length))
 }
 
 /// The parts with these ETags, as a completion names them.
@@ -190,7 +242,13 @@ pub(super) fn part_len(size: u64) -> u64 {
     PART_LEN.max(size.div_ceil(MAX_PARTS).next_multiple_of(STEP))
 }
 
-fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFailure> {
+/// An empty file has one part.
+pub(super) fn part_count(size: u64) -> u64 {
+    size.div_ceil(part_len(size)).max(1)
+}
+
+/// Opens an output with its task's rights; returns its size too.
+pub(super) fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFailure> {
     let _rights = Rights::of(user).map_err(|error| StageFailure::of_disk(path, &error))?;
     let file = place::open_beneath(directory, path).map_err(|error| match error.raw_os_error() {
         Some(libc::EXDEV) => StageFailure::permanent(path, "leads out of the task's directory"),
@@ -202,12 +260,6 @@ fn open(directory: &Path, user: u32, path: &str) -> Result<(File, u64), StageFai
         return Err(StageFailure::permanent(path, "not a regular file"));
     }
     Ok((file, metadata.len()))
-}
-
-fn read(file: &File, offset: u64, length: u64) -> io::Result<Bytes> {
-    let mut bytes = vec![0; length as usize];
-    file.read_exact_at(&mut bytes, offset)?;
-    Ok(bytes.into())
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ fn input(source: &str, path: &str) -> Input {
 }
 
 fn output(glob: &str, prefix: &str) -> Output {
-    Output { glob: glob.into(), prefix: prefix.into(), optional: false }
+    Output { glob: glob.into(), prefix: prefix.into(), optional: false, stream: false }
 }
 
 /// The next end, not acknowledged.

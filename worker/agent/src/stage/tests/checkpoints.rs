@@ -63,3 +63,40 @@ async fn a_zombie_neither_replaces_nor_deletes_the_checkpoint_of_its_successor()
     grid.checkpoints(12).delete().await;
     assert_eq!(fs::read_dir(grid.restore(13).await).unwrap().count(), 0);
 }
+
+#[tokio::test]
+async fn holes_are_neither_uploaded_nor_filled() {
+    use std::os::unix::fs::FileExt;
+
+    const SIZE: u64 = (1 << 40) + 3;
+    let grid = Grid::start().await;
+    grid.leave("ckpt/plain", "plain");
+    let layouts = [("hollow", vec![]), ("ends", vec![0, SIZE - 8]), ("many", (1..60).map(|at| at << 33).collect())];
+    for (name, offsets) in &layouts {
+        let file = fs::File::create(grid.directory().join("ckpt").join(name)).unwrap();
+        file.set_len(SIZE).unwrap();
+        offsets.iter().for_each(|offset| file.write_all_at(&(!offset).to_le_bytes(), *offset).unwrap());
+    }
+    grid.save(1).await.unwrap();
+    let folder = grid.restore(2).await;
+    for (name, offsets) in layouts {
+        let file = fs::File::open(folder.join(name)).unwrap();
+        assert!(file.metadata().is_ok_and(|found| found.len() == SIZE && found.blocks() < 1 << 20), "{name}");
+        for offset in offsets {
+            let mut word = [0; 8];
+            file.read_exact_at(&mut word, offset).unwrap();
+            assert_eq!(word, (!offset).to_le_bytes(), "{name}");
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_last_save_gives_up_on_a_silent_endpoint() {
+    let mut grid = Grid::start().await;
+    let silent = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    grid.stage = stage(&format!("http://{}", silent.local_addr().unwrap()), grid.root.path().join("cache"));
+    grid.leave("ckpt/step", "1");
+    let folder = Folder { path: grid.directory().join("ckpt"), user: 0 };
+    let failure = grid.checkpoints(1).save_last(&folder, None, Duration::ZERO).await.unwrap_err();
+    assert!(failure.retryable && failure.detail.contains("did not end within"), "{failure}");
+}

@@ -23,7 +23,7 @@ async fn relayed(refused: usize, most: u64) -> (Grid, Arc<AtomicUsize>) {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let config = client(&format!("http://{}", listener.local_addr().unwrap())).config().to_builder();
     let client = Client::from_conf(config.retry_config(RetryConfig::disabled()).build());
-    grid.stage = Stage::open(Access::default(), client.into(), grid.root.path().join("cache")).unwrap();
+    grid.stage = Stage::open(access(), client.into(), grid.root.path().join("cache")).unwrap();
     let (address, count) = (grid.address, Arc::new(AtomicUsize::new(0)));
     let counted = Arc::clone(&count);
     tokio::spawn(async move {
@@ -59,7 +59,7 @@ async fn a_shared_input_crosses_the_wire_once_and_is_read_only() {
     let paths: Vec<String> = (0..20).map(|task| format!("{task}/x")).collect();
     futures::future::try_join_all(paths.iter().map(|path| grid.bring("s3://dev/x", path))).await.unwrap();
     let client = grid.stage.client().await.clone();
-    grid.stage = Stage::open(Access::default(), client.into(), grid.root.path().join("cache")).unwrap();
+    grid.stage = Stage::open(access(), client.into(), grid.root.path().join("cache")).unwrap();
     grid.bring("s3://dev/x", "after-a-restart").await.unwrap();
     assert!((SIZE..SIZE + HEADS).contains(&count.load(Relaxed)), "{count:?}");
     for path in ["19/x", "after-a-restart"].map(|path| grid.directory().join(path)) {
@@ -73,4 +73,48 @@ async fn a_download_outlasts_slow_down_and_goes_on_where_it_broke() {
     grid.bring("s3://dev/x", "x").await.unwrap();
     assert!(fs::read(grid.directory().join("x")).unwrap() == content());
     assert!(count.load(Relaxed) < SIZE + HEADS, "{count:?}");
+}
+
+#[tokio::test]
+async fn a_first_try_that_breaks_off_goes_on_where_it_broke() {
+    let (grid, count) = relayed(0, 400_000).await;
+    grid.stage.put_object("s3://dev/in/x", content().into()).await.unwrap();
+    grid.bring("s3://dev/in/", "in").await.unwrap();
+    assert!(fs::read(grid.directory().join("in/x")).unwrap() == content());
+    assert!(count.load(Relaxed) < SIZE + HEADS, "{count:?}");
+}
+
+/// A first try that always failed would go unnoticed elsewhere: the SDK makes up for it.
+#[tokio::test]
+async fn first_tries_succeed_without_the_sdk_whatever_the_key() {
+    let grid = Grid::start().await;
+    let object = ObjectUrl::parse("s3://dev/a b/ü+%41&?#=*<").unwrap();
+    let upload_id = grid.stage.try_begin(&object, Some(&labels(1))).await.unwrap();
+    let checksum = crc32c::crc32c(b"abc");
+    let part_etags = vec![grid.stage.try_part(&object, &upload_id, 1, "abc".into(), checksum).await.unwrap()];
+    let ObjectUrl { bucket, key } = object.clone();
+    let entry = proto::v1::ManifestEntry { bucket, key, upload_id, checksum, part_etags, ..Default::default() };
+    let etag = grid.stage.try_complete(&entry).await.unwrap();
+    assert_eq!(fs::read(grid.object(&object.key)).unwrap(), b"abc");
+    for (method, range, length) in [("HEAD", None, "3"), ("GET", Some("bytes=1-2"), "2")] {
+        let response = grid.stage.try_read(method, &object, Some(&etag), range).await.unwrap();
+        assert_eq!(response.headers().get("content-length"), Some(length));
+    }
+}
+
+#[tokio::test]
+async fn a_flipped_byte_is_found_and_never_cached() {
+    let grid = Grid::start().await;
+    for content in [content(), long()] {
+        grid.stage.put_object("s3://dev/in/x", content.into()).await.unwrap();
+        let file = fs::File::options().write(true).open(grid.object("in/x")).unwrap();
+        let before = file.metadata().unwrap();
+        std::os::unix::fs::FileExt::write_all_at(&file, &[255], before.len() - 1).unwrap();
+        file.set_modified(before.modified().unwrap()).unwrap();
+        for source in ["s3://dev/in/x", "s3://dev/in/"] {
+            let failure = grid.bring(source, "x").await.unwrap_err();
+            assert!(failure.retryable && failure.detail.contains("that of what arrived"), "{failure}");
+        }
+    }
+    assert_eq!(grid.cached(), 0);
 }

@@ -1,0 +1,72 @@
+//! Deletes the checkpoints that no attempt can ask for any more: those of jobs that were removed or have moved to the history.
+//!
+//! Neither can be undone, so an old state or a deposed leader deletes nothing that is needed. Workers delete the checkpoints of
+//! tasks that succeed.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::{StreamExt, TryStreamExt, stream};
+use tokio::time::sleep;
+
+use crate::{
+    bucket::{Bucket, Trouble},
+    member::{Member, Running},
+};
+
+/// Between two looks at the state.
+const PAUSE: Duration = Duration::from_secs(5);
+/// Between two sweeps while no job leaves the state: a zombie may have saved after the last one.
+const PERIOD: Duration = Duration::from_secs(3_600);
+/// After a sweep that failed.
+const AFTER_FAILURE: Duration = Duration::from_secs(60);
+/// Requests to S3 at one time.
+const AT_ONCE: usize = 8;
+
+/// Sweeps while this coordinator leads, whenever jobs have left the state.
+pub async fn collect(member: Arc<Member>) {
+    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket().is_set()) else { return };
+    let (mut swept, mut since) = (0, Instant::now());
+    loop {
+        sleep(PAUSE).await;
+        if !running.leadership().borrow().leading {
+            continue;
+        }
+        let count = |state: scheduler::State| state.moved_jobs() + state.removed_jobs();
+        let Ok(left) = running.core().inbox().ask_state().await.map(count) else { return };
+        if left == swept && since.elapsed() < PERIOD {
+            continue;
+        }
+        match sweep(&running, member.bucket()).await {
+            Ok(()) => (swept, since) = (left, Instant::now()),
+            Err(trouble) => {
+                tracing::warn!(%trouble, "the checkpoints of jobs that are gone can't be deleted yet");
+                sleep(AFTER_FAILURE).await;
+            }
+        }
+    }
+}
+
+async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
+    let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
+    loop {
+        let (mut names, next) = bucket.page_below(&folder, token).await?;
+        let Ok(state) = running.core().inbox().ask_state().await else { return Ok(()) };
+        let job_of = |name: &str| name.split_once('/')?.0.parse().ok();
+        names.retain(|name| job_of(name).is_some_and(|job| state.gone(job).is_some() || state.was_removed(job)));
+        drop(state);
+        let delete = |name: String| {
+            let key = format!("{folder}{name}");
+            async move { bucket.delete(&key).await }
+        };
+        stream::iter(names).map(delete).buffer_unordered(AT_ONCE).try_collect::<()>().await?;
+        if next.is_none() {
+            return Ok(());
+        }
+        token = next;
+        // Many checkpoints make a sweep longer, not its requests more frequent.
+        sleep(PAUSE).await;
+    }
+}

@@ -1,0 +1,35 @@
+//! Which attempts have outputs uploaded while they run.
+
+use proto::v1::Output;
+use worker_core::Key;
+
+use super::Agent;
+use crate::{
+    stage::{
+        ResolvedOutput,
+        streaming::{Source, Streamer},
+    },
+    sweeper::WORK,
+};
+
+impl Agent {
+    /// Begins to stream the outputs of an attempt whose process runs, if its job asks for that. A repeat changes nothing.
+    pub(super) fn begin_streaming(&mut self, key: Key) {
+        let Some(record) = self.records.get(&key).filter(|record| record.streamer.is_none()) else { return };
+        let asked = record.memo.outputs.iter().filter(|output| output.stream).cloned();
+        let outputs: Vec<_> =
+            asked.map(|Output { glob, prefix, .. }| ResolvedOutput { glob, prefix, optional: true }).collect();
+        if outputs.is_empty() {
+            return;
+        }
+        let source = Source {
+            directory: record.directory.join(WORK),
+            user: record.memo.user,
+            outputs,
+            labels: self.labels(key, record.memo.index),
+            grid_prefix: self.grounds.grid_prefix.clone(),
+        };
+        let streamer = Streamer::start(&self.staging, self.stage.clone(), source);
+        self.records.entry(key).and_modify(|record| record.streamer = Some(streamer));
+    }
+}

@@ -1,0 +1,100 @@
+//! The requests that staging makes for each object, as first tries (see [`storage::direct`]). `None` leaves one to the SDK.
+
+use aws_sdk_s3::{config::http::HttpResponse, primitives::ByteStream};
+use aws_smithy_xml::{
+    decode::{Document, try_data},
+    encode::XmlWriter,
+};
+use bytes::Bytes;
+use proto::v1;
+use storage::direct::{Direct, Request};
+use tokio::time::timeout;
+
+use super::{ATTEMPT_TIMEOUT, Stage, UploadLabels, object::ObjectUrl, upload::base64};
+
+const CRC: &str = "x-amz-checksum-crc32c";
+const OF_THE_WHOLE: (&str, &str) = ("x-amz-checksum-type", "FULL_OBJECT");
+
+impl Stage {
+    /// `HeadObject` or `GetObject`. Without a range the response has the object's checksum.
+    pub(super) async fn try_read(
+        &self,
+        method: &str,
+        ObjectUrl { bucket, key }: &ObjectUrl,
+        etag: Option<&str>,
+        range: Option<&str>,
+    ) -> Option<HttpResponse> {
+        let mut headers = vec![range.map_or(("x-amz-checksum-mode", "ENABLED"), |range| ("range", range))];
+        headers.extend(etag.map(|etag| ("if-match", etag)));
+        self.try_once(Request { method, bucket, key, headers: &headers, ..Request::default() }).await
+    }
+
+    /// `CreateMultipartUpload`; returns the upload's id.
+    pub(super) async fn try_begin(&self, object: &ObjectUrl, labels: Option<&UploadLabels>) -> Option<String> {
+        let metadata = labels.into_iter().flat_map(UploadLabels::metadata);
+        let metadata: Vec<_> = metadata.map(|(name, value)| (format!("x-amz-meta-{name}"), value)).collect();
+        let mut headers = vec![("x-amz-checksum-algorithm", "CRC32C"), OF_THE_WHOLE];
+        headers.extend(metadata.iter().map(|(name, value)| (name.as_str(), value.as_str())));
+        let (ObjectUrl { bucket, key }, query) = (object, &[("uploads", "")]);
+        let request = Request { method: "POST", bucket, key, query, headers: &headers, body: Bytes::new() };
+        field(self.try_once(request).await?, "InitiateMultipartUploadResult", "UploadId").await
+    }
+
+    /// `UploadPart`, with `number` from 1; returns the part's ETag.
+    pub(super) async fn try_part(
+        &self,
+        ObjectUrl { bucket, key }: &ObjectUrl,
+        upload_id: &str,
+        number: u64,
+        body: Bytes,
+        checksum: u32,
+    ) -> Option<String> {
+        let (number, checksum) = (number.to_string(), base64(checksum));
+        let query = &[("partNumber", number.as_str()), ("uploadId", upload_id)];
+        let headers = &[(CRC, checksum.as_str()), ("content-type", "application/octet-stream")];
+        let response = self.try_once(Request { method: "PUT", bucket, key, query, headers, body }).await?;
+        response.headers().get("etag").map(str::to_owned)
+    }
+
+    /// `CompleteMultipartUpload`; returns the object's ETag.
+    pub(super) async fn try_complete(&self, entry: &v1::ManifestEntry) -> Option<String> {
+        let v1::ManifestEntry { bucket, key, upload_id, .. } = entry;
+        let (checksum, body) = (base64(entry.checksum), part_list(&entry.part_etags).into());
+        let headers = &[(CRC, checksum.as_str()), OF_THE_WHOLE, ("content-type", "application/xml")];
+        let request = Request { method: "POST", bucket, key, query: &[("uploadId", upload_id)], headers, body };
+        field(self.try_once(request).await?, "CompleteMultipartUploadResult", "ETag").await
+    }
+
+    async fn try_once(&self, request: Request<'_>) -> Option<HttpResponse> {
+        let client = self.client().await;
+        // First tries are signed with the worker's credentials, so they may stand in for its own client alone.
+        self.inner.client.get().filter(|own| std::ptr::eq(*own, client))?;
+        let connect = || Box::pin(Direct::new(self.inner.access.clone(), client.clone()));
+        let direct = self.inner.direct.get_or_init(connect).await;
+        let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
+        direct.send(request).await
+    }
+}
+
+fn part_list(etags: &[String]) -> String {
+    let mut text = String::new();
+    let mut writer = XmlWriter::new(&mut text);
+    let root = writer.start_el("CompleteMultipartUpload").write_ns("http://s3.amazonaws.com/doc/2006-03-01/", None);
+    let mut list = root.finish();
+    for (etag, number) in etags.iter().zip(1_u32..) {
+        let mut part = list.start_el("Part").finish();
+        part.start_el("ETag").finish().data(etag);
+        part.start_el("PartNumber").finish().data(&number.to_string());
+    }
+    list.finish();
+    text
+}
+
+/// The text of an element below the root. The root's name counts: S3 may send an `Error` with the status of a success.
+async fn field(response: HttpResponse, root: &str, name: &str) -> Option<String> {
+    let body = timeout(ATTEMPT_TIMEOUT, ByteStream::new(response.into_body()).collect()).await.ok()?.ok()?.into_bytes();
+    let mut document = Document::try_from(body.trim_ascii_start()).ok()?;
+    document.next_start_element().filter(|element| element.matches(root))?;
+    let element = std::iter::from_fn(|| document.next_start_element()).find(|element| element.matches(name))?;
+    try_data(&mut document.scoped_to(element)).ok().map(String::from)
+}

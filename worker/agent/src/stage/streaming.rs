@@ -1,0 +1,220 @@
+//! Outputs that are uploaded while their task runs (`--out-stream`).
+//!
+//! Parts go into the same uncompleted multipart upload that the file would get at the end, so nothing appears any earlier.
+//!
+//! *Invariant*: streaming changes when bytes travel, never which. At the end every part is read again, and sent again unless
+//! its hash is the same; and no failure here fails a task.
+
+use std::{
+    collections::{BTreeSet, HashMap},
+    fmt,
+    fs::File,
+    path::PathBuf,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::{StreamExt, TryStreamExt, future::ready, stream};
+use tokio::{
+    runtime::Handle,
+    sync::watch,
+    task::{JoinHandle, spawn_blocking},
+    time::timeout,
+};
+
+use super::{
+    MAX_TRANSFERS, PART_LEN, ResolvedOutput, Stage, StageFailure, UploadLabels,
+    select::{Selected, select},
+    upload::{Part, Upload, open, part_count, part_len},
+};
+use crate::{room::Rights, staging};
+
+/// Between two looks at the task's directory, at least.
+const PERIOD: Duration = Duration::from_secs(1);
+/// A pause is at least so many times as long as the look before it took.
+const REST: u32 = 20;
+/// The pause after a failed request.
+const AFTER_FAILURE: Duration = Duration::from_secs(30);
+/// Files of one attempt that are streamed; the others wait for its end.
+const MAX_FILES: usize = 10_000;
+/// An older upload may have been aborted by the bucket's lifecycle rule, which counts in days.
+const SURELY_ALIVE: Duration = Duration::from_secs(3_600);
+
+/// What is streamed, and from where.
+pub struct Source {
+    /// The task's directory.
+    pub directory: PathBuf,
+    /// Whose rights it is read with; 0: the worker's own.
+    pub user: u32,
+    /// All optional, since no file need be there yet.
+    pub outputs: Vec<ResolvedOutput>,
+    /// Of the attempt.
+    pub labels: UploadLabels,
+    /// Nothing is written below it.
+    pub grid_prefix: String,
+}
+
+/// Streams the outputs of one attempt. Dropping it aborts its uploads, once the requests under way have ended.
+pub struct Streamer {
+    work: JoinHandle<Streamed>,
+    stop: watch::Sender<bool>,
+}
+
+/// The files that were seen, by the URLs of their objects. Dropping it aborts their uploads.
+#[derive(Default)]
+pub struct Streamed(HashMap<String, Seen>);
+
+struct Seen {
+    size: u64,
+    begun: Option<Begun>,
+}
+
+/// The upload of a file that may still change.
+pub(super) struct Begun {
+    upload: Upload,
+    since: Instant,
+    /// From the first on. A CRC wouldn't do for the hash: it is the same for all records that end in their own CRC.
+    parts: Vec<(Part, blake3::Hash)>,
+}
+
+impl Streamer {
+    /// Starts on `runtime`.
+    pub fn start(runtime: &Handle, stage: Stage, source: Source) -> Self {
+        let (stop, stopped) = watch::channel(false);
+        Self { work: runtime.spawn(stage.stream(Arc::new(source), stopped)), stop }
+    }
+
+    /// Begins no further part.
+    pub fn stop(&self) {
+        self.stop.send_replace(true);
+    }
+
+    /// Waits for the parts that are under way: one that was broken off could arrive after its replacement.
+    pub async fn finish(mut self) -> Streamed {
+        self.stop();
+        (&mut self.work).await.unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for Streamer {
+    fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.debug_struct("Streamer").finish_non_exhaustive()
+    }
+}
+
+impl Drop for Streamer {
+    fn drop(&mut self) {
+        self.stop();
+    }
+}
+
+impl Streamed {
+    pub(super) fn take(&mut self, file: &Selected) -> Option<Begun> {
+        self.0.remove(&file.object.to_string())?.begun
+    }
+
+    pub(super) fn upload_ids(&self) -> BTreeSet<String> {
+        self.0.values().filter_map(|seen| Some(seen.begun.as_ref()?.upload.id().to_owned())).collect()
+    }
+}
+
+impl Stage {
+    async fn stream(self, source: Arc<Source>, mut stopped: watch::Receiver<bool>) -> Streamed {
+        let (mut streamed, mut pause) = (Streamed::default(), PERIOD);
+        while timeout(pause, stopped.changed()).await.is_err() {
+            let (began, walked) = (Instant::now(), Arc::clone(&source));
+            let files = spawn_blocking(move || walked.files()).await;
+            pause = PERIOD.max(began.elapsed() * REST);
+            // The task may have renamed something during the walk. What lasts is reported at its end.
+            let Ok(Some(files)) = files else { continue };
+            let (stage, source, stopped) = (&self, &*source, &stopped);
+            // What remains of these belongs to files that are gone.
+            let mut before = std::mem::take(&mut streamed.0);
+            let advance = move |file: Selected| {
+                let url = file.object.to_string();
+                let seen = before.remove(&url);
+                async move { (url, stage.advance(source, &file, seen, stopped).await) }
+            };
+            let mut advanced = stream::iter(files).map(advance).buffer_unordered(MAX_TRANSFERS);
+            while let Some((url, seen)) = advanced.next().await {
+                match seen {
+                    Ok(seen) => drop(streamed.0.insert(url, seen)),
+                    Err(failure) => {
+                        tracing::debug!(%failure, "cannot stream an output");
+                        pause = pause.max(AFTER_FAILURE);
+                    }
+                }
+            }
+        }
+        streamed
+    }
+
+    /// Sends a file's new full parts, and its last part once the file has stopped growing. A short part is sent again only
+    /// when it is full, so a log that grows slowly isn't sent over and over.
+    async fn advance(
+        &self,
+        source: &Source,
+        file: &Selected,
+        seen: Option<Seen>,
+        stopped: &watch::Receiver<bool>,
+    ) -> Result<Seen, StageFailure> {
+        let (size, full) = (file.size, file.size / PART_LEN);
+        let rests = seen.as_ref().is_some_and(|seen| seen.size == size);
+        let begun = seen.and_then(|seen| seen.begun);
+        let sent = begun.as_ref().map_or(&[][..], |begun| &begun.parts);
+        let was_short = sent.last().is_some_and(|(part, _)| (part.length as u64) < PART_LEN);
+        let first = sent.len() as u64 - u64::from(was_short && sent.len() as u64 <= full);
+        let due = first..if rests { size.div_ceil(PART_LEN) } else { full };
+        // The parts of a file that outgrows S3's number of parts have other borders.
+        if due.is_empty() || part_len(size) != PART_LEN || *stopped.borrow() {
+            return Ok(Seen { size, begun });
+        }
+        let opened = open(&source.directory, source.user, &file.path).ok().filter(|(_, now)| *now >= size);
+        let Some(opened) = opened.map(|(opened, _)| Arc::new(opened)) else { return Ok(Seen { size, begun }) };
+        let mut begun = match begun {
+            Some(begun) => begun,
+            None => {
+                let upload = self.begin_upload(&file.object, Some(&source.labels)).await?;
+                Begun { upload, since: Instant::now(), parts: Vec::new() }
+            }
+        };
+        begun.parts.truncate(first as usize);
+        let due = stream::iter(due).take_while(|_| ready(!*stopped.borrow()));
+        let more: Vec<_> =
+            due.map(|number| begun.part(&opened, size, number)).buffered(MAX_TRANSFERS).try_collect().await?;
+        begun.parts.extend(more);
+        Ok(Seen { size, begun: Some(begun) })
+    }
+}
+
+impl Source {
+    fn files(&self) -> Option<Vec<Selected>> {
+        let _rights = Rights::of(self.user).ok()?;
+        let files = select(&self.directory, &self.outputs).ok()?.into_iter();
+        Some(files.filter(|file| file.object.check_free(&self.grid_prefix).is_ok()).take(MAX_FILES).collect())
+    }
+}
+
+impl Begun {
+    /// Makes the upload equal to the file as its task has left it. `None`: the file needs a new upload.
+    pub async fn finish(mut self, file: &Arc<File>, size: u64) -> Option<(Upload, Vec<Part>)> {
+        if self.since.elapsed() > SURELY_ALIVE {
+            // Sending the last part again shows whether the upload is still there.
+            self.parts.truncate(part_count(size) as usize - 1);
+        }
+        let sends = stream::iter(0..part_count(size)).map(|number| self.part(file, size, number));
+        let parts = sends.buffered(MAX_TRANSFERS).map_ok(|(part, _)| part).try_collect().await;
+        let parts = parts.inspect_err(|failure| tracing::warn!(%failure, "a streamed output is uploaded anew"));
+        Some((self.upload, parts.ok()?))
+    }
+
+    /// Reads a part, and sends it unless S3 has just these bytes.
+    async fn part(&self, file: &Arc<File>, size: u64, number: u64) -> Result<(Part, blake3::Hash), StageFailure> {
+        let (_permit, bytes, hash) = self.upload.read(file, size, number, blake3::hash).await?;
+        if let Some(sent) = self.parts.get(number as usize).filter(|(_, sent)| *sent == hash) {
+            staging::arrived(bytes.len() as u64);
+            return Ok(sent.clone());
+        }
+        Ok((self.upload.send(number, bytes).await?, hash))
+    }
+}
