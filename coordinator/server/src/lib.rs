@@ -14,6 +14,7 @@
 pub mod anew;
 pub mod backups;
 pub mod cloudwatch;
+pub mod checkpoints;
 pub mod config;
 pub mod ending;
 pub mod events;

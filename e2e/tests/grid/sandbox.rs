@@ -3,6 +3,7 @@
 mod crashes;
 mod escapes;
 mod limits;
+mod races;
 
 use std::{
     fs,

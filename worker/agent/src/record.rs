@@ -8,7 +8,7 @@ use proto::v1;
 use tokio::{sync::watch, task::AbortHandle};
 use worker_keeper::protocol;
 
-use crate::{image, inside, launch::Launch, saver::Saver};
+use crate::{image, inside, launch::Launch, saver::Saver, stage::streaming::Streamer};
 
 /// One attempt.
 #[derive(Debug)]
@@ -27,6 +27,8 @@ pub struct Record {
     pub working: Option<AbortHandle>,
     /// Saves its checkpoint while its process runs.
     pub saver: Option<Saver>,
+    /// Uploads outputs while its process runs; taken by the stage-out.
+    pub streamer: Option<Streamer>,
     /// Where its logs are.
     pub logs: Logs,
     /// The bundle they go into; 0: none.
@@ -66,6 +68,7 @@ impl Record {
             image: None,
             working: None,
             saver: None,
+            streamer: None,
             logs: Logs::Spooled,
             bundle: 0,
             forwarded: [0; 2],

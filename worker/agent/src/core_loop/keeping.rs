@@ -82,6 +82,9 @@ impl Agent {
         if let Some(logs) = &mut self.task_logs {
             logs.forward(key, record);
         }
+        if let Some(streamer) = &record.streamer {
+            streamer.stop();
+        }
         let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
         exit.unproven = long && !self.grounds.grid_prefix.is_empty();
         if !long {

@@ -17,7 +17,7 @@ use crate::{
     record::{Logs, Memo, Record},
     reuse::Lookup,
     room::{self, Room},
-    stage::{ResolvedOutput, UploadLabels},
+    stage::{Earlier, ResolvedOutput, UploadLabels},
     sweeper::{STDERR, STDOUT, WORK},
     vault::Vault,
 };
@@ -188,13 +188,14 @@ impl Agent {
     }
 
     pub(super) fn stage_out(&mut self, key: Key) {
+        let streamer = self.records.get_mut(&key).and_then(|record| record.streamer.take());
         let Some(record) = self.records.get(&key) else { return };
         let outputs: Vec<ResolvedOutput> = record
             .memo
             .outputs
             .iter()
             .cloned()
-            .map(|v1::Output { glob, prefix, optional }| ResolvedOutput { glob, prefix, optional })
+            .map(|v1::Output { glob, prefix, optional, .. }| ResolvedOutput { glob, prefix, optional })
             .collect();
         let (stage, work, former) = (self.stage.clone(), record.directory.join(WORK), record.memo.former.clone());
         let (labels, user) = (self.labels(key, record.memo.index), record.memo.user);
@@ -202,8 +203,12 @@ impl Agent {
         let reuse_key = record.memo.reuse_key.clone();
         let quick = outputs.len() <= QUICK_FILES;
         let upload = async move {
+            let mut earlier = Earlier { former, ..Earlier::default() };
+            if let Some(streamer) = streamer {
+                earlier.streamed = streamer.finish().await;
+            }
             let result = match stage.for_owner(&grid, &grounds, key).await {
-                Ok(stage) => stage.stage_out(&work, user, &outputs, &former, &labels, &grounds.grid_prefix).await,
+                Ok(stage) => stage.stage_out(&work, user, &outputs, earlier, &labels, &grounds.grid_prefix).await,
                 Err(failure) => Err(failure),
             };
             let result = result.map_err(|failure| prepare::staging(Cause::StageOut, failure));

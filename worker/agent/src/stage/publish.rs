@@ -69,6 +69,9 @@ impl Stage {
         if entry.upload_id.is_empty() {
             return self.check_recorded(entry).await;
         }
+        if let Some(etag) = self.try_complete(entry).await {
+            return Ok(etag);
+        }
         let object = ObjectUrl { bucket: entry.bucket.clone(), key: entry.key.clone() };
         let parts = completed(entry.part_etags.iter());
         let mut delay = RETRY_DELAYS.0;
@@ -83,7 +86,7 @@ impl Stage {
                 .checksum_crc32_c(base64(entry.checksum))
                 .checksum_type(ChecksumType::FullObject)
                 .multipart_upload(parts.clone());
-            let error = match request.send().await {
+            let error = match self.ask(|| request.clone().send()).await {
                 Ok(output) => return Ok(output.e_tag().unwrap_or_default().to_owned()),
                 Err(error) => error,
             };
@@ -92,7 +95,7 @@ impl Stage {
                 pause(&mut delay, &format!("{object}: {said}")).await;
                 continue;
             }
-            match self.completed_before(&object, labels).await {
+            match Box::pin(self.completed_before(&object, labels)).await {
                 Settled::Ours(etag) => return Ok(etag),
                 Settled::NotOurs => {
                     return Err(StageFailure::transient(&object.to_string(), format!("cannot be completed: {said}")));
