@@ -10,7 +10,7 @@ use anyhow::{Context, anyhow, bail};
 use aws_sdk_autoscaling::{
     Client,
     error::{ProvideErrorMetadata, SdkError},
-    types::{AutoScalingGroup, LifecycleState, RetryStrategy},
+    types::{AutoScalingGroup, LifecycleState, RetryStrategy, ScalingActivityStatusCode},
 };
 use backon::{ConstantBuilder, Retryable};
 use sha2::{Digest, Sha256};
@@ -55,7 +55,13 @@ pub async fn run(args: Options) -> anyhow::Result<()> {
     let work = async {
         match args.verb {
             Verb::List => list(&client, &group).await,
-            Verb::Publish => metrics::publish(config, &group).await.map(|()| Vec::new()),
+            Verb::Publish => {
+                metrics::publish(config, &group).await?;
+                match failed_launch(&client, &group).await {
+                    Some(why) => bail!("group `{group}`: {why}"),
+                    None => Ok(Vec::new()),
+                }
+            }
             Verb::Stop => match said("MACHINE_WORKER") {
                 Some(instance) => stop(&client, &instance).await.map(|()| Vec::new()),
                 // It was never heard that it began. If it did, it is in the group's list, and is stopped by that name.
@@ -88,6 +94,20 @@ async fn list(client: &Client, group: &str) -> anyhow::Result<Vec<String>> {
     };
     let there = instances.filter(|instance| instance.lifecycle_state.as_ref().is_none_or(stays));
     Ok(there.filter_map(|instance| instance.instance_id).collect())
+}
+
+/// Why a group lacks instances that its scaling policy has asked for. AWS says so only in the group's activities, newest first.
+/// The metrics are published by now, so a call that fails here is no error.
+async fn failed_launch(client: &Client, group: &str) -> Option<String> {
+    let described = describe(client, group).await.ok()?;
+    if usize::try_from(described.desired_capacity?).ok()? <= described.instances().len() {
+        return None;
+    }
+    let newest = client.describe_scaling_activities().auto_scaling_group_name(group).max_records(1);
+    let activity = newest.send().await.ok()?.activities?.into_iter().next()?;
+    let has_failed =
+        matches!(activity.status_code?, ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled);
+    activity.status_message.filter(|_| has_failed)
 }
 
 /// Launches one instance, in the first zone that has one.

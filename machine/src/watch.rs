@@ -1,8 +1,12 @@
 //! `millgrid-machine watch`: hears from EC2 when this machine is to go, and has its worker or coordinator out of it before.
 
+mod warnings;
 mod worker;
 
-use std::{path::PathBuf, time::Duration};
+use std::{
+    path::PathBuf,
+    time::{Duration, Instant},
+};
 
 use aws_smithy_types::{DateTime, date_time::Format};
 use clap::Args;
@@ -33,6 +37,9 @@ pub struct Options {
     /// When the machine's group ends it, tasks may go on for so many seconds; a hook of AWS holds it for two days at most
     #[arg(long, default_value_t = 3600)]
     drain: u64,
+    /// A rebalance recommendation drains the worker, but not in its first so many seconds: its replacement may get one too
+    #[arg(long, default_value_t = 600)]
+    rebalance_after: u64,
     /// Look so often, in milliseconds
     #[arg(long, default_value_t = PERIOD_MS)]
     period: u64,
@@ -80,7 +87,8 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
         Role::Coordinator => Occupant::Coordinator { stopped: false },
     };
     let mut hooks = Hooks::new(facts.instance).await;
-    let (mut is_in, mut is_out, mut is_at_risk, mut said) = (false, false, false, String::new());
+    let (mut is_in, mut is_out, mut said) = (false, false, String::new());
+    let began = Instant::now();
     loop {
         let round = async {
             let end = read(&metadata).await?;
@@ -88,11 +96,11 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
                 // Prepared, or this program wouldn't run: what is here may be in service.
                 is_in = hooks.release(Passage::In).await? == Place::Behind;
             }
-            if end == End::Unknown && !is_at_risk && metadata.find("events/recommendations/rebalance").await?.is_some()
-            {
-                // Most machines live on for hours after this: nothing is taken from them.
-                is_at_risk = true;
-                tracing::info!("EC2 says that this machine is more likely than others to be taken back");
+            if let (End::Unknown, Occupant::Worker(worker)) = (end, &mut occupant) {
+                let heeds_rebalance = began.elapsed().as_secs() >= options.rebalance_after;
+                if let Some(at) = warnings::read(&metadata, heeds_rebalance).await? {
+                    worker.is_gone(End::At(at))?;
+                }
             }
             if end != End::Unknown && !is_out {
                 if occupant.is_gone(end).await? {

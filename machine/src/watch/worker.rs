@@ -61,7 +61,7 @@ impl Worker {
         let at = match end {
             End::Unknown => return Ok(false),
             End::At(at) => at,
-            End::Wanted => self.told.unwrap_or_else(|| now.saturating_add_unsigned(self.drain.as_secs())),
+            End::Wanted => now.saturating_add_unsigned(self.drain.as_secs()),
         };
         if self.told.is_none_or(|told| at < told) {
             self.tell(at)?;

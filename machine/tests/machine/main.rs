@@ -234,6 +234,36 @@ fn a_group_waits_until_its_worker_has_nothing_left() {
 }
 
 #[test]
+fn each_warning_of_ec2_shortens_the_workers_notice() {
+    use aws_smithy_types::{DateTime, date_time::Format};
+    let mut machine = Machine::new(WORKER);
+    machine.prepared();
+    let state = machine.at("var/lib/millgrid-worker");
+    fs::create_dir_all(&state).unwrap();
+    let lock = fs::File::create(state.join("agent.lock")).unwrap();
+    lock.lock().unwrap();
+    machine.running =
+        Some(machine.command("watch").args(["--period", "20", "--rebalance-after", "0"]).spawn().unwrap());
+    let now = DateTime::from(std::time::SystemTime::now()).secs();
+    let later = |seconds: i64, format| DateTime::from_secs(now + seconds).fmt(format).unwrap();
+    let notice_seconds = || {
+        let notice: serde_json::Value = serde_json::from_slice(&fs::read(state.join("spot-notice.json")).ok()?).ok()?;
+        Some(DateTime::from_str(notice["time"].as_str()?, Format::DateTime).ok()?.secs() - now)
+    };
+    let event = format!(r#"[{{"NotBefore": "{}", "State": "active"}}]"#, &later(7_200, Format::HttpDate)[5..]);
+    let action = format!(r#"{{"action": "terminate", "time": "{}"}}"#, later(120, Format::DateTime));
+    for (path, text, expected) in [
+        ("events/recommendations/rebalance", r#"{"noticeTime": "2026-11-22T18:40:00Z"}"#, 30_000_000..i64::MAX),
+        ("events/maintenance/scheduled", &event, 7_200..7_201),
+        ("autoscaling/target-lifecycle-state", "Terminated", 3_600..3_900),
+        ("spot/instance-action", &action, 120..121),
+    ] {
+        machine.aws.state().metadata.insert(format!("meta-data/{path}"), text.to_owned());
+        until(path, SOON, || notice_seconds().is_some_and(|seconds| expected.contains(&seconds)));
+    }
+}
+
+#[test]
 fn a_coordinator_is_stopped_before_its_machine_goes() {
     let mut machine = Machine::new("role = \"coordinator\"");
     machine.prepared();

@@ -111,7 +111,7 @@ data "aws_iam_policy_document" "coordinator" {
 
   statement {
     sid       = "LookAtPools"
-    actions   = ["autoscaling:DescribeAutoScalingGroups"]
+    actions   = ["autoscaling:DescribeAutoScalingGroups", "autoscaling:DescribeScalingActivities"]
     resources = ["*"]
   }
 
