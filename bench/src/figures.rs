@@ -6,6 +6,8 @@ mod failover;
 mod grid_start;
 mod latency;
 mod million;
+mod pool_decision;
+mod pool_start;
 mod reads;
 mod sessions;
 mod spawn;
@@ -24,7 +26,7 @@ pub struct Measurement {
 }
 
 /// All of them.
-pub const MEASUREMENTS: [Measurement; 10] = [
+pub const MEASUREMENTS: [Measurement; 12] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
     Measurement { bars: &submits::BARS, measure: submits::measure },
@@ -33,6 +35,8 @@ pub const MEASUREMENTS: [Measurement; 10] = [
     Measurement { bars: &million::BARS, measure: million::measure },
     Measurement { bars: &sessions::BARS, measure: sessions::measure },
     Measurement { bars: &reads::BARS, measure: reads::measure },
+    Measurement { bars: &[pool_start::START], measure: pool_start::measure },
+    Measurement { bars: &[pool_decision::DECISION], measure: pool_decision::measure },
     Measurement { bars: &failover::BARS, measure: failover::measure },
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];

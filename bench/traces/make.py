@@ -1,7 +1,11 @@
-"""Writes the traces beside this file; `README.md` there says what they are. The same seeds give the same traces."""
+"""Writes the traces beside this file; `README.md` there says what they are. The same seeds give the same traces.
+
+`make.py FOLDER N` writes the N-th other draw of them into a folder.
+"""
 
 import math
 import random
+import sys
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -44,8 +48,9 @@ def like_kth_sp2(chance: random.Random) -> Iterator[Job]:
 
 
 def main() -> None:
-    folder = Path(__file__).parent
-    for seed, make in enumerate((day_and_night, bursts, heavy_tail, like_kth_sp2)):
+    folder, draw = (Path(sys.argv[1]), int(sys.argv[2])) if sys.argv[1:] else (Path(__file__).parent, 0)
+    folder.mkdir(exist_ok=True)
+    for seed, make in enumerate((day_and_night, bursts, heavy_tail, like_kth_sp2), start=4 * draw):
         jobs = make(random.Random(seed))
         rows = [f"{at:.0f},{tasks},{cpus},{memory},{seconds:.0f}" for at, tasks, cpus, memory, seconds in jobs]
         name = make.__name__.replace("_", "-")

@@ -1,4 +1,4 @@
-//! A stand-in for Amazon EC2 Auto Scaling: the three calls that the grid makes, as their documents say. Whoever holds it starts
+//! A stand-in for Amazon EC2 Auto Scaling: the four calls that the grid makes, as their documents say. Whoever holds it starts
 //! and ends a worker for each instance. It also takes CloudWatch's `PutMetricData`, and scales out as target tracking would.
 
 use std::{
@@ -8,10 +8,16 @@ use std::{
     net::{TcpListener, TcpStream},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     thread,
+    time::{Duration, Instant},
 };
 
 /// Zones of every group.
 const ZONES: [&str; 2] = ["eu-central-1a", "eu-central-1b"];
+
+/// The maximum size of every group.
+const MAX_SIZE: usize = 8;
+/// An instance is listed as pending for so long after its launch, and as terminating after its end.
+const TRANSITION: Duration = Duration::from_secs(12);
 
 /// What has happened to an instance since the last look.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +32,8 @@ pub enum Change {
 struct Groups {
     /// By id: its group. All that run.
     instances: BTreeMap<String, String>,
+    /// By id: its group, its last passing state, and when that began.
+    transitions: BTreeMap<String, (String, &'static str, Instant)>,
     /// By client token: what a launch gave.
     launches: BTreeMap<String, String>,
     desired: BTreeMap<String, usize>,
@@ -94,7 +102,7 @@ impl AutoScaling {
         let mut groups = self.groups();
         // The grid may have been faster.
         let Some(group) = groups.instances.remove(instance) else { return };
-        groups.changes.push(Change::Ended(instance.to_owned()));
+        groups.end(&group, instance);
         groups.begin(&group);
     }
 
@@ -120,14 +128,29 @@ impl Groups {
         self.count += 1;
         let id = format!("i-{:017x}", self.count);
         self.instances.insert(id.clone(), group.to_owned());
+        self.transitions.insert(id.clone(), (group.to_owned(), "Pending:Wait", Instant::now()));
         self.changes.push(Change::Began(id.clone()));
         id
+    }
+
+    fn end(&mut self, group: &str, id: &str) {
+        self.transitions.insert(id.to_owned(), (group.to_owned(), "Terminating:Wait", Instant::now()));
+        self.changes.push(Change::Ended(id.to_owned()));
+    }
+
+    fn size(&self, group: &str) -> usize {
+        self.instances.values().filter(|of| *of == group).count()
     }
 
     fn answer(&mut self, form: &BTreeMap<String, String>) -> Result<String, String> {
         let said = |name: &str| form.get(name).map(String::as_str).unwrap_or_default();
         match said("Action") {
             "DescribeAutoScalingGroups" => Ok(self.describe(said("AutoScalingGroupNames.member.1"))),
+            "DescribeScalingActivities" if self.empty.contains(said("AutoScalingGroupName")) => {
+                let why = "<StatusMessage>There is no Spot capacity available</StatusMessage>";
+                Ok(format!("<Activities><member><StatusCode>Failed</StatusCode>{why}</member></Activities>"))
+            }
+            "DescribeScalingActivities" => Ok("<Activities/>".to_owned()),
             "PutMetricData" => self.track(form).ok_or_else(|| "no reservation of a known group".to_owned()),
             "LaunchInstances" => self.launch(said("AutoScalingGroupName"), said("ClientToken"), form),
             "TerminateInstanceInAutoScalingGroup" => {
@@ -137,7 +160,7 @@ impl Groups {
                 };
                 assert_eq!(said("ShouldDecrementDesiredCapacity"), "true", "it would be replaced");
                 *self.desired.get_mut(&group).unwrap() -= 1;
-                self.changes.push(Change::Ended(id.to_owned()));
+                self.end(&group, id);
                 Ok(String::new())
             }
             other => Err(format!("`{other}` isn't known here")),
@@ -149,10 +172,12 @@ impl Groups {
         let (key, _) = form.iter().find(|(_, value)| *value == "CapacityReservation")?;
         let field = |name: &str| form.get(&key.replace("MetricName", name));
         let (group, percent) = (field("Dimensions.member.1.Value")?, field("Value")?.parse::<f64>().ok()?);
-        let before = *self.desired.get(group)?;
+        let before = self.desired.contains_key(group).then(|| self.size(group))?;
         if percent > 100.0 {
-            let desired = ((before as f64 * percent / 100.0).ceil() as usize).max(1);
-            (before..desired).for_each(|_| _ = self.begin(group));
+            let desired = ((before as f64 * percent / 100.0).ceil() as usize).clamp(1, MAX_SIZE);
+            if !self.empty.contains(group) {
+                (before..desired).for_each(|_| _ = self.begin(group));
+            }
             self.desired.insert(group.clone(), desired);
         }
         Some(String::new())
@@ -163,12 +188,14 @@ impl Groups {
             return "<AutoScalingGroups/>".to_owned();
         }
         let mut text = format!("<AutoScalingGroups><member><AutoScalingGroupName>{name}</AutoScalingGroupName>");
-        text += "<AvailabilityZones>";
+        let _ = write!(text, "<DesiredCapacity>{}</DesiredCapacity><AvailabilityZones>", self.desired[name]);
         ZONES.iter().for_each(|zone| _ = write!(text, "<member>{zone}</member>"));
         text += "</AvailabilityZones><Instances>";
-        for (id, _) in self.instances.iter().filter(|(_, group)| *group == name) {
+        for (id, (_, passing, since)) in self.transitions.iter().filter(|(_, (group, ..))| group == name) {
+            let settled = self.instances.contains_key(id).then_some("InService");
+            let Some(state) = (since.elapsed() < TRANSITION).then_some(*passing).or(settled) else { continue };
             let _ = write!(text, "<member><InstanceId>{id}</InstanceId>");
-            text += "<LifecycleState>InService</LifecycleState></member>";
+            let _ = write!(text, "<LifecycleState>{state}</LifecycleState></member>");
         }
         text + "</Instances></member></AutoScalingGroups>"
     }
@@ -180,6 +207,9 @@ impl Groups {
         };
         if let Some(earlier) = self.launches.get(token) {
             return Ok(earlier.clone());
+        }
+        if self.desired[group] >= MAX_SIZE {
+            return Err(format!("the requested capacity would exceed the group's max size of {MAX_SIZE}"));
         }
         // One zone never has any: the next is to be asked.
         let answer = if self.empty.contains(group) || zone == ZONES[1] {

@@ -32,6 +32,8 @@ pub(crate) struct Machine {
     pub worker: String,
     /// It is paid for since then.
     pub since_ms: u64,
+    /// When an attempt last ended on it.
+    pub ended_ms: u64,
     /// The stream of its worker, once that has joined.
     pub call: Option<CallId>,
     session: Option<u64>,
@@ -53,6 +55,7 @@ impl Machine {
             name,
             worker,
             since_ms,
+            ended_ms: 0,
             call: None,
             session: None,
             is_attached: false,

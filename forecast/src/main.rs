@@ -12,9 +12,6 @@ use proto::v1::Capacity;
 
 /// Of target tracking's mean wait a pool has at most this share, at no more machine hours.
 const MOST_WAIT: f64 = 0.7;
-/// The `--backlog` at which a pool with `--idle 0` costs as much as target tracking. It was fitted to the traces of this
-/// repository, and values near it miss by up to 1 % of the hours (`docs/decisions/2026-12-24-waits-against-cost.md`).
-const THRIFTY_BACKLOG_MS: u64 = 525_000;
 
 /// Compares pools with target tracking, or plays days on which everything goes wrong
 #[derive(Parser)]
@@ -52,22 +49,18 @@ fn compare_all(folder: &Path) -> bool {
         eprintln!("error: no traces in `{}`", folder.display());
         return false;
     }
-    println!(
-        "thrifty: --idle 0 --backlog {}s, fitted to bench/traces; the default pool decides the exit code\n",
-        THRIFTY_BACKLOG_MS / 1_000
-    );
     println!("{:<14}{:<18}{:>10}{:>10}{:>10}", "trace", "", "mean wait", "95% wait", "hours");
     traces.iter().fold(true, |all, trace| compare(trace) & all)
 }
 
-/// The machines on which traces are compared.
+/// The machines on which traces are compared. The pool has its defaults.
 fn terms() -> Terms {
     Terms {
         min: 0,
         max: 50,
-        idle_ms: 300_000,
+        idle_ms: None,
         boot_ms: 90_000,
-        backlog_ms: 0,
+        backlog_ms: None,
         machine: Capacity { cpu_milli: 4_000, memory_mib: 15_360, ..Capacity::default() },
         spot_loss: 0.0,
         seed: 1,
@@ -81,9 +74,7 @@ fn compare(path: &Path) -> bool {
     let outcomes = trace.and_then(|trace| {
         let played = |policy| play(&trace, &terms(), policy).map_err(|error| error.to_string());
         let always = Outcome { machine_ms: trace.least_machine_ms(&terms().machine), ..played(Policy::Always)? };
-        let thrifty = Terms { idle_ms: 0, backlog_ms: THRIFTY_BACKLOG_MS, ..terms() };
-        let thrifty = play(&trace, &thrifty, Policy::Pool).map_err(|error| error.to_string())?;
-        Ok([played(Policy::Pool)?, thrifty, played(Policy::Tracking)?, always])
+        Ok([played(Policy::Pool)?, played(Policy::Tracking)?, always])
     });
     let outcomes = match outcomes {
         Ok(outcomes) => outcomes,
@@ -92,24 +83,16 @@ fn compare(path: &Path) -> bool {
             return false;
         }
     };
-    for (who, one) in
-        ["default pool", "thrifty pool", "target tracking", "clairvoyant bound"].into_iter().zip(&outcomes)
-    {
+    for (who, one) in ["pool", "target tracking", "clairvoyant bound"].into_iter().zip(&outcomes) {
         let (mean, most) = (one.mean_wait_seconds(), one.wait_seconds(950));
         println!("{name:<14}{who:<18}{mean:>8.1} s{most:>8.0} s{:>10.1}", one.machine_hours());
     }
-    let [default, thrifty, tracking, _] = outcomes;
-    let [is_met, _] = [("default", default), ("thrifty", thrifty)].map(|(who, pool)| {
-        let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
-        let cost = pool.machine_hours() / tracking.machine_hours();
-        let is_met = wait <= MOST_WAIT && cost <= 1.0;
-        let word = if is_met { "ok" } else { "MISSED" };
-        println!(
-            "{name:<14}{who}: {wait:.2} of the wait (at most {MOST_WAIT}), {cost:.3} of the hours (at most 1): {word}"
-        );
-        is_met
-    });
-    println!();
+    let [pool, tracking, _] = outcomes;
+    let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
+    let cost = pool.machine_hours() / tracking.machine_hours();
+    let is_met = wait <= MOST_WAIT && cost <= 1.0;
+    let word = if is_met { "ok" } else { "MISSED" };
+    println!("{name:<14}{wait:.2} of the wait (at most {MOST_WAIT}), {cost:.3} of the hours (at most 1): {word}\n");
     is_met
 }
 

@@ -48,9 +48,9 @@ pub fn storm(seed: u64) -> Storm {
     let terms = Terms {
         min: 0,
         max: 1 + chance.below(12) as u32,
-        idle_ms: chance.below(10) * MINUTE_MS,
+        idle_ms: Some(chance.below(10) * MINUTE_MS).filter(|_| seed % 3 != 2),
         boot_ms: (1 + chance.below(180)) * 1_000,
-        backlog_ms: if seed % 5 == 4 { 10 * MINUTE_MS } else { 0 },
+        backlog_ms: (seed % 5 < 2).then_some(0),
         machine: Capacity { cpu_milli: 4_000, memory_mib: 16_384, ..Capacity::default() },
         spot_loss: 0.3 * chance.share(),
         seed,

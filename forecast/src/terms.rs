@@ -9,12 +9,12 @@ pub struct Terms {
     pub min: u32,
     /// Machines that there are at most; at least 1.
     pub max: u32,
-    /// A machine that has had nothing for so long may go.
-    pub idle_ms: u64,
+    /// A machine that has had nothing for so long may go. Absent: as in a new pool.
+    pub idle_ms: Option<u64>,
     /// How long one takes to start.
     pub boot_ms: u64,
-    /// Work that may be queued for each machine before the pool starts another one.
-    pub backlog_ms: u64,
+    /// Work that may be queued for each machine before the pool starts another one. Absent: as in a new pool.
+    pub backlog_ms: Option<u64>,
     /// What each has. Without memory, none is reserved.
     pub machine: Capacity,
     /// Which share of the machines is taken back within an hour, 0 to below 1.

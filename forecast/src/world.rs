@@ -34,6 +34,8 @@ const DEFAULT_QUEUE: &str = "default";
 const LOOK_MS: u64 = 500;
 /// And so often where nothing does.
 const SELDOM_MS: u64 = 8_000;
+/// Looks stay frequent for so long after a machine has become empty. Otherwise it would be stopped later than in a grid.
+const EMPTIED_MS: u64 = 6_000;
 /// The clocks' time at the trace's beginning.
 const BEGIN_MS: u64 = 1_000_000;
 /// Nothing has started or ended for so long though something waits: it would wait for ever.
@@ -206,11 +208,11 @@ impl<'t> World<'t> {
         let settings = PoolSettings {
             min: Some(min),
             max: Some(max),
-            idle: span(idle_ms),
+            idle: idle_ms.and_then(span),
             boot: span(boot_ms),
             machine: Some(machine),
             groups: self.faults.group().into_iter().collect(),
-            backlog: span(backlog_ms),
+            backlog: backlog_ms.and_then(span),
             ..PoolSettings::default()
         };
         let (name, settings) = (POOL.to_owned(), Some(settings));
@@ -255,7 +257,9 @@ impl<'t> World<'t> {
             self.happen(event);
         }
         self.settle();
-        let gap_ms = if has_happened { LOOK_MS } else { (2 * self.look.1).min(SELDOM_MS) };
+        let may_go = |machine: &Machine| machine.running.is_empty() && self.now_ms < machine.ended_ms + EMPTIED_MS;
+        let shrinks = self.policy == Policy::Pool && self.machines.values().any(may_go);
+        let gap_ms = if has_happened || shrinks { LOOK_MS } else { (2 * self.look.1).min(SELDOM_MS) };
         self.look = (self.now_ms + gap_ms, gap_ms);
         self.note();
         if let Some(why) = self.refused.take() {
@@ -350,6 +354,7 @@ impl<'t> World<'t> {
     fn end(&mut self, number: u64, key: Key, cause: Cause, run_ms: u64) {
         let Some(machine) = self.machines.get_mut(&number) else { return };
         if machine.end(key, cause, run_ms) {
+            machine.ended_ms = self.now_ms;
             self.progress_ms = self.now_ms;
         }
     }

@@ -11,9 +11,9 @@ fn terms() -> Terms {
     Terms {
         min: 0,
         max: 10,
-        idle_ms: 300_000,
+        idle_ms: Some(300_000),
         boot_ms: 60_000,
-        backlog_ms: 0,
+        backlog_ms: Some(0),
         machine: Capacity { cpu_milli: 2_000, memory_mib: 4_096, ..Capacity::default() },
         spot_loss: 0.0,
         seed: 7,
@@ -100,16 +100,41 @@ fn on_bad_days_nothing_is_killed_left_over_or_forgotten() {
 
 #[test]
 fn a_backlog_saves_machines_but_no_task_waits_for_ever() {
-    let patient = |rows| play(&trace(rows), &Terms { backlog_ms: 1_200_000, ..terms() }, Policy::Pool).unwrap();
+    let patient = |rows| play(&trace(rows), &Terms { backlog_ms: Some(1_200_000), ..terms() }, Policy::Pool).unwrap();
     let burst = "0,16,1,0,600\n";
     assert_eq!((played(burst, Policy::Pool).machines, patient(burst).machines), (8, 4));
-    // The only machine is busy for a day.
+    // The only machine is busy for a day: two boot times until the task is overdue, and one for its machine.
     let waits_ms = patient("0,1,2,0,86400\n100,1,1,0,10\n").waits_ms;
-    assert!(waits_ms[0] < 63_000 && (7_200_000..7_300_000).contains(&waits_ms[1]), "{waits_ms:?}");
+    assert!(waits_ms[0] < 63_000 && (180_000..200_000).contains(&waits_ms[1]), "{waits_ms:?}");
+    // Beside nine busy machines a task waits for fifteen backlogs.
+    let terms = Terms { backlog_ms: None, ..terms() };
+    let waits_ms = play(&trace("0,9,2,0,86400\n100,1,1,0,10\n"), &terms, Policy::Pool).unwrap().waits_ms;
+    assert!(waits_ms[8] < 63_000 && (7_200_000..7_300_000).contains(&waits_ms[9]), "{waits_ms:?}");
 }
 
 #[test]
 fn a_trickle_of_short_tasks_keeps_one_machine() {
     let rows: String = (0..50).map(|number| format!("{},1,1,0,10\n", number * 40)).collect();
     assert_eq!(played(&rows, Policy::Pool).machines, 1);
+}
+
+#[test]
+fn a_logged_job_that_is_wider_than_a_machine_or_than_the_pool_is_played_whole() {
+    for (processors, machines, waves) in [(7, 4, 1), (50, 10, 3)] {
+        let log = format!("1 0 0 3600 {processors} -1 -1 -1 -1 -1 1 1 1 1 1 1 -1 -1");
+        let outcome = play(&Trace::read(log.as_bytes()).unwrap(), &terms(), Policy::Pool).unwrap();
+        let played = (outcome.waits_ms.len(), outcome.too_large, outcome.most, outcome.end_ms / 3_600_000);
+        assert_eq!(played, (processors, 0, machines, waves));
+    }
+}
+
+#[test]
+fn under_steady_load_a_new_pool_waits_less_than_target_tracking_at_no_more_cost() {
+    let trace = Trace::read(include_bytes!("../../bench/traces/day-and-night.csv")).unwrap();
+    let machine = Capacity { cpu_milli: 4_000, memory_mib: 15_360, ..Capacity::default() };
+    let terms = Terms { max: 50, idle_ms: None, backlog_ms: None, boot_ms: 90_000, machine, ..terms() };
+    let [pool, tracking] = [Policy::Pool, Policy::Tracking].map(|policy| play(&trace, &terms, policy).unwrap());
+    let wait = pool.mean_wait_seconds() / tracking.mean_wait_seconds();
+    let cost = pool.machine_hours() / tracking.machine_hours();
+    assert!(wait <= 0.7 && cost <= 1.0, "{wait} of the wait, {cost} of the hours");
 }

@@ -77,6 +77,7 @@ macro_rules! commands {
             /// Refuses a command that a member of an older release could not read: it must not even be proposed.
             pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_since(match command {
+                    Command::SetPool(set) if set.auto_idle => crate::rules::AUTO_IDLE_RULES,
                     Command::SetPool(set) if pools::has_newer_fields(set) => crate::rules::POOL_LABEL_RULES,
                     $(Command::$command(_) => $rules,)*
                 })

@@ -49,7 +49,7 @@ pub use job::Gone;
 pub use outbox::{Outbox, Unsent};
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};
-pub use plan::{Cursor, Demand, Plan, plan, plan_with};
+pub use plan::{Cursor, Deferred, Demand, Plan, plan, plan_with};
 pub use pools::{GroupTerms, MachineView, PoolTerms};
 pub use proto::limits;
 pub use rejection::{Code, Rejection};

@@ -9,6 +9,7 @@
 mod ahead;
 mod lanes;
 mod machines;
+mod packing;
 mod reserve;
 mod spread;
 mod worker;
@@ -26,11 +27,11 @@ use proto::{
 };
 
 pub(crate) use self::lanes::rank_of;
-pub use self::machines::Demand;
+pub use self::machines::{Deferred, Demand};
 use self::{
     lanes::{Head, Lane},
     spread::Spread,
-    worker::Worker,
+    worker::{Tenure, Worker},
 };
 use crate::{
     State,
@@ -142,7 +143,8 @@ impl<'s> Planner<'s> {
         let heard = heard.iter().filter_map(|id| Some((*id, state.sessions.get(id)?)));
         let mut workers: Vec<Worker> =
             heard.filter(|(_, session)| session.accepts()).map(|(id, session)| Worker::of(id, session)).collect();
-        workers.iter_mut().for_each(|worker| worker.elastic = state.pools.contains_key(&*worker.about.pool));
+        let of_pools = workers.iter_mut().filter(|worker| state.pools.contains_key(&*worker.about.pool));
+        of_pools.for_each(|worker| worker.tenure = Tenure::Pooled);
         let mut capacity = Shape::default();
         workers.iter().for_each(|worker| capacity.add(&worker.about.capacity));
         let of = |queue: &Queue| (queue.load, queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms));
@@ -167,8 +169,8 @@ impl<'s> Planner<'s> {
     fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s About>) {
         for (about, session) in joining.into_iter().zip(self.state.next_session()..) {
             self.capacity.add(&about.capacity);
-            let elastic = self.state.pools.contains_key(&*about.pool);
-            self.workers.push(Worker { elastic, ..Worker::new(session, about) });
+            let tenure = if self.state.pools.contains_key(&*about.pool) { Tenure::Expected } else { Tenure::Fixed };
+            self.workers.push(Worker { tenure, ..Worker::new(session, about) });
         }
     }
 

@@ -13,14 +13,24 @@ use proto::{
     v1::{MachineGroup, MachinePrice},
 };
 
-use crate::{State, limits, queue::take, rules::POOL_LABEL_RULES, session::About, shape::Shape};
+use crate::{
+    State, limits,
+    queue::take,
+    rules::{AUTO_IDLE_RULES, POOL_LABEL_RULES},
+    session::About,
+    shape::Shape,
+};
 
 mod views;
 
 pub use views::{GroupTerms, MachineView, PoolTerms};
 
-/// How long a machine may idle when nothing is said: 5 minutes.
+/// How long a machine may idle when nothing is said, before rules 7: 5 minutes.
 const IDLE_MS: u64 = 300_000;
+/// How long the last machine stays with an automatic idle time: about as long as starting it again would be paid for.
+const AUTO_IDLE_MS: u64 = 60_000;
+/// Work that may be queued for each machine when nothing is said: 8 minutes (`docs/decisions/2026-12-25-waits-against-cost.md`).
+const BACKLOG_MS: u64 = 480_000;
 /// How long one takes to start when nothing is said: a minute.
 const BOOT_MS: u64 = 60_000;
 
@@ -37,6 +47,8 @@ pub(crate) struct Pool {
     pub min: u32,
     pub max: u32,
     pub idle_ms: u64,
+    /// Only the last machine stays for `idle_ms`.
+    pub auto_idle: bool,
     pub boot_ms: u64,
     pub backlog_ms: u64,
     /// A scaling policy of AWS starts the machines.
@@ -117,6 +129,7 @@ impl Pool {
             min: 0,
             max: 0,
             idle_ms: IDLE_MS,
+            auto_idle: false,
             boot_ms: BOOT_MS,
             backlog_ms: 0,
             metrics: false,
@@ -128,10 +141,21 @@ impl Pool {
         }
     }
 
+    /// With the defaults of a version of the rules.
+    pub fn by_rules(rules: u32) -> Self {
+        if rules >= AUTO_IDLE_RULES {
+            Self { auto_idle: true, idle_ms: AUTO_IDLE_MS, backlog_ms: BACKLOG_MS, ..Self::new() }
+        } else {
+            Self::new()
+        }
+    }
+
     pub fn set(&mut self, set: &SetPool) {
         take(&mut self.min, set.min);
         take(&mut self.max, set.max);
-        take(&mut self.idle_ms, set.idle_ms);
+        if set.auto_idle || set.idle_ms.is_some() {
+            (self.auto_idle, self.idle_ms) = (set.auto_idle, set.idle_ms.unwrap_or(AUTO_IDLE_MS));
+        }
         take(&mut self.boot_ms, set.boot_ms);
         take(&mut self.backlog_ms, set.backlog_ms);
         take(&mut self.metrics, set.metrics);
@@ -250,6 +274,7 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         min: pool.min,
         max: pool.max,
         idle_ms: pool.idle_ms,
+        auto_idle: pool.auto_idle,
         boot_ms: pool.boot_ms,
         backlog_ms: pool.backlog_ms,
         metrics: pool.metrics,
@@ -277,6 +302,7 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         min: written.min,
         max: written.max,
         idle_ms: written.idle_ms,
+        auto_idle: written.auto_idle,
         boot_ms: written.boot_ms,
         backlog_ms: written.backlog_ms,
         metrics: written.metrics,

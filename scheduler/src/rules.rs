@@ -12,6 +12,7 @@
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
+//! - **7**: the stops of a deleted pool are still confirmed, and new pools have a backlog and an automatic idle time.
 
 use proto::internal::RaiseRules;
 
@@ -20,7 +21,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 6;
+pub const NEWEST_RULES: u32 = 7;
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;
@@ -58,6 +59,10 @@ pub(crate) const POOL_RULES: u32 = 5;
 pub(crate) const REMOVAL_RULES: u32 = 6;
 /// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
 pub(crate) const POOL_LABEL_RULES: u32 = 6;
+/// The first version in which new pools have a backlog and an automatic idle time.
+pub(crate) const AUTO_IDLE_RULES: u32 = 7;
+/// The first version in which the stops of a deleted pool are still confirmed.
+pub(crate) const DELETED_POOL_RULES: u32 = 7;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

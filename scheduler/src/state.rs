@@ -46,6 +46,8 @@ pub struct State {
     pub(crate) half_life_ms: u64,
     pub(crate) licenses: Licenses,
     pub(crate) pools: OrdMap<Arc<str>, Pool>,
+    /// Deleted pools with stops that are still to be confirmed. Users don't see them.
+    pub(crate) deleted_pools: OrdMap<Arc<str>, Pool>,
     /// Number of the next machine of a pool.
     pub(crate) next_machine: u64,
     pub(crate) access: Access,
@@ -75,6 +77,7 @@ impl State {
             half_life_ms: limits::HALF_LIFE_MS,
             licenses: Licenses::default(),
             pools: OrdMap::new(),
+            deleted_pools: OrdMap::new(),
             next_machine: 1,
             access: Access::default(),
             requests: Requests::default(),

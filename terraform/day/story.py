@@ -66,7 +66,7 @@ class Day:
         """the pool grows from 0 to 6; workers come in by their IAM role"""
         for number in range(INPUTS):
             self.account.s3.put_object(Bucket=self.account.bucket, Key=f"jobs/in/{number}", Body=f"{number * 7}")
-        run("millgrid", "pool", "create", "cpu", "--group", POOL, "--max", MACHINES, "--idle", "20s")
+        run("millgrid", "pool", "create", "cpu", "--group", POOL, "--max", MACHINES, "--idle", "20s", "--backlog", "0s")
         # The first job also shows that tasks can't take the machine's role.
         run("millgrid", "run", "--timeout", "4m", "--", "bash", "-c", "! timeout 5 bash -c '< /dev/tcp/169.254.169.254/80'")
         (worker,) = ask("worker", "ls")

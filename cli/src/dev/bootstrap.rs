@@ -15,8 +15,8 @@ use super::{failure::Failure, launch::random_hex, record::COORDINATORS, record::
 /// A coordinator on this machine that takes longer than this is asked again.
 const CALL: Duration = Duration::from_secs(2);
 
-/// From these rules on tasks read standard input, and two machines with one name are told apart.
-const RULES: u32 = 3;
+/// From these rules on tasks read standard input, two machines with one name are told apart, and pools have their defaults.
+const RULES: u32 = 7;
 
 /// Connections to all coordinators, made as they begin to answer.
 pub struct Members {

@@ -58,6 +58,8 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Fai
         min: Some(pool.min),
         max: Some(pool.max),
         idle: Some(proto_duration(IDLE)),
+        // These machines cost nothing.
+        backlog: Some(proto_duration(Duration::ZERO)),
         boot: Some(proto_duration(Duration::from_millis(record.boot_ms))),
         machine: Some(machine),
         ..PoolSettings::default()

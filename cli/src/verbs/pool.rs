@@ -13,7 +13,7 @@ use proto::v1::{
 use crate::{
     failure::Failure,
     globals::Format,
-    grammar::{duration, numbers, pairs, resources},
+    grammar::{Malformed, duration, numbers, pairs, resources},
     scope::Scope,
     submission::build::proto_duration,
     view::pool::Pool,
@@ -68,13 +68,13 @@ struct Change {
     /// Machines that there are at most
     #[arg(long, value_name = "N")]
     max: Option<u32>,
-    /// A machine that has had nothing to do for so long goes [new pools: 5m]
-    #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
-    idle: Option<Duration>,
+    /// A machine that has had nothing to do for so long goes; `auto`: at once, but the last after 1m [new pools: auto]
+    #[arg(long, value_name = "TIME", value_parser = Idle::parse, allow_hyphen_values = true)]
+    idle: Option<Idle>,
     /// How long a machine takes to start [new pools: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
     boot: Option<Duration>,
-    /// Work that may be queued for each machine before another is started: longer waits, fuller machines [new pools: 0]
+    /// Work that may be queued for each machine before another is started: longer waits, fuller machines [new pools: 8m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
     backlog: Option<Duration>,
     /// A label that its workers get, so that it grows for jobs that ask for it; `KEY=` removes one; may be repeated
@@ -83,7 +83,7 @@ struct Change {
     /// Who starts machines [new pools: direct]
     #[arg(long)]
     mode: Option<Mode>,
-    /// An Auto Scaling group that its machines come from; named several times, they are tried in this order
+    /// An Auto Scaling group that its machines come from; named several times, they are tried in this order, or by price
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
     /// What a machine of a type costs in an hour, for `ls --cost`; may be repeated
@@ -111,6 +111,26 @@ enum Mode {
     Metrics,
 }
 
+/// How long an empty machine stays.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Idle {
+    Auto,
+    For(Duration),
+}
+
+impl Idle {
+    fn parse(text: &str) -> Result<Self, Malformed> {
+        if text == "auto" { Ok(Self::Auto) } else { duration::or_zero(text).map(Self::For) }
+    }
+
+    fn time(self) -> Option<Duration> {
+        match self {
+            Self::Auto => None,
+            Self::For(time) => Some(time),
+        }
+    }
+}
+
 impl Change {
     fn settings(&self) -> PoolSettings {
         let machine = self.cpus.map(|cpu_milli| Capacity {
@@ -119,7 +139,7 @@ impl Change {
             gpus: self.gpus.unwrap_or_default(),
             scratch_gib: self.scratch.unwrap_or_default(),
         });
-        let (idle, boot) = (self.idle.map(proto_duration), self.boot.map(proto_duration));
+        let (idle, boot) = (self.idle.and_then(Idle::time).map(proto_duration), self.boot.map(proto_duration));
         let price = |(instance_type, micros_an_hour): &(String, u64)| MachinePrice {
             instance_type: instance_type.clone(),
             micros_an_hour: *micros_an_hour,
@@ -129,6 +149,7 @@ impl Change {
             min: self.min,
             max: self.max,
             idle,
+            auto_idle: self.idle == Some(Idle::Auto),
             boot,
             machine,
             groups,

@@ -32,6 +32,7 @@ pub struct Pool {
     backlog_seconds: f64,
     labels: BTreeMap<String, String>,
     mode: &'static str,
+    auto_idle: bool,
 }
 
 /// Machines of one kind.
@@ -93,6 +94,7 @@ impl From<&v1::Pool> for Pool {
             backlog_seconds: seconds(pool.backlog.as_ref()).unwrap_or_default(),
             labels: pool.labels.clone(),
             mode: if pool.metrics { METRICS } else { "direct" },
+            auto_idle: pool.auto_idle,
         }
     }
 }
@@ -111,9 +113,10 @@ impl Pool {
         let Self { name, min, max, needed, present, starting, draining, .. } = self;
         let mut text = format!(
             "pool {name}: {present} machines of {min} to {max}, {starting} starting, {draining} going; the work could use \
-             {needed}\n  each has {}; one starts in {:.0} s and goes when it was idle for {} s",
+             {needed}\n  each has {}; one starts in {:.0} s and goes {}when it was idle for {} s",
             self.machine(),
             self.boot_seconds,
+            if self.auto_idle { "when it is empty, the last one " } else { "" },
             self.idle_seconds
         );
         if self.backlog_seconds > 0.0 {

@@ -113,7 +113,7 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| core.logs.tend(&mut core.desk, &core.sessions, &mut core.history),
     |core| core.inputs.tend(&mut core.desk),
     Core::plan,
-    |core| core.pools.tend(&mut core.desk, core.sessions.heard()),
+    |core| core.pools.tend(&mut core.desk, core.sessions.heard(), core.planning.has_just_granted()),
     Core::fire_timers,
     |core| core.marks.propose(&mut core.desk),
     |core| core.history.tend(&mut core.desk),

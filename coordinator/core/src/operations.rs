@@ -56,7 +56,7 @@ pub(crate) fn set_license(asker: &Asker, mut asked: v1::SetLicenseRequest) -> Co
 pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let v1::SetPoolRequest { name, settings, create, .. } = asked;
-    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics } =
+    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics, auto_idle } =
         settings.unwrap_or_default();
     let (idle_ms, boot_ms) = (duration_ms(idle.as_ref(), "idle")?, duration_ms(boot.as_ref(), "boot")?);
     Ok(Command::SetPool(SetPool {
@@ -74,6 +74,7 @@ pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<C
         backlog_ms: duration_ms(backlog.as_ref(), "backlog")?,
         labels,
         metrics,
+        auto_idle,
     }))
 }
 

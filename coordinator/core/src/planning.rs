@@ -23,6 +23,7 @@ pub(crate) struct Planning {
     not_before_ms: u64,
     /// Tasks that were proposed to be granted since the start of the process.
     granted_tasks: u64,
+    just_granted: bool,
 }
 
 impl Default for Planning {
@@ -35,6 +36,7 @@ impl Default for Planning {
             changed_in_pass: false,
             not_before_ms: 0,
             granted_tasks: 0,
+            just_granted: false,
         }
     }
 }
@@ -46,6 +48,11 @@ impl Planning {
 
     pub(crate) fn granted_tasks(&self) -> u64 {
         self.granted_tasks
+    }
+
+    /// Whether the present batch has proposed grants, which leave with its end.
+    pub(crate) fn has_just_granted(&self) -> bool {
+        self.just_granted
     }
 
     pub(crate) fn state_changed(&mut self) {
@@ -111,6 +118,7 @@ impl Planning {
 
     /// Proposes grants, when there may be some and the last plan is decided.
     pub(crate) fn plan(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>) {
+        self.just_granted = false;
         if self.flying > 0 || !self.dirty || desk.now_ms() < self.not_before_ms || heard.is_empty() {
             return;
         }
@@ -119,6 +127,7 @@ impl Planning {
         let proposes = !plan.grants.is_empty() || !plan.publications.is_empty();
         self.planned(plan.cursor, plan.finished, proposes);
         if !plan.grants.is_empty() {
+            self.just_granted = true;
             self.propose_grants(desk, plan.grants, Desk::propose_urgent);
         }
         if !plan.reservations.is_empty() {

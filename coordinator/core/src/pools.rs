@@ -23,6 +23,8 @@ pub use metrics::PoolMetrics;
 
 /// Between two looks at all pools.
 const LOOK_MS: u64 = 500;
+/// Between two looks when work has come to an idle grid, or machines were asked for.
+const PROMPT_LOOK_MS: u64 = 40;
 /// While a machine waits for a time, the log gets an entry at least so often.
 const TICK_MS: u64 = 15_000;
 /// Decisions that are kept of a pool.
@@ -38,6 +40,8 @@ pub(crate) struct Pools {
     idle_since_ms: BTreeMap<String, u64>,
     by_name: BTreeMap<String, Known>,
     looked_ms: u64,
+    /// At the last look: the number of the next machine, and whether no task was queued or running.
+    seen: (u64, bool),
     /// Log time of the last tick that was proposed here.
     ticked_ms: u64,
     round: need::Round,
@@ -54,6 +58,8 @@ struct Known {
     useful: BTreeMap<String, u32>,
     /// By group: no machine is asked for until then, local time, since one couldn't be started, and why.
     rests: BTreeMap<String, (u64, String)>,
+    /// By group: the length of its last rest, until a start succeeds.
+    rested_ms: BTreeMap<String, u64>,
     /// Since when it has had too few machines.
     short_since_ms: Option<u64>,
     /// The number of the first machine that was asked for last.
@@ -62,6 +68,8 @@ struct Known {
     lacking: u32,
     /// In metrics mode: when the metrics are published next, local time.
     publish_ms: u64,
+    /// In metrics mode: why the last metrics will bring no machines.
+    trouble: Option<String>,
 }
 
 /// A pool at one look.
@@ -75,16 +83,18 @@ struct Look {
 }
 
 impl Pools {
-    /// Looks whether each pool has the machines that it should.
-    pub(crate) fn tend(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>) {
-        if !desk.state().has_pools() || desk.now_ms() < self.looked_ms + LOOK_MS {
+    /// Looks whether each pool has the machines that it should. `has_granted`: grants leave with the end of this batch.
+    pub(crate) fn tend(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, has_granted: bool) {
+        if !desk.state().has_pools() || !self.is_due(desk, has_granted) {
             return;
         }
+        self.seen = (desk.state().next_machine(), is_idle(desk));
         self.looked_ms = desk.now_ms();
         let since_ms = *self.since_ms.get_or_insert(desk.now_ms());
         let unheard = heard.len() < desk.state().sessions().count();
         let hears_all = !unheard || desk.now_ms() >= since_ms + HEARING_MS;
-        let mut looks: Vec<Look> = desk.state().pool_names().into_iter().filter_map(|name| look(desk, name)).collect();
+        let names = desk.state().pool_names().into_iter().chain(desk.state().deleted_pool_names());
+        let mut looks: Vec<Look> = names.filter_map(|name| look(desk, name)).collect();
         for look in &looks {
             self.carry_out(desk, look, heard);
             self.shrink(desk, look);
@@ -104,12 +114,23 @@ impl Pools {
         self.by_name.retain(|name, _| desk.state().pool_terms(name).is_some());
     }
 
+    /// A look would delay the grants of its batch, so it waits for a batch without any, unless there is none for a whole period.
+    fn is_due(&self, desk: &Desk, has_granted: bool) -> bool {
+        let passed_ms = desk.now_ms().saturating_sub(self.looked_ms);
+        if has_granted {
+            return passed_ms >= 2 * LOOK_MS;
+        }
+        let (next_machine, was_idle) = self.seen;
+        let has_news = || next_machine != desk.state().next_machine() || (was_idle && !is_idle(desk));
+        passed_ms >= LOOK_MS || (passed_ms >= PROMPT_LOOK_MS && has_news())
+    }
+
     /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
     /// machine idle or overdue for long enough.
     fn keep_time(&mut self, desk: &mut Desk, looks: &[Look]) {
         let waits = |look: &Look| {
             let may_shrink = look.count() > look.terms.min;
-            look.kept().any(|machine| !machine.joined || (machine.idle && may_shrink))
+            look.kept().any(|machine| !machine.joined || (machine.idle && (may_shrink || machine.draining)))
                 || !desk.state().stopped_before(&look.name, u64::MAX).is_empty()
         };
         if desk.log_ms() >= self.ticked_ms.max(desk.state().time_ms()) + TICK_MS && looks.iter().any(waits) {
@@ -167,6 +188,11 @@ impl Look {
     fn count(&self) -> u32 {
         self.kept().count() as u32
     }
+}
+
+fn is_idle(desk: &Desk) -> bool {
+    let backlog = desk.state().backlog();
+    backlog.queued_tasks == 0 && backlog.leased_tasks == 0
 }
 
 fn look(desk: &Desk, name: String) -> Option<Look> {

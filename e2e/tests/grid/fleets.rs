@@ -113,7 +113,13 @@ fn in_metrics_mode_the_groups_policy_starts_the_machine() {
     let service = AutoScaling::start(&["spot"]);
     follow(&grid, &service);
     let id = grid.submit(&["--", "true"]);
+    service.empty("spot", true);
     grid.millgrid("pool create cpu --max 1 --group spot --mode metrics".split(' ')).ok();
+    until("the job says what the group's activity says", SOON * 2, || {
+        let said = grid.millgrid(["explain", &id.to_string(), "-o", "json"]).ok().stdout;
+        said.contains("no_capacity") && said.contains("no Spot capacity")
+    });
+    service.empty("spot", false);
     until("the job has run", SOON, || {
         play(&grid, &service);
         text(&grid.job(id), "state") == "succeeded"

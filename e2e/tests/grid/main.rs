@@ -39,6 +39,7 @@ mod partitions;
 mod pools;
 mod queues;
 mod readme;
+mod reclaims;
 mod requests;
 mod retries;
 mod sandbox;

@@ -33,3 +33,10 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
     grid.millgrid(["pool", "delete", "cpu"]).ok();
     grid.millgrid(["pool", "show", "cpu"]).exits(3);
 }
+
+#[test]
+fn a_trace_is_played_without_any_setting() {
+    let trace = "submit_seconds,tasks,cpus,memory_mib,seconds\n0,3,16,0,60\n";
+    let played = Grid::shared().millgrid_with_stdin(trace, ["pool", "simulate", "--trace", "-", "-o", "json"]).ok();
+    assert_eq!(whole(&played.json()[0], "tasks"), 3);
+}

@@ -12,8 +12,8 @@ const ASKED_MEMORY: usize = 9;
 const USED_MEMORY: usize = 6;
 const FIELDS: usize = 18;
 
-/// A job's processors are tasks of one cpu each: machines of a grid have what its tasks ask for together, and a job there spreads
-/// over nodes. Jobs that never ran are left out.
+/// A job's processors are tasks of one cpu each: a job that is wider than a machine spreads over several, and one that is wider
+/// than the pool runs in waves, as an array would. Jobs that never ran are left out.
 pub fn read(text: &[u8]) -> Result<Vec<Job>, Malformed> {
     let mut jobs = Vec::new();
     for (line, text) in (1..).zip(text.split(|byte| *byte == b'\n')) {
@@ -45,7 +45,7 @@ fn job(line: u64, text: &[u8]) -> Result<Option<Job>, Malformed> {
     }
     Ok(Some(Job {
         submit_ms: milliseconds(line, "submit time", fields[SUBMIT])?,
-        tasks: processors as u32,
+        tasks: processors.ceil() as u32,
         cpu_milli: 1_000,
         // Kilobytes for each processor.
         memory_mib: known([ASKED_MEMORY, USED_MEMORY]).map_or(0, |kib| (kib / 1_024.0) as u64),

@@ -12,7 +12,7 @@ use crate::{
     limits,
     outcome::SessionEnd,
     pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
-    rules::POOL_LABEL_RULES,
+    rules::{DELETED_POOL_RULES, POOL_LABEL_RULES},
     session::About,
     shape::Shape,
 };
@@ -61,6 +61,10 @@ impl State {
             let message = format!("pool `{name}` has {} machines", known.machines.len());
             return Err(Rejection::conflict("POOL_NOT_EMPTY", message)
                 .hint(format!("`millgrid pool set {name} --min 0 --max 0` lets them go when they are idle")));
+        }
+        if set.removed && !known.stopped.is_empty() && self.deleted_pools.len() >= limits::POOLS {
+            let message = format!("the machines of {} deleted pools are still being stopped", limits::POOLS);
+            return Err(Rejection::exhausted("TOO_MANY_POOLS", "name", message).hint("try again in three minutes"));
         }
         self.admit_groups(set)?;
         admit_terms(set, known)
@@ -127,6 +131,9 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     if too_long(set.idle_ms) || too_long(set.boot_ms) {
         return Err(Rejection::invalid("idle", "a machine idles, and starts, for a day at most"));
     }
+    if set.auto_idle && set.idle_ms.is_some() {
+        return Err(Rejection::invalid("idle", "it is both automatic and a time").hint("set `idle` or `auto_idle`"));
+    }
     if too_long(set.backlog_ms) {
         return Err(Rejection::invalid("backlog", "the backlog of a machine is a day at most"));
     }
@@ -149,11 +156,17 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
 
 impl Step<'_> {
     pub fn set_pool(&mut self, set: &SetPool) -> Outcome {
-        let pools = &mut self.state.pools;
+        let State { pools, deleted_pools, rules, .. } = &mut *self.state;
+        let name = set.name.as_str();
         if set.removed {
-            pools.remove(&*set.name);
+            let stopped = pools.remove(name).map(|pool| pool.stopped).unwrap_or_default();
+            if *rules >= DELETED_POOL_RULES && !stopped.is_empty() {
+                deleted_pools.insert(name.into(), Pool { stopped, ..Pool::new() });
+            }
         } else {
-            pools.entry(set.name.as_str().into()).or_insert_with(Pool::new).set(set);
+            // A new pool takes over the stops of a deleted one with its name.
+            let stopped = deleted_pools.remove(name).map(|pool| pool.stopped).unwrap_or_default();
+            pools.entry(name.into()).or_insert_with(|| Pool { stopped, ..Pool::by_rules(*rules) }).set(set);
         }
         Outcome::Pool(set.name.clone())
     }
@@ -181,6 +194,9 @@ impl Step<'_> {
 
     /// A worker that joins may be that of a machine. Whether it gets nothing, since that goes.
     pub(super) fn join_machine(&mut self, about: &About) -> bool {
+        if let Some(deleted) = self.state.deleted_pools.get(&*about.pool) {
+            return deleted.stopped.contains_key(about.pool_machine());
+        }
         let State { pools, indexes, sessions, time_ms, next_machine, rules, .. } = &mut *self.state;
         let Some(pool) = pools.get_mut(&*about.pool) else { return false };
         let known = pool.machine_of(about);
@@ -262,7 +278,13 @@ impl Step<'_> {
     pub fn forget_machine(&mut self, forget: &ForgetMachine) -> Outcome {
         let name = &*forget.machine;
         if forget.confirmed {
-            let stopped = pool_of(name).and_then(|pool| self.state.pools.get_mut(pool)?.stopped.remove(name));
+            let State { pools, deleted_pools, .. } = &mut *self.state;
+            let pool = pool_of(name).unwrap_or_default();
+            let known = pools.get_mut(pool).or_else(|| deleted_pools.get_mut(pool));
+            let stopped = known.and_then(|known| known.stopped.remove(name));
+            if deleted_pools.get(pool).is_some_and(|deleted| deleted.stopped.is_empty()) {
+                deleted_pools.remove(pool);
+            }
             return Outcome::Count(stopped.is_some().into());
         }
         let known = pool_of(name).and_then(|pool| self.state.pools.get(pool)?.machines.get(name));

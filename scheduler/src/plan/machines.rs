@@ -23,16 +23,31 @@ pub struct Demand {
     pub steps: usize,
 }
 
+/// Machines that a cheaper group could use and doesn't start yet. No other group is to start machines for their tasks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Deferred {
+    /// Name of the pool.
+    pub pool: String,
+    /// Name of the group.
+    pub group: String,
+    /// How many.
+    pub machines: u32,
+}
+
 impl State {
     /// The machines of a pool's group, `most` at most, that would start a task for which neither the workers that are `heard`
-    /// nor the machines that boot have room. A group whose size is unknown is asked for one machine.
+    /// nor the machines that boot or are `deferred` have room. A group whose size is unknown is asked for one machine.
     ///
     /// The cost is that of two plans at most, however many tasks are queued.
-    pub fn demand(&self, heard: &BTreeSet<u64>, name: &str, group: &str, most: u32) -> Demand {
+    pub fn demand(&self, heard: &BTreeSet<u64>, deferred: &[Deferred], name: &str, group: &str, most: u32) -> Demand {
         let found = self.pools.get(name).and_then(|pool| Some((pool, pool.group(group)?)));
         let Some((pool, group)) = found else { return Demand::default() };
         let most = if group.machine.is_none() { most.min(1) } else { most } as usize;
-        let (booting, next) = (self.booting(), pool.next_worker(name, group));
+        let (mut booting, next) = (self.booting(), pool.next_worker(name, group));
+        booting.extend(deferred.iter().filter_map(|some| {
+            let pool = self.pools.get(&*some.pool)?;
+            Some((pool.next_worker(&some.pool, pool.group(&some.group)?), some.machines as usize))
+        }));
         let booting = booting.iter().flat_map(|(about, count)| repeat_n(about, *count));
         let first_new = self.next_session() + booting.clone().count() as u64;
         // The planner fills machines of pools one after the other, and takes the new ones last.
@@ -65,19 +80,25 @@ impl State {
     }
 
     /// The queued tasks that a machine of a pool's group could run, and the milliseconds that it would need for them alone.
-    /// The first 1,000 jobs are counted.
+    /// The first 1,000 jobs are counted, and the time is extrapolated to the others.
     pub fn work_for_a_machine(&self, name: &str, group: &str, log_ms: u64) -> (u64, u64) {
         let next = self.pools.get(name).and_then(|pool| Some(pool.next_worker(name, pool.group(group)?)));
         let Some(next) = next else { return (0, 0) };
         let lines = self.indexes.ready.iter().take(WEIGHED).filter_map(|(bucket, line)| {
             let at_once = bucket.ask.shape_on(&next)?.times(&next.capacity).max(1);
-            let jobs = line.iter().filter_map(move |(_, id)| Some((self.jobs.get(id)?, at_once)));
-            (!self.queues.get(&bucket.queue)?.paused).then_some(jobs)
+            (!self.queues.get(&bucket.queue)?.paused).then_some((line, at_once))
         });
-        lines.flatten().take(WEIGHED).fold((0, 0), |(tasks, work_ms): (u64, u64), (job, at_once)| {
-            let pending = u64::from(job.counts.pending);
-            (tasks + pending, work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once))
-        })
+        let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
+        for (line, at_once) in lines {
+            jobs += line.len() as u64;
+            for job in line.iter().take(WEIGHED - weighed).filter_map(|(_, id)| self.jobs.get(id)) {
+                let pending = u64::from(job.counts.pending);
+                tasks += pending;
+                work_ms = work_ms.saturating_add(pending.saturating_mul(run_time(job, log_ms)) / at_once);
+                weighed += 1;
+            }
+        }
+        (tasks, work_ms.saturating_mul(jobs) / (weighed as u64).max(1))
     }
 }
 

@@ -1,11 +1,15 @@
 //! Which workers get the tasks of one shape: those it likes best, and among them always the one with the greatest
-//! free share, so that load is even; or with the least, so that whole workers come free.
+//! free share, so that load is even; or with the least, so that whole workers come free. Machines of pools have an
+//! order of their own (module `packing`).
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
 use proto::v1::Placement;
 
-use super::Worker;
+use super::{
+    Tenure, Worker,
+    packing::{Packing, Room},
+};
 use crate::{ask::Ask, shape::Shape};
 
 /// The workers that one shape fits, the best first. An entry that was overtaken, since other shapes took of its
@@ -14,6 +18,7 @@ use crate::{ask::Ask, shape::Shape};
 #[derive(Debug)]
 pub(super) struct Spread {
     heap: BinaryHeap<Entry>,
+    machines: Packing,
     placement: Placement,
     now_ms: u64,
 }
@@ -42,9 +47,9 @@ impl PartialOrd for Entry {
     }
 }
 
-/// Machines that may go are filled one after the other, and behind workers that stay: so the rest of them can go.
+/// Expected machines are filled one after the other, and last: so no more of them are started than are needed.
 fn share(worker: &Worker, placement: Placement) -> f64 {
-    if worker.elastic || placement == Placement::Pack { -worker.share() } else { worker.share() }
+    if worker.tenure == Tenure::Expected || placement == Placement::Pack { -worker.share() } else { worker.share() }
 }
 
 impl Spread {
@@ -53,18 +58,26 @@ impl Spread {
             // The cheapest question first: most workers are full most of the time.
             shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape, now_ms)
         });
-        let entry = |(position, worker): (usize, &Worker)| Entry {
-            liking: ask.liking(worker.about),
-            share: share(worker, placement),
-            leases: worker.leases,
-            worker: position,
-        };
-        Self { heap: fitting.map(entry).collect(), placement, now_ms }
+        let (mut entries, mut rooms) = (Vec::new(), Vec::new());
+        for (position, worker) in fitting {
+            let liking = ask.liking(worker.about);
+            if worker.tenure == Tenure::Pooled {
+                rooms.push(Room::new(position, worker, shape, liking));
+            } else {
+                entries.push(Entry {
+                    liking,
+                    share: share(worker, placement),
+                    leases: worker.leases,
+                    worker: position,
+                });
+            }
+        }
+        Self { heap: entries.into(), machines: Packing::new(rooms), placement, now_ms }
     }
 
     /// Whether the shape fits no worker any more.
     pub fn is_empty(&self) -> bool {
-        self.heap.is_empty()
+        self.heap.is_empty() && self.machines.liking().is_none()
     }
 
     /// Takes room for `wanted` tasks, as far as there is any: (worker, how many), by worker.
@@ -72,6 +85,12 @@ impl Spread {
         let mut shares: Vec<(usize, usize)> = Vec::new();
         let mut left = wanted;
         while left > 0 {
+            if let Some(room) = self.next_machine(workers, left) {
+                let taken = self.fill(room, &mut workers[room.worker], (ask, shape), left);
+                shares.extend((taken > 0).then_some((room.worker, taken)));
+                left -= taken;
+                continue;
+            }
             let Some(top) = self.heap.pop() else { break };
             let worker = &mut workers[top.worker];
             if !worker.fits(ask, shape, self.now_ms) {
@@ -98,5 +117,28 @@ impl Spread {
             same
         });
         shares
+    }
+
+    /// The machine of a pool that is next, unless another worker comes before all of them.
+    fn next_machine(&mut self, workers: &[Worker], tasks: usize) -> Option<Room> {
+        let liking = self.machines.liking()?;
+        let is_before =
+            |top: &Entry| top.liking > liking || (top.liking == liking && workers[top.worker].tenure == Tenure::Fixed);
+        if self.heap.peek().is_some_and(is_before) { None } else { self.machines.pop(tasks as u64) }
+    }
+
+    /// Gives a machine up to `wanted` tasks, and returns how many. One whose room other shapes have changed is only sorted anew.
+    fn fill(&mut self, room: Room, worker: &mut Worker, (ask, shape): (&Ask, &Shape), wanted: usize) -> usize {
+        let is_current = room == Room::new(room.worker, worker, shape, room.liking);
+        let mut taken = 0;
+        while is_current && taken < wanted && worker.fits(ask, shape, self.now_ms) {
+            worker.free = worker.free.less(shape);
+            worker.leases += 1;
+            taken += 1;
+        }
+        if worker.fits(ask, shape, self.now_ms) {
+            self.machines.push(Room::new(room.worker, worker, shape, room.liking));
+        }
+        taken
     }
 }

@@ -17,12 +17,22 @@ pub(super) struct Worker<'s> {
     pub ahead: usize,
     pub sated: bool,
     pub leases: usize,
-    /// It is a machine that goes when it has nothing to do.
-    pub elastic: bool,
+    pub tenure: Tenure,
     /// The job of which it was granted a task last in this plan; 0: none.
     pub granted: u64,
     /// Room that is kept there for a job.
     pub kept: Option<Kept>,
+}
+
+/// Whether a worker comes and goes with the work. Tasks take the kinds in this order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Tenure {
+    /// A worker outside of pools.
+    Fixed,
+    /// A machine of a pool, which goes when it has nothing to do.
+    Pooled,
+    /// A machine of a pool that boots, or that might be started.
+    Expected,
 }
 
 /// Room kept on a worker.
@@ -46,7 +56,7 @@ impl<'s> Worker<'s> {
             ahead: 0,
             sated: false,
             leases: 0,
-            elastic: false,
+            tenure: Tenure::Fixed,
             granted: 0,
             kept: None,
         }

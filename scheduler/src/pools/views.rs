@@ -26,6 +26,8 @@ pub struct MachineView {
     pub session: Option<u64>,
     /// Its worker has nothing.
     pub idle: bool,
+    /// Its worker will never take another task.
+    pub draining: bool,
     /// Log time at which a task last succeeded there or tasks began to fail; 0 if neither has happened.
     pub worked_ms: u64,
 }
@@ -39,6 +41,8 @@ pub struct PoolTerms {
     pub max: u32,
     /// A machine that has had nothing for so long may go.
     pub idle_ms: u64,
+    /// Only the last machine stays for `idle_ms`; the others go as soon as they are empty.
+    pub auto_idle: bool,
     /// How long one takes to start.
     pub boot_ms: u64,
     /// Work that may be queued for each machine before another one is started.
@@ -47,10 +51,8 @@ pub struct PoolTerms {
     pub metrics: bool,
     /// The lowest price of a machine, in millionths an hour.
     pub price: Option<u64>,
-    /// Where machines come from, in the order in which they are tried.
+    /// Where machines come from, in the order in which they are tried: by price once each has one, else as they were named.
     pub groups: Vec<GroupTerms>,
-    /// Number of the next machine, of whichever pool.
-    pub next: u64,
 }
 
 /// Machines that have the same.
@@ -75,9 +77,23 @@ impl State {
         !self.indexes.orphans.is_empty()
     }
 
-    /// Whether there is any pool.
+    /// Whether there is any pool, or a deleted one with stops to confirm.
     pub fn has_pools(&self) -> bool {
-        !self.pools.is_empty()
+        !self.pools.is_empty() || !self.deleted_pools.is_empty()
+    }
+
+    /// The names of deleted pools with stops to confirm. Their terms allow no machine.
+    pub fn deleted_pool_names(&self) -> Vec<String> {
+        self.deleted_pools.keys().map(ToString::to_string).collect()
+    }
+
+    fn pool_or_deleted(&self, name: &str) -> Option<&Pool> {
+        self.pools.get(name).or_else(|| self.deleted_pools.get(name))
+    }
+
+    /// The number of the next machine, of whichever pool.
+    pub fn next_machine(&self) -> u64 {
+        self.next_machine
     }
 
     /// The names of all pools.
@@ -87,17 +103,21 @@ impl State {
 
     /// What was set of a pool.
     pub fn pool_terms(&self, name: &str) -> Option<PoolTerms> {
-        let &Pool { min, max, idle_ms, boot_ms, backlog_ms, metrics, ref groups, ref prices, .. } =
-            self.pools.get(name)?;
+        let &Pool { min, max, idle_ms, auto_idle, boot_ms, backlog_ms, metrics, ref groups, ref prices, .. } =
+            self.pool_or_deleted(name)?;
         let terms = |group: &Group| GroupTerms { name: group.name.to_string(), machine: group.machine.map(Into::into) };
-        let groups = groups.iter().map(terms).collect();
+        let mut groups: Vec<&Group> = groups.iter().collect();
+        if groups.iter().all(|group| prices.contains_key(&group.instance_type)) {
+            groups.sort_by_key(|group| prices.get(&group.instance_type));
+        }
+        let groups = groups.into_iter().map(terms).collect();
         let price = prices.values().min().copied();
-        Some(PoolTerms { min, max, idle_ms, boot_ms, backlog_ms, metrics, price, groups, next: self.next_machine })
+        Some(PoolTerms { min, max, idle_ms, auto_idle, boot_ms, backlog_ms, metrics, price, groups })
     }
 
     /// Machines of a pool that were stopped before this log time, and whose stop isn't confirmed yet.
     pub fn stopped_before(&self, pool: &str, time_ms: u64) -> Vec<MachineView> {
-        let stopped = self.pools.get(pool).into_iter().flat_map(|pool| &pool.stopped);
+        let stopped = self.pool_or_deleted(pool).into_iter().flat_map(|pool| &pool.stopped);
         let view = |name: &str| MachineView { name: name.to_owned(), retired: true, ..MachineView::default() };
         stopped.filter(|(_, at_ms)| **at_ms < time_ms).map(|(name, _)| view(name)).collect()
     }
@@ -117,6 +137,7 @@ impl State {
                 joined: machine.joined,
                 retired: machine.retired,
                 session,
+                draining: living.is_some_and(|session| session.draining.is_some()),
                 worked_ms: health.map_or(0, |health| health.succeeded_ms.unwrap_or(0).max(health.failing_since_ms)),
                 idle: holds.is_some_and(|holds| holds.leases.is_empty() && holds.publications.is_empty()),
             }
@@ -154,6 +175,7 @@ impl State {
             backlog: Some(duration(pool.backlog_ms)),
             labels: (*pool.labels).clone(),
             metrics: pool.metrics,
+            auto_idle: pool.auto_idle,
             needed: 0,
             desired: pool.kept(),
             present: count(|one| !one.retired && one.session.is_some()),
@@ -164,11 +186,11 @@ impl State {
         })
     }
 
-    /// The largest worker of each pool, beside those that the configuration knows.
+    /// The largest worker of each pool, beside those that the configuration knows under other names.
     pub fn ceilings(&self, known: &[Ceiling]) -> Vec<Ceiling> {
         let groups = self.pools.iter().flat_map(|(name, pool)| pool.groups.iter().map(move |group| (name, group)));
         let own = groups.map(|(name, group)| Ceiling { name: name.to_string(), largest: group.shape().into() });
-        known.iter().cloned().chain(own).collect()
+        known.iter().filter(|known| !self.pools.contains_key(&*known.name)).cloned().chain(own).collect()
     }
 
     /// Whether a new machine of a pool could run a task of a job.

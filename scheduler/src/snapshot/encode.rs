@@ -89,6 +89,7 @@ impl State {
             access: (self.rules >= ACCESS_RULES).then(|| self.access.header()),
             removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
             pools: self.pools.iter().map(pools::write).collect(),
+            deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
             machines: self.next_machine - 1,
         }
     }

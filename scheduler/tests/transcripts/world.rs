@@ -290,6 +290,7 @@ impl World {
                 min: line.number("min").map(|count| count as u32),
                 max: line.number("max").map(|count| count as u32),
                 idle_ms: line.get("idle").map(milliseconds),
+                auto_idle: line.flag("auto-idle"),
                 boot_ms: line.get("boot").map(milliseconds),
                 backlog_ms: line.get("backlog").map(milliseconds),
                 labels: pairs(line.get("labels")),
@@ -477,7 +478,8 @@ impl World {
             "useful" => {
                 let heard = state.sessions().map(|session| session.id).collect();
                 let (pool, group) = (line.get("pool").unwrap_or_default(), line.get("group").unwrap_or_default());
-                let useful = state.demand(&heard, pool, group, line.number("most").unwrap_or(9) as u32).machines.len();
+                let useful =
+                    state.demand(&heard, &[], pool, group, line.number("most").unwrap_or(9) as u32).machines.len();
                 format!(
                     "{useful} machines, work for {} ms of one",
                     state.work_for_a_machine(pool, group, state.time_ms()).1

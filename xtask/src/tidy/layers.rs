@@ -95,7 +95,11 @@ const LAYERS: [Layer; 22] = [
         others: Others::Not(&OUTSIDE),
     },
     // Its load program speaks to the grid as clients and workers do.
-    Layer { package: "bench", members: &["client", "e2e", "proto"], others: Others::Not(&["raft"]) },
+    Layer {
+        package: "bench",
+        members: &["client", "coordinator-core", "e2e", "proto", "scheduler"],
+        others: Others::Not(&["raft"]),
+    },
     // Its tests run the other programs with what it wrote.
     Layer { package: "machine", members: &["e2e", "fetch", "storage"], others: Others::Not(&["raft", "tonic"]) },
     Layer { package: "xtask", members: &[], others: Others::Not(&["tokio", "tonic", "raft"]) },

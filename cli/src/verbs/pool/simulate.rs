@@ -10,20 +10,21 @@ use std::{
 use forecast::{Outcome, Policy, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest};
 
-use super::{chart, past};
+use super::{Idle, chart, past};
 use crate::{
     failure::Failure,
     globals::Format,
     grammar::{duration, numbers, resources},
     scope::Scope,
-    view::forecast::Forecast,
+    view::{forecast::Forecast, worker::cpus},
 };
 
 /// Bytes of a trace's file.
 const TRACE_BYTES: u64 = 256 << 20;
 /// Where nothing is said of memory, machines have enough of it.
 const ENOUGH_MIB: u64 = u32::MAX as u64;
-const IDLE: Duration = Duration::from_secs(300);
+const MAX: u32 = 50;
+const CPU_MILLI: u64 = 4_000;
 const BOOT: Duration = Duration::from_secs(60);
 
 /// Arguments of pool simulate.
@@ -50,19 +51,19 @@ pub struct Args {
     /// Machines that there are at least [default: 0]
     #[arg(long, value_name = "N")]
     min: Option<u32>,
-    /// Machines that there are at most
+    /// Machines that there are at most [default: 50]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: Option<u32>,
-    /// A machine that has had nothing to do for so long goes [default: 5m]
-    #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
-    idle: Option<Duration>,
+    /// A machine that has had nothing to do for so long goes; `auto`: at once, but the last after 1m [default: auto]
+    #[arg(long, value_name = "TIME", value_parser = Idle::parse)]
+    idle: Option<Idle>,
     /// How long a machine takes to start [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
     boot: Option<Duration>,
-    /// Work that may be queued for each machine before another is started [default: 0]
+    /// Work that may be queued for each machine before another is started [default: 8m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
     backlog: Option<Duration>,
-    /// Cpus of each machine
+    /// Cpus of each machine [default: 4, or those of the largest task]
     #[arg(long, value_name = "N", value_parser = resources::cpu_milli)]
     cpus: Option<u64>,
     /// Memory of each, e.g. 16G; left out: always enough
@@ -87,12 +88,16 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         Some(name) => Some(scope.grid()?.workers().pool(GetPoolRequest { name: name.clone() }).await?),
         None => None,
     };
-    let (terms, price) = (terms(&args, pool.as_ref())?, args.price.or_else(|| price(pool.as_ref()?)));
     let trace = match (&args.trace, args.history) {
         (Some(path), _) => read(path)?,
         (None, Some(since)) => past::trace(&scope.grid()?, since).await?,
         (None, None) => return Err(Failure::usage("trace", "a trace is needed")),
     };
+    let (terms, price) = (terms(&args, pool.as_ref(), &trace)?, args.price.or_else(|| price(pool.as_ref()?)));
+    if args.max.is_none() || args.cpus.is_none() {
+        let (max, cpus) = (terms.max, cpus(terms.machine.cpu_milli));
+        scope.note(&format!("played on up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
+    }
     let trace = std::sync::Arc::new(trace);
     let play = |policy| {
         let (trace, terms) = (trace.clone(), terms.clone());
@@ -130,31 +135,24 @@ fn show(scope: &Scope, outcomes: &[Outcome], price: Option<f64>) -> Result<(), F
     Ok(())
 }
 
-fn terms(args: &Args, pool: Option<&v1::Pool>) -> Result<Terms, Failure> {
+fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, Failure> {
     let of_pool = pool.and_then(|pool| pool.groups.iter().find_map(|group| group.machine)).unwrap_or_default();
-    let needed = |flag: &str, what: &str| {
-        let named = pool.map_or_else(|| "name a `--pool` of the grid, or say it".to_owned(), |_| "say it".to_owned());
-        Failure::usage(flag, format!("it isn't known {what}")).hint(format!("{named}, e.g. `--max 20 --cpus 4`"))
-    };
-    let cpu_milli = args.cpus.or(Some(of_pool.cpu_milli).filter(|cpus| *cpus > 0));
-    let cpu_milli = cpu_milli.ok_or_else(|| needed("cpus", "what a machine has"))?;
+    let widest = trace.jobs().iter().map(|job| job.cpu_milli).fold(CPU_MILLI, u64::max);
+    let cpu_milli = args.cpus.or(Some(of_pool.cpu_milli).filter(|cpus| *cpus > 0)).unwrap_or(widest);
     let memory_mib = args.mem.or(Some(of_pool.memory_mib).filter(|memory| *memory > 0)).unwrap_or(ENOUGH_MIB);
-    let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0));
-    let max = max.ok_or_else(|| needed("max", "how many machines there may be"))?;
+    let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0)).unwrap_or(MAX);
     let min = args.min.or(pool.map(|pool| pool.min)).unwrap_or_default();
     if min > max {
         return Err(Failure::usage("min", format!("{min} machines are more than the {max} that there are at most")));
     }
-    let span = |said: Option<Duration>, of_pool: Option<prost_types::Duration>, default: Duration| {
-        let of_pool = of_pool.and_then(|span| Duration::try_from(span).ok());
-        u64::try_from(said.or(of_pool).unwrap_or(default).as_millis()).unwrap_or(u64::MAX)
-    };
+    let span = |of: fn(&v1::Pool) -> Option<prost_types::Duration>| Duration::try_from(of(pool?)?).ok();
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
     Ok(Terms {
         min,
         max,
-        idle_ms: span(args.idle, pool.and_then(|pool| pool.idle), IDLE),
-        boot_ms: span(args.boot, pool.and_then(|pool| pool.boot), BOOT),
-        backlog_ms: span(args.backlog, pool.and_then(|pool| pool.backlog), Duration::ZERO),
+        idle_ms: args.idle.map_or(span(|pool| pool.idle.filter(|_| !pool.auto_idle)), Idle::time).map(ms),
+        boot_ms: ms(args.boot.or(span(|pool| pool.boot)).unwrap_or(BOOT)),
+        backlog_ms: args.backlog.or(span(|pool| pool.backlog)).map(ms),
         machine: Capacity { cpu_milli, memory_mib, ..Capacity::default() },
         spot_loss: args.spot_loss.unwrap_or_default(),
         seed: 1,

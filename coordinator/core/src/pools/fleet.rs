@@ -18,6 +18,8 @@ pub(super) const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
 const UNANSWERED: usize = 16;
 /// When a machine couldn't be started, its group is asked for no other for so long.
 const REST_MS: u64 = 30_000;
+/// The rest doubles with each further try that fails, up to this.
+const LONGEST_REST_MS: u64 = 240_000;
 /// A machine that couldn't be stopped is stopped again after so long.
 const AGAIN_MS: u64 = 5_000;
 /// How much longer than three times as long as it should a machine may take to start.
@@ -195,22 +197,19 @@ impl Pools {
     pub(crate) fn done(&mut self, desk: &mut Desk, done: FleetDone) {
         let FleetDone { order, result } = done;
         let Some(look) = super::look(desk, order.pool.clone()) else { return };
+        let unchanged = (look.count(), look.count());
         if let FleetTask::Publish(_) = order.task {
-            if let Err(why) = result {
-                self.decide(
-                    desk,
-                    &look.name,
-                    (look.count(), look.count()),
-                    format!("metrics can't be published: {why}"),
-                );
+            if let Err(why) = &result {
+                self.decide(desk, &look.name, unchanged, format!("the scaling policy can't start machines: {why}"));
             }
+            self.by_name.entry(look.name).or_default().trouble = result.err();
             return;
         }
         if order.task == FleetTask::List {
-            if let Ok(workers) = result {
-                self.compare(desk, &look, &order.group, &workers);
-            }
-            return;
+            return match result {
+                Ok(workers) => self.compare(desk, &look, &order.group, &workers),
+                Err(why) => self.decide(desk, &look.name, unchanged, format!("a group can't be listed: {why}")),
+            };
         }
         let (name, starts, now_ms) = (&order.machine, order.task == FleetTask::Start, desk.now_ms());
         let known = self.orders.by_machine.get_mut(name).filter(|known| known.starts == starts);
@@ -218,6 +217,9 @@ impl Pools {
         let why = match result {
             Ok(workers) => {
                 known.stage = OrderState::Done(workers.into_iter().next());
+                if starts && let Some(pool) = self.by_name.get_mut(&look.name) {
+                    pool.rested_ms.remove(&order.group);
+                }
                 return;
             }
             Err(why) => why,
@@ -225,8 +227,14 @@ impl Pools {
         known.stage = OrderState::Failed { again_ms: now_ms + AGAIN_MS };
         if starts {
             let known = self.by_name.entry(look.name.clone()).or_default();
-            known.rests.insert(order.group.clone(), (now_ms + REST_MS, why.clone()));
+            let rest_ms = known.rested_ms.entry(order.group.clone()).or_default();
+            // Starts that were ordered together are one try.
+            let factor = if known.rests.contains_key(&order.group) { 1 } else { 2 };
+            *rest_ms = (*rest_ms * factor).clamp(REST_MS, LONGEST_REST_MS);
+            known.rests.insert(order.group.clone(), (now_ms + *rest_ms, why.clone()));
             self.replace(desk, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
+        } else {
+            self.decide(desk, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
         }
     }
 

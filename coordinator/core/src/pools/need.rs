@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use proto::internal::{StartMachines, command::Command};
-use scheduler::Demand;
+use scheduler::{Deferred, Demand};
 
 use super::{Look, Pools, retire};
 use crate::{core::desk::Desk, proposals::Waiter};
@@ -16,8 +16,8 @@ const LEAST_IDLE_MS: u64 = 5_000;
 const AT_ONCE: u32 = 500;
 /// A look turns to no further group after so many steps of the planner.
 const LOOK_STEPS: usize = 2_000;
-/// A job that has waited for so many times the pool's backlog gets machines, whatever the estimates say.
-const OVERDUE_BACKLOGS: u64 = 6;
+/// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
+const OVERDUE_BACKLOGS: u64 = 15;
 
 /// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
 #[derive(Debug, Default)]
@@ -28,6 +28,8 @@ pub(super) struct Round {
     is_repeated: bool,
     /// Steps of the planner in this look.
     steps: usize,
+    /// What the groups before the next one leave queued for now.
+    deferred: Vec<Deferred>,
 }
 
 /// Machines that a group is to get.
@@ -42,10 +44,13 @@ impl Pools {
     /// Grows the first group that lacks machines.
     pub(super) fn grow_one(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, looks: &[Look]) {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
-        let Round { next: first, is_repeated, .. } = std::mem::take(&mut self.round);
+        let Round { next: first, is_repeated, deferred, .. } = std::mem::take(&mut self.round);
+        if first > 0 {
+            self.round.deferred = deferred;
+        }
         for (next, (look, group)) in groups.enumerate().skip(first) {
             if self.round.steps >= LOOK_STEPS {
-                self.round = Round { next, is_repeated, steps: 0 };
+                (self.round.next, self.round.is_repeated) = (next, is_repeated);
                 return;
             }
             let lack = self.lack(desk, heard, (look, group));
@@ -74,7 +79,7 @@ impl Pools {
         let room = terms.max.saturating_sub(machines.len() as u32);
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
-            false => state.demand(heard, name, group, room.min(AT_ONCE)),
+            false => state.demand(heard, &self.round.deferred, name, group, room.min(AT_ONCE)),
         };
         self.round.steps += demand.steps;
         let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
@@ -86,25 +91,34 @@ impl Pools {
         let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
         let waited = known.short_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(2 * boot_ms));
-        let is_overdue =
-            |submit_ms: &&i64| waited && desk.wall_ms().abs_diff(**submit_ms) >= OVERDUE_BACKLOGS * terms.backlog_ms;
-        let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(count == 0));
+        // Machines of other groups may be unable to run what waits.
+        let serving = look.kept().filter(|machine| machine.group == group && !machine.draining).count() as u32;
+        let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
+        let is_overdue = |submit_ms: &&i64| waited && desk.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
+        let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(serving == 0));
         if worth < useful {
             let (_, work_ms) = state.work_for_a_machine(name, group, desk.log_ms());
             let machines = u32::try_from(work_ms.div_ceil(boot_ms.max(terms.backlog_ms))).unwrap_or(u32::MAX);
-            worth = worth.max(machines.saturating_sub(count));
+            worth = worth.max(machines.saturating_sub(serving));
         }
         let wanted = useful.min(worth);
         let more = wanted.max(terms.min.saturating_sub(count)).min(room);
-        (more > 0 && !known.rests.contains_key(group)).then_some(Lack { more, wanted })
+        if known.rests.contains_key(group) {
+            return None;
+        }
+        if more == 0 && useful > 0 {
+            self.round.deferred.push(Deferred { pool: name.clone(), group: group.to_owned(), machines: useful });
+        }
+        (more > 0).then_some(Lack { more, wanted })
     }
 
     /// Asks for them.
     fn grow(&mut self, desk: &mut Desk, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
+        let first = desk.state().next_machine();
         // The same again if it was lost: then it counts once.
-        let is_new = std::mem::replace(&mut known.asked, terms.next) != terms.next;
+        let is_new = std::mem::replace(&mut known.asked, first) != first;
         if is_new {
             let why = match wanted {
                 0 => format!("{} machines is the minimum", terms.min),
@@ -112,15 +126,21 @@ impl Pools {
             };
             self.decide(desk, name, (count, count + more), why);
         }
-        let start = StartMachines { pool: name.clone(), first: terms.next, count: more, group: group.to_owned() };
+        let start = StartMachines { pool: name.clone(), first, count: more, group: group.to_owned() };
         desk.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
     }
 
     /// Lets machines go that have had nothing to do for long enough.
     pub(super) fn shrink(&mut self, desk: &mut Desk, look: &Look) {
-        let (terms, now_ms, count) = (&look.terms, desk.log_ms(), look.count());
+        let (terms, now_ms, mut count) = (&look.terms, desk.log_ms(), look.count());
         let is_first_look = self.since_ms == Some(desk.now_ms());
-        let (least, idle_ms) = if count > terms.max { (terms.max, 0) } else { (terms.min, terms.idle_ms) };
+        let (least, idle_ms) = if count > terms.max {
+            (terms.max, 0)
+        } else if terms.auto_idle && count > 1 {
+            (terms.min.max(1), 0)
+        } else {
+            (terms.min, terms.idle_ms)
+        };
         let patience_ms = idle_ms.max(LEAST_IDLE_MS);
         let mut idle = Vec::new();
         for machine in look.kept() {
@@ -134,7 +154,17 @@ impl Pools {
             let earliest_ms = if is_first_look { (now_ms + LEAST_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
             let since_ms =
                 *self.idle_since_ms.entry(machine.name.clone()).or_insert(logged_ms.clamp(earliest_ms, now_ms));
-            if now_ms >= since_ms.saturating_add(patience_ms) {
+            // A short task may have come and gone between two looks.
+            let since_ms = since_ms.max(machine.worked_ms);
+            let is_in_the_way = machine.draining && desk.state().backlog().queued_tasks > 0;
+            if now_ms < since_ms.saturating_add(if is_in_the_way { LEAST_IDLE_MS } else { patience_ms }) {
+                continue;
+            }
+            if machine.draining {
+                // The minimum doesn't keep it: another machine takes its place.
+                self.replace(desk, (&look.name, count), &machine.name, "its worker is drained");
+                count -= 1;
+            } else {
                 idle.push((since_ms, &machine.name));
             }
         }
@@ -155,4 +185,10 @@ impl Pools {
             retire(desk, machine, &format!("pool `{}` lets it go: {why}", look.name));
         }
     }
+}
+
+/// How long a job waits before it gets machines whatever the estimates say: two boot times beside one machine. The more machines
+/// there are, the likelier it is that room comes free, and that another machine would stay half empty.
+fn overdue_ms(boot_ms: u64, backlog_ms: u64, machines: u32) -> u64 {
+    (2 * boot_ms).saturating_mul(u64::from(machines).pow(2)).min(OVERDUE_BACKLOGS * backlog_ms)
 }

@@ -23,10 +23,12 @@ impl Pools {
             let rests = self.by_name.get(&name).map(|known| &known.rests);
             let is_stuck = pool.groups.iter().all(|group| rests.is_some_and(|rests| rests.contains_key(&group.name)));
             let why = rests.and_then(|rests| rests.values().next_back()).filter(|_| is_stuck);
+            let trouble = self.by_name.get(&name).filter(|known| pool.metrics && known.lacking > 0);
+            let why = why.map(|(_, why)| why).or_else(|| trouble?.trouble.as_ref());
             let (reason, detail, advice) = if pool.starting > 0 {
                 let detail = format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting);
                 (R::ScalingUp, detail, String::new())
-            } else if let Some((_, why)) = why {
+            } else if let Some(why) = why {
                 let detail = format!("pool `{name}` can't start a machine now: {why}");
                 (R::NoCapacity, detail, "it tries again by itself".to_owned())
             } else if pool.metrics && self.by_name.get(&name).is_some_and(|known| known.lacking > 0) {
@@ -40,7 +42,7 @@ impl Pools {
                     let seconds = backlog.seconds;
                     let _ = write!(
                         explanation.summary,
-                        "; pool `{name}` grows when {seconds} s of work wait for each machine"
+                        "; pool `{name}` grows when {seconds} s of work wait for each machine (`--backlog`)"
                     );
                 }
                 continue;

@@ -3,8 +3,8 @@
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, ExplainJobRequest, IndexRange, JobSpec, MachinePrice, OpenSession,
-    PoolSettings, Role, SetPoolRequest, SubmitJobRequest, TaskArray, WaitReason, WorkerMessage,
+    AttemptKey, Capacity, Cause, DeletePoolRequest, Ended, ExplainJobRequest, IndexRange, JobSpec, MachinePrice,
+    OpenSession, PoolSettings, Role, SetPoolRequest, SubmitJobRequest, TaskArray, WaitReason, WorkerMessage,
     worker_message::Message as Up,
 };
 
@@ -282,4 +282,96 @@ fn an_idle_machine_goes_although_no_leader_lasts_for_its_idle_time() {
         pass(&mut office, 20_000).1 == ["cpu-1"]
     });
     assert!(matches!(term_of_stop, Some(3 | 4)), "{term_of_stop:?}");
+}
+
+#[test]
+fn work_on_an_idle_grid_starts_a_machine_within_two_ticks() {
+    let mut office = office();
+    pass(&mut office, 1_000);
+    submit(&mut office, 1);
+    for _ in 0..2 {
+        office.now_ms += 50;
+        office.step(Input::Tick);
+    }
+    assert_eq!(pass(&mut office, 0).0, ["cpu-1"]);
+}
+
+#[test]
+fn a_stop_is_confirmed_although_its_pool_was_deleted() {
+    let mut office = office();
+    submit(&mut office, 1);
+    pass(&mut office, 1_000);
+    set(&mut office, "cpu", PoolSettings { max: Some(0), ..PoolSettings::default() });
+    assert_eq!(pass(&mut office, 50_000).1, ["cpu-1"]);
+    done(&mut office, "cpu-1", false, None);
+    pass(&mut office, 1_000);
+    office.ask(1, Request::DeletePool(DeletePoolRequest { name: "cpu".to_owned(), request_id: String::new() }));
+    assert_eq!(office.core.state().pool("cpu"), None);
+    change_leader(&mut office);
+    assert_eq!(pass(&mut office, 160_000), (vec![], strings(&["cpu-1"])));
+    done(&mut office, "cpu-1", false, None);
+    pass(&mut office, 1_000);
+    assert!(!office.core.state().has_pools());
+}
+
+#[test]
+fn a_drained_machine_is_replaced_although_the_pool_is_at_its_minimum() {
+    let mut office = office();
+    set(&mut office, "cpu", PoolSettings { min: Some(1), max: Some(1), ..PoolSettings::default() });
+    pass(&mut office, 1_000);
+    join(&mut office, 11, "cpu-1");
+    let notice = WorkerMessage { message: Some(Up::SpotNotice(Default::default())) };
+    office.step(Input::Worker { call: CallId(11), message: notice });
+    submit(&mut office, 1);
+    assert_eq!(pass(&mut office, 7_000).1, ["cpu-1"]);
+    done(&mut office, "cpu-1", false, None);
+    assert_eq!(pass(&mut office, 2_000).0, ["cpu-2"]);
+}
+
+#[test]
+fn a_group_without_capacity_rests_longer_after_each_try() {
+    let mut office = office();
+    submit(&mut office, 1);
+    let mut started = pass(&mut office, 1_000).0;
+    for rest_ms in [30_000, 60_000, 120_000, 240_000, 240_000] {
+        done(&mut office, &started[0], true, Some("InsufficientInstanceCapacity"));
+        assert_eq!(pass(&mut office, rest_ms - 1_000).0, strings(&[]));
+        done(&mut office, &started[0], false, None);
+        started = pass(&mut office, 3_000).0;
+        assert_eq!(started.len(), 1, "after {rest_ms} ms");
+    }
+}
+
+#[test]
+fn with_an_automatic_idle_time_only_the_last_machine_stays() {
+    let mut office = office();
+    set(&mut office, "cpu", PoolSettings { min: Some(3), auto_idle: true, ..PoolSettings::default() });
+    pass(&mut office, 1_000);
+    (1..=3).for_each(|number| join(&mut office, 10 + number, &format!("cpu-{number}")));
+    set(&mut office, "cpu", PoolSettings { min: Some(0), ..PoolSettings::default() });
+    assert_eq!(pass(&mut office, 7_000).1, ["cpu-1", "cpu-2"]);
+    let stopped_in = (1..40).find(|_| {
+        let renew = WorkerMessage { message: Some(Up::Renew(Default::default())) };
+        office.step(Input::Worker { call: CallId(13), message: renew });
+        pass(&mut office, 10_000).1 == ["cpu-3"]
+    });
+    assert_eq!(stopped_in, Some(6));
+}
+
+#[test]
+fn a_dearer_pool_does_not_grow_for_the_backlog_of_a_cheaper_one() {
+    let mut office = office();
+    let prices = vec![MachinePrice { instance_type: "small".to_owned(), micros_an_hour: 1 }];
+    let (machine, backlog) = (Some(MACHINE), Some(prost_types::Duration { seconds: 3_600, nanos: 0 }));
+    set(&mut office, "cheap", PoolSettings { max: Some(9), machine, prices, backlog, ..PoolSettings::default() });
+    submit(&mut office, 4);
+    assert_eq!(pass(&mut office, 5_000).0, ["cheap-1"]);
+}
+
+#[test]
+fn the_work_of_a_queue_counts_beyond_the_jobs_that_are_looked_at() {
+    let mut office = office();
+    set(&mut office, "cpu", PoolSettings { max: Some(0), ..PoolSettings::default() });
+    (0..1_100).for_each(|_| submit(&mut office, 1));
+    assert_eq!(office.core.state().work_for_a_machine("cpu", "", 0), (1_000, 1_100 * 600_000));
 }

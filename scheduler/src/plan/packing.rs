@@ -1,0 +1,64 @@
+//! Which machines of pools get the tasks of a job.
+//!
+//! A machine is paid for until its last task ends, and the tasks of one job tend to end together. So a job goes to as few
+//! machines as possible, and an empty machine stays empty unless the job fills it or no other has room.
+
+use std::collections::BTreeSet;
+
+use super::Worker;
+use crate::shape::Shape;
+
+/// The machines that have room for one shape.
+#[derive(Debug)]
+pub(super) struct Packing(BTreeSet<Room>);
+
+/// A machine's room when it was last looked at.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Room {
+    pub liking: usize,
+    is_empty: bool,
+    /// Tasks of the shape that fit.
+    tasks: u64,
+    cpu_milli: u64,
+    /// Its position among the plan's workers.
+    pub worker: usize,
+}
+
+impl Room {
+    pub fn new(position: usize, worker: &Worker, shape: &Shape, liking: usize) -> Self {
+        let (is_empty, tasks) = (worker.leases == 0, shape.times(&worker.free));
+        Self { liking, is_empty, tasks, cpu_milli: worker.free.cpu_milli, worker: position }
+    }
+}
+
+impl Packing {
+    pub fn new(rooms: Vec<Room>) -> Self {
+        Self(rooms.into_iter().collect())
+    }
+
+    /// How well the job likes its favourite machine; absent if none has room.
+    pub fn liking(&self) -> Option<usize> {
+        self.0.last().map(|room| room.liking)
+    }
+
+    pub fn push(&mut self, room: Room) {
+        self.0.insert(room);
+    }
+
+    /// Takes out the best of the favourite machines for so many tasks: an empty one that they fill, else the tightest busy one
+    /// that holds them all, else the busy one that holds most, else an empty one. Among equals the oldest is taken.
+    pub fn pop(&mut self, tasks: u64) -> Option<Room> {
+        let liking = self.liking()?;
+        let between = |is_empty, least, most| {
+            let first = Room { liking, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
+            self.0.range(first..=Room { tasks: most, cpu_milli: u64::MAX, worker: usize::MAX, ..first })
+        };
+        let tightest = |is_empty, least| between(is_empty, least, u64::MAX).next();
+        let largest_filled = |is_empty| tightest(is_empty, between(is_empty, 0, tasks).next_back()?.tasks);
+        let best = *largest_filled(true)
+            .or_else(|| tightest(false, tasks))
+            .or_else(|| largest_filled(false))
+            .or_else(|| tightest(true, tasks))?;
+        self.0.take(&best)
+    }
+}
