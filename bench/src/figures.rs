@@ -7,6 +7,8 @@ mod failover;
 mod grid_start;
 mod latency;
 mod million;
+mod pool_decision;
+mod pool_start;
 mod reads;
 mod sessions;
 mod spawn;
@@ -29,7 +31,7 @@ pub struct Measurement {
 pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: staging::measure };
 
 /// All others.
-pub const MEASUREMENTS: [Measurement; 11] = [
+pub const MEASUREMENTS: [Measurement; 13] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
     Measurement { bars: &submits::BARS, measure: submits::measure },
@@ -39,6 +41,8 @@ pub const MEASUREMENTS: [Measurement; 11] = [
     Measurement { bars: &sessions::BARS, measure: sessions::measure },
     Measurement { bars: &reads::BARS, measure: reads::measure },
     Measurement { bars: &command_line::BARS, measure: command_line::measure },
+    Measurement { bars: &[pool_start::START], measure: pool_start::measure },
+    Measurement { bars: &[pool_decision::DECISION], measure: pool_decision::measure },
     Measurement { bars: &failover::BARS, measure: failover::measure },
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];

@@ -78,6 +78,7 @@ macro_rules! commands {
             pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_since(match command {
                     Command::CreateToken(create) if !create.labels.is_empty() => crate::rules::TOKEN_LABEL_RULES,
+                    Command::SetPool(set) if set.auto_idle => crate::rules::AUTO_IDLE_RULES,
                     Command::SetPool(set) if pools::has_newer_fields(set) => crate::rules::POOL_LABEL_RULES,
                     $(Command::$command(_) => $rules,)*
                 })

@@ -12,9 +12,8 @@
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
-//! - **7**: images, and their digests with the ends of attempts.
-//! - **7**: reused outputs, and an outbox that takes each end once and of which each owner has a share.
-//! - **7**: labels of tokens.
+//! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
+//!   owner's share, confirmed stops of deleted pools, and a backlog and an automatic idle time for new pools.
 
 use proto::internal::RaiseRules;
 
@@ -69,6 +68,10 @@ pub(crate) const POOL_RULES: u32 = 5;
 pub(crate) const REMOVAL_RULES: u32 = 6;
 /// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
 pub(crate) const POOL_LABEL_RULES: u32 = 6;
+/// The first version in which new pools have a backlog and an automatic idle time.
+pub(crate) const AUTO_IDLE_RULES: u32 = 7;
+/// The first version in which the stops of a deleted pool are still confirmed.
+pub(crate) const DELETED_POOL_RULES: u32 = 7;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

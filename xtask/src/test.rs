@@ -1,8 +1,8 @@
 //! `cargo xtask test`: everything CI runs, with one count at the end.
 
-mod images;
 mod cgroup2;
 mod deny;
+mod images;
 mod infrastructure;
 pub mod leftovers;
 mod python;

@@ -13,8 +13,8 @@
 
 pub mod anew;
 pub mod backups;
-pub mod cloudwatch;
 pub mod checkpoints;
+pub mod cloudwatch;
 pub mod config;
 pub mod ending;
 pub mod events;

@@ -45,6 +45,7 @@ mod partitions;
 mod pools;
 mod queues;
 mod readme;
+mod reclaims;
 mod requests;
 mod retries;
 mod reuse;

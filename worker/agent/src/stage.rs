@@ -53,8 +53,8 @@ use tokio::sync::{OnceCell, Semaphore};
 use crate::{files, staging::tried};
 pub use failure::StageFailure;
 use object::ObjectUrl;
-pub use reuse::InputVersion;
 pub use output::Earlier;
+pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.
 const PART_LEN: u64 = 8 << 20;
@@ -163,7 +163,17 @@ impl Stage {
         let (transfers, requests) = (Semaphore::new(TRANSFER_MIB as usize), Semaphore::new(WORKER_REQUESTS));
         let (direct, placer) = Default::default();
         Ok(Stage {
-            inner: Arc::new(Inner { access, client, direct, placer, cache, cache_dir, transfers, requests, folders: Arc::default() }),
+            inner: Arc::new(Inner {
+                access,
+                client,
+                direct,
+                placer,
+                cache,
+                cache_dir,
+                transfers,
+                requests,
+                folders: Arc::default(),
+            }),
             owner: None,
         })
     }

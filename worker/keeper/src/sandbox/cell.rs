@@ -161,8 +161,7 @@ fn restrict(sandbox: &Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
     let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
     landlock::restrict(writable).map_err(during("apply Landlock"))?;
-    seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty())
-        .map_err(during("install the seccomp filter"))
+    seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty()).map_err(during("install the seccomp filter"))
 }
 
 /// Keeps programs from gaining capabilities. A new process loses those of this thread when it becomes its user.

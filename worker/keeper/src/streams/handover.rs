@@ -45,7 +45,8 @@ impl Streams {
             let number = self.newest.fetch_add(1, Ordering::Relaxed);
             epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
             let lost = saved.lost_errno.map(|errno| Lost { bytes: saved.lost_bytes, errno });
-            let spool = Mutex::new(Spool { path: saved.path.into(), file: None, lost });
+            let times = super::times::Times::resume(saved.path.as_ref());
+            let spool = Mutex::new(Spool { path: saved.path.into(), file: None, lost, times });
             let pipe = Arc::new(Pipe { name: saved.name.map(Into::into), reader, writer, spool });
             self.all().insert(number, Arc::clone(&pipe));
             Ok((number, pipe))

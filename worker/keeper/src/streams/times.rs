@@ -29,6 +29,11 @@ pub(super) struct Times {
 }
 
 impl Times {
+    /// Continues the index of a spool that a keeper has written before its upgrade.
+    pub fn resume(spool: &Path) -> Times {
+        Times { length: spool.symlink_metadata().map_or(0, |spool| spool.len()), ..Times::default() }
+    }
+
     /// Takes note of bytes that are about to be appended to `spool`.
     pub fn note(&mut self, spool: &Path, data: &[u8]) {
         let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |now| now.as_millis() as u64);
