@@ -11,7 +11,7 @@ pub const VERSION: u8 = 1;
 /// An entry never exceeds this many bytes, so that one command can't delay heartbeats.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Why an entry can't be read. A replica that meets one stops: skipping would part it from the others.
+/// Why an entry can't be read. A replica stops at such an entry: skipping it would make the replica's state diverge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unreadable {
     /// Written by a release with another format.
@@ -52,7 +52,7 @@ pub fn decode(bytes: &Bytes) -> Result<Entry, Unreadable> {
     let body = bytes.slice(1..);
     let length = body.len();
     let entry = Entry::decode(body).map_err(|_| Unreadable::Malformed)?;
-    // The decoder drops fields that it doesn't know, so that what it read is shorter than what was there.
+    // The decoder drops unknown fields, so an entry that had any encodes to fewer bytes than were read.
     if entry.encoded_len() != length || entry.commands.iter().any(|one| one.command.is_none()) {
         return Err(Unreadable::Unknown);
     }

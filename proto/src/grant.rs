@@ -1,4 +1,4 @@
-//! A grant as a name in a certificate: a URI among its alternative names, so that whoever reads certificates carries it along.
+//! Encodes a grant as a URI among a certificate's subject alternative names, so that it travels with the certificate.
 
 use prost::Message;
 
@@ -7,12 +7,12 @@ use crate::internal::Grant;
 /// The organization of every certificate of a grid.
 pub const ORGANIZATION: &str = "millgrid";
 
-/// What the SHA-256 is taken of that binds a proof to one grid and one public key, so that it is good for nothing else.
+/// The bytes whose SHA-256 binds a proof to one grid and one public key, so that it can't be replayed for another.
 pub fn bound_to(cluster_id: &str, public_key: &[u8]) -> Vec<u8> {
     [cluster_id.as_bytes(), &[0], public_key].concat()
 }
 
-/// What such a URI begins with.
+/// The prefix of a grant's URI.
 const PREFIX: &str = "urn:millgrid:grant:";
 
 /// The URI of a grant.
@@ -25,7 +25,7 @@ fn digit(value: u8) -> char {
     char::from(b"0123456789abcdef"[usize::from(value)])
 }
 
-/// Whether a URI says that it is one of a grant.
+/// Whether a URI has the prefix of a grant. The rest may still be malformed.
 pub fn is_one(uri: &str) -> bool {
     uri.starts_with(PREFIX)
 }

@@ -6,7 +6,7 @@ use crate::v1;
 
 /// The label that is `on` for workers that can run images. A job with an image is constrained to them.
 pub const LABEL: &str = "images";
-/// The forms of a reference, for whoever has written something else.
+/// The hint shown with a malformed reference.
 pub const HINT: &str =
     "write [REGISTRY/]NAME, s3://BUCKET/FOLDER or oci:/FOLDER, each with an optional :TAG or @sha256:HEX";
 
@@ -29,7 +29,7 @@ pub struct Reference {
 pub enum Location {
     /// A repository of a registry.
     Registry {
-        /// With its port, if it has one.
+        /// The host name, with its port if the reference gives one.
         host: String,
         /// E.g. `library/debian`.
         name: String,

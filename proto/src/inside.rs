@@ -1,4 +1,5 @@
-//! The words of calls that tasks make: a task shows its worker a secret, and the worker names the attempt to the grid.
+//! Variables and headers for calls made by tasks: a task sends its worker a secret, and the worker names the attempt to
+//! the grid.
 
 use crate::v1::AttemptKey;
 
@@ -6,12 +7,12 @@ use crate::v1::AttemptKey;
 pub const ENDPOINT_VARIABLE: &str = "MILLGRID_ENDPOINT";
 /// The variable in which a task finds the secret of its attempt.
 pub const TOKEN_VARIABLE: &str = "MILLGRID_TASK_TOKEN";
-/// Metadata of a task's call: that secret.
+/// The header in which a task sends its attempt's secret.
 pub const TOKEN_HEADER: &str = "millgrid-task-token";
-/// Metadata of the same call as its worker hands it on: the attempt, see [`attempt_text`].
+/// The header in which a worker names the attempt when it forwards a task's call; see [`attempt_text`].
 pub const ATTEMPT_HEADER: &str = "millgrid-attempt";
 
-/// An attempt as a word: `JOB.ORDINAL.ATTEMPT`.
+/// Formats an attempt as `JOB.ORDINAL.ATTEMPT`.
 pub fn attempt_text(key: &AttemptKey) -> String {
     format!("{}.{}.{}", key.job_id, key.ordinal, key.attempt)
 }

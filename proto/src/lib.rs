@@ -1,5 +1,5 @@
-//! The contract: what clients, workers and coordinators say to one another, and the few pure rules about those
-//! words that more than one of them must read alike.
+//! The contract: the messages between clients, workers and coordinators, and the few pure rules that several of these
+//! programs must implement identically.
 //!
 //! *Invariant*: nothing here does I/O, and nothing here depends on anything but prost (and tonic behind the
 //! feature `grpc`).
@@ -24,7 +24,7 @@ pub mod v1 {
     include!(concat!(env!("OUT_DIR"), "/millgrid.v1.rs"));
 }
 
-/// Words among the grid's own processes: log entries, relays, peers.
+/// Messages between the grid's own processes: log entries, relays, peers.
 pub mod internal {
     pub use self::v1::*;
 

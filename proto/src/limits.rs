@@ -32,19 +32,19 @@ pub const REQUEST_ID_BYTES: usize = 256;
 pub const REQUEST_IDS: usize = 16_000_000;
 /// How long a request id is kept, in milliseconds of log time: 24 h.
 pub const REQUEST_ID_MS: u64 = 24 * 3_600_000;
-/// Streams of submits that are kept; each for as long as a request id from when it was last used.
+/// Submit streams that are remembered, each for [`REQUEST_ID_MS`] after its last use.
 pub const STREAMS: usize = 10_000;
 /// Jobs of a stream in one command.
 pub const JOBS_IN_A_MESSAGE: usize = 1_000;
-/// Jobs of one stream that may be decided before its client says that it has the answers...
+/// Jobs of one stream that may be decided before its client acknowledges the answers.
 pub const STREAM_UNANSWERED: u64 = 8_192;
-/// ...and refusals among them.
+/// Refusals among a stream's unacknowledged answers.
 pub const STREAM_REFUSALS: usize = 256;
-/// Bytes of each text of such a refusal, about.
+/// Approximate bytes of each text in a stream's refusal.
 pub const REFUSAL_BYTES: usize = 300;
 /// Jobs that one watch may name.
 pub const WATCHED_JOBS: usize = 1_000;
-/// Bytes of a task's standard output that are told with its end; a longer output is in the log alone.
+/// Bytes of a task's standard output that are sent with its end; a longer output is only in the log.
 pub const ANSWER_BYTES: usize = 64 << 10;
 /// Bytes of one piece of what a task reads from its standard input.
 pub const INPUT_PIECE_BYTES: usize = 64 << 10;
@@ -74,7 +74,7 @@ pub const RETRY_RULES: usize = 16;
 pub const EXIT_CODES: usize = 64;
 /// By how much memory may grow from one attempt to the next, in thousandths.
 pub const MEMORY_FACTOR_MILLI: std::ops::RangeInclusive<u32> = 1_001..=100_000;
-/// Other resources that one job may ask for instead.
+/// Alternative resource requests of one job.
 pub const ALTERNATIVES: usize = 7;
 /// Constraints of one job.
 pub const CONSTRAINTS: usize = 32;
@@ -84,19 +84,19 @@ pub const CONSTRAINT_VALUES: usize = 64;
 pub const LICENSES_OF_A_JOB: usize = 16;
 /// Licenses of the grid, by name.
 pub const LICENSES: usize = 1_000;
-/// How many of a license there may be.
+/// Seats of one license.
 pub const LICENSE_TOTAL: u64 = 1_000_000_000;
-/// Tokens that still let somebody in.
+/// Tokens that have not expired.
 pub const TOKENS: usize = 10_000;
 /// How long a token lives, in milliseconds of log time: 365 days.
 pub const LONGEST_TOKEN_MS: u64 = 365 * 24 * 3_600_000;
 /// Roles that are bound to names and groups.
 pub const ROLES: usize = 10_000;
-/// Certificates that are believed no more.
+/// Revoked names, serial numbers and tokens.
 pub const REVOCATIONS: usize = 10_000;
-/// Who may have which secret.
+/// Grants of secrets to owners and queues.
 pub const SECRETS: usize = 10_000;
-/// How long a certificate lives that a coordinator issues, at most, and a day for clocks: 8 days.
+/// The longest lifetime of a certificate that a coordinator issues, plus a day for clock skew: 8 days.
 pub const LONGEST_CERTIFICATE_MS: u64 = 8 * 24 * 3_600_000;
 /// Queues.
 pub const QUEUES: usize = 1_000;
@@ -105,13 +105,13 @@ pub const POOLS: usize = 100;
 pub const POOL_NAME_BYTES: usize = 64;
 /// Auto Scaling groups of a pool.
 pub const GROUPS: usize = 20;
-/// As AWS has it, and enough for the name of a type.
+/// Bytes of an Auto Scaling group's name (AWS's limit); also enough for the name of an instance type.
 pub const GROUP_NAME_BYTES: usize = 255;
-/// Types of which a pool knows the price.
+/// Instance types with a price, per pool.
 pub const PRICES: usize = 200;
 /// Machines of one pool.
 pub const MACHINES: u32 = 10_000;
-/// How long a machine may be said to idle, or to take to start: a day.
+/// The longest idle time or start timeout that a pool may set: a day.
 pub const LONGEST_POOL_MS: u64 = 86_400_000;
 /// Quotas of one queue.
 pub const QUOTAS: usize = 10_000;
@@ -119,21 +119,21 @@ pub const QUOTAS: usize = 10_000;
 pub const QUEUE_NAME_BYTES: usize = 128;
 /// Lowest and highest weight of a queue.
 pub const WEIGHT: std::ops::RangeInclusive<u32> = 1..=10_000;
-/// Use of the grid counts half after so long, when nothing else was said: 10 minutes.
+/// The default half-life of fair-share usage: 10 minutes.
 pub const HALF_LIFE_MS: u64 = 600_000;
 /// The longest half-life that may be asked for: 365 days.
 pub const LONGEST_HALF_LIFE_MS: u64 = 365 * 86_400_000;
 /// A time limit that may be asked for: a thousand years.
 pub const TIME_LIMIT_MS: u64 = 31_556_952_000_000;
-/// Jobs, different ones, that must fail on a worker in a row before it is quarantined.
+/// Distinct jobs that must fail on a worker in a row before the worker is quarantined.
 pub const QUARANTINE_JOBS: usize = 10;
-/// Within how much log time they must fail: 5 minutes.
+/// The window of log time in which [`QUARANTINE_JOBS`] jobs must fail: 5 minutes.
 pub const QUARANTINE_MS: u64 = 300_000;
-/// Tasks of one job that must fail on a worker in a row before it is asked how that job fares elsewhere...
+/// Tasks of one job that must fail on a worker in a row before the job's failure rate on other workers is checked.
 pub const QUARANTINE_ROW: u32 = 8;
-/// ...of so many of its tasks at most, next to those that failed...
+/// Tasks near the failed tasks that are sampled to estimate a job's failure rate on other workers.
 pub const QUARANTINE_SAMPLE: u32 = 1_024;
-/// ...and the worker is quarantined when chance alone would bring that about once in so many cases.
+/// A worker is quarantined when its run of failures would occur by chance at most once in this many cases.
 pub const QUARANTINE_ODDS: u128 = 1_000_000;
 /// Shortest wait before a retry when none is asked for.
 pub const MIN_BACKOFF_MS: u64 = 1_000;
@@ -159,9 +159,9 @@ pub const AHEAD: usize = 256;
 pub const UNPUBLISHED: usize = 20_000;
 /// Bytes of a manifest in an end; larger ones lie on S3 and are named by their hash.
 pub const MANIFEST_BYTES: usize = 8 << 10;
-/// Bytes of the line that a worker says about an end; more is cut off.
+/// Bytes of the detail line that a worker reports with an end; the rest is cut off.
 pub const DETAIL_BYTES: usize = 256;
-/// Bytes of all such lines of one job; later ones are dropped.
+/// Bytes of all detail lines of one job; later lines are dropped.
 pub const DETAILS_BYTES: u32 = 256 << 10;
 /// Bytes of a reason that a person gives for a cancel or a drain; more is cut off.
 pub const REASON_BYTES: usize = 1_024;
@@ -171,21 +171,21 @@ pub const ATTEMPTS: u32 = 32;
 pub const FAILURE_GROUPS: usize = 64;
 /// Indexes that are kept for each group of failures.
 pub const FAILURE_INDEXES: usize = 10;
-/// How long ended jobs stay in the state when nothing else was said: 7 days.
+/// How long ended jobs stay in the state by default: 7 days.
 pub const KEEP_MS: u64 = 7 * 86_400_000;
-/// The longest they may be asked to stay: 10 years.
+/// The longest retention of ended jobs that may be set: 10 years.
 pub const LONGEST_KEEP_MS: u64 = 3_652 * 86_400_000;
-/// How many ended jobs stay at most when nothing else was said.
+/// How many ended jobs stay in the state at most, by default.
 pub const KEEP_JOBS: u64 = 1_000_000;
 /// Ends that wait in the outbox, 16 bytes each; further ones are dropped and counted.
 pub const UNSENT_ENDS: usize = 2_000_000;
 /// Ends of tasks are dropped once so many ends wait, which leaves the rest of the room to ends of jobs.
 pub const UNSENT_TASK_ENDS: usize = 1_000_000;
-/// Back-offs, and time limits of jobs, that one tick ends; the next one follows at once.
+/// Back-offs and job time limits that one tick expires; if more are due, the next tick follows at once.
 pub const DUE_IN_A_TICK: u32 = 10_000;
-/// Bytes that ended jobs take at most, about: the oldest ends leave before their time when there are more.
+/// Approximate bytes of ended jobs in the state; above this, the oldest move to the history early.
 pub const KEEP_BYTES: u64 = 256 << 20;
-/// Bytes of a segment of the history, about: it ends with the record, or the chunk of tasks, that reaches them.
+/// Approximate bytes of a history segment, which ends with the record or chunk of tasks that reaches this size.
 pub const SEGMENT_BYTES: usize = 512 << 10;
 /// Jobs in a segment.
 pub const SEGMENT_JOBS: usize = 4_096;

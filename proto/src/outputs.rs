@@ -4,7 +4,7 @@ use prost::{DecodeError, Message};
 
 use crate::v1::{Manifest, OutputObject, Published, StoredManifest};
 
-/// The objects that a stored manifest tells of. Whoever calls has compared `manifest` and `etags` with their hashes;
+/// The objects that a stored manifest lists. The caller must have verified `manifest` and `etags` against their hashes;
 /// without `etags` the objects are not pinned to a version.
 pub fn objects(
     stored: &StoredManifest,

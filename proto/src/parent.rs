@@ -4,7 +4,7 @@ use prost::Message;
 
 use crate::v1::ParentTask;
 
-/// A `JobSpec` of which nothing else is of interest.
+/// The `parent` field of a `JobSpec`; decoding skips all other fields.
 #[derive(Clone, PartialEq, Message)]
 struct Child {
     #[prost(message, optional, tag = "160")]

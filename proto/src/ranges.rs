@@ -3,8 +3,8 @@
 //! A task's *index* is what its submitter wrote (`0-999:10`); its *ordinal* is its position in the array, from 0.
 //! Only the public API speaks of indexes; leases, bitmaps and entries speak of ordinals.
 //!
-//! *Invariant*: nothing here takes longer because a range is long. What ranges have in common is found by arithmetic
-//! ([`progression`]), and how many of them one request may have compared is bounded ([`Effort`]).
+//! *Invariant*: no running time here depends on the length of a range. Intersections are computed arithmetically
+//! ([`progression`]), and the comparisons per request are bounded ([`Effort`]).
 
 mod progression;
 
@@ -17,14 +17,14 @@ pub const MAX_ARRAY_TASKS: u64 = 100_000_000;
 pub const MAX_ARRAY_RANGES: usize = 10_000;
 /// Highest index: what a JSON number holds exactly.
 pub const MAX_INDEX: u64 = (1 << 53) - 1;
-/// What one request may have its ranges compared, in divisions: some milliseconds. Ranges that lie one behind the other
-/// need next to nothing of it, a thousand that interleave all.
+/// One request's budget for comparing ranges, in divisions: a few milliseconds. Consecutive ranges use almost none of
+/// the budget; a thousand interleaved ranges use all of it.
 const EFFORT: u64 = 1 << 19;
-/// What it takes to compare two ranges of different steps...
+/// The cost of intersecting two ranges with different steps, in divisions.
 const HARD: u64 = 32;
-/// ...and to keep what a selection and an array have in common.
+/// The cost of storing one intersection of a selection and an array, in divisions.
 const FOUND: u64 = 4;
-/// Tasks that are named one by one where ranges with steps can't say it.
+/// Most tasks that are listed one by one where stepped ranges can't be used.
 const SINGLES: u64 = 100_000;
 
 /// What is wrong with the ranges of an array.
@@ -42,7 +42,7 @@ pub enum Malformed {
     IndexTooHigh(u64),
     /// An index that stands in two ranges.
     Repeated(u64),
-    /// Too many ranges that reach into one another.
+    /// Too many interleaved ranges to compare.
     Entangled,
 }
 
@@ -91,17 +91,17 @@ impl IndexRange {
 }
 
 impl OrdinalRange {
-    /// Neighbours.
+    /// A range of consecutive ordinals.
     pub fn run(first: u32, count: u32) -> Self {
         Self { first, count, step: 0 }
     }
 
-    /// The distance between two of them, at least 1.
+    /// The distance between neighbouring ordinals, at least 1.
     pub fn stride(&self) -> u32 {
         self.step.max(1)
     }
 
-    /// What lies behind the last of them.
+    /// One past the last ordinal.
     pub fn end(&self) -> u64 {
         match self.count {
             0 => u64::from(self.first),
@@ -110,17 +110,17 @@ impl OrdinalRange {
     }
 }
 
-/// What is left of the comparisons that one request may cause.
+/// The remaining budget of one request for comparing ranges.
 #[derive(Debug)]
 pub struct Effort(u64);
 
 impl Effort {
-    /// For everything that one request names.
+    /// The full budget, shared by all ranges of one request.
     pub fn of_a_request() -> Self {
         Self(EFFORT)
     }
 
-    /// For what was within the bound when it was accepted.
+    /// An unlimited budget, for ranges that were accepted earlier.
     pub fn unbounded() -> Self {
         Self(u64::MAX)
     }
@@ -136,7 +136,7 @@ pub fn validate(ranges: &[IndexRange]) -> Result<u64, Malformed> {
     validate_within(&mut Effort::of_a_request(), ranges)
 }
 
-/// The same for one array of several that a request names.
+/// Like [`validate`], with a budget that several arrays of one request share.
 pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64, Malformed> {
     if ranges.len() > MAX_ARRAY_RANGES {
         return Err(Malformed::TooManyRanges(ranges.len()));
@@ -163,10 +163,10 @@ pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64
     }
 }
 
-/// Some number that stands in two rows.
+/// A number that occurs in two of the progressions, if there is any.
 fn first_repeated(effort: &mut Effort, mut rows: Vec<Progression>) -> Result<Option<u64>, Malformed> {
     rows.sort_by_key(|row| row.first);
-    // Those that may still meet the next one: they reach as far as its first number.
+    // Earlier progressions that reach the current one's first number, and so may intersect it.
     let mut open: Vec<Progression> = Vec::new();
     for row in rows {
         let (mut hard, mut lowest) = (0, u64::MAX);
@@ -214,9 +214,9 @@ pub fn index_of(ranges: &[IndexRange], ordinal: u32) -> Option<u64> {
 /// Why tasks can't be selected.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unselected {
-    /// The array has none of the indexes from this one on that a range names.
+    /// A selected range, which starts at this index, matches no task of the array.
     Missing(u64),
-    /// Too many ranges that reach into one another.
+    /// Too many interleaved ranges to compare.
     Entangled,
 }
 
@@ -226,7 +226,7 @@ impl From<Malformed> for Unselected {
     }
 }
 
-/// The ordinals of a selection such as `0-9`: those of its indexes that the array has, by their first, no task twice.
+/// The ordinals of the selected indexes that the array has, as ranges sorted by their start, with no task twice.
 pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<OrdinalRange>, Unselected> {
     let mut effort = Effort::of_a_request();
     let array = Places::of(ranges);
@@ -243,7 +243,7 @@ pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<Ord
     join(&mut runs);
     rows.sort_unstable();
     rows.dedup();
-    // Whoever does something to them looks at all that lies between, for each row anew.
+    // Applying a selection scans the whole span of each stepped range, so the sum of the spans is bounded.
     let spread: u64 = rows.iter().map(|row| row.last - row.first + 1).sum();
     if spread > 4 * array.tasks + EFFORT {
         return Err(Unselected::Entangled);
@@ -260,7 +260,7 @@ pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<Ord
     Ok(runs.iter().map(ordinals).collect())
 }
 
-/// The same tasks without steps, for those who don't know them; nothing when these would be too many.
+/// The same selection without steps, for older rules; `None` if too many tasks would have to be listed one by one.
 pub fn without_steps(selection: &[OrdinalRange]) -> Option<Vec<OrdinalRange>> {
     let stepped = selection.iter().filter(|range| range.stride() > 1);
     if stepped.map(|range| u64::from(range.count)).sum::<u64>() > SINGLES {
@@ -280,12 +280,12 @@ fn singles(row: Progression) -> impl Iterator<Item = Progression> {
 }
 
 fn ordinals(row: &Progression) -> OrdinalRange {
-    // An array has fewer tasks than 32 bits count.
+    // The casts are lossless: an array has fewer than 2^32 tasks.
     let step = if row.step == 1 { 0 } else { row.step as u32 };
     OrdinalRange { first: row.first as u32, count: row.count() as u32, step }
 }
 
-/// Sorts runs of neighbours, and makes one of those that touch.
+/// Sorts runs of consecutive numbers, and merges runs that touch or overlap.
 fn join(runs: &mut Vec<Progression>) {
     runs.sort_unstable();
     runs.dedup_by(|next, run| {
@@ -297,7 +297,7 @@ fn join(runs: &mut Vec<Progression>) {
     });
 }
 
-/// The ranges of an array by their first index, to find those that a selection meets.
+/// The ranges of an array sorted by first index, to find the ranges that a selection intersects.
 struct Places {
     places: Vec<Place>,
     tasks: u64,
@@ -305,7 +305,7 @@ struct Places {
 
 struct Place {
     row: Progression,
-    /// Tasks of the ranges that are written before it.
+    /// The number of tasks in the ranges written before this range.
     before: u64,
     /// The highest index of this range and all that begin before it.
     reach: u64,
@@ -328,7 +328,7 @@ impl Places {
         Self { places, tasks }
     }
 
-    /// Tells the ordinals of those of `wanted` that there are, a row for each range that has some.
+    /// Calls `tell` with the ordinals of the indexes in `wanted`, once for each range of the array that has any.
     fn meet(
         &self,
         effort: &mut Effort,
@@ -430,7 +430,7 @@ mod tests {
             let accepted = work();
             let took = begun.elapsed();
             println!("{what}: {took:?}, {}", if accepted { "accepted" } else { "refused" });
-            // Far above what it takes, and far below what it took.
+            // The limit is generous: it only catches a cost that grows with the length of a range.
             assert!(took.as_millis() < 1_000, "{what}: {took:?}");
             accepted
         };
@@ -439,7 +439,7 @@ mod tests {
         };
         assert!(timed("a thousand that interleave", &|| validate(&interleaved(1_000, 1_000)).is_ok()));
         assert!(!timed("ten thousand that interleave", &|| validate(&interleaved(10_000, 10_000)).is_ok()));
-        // No two of them meet, which only arithmetic tells.
+        // These ranges interleave without sharing an index, which takes the expensive comparison to find out.
         let mixed = |count: u64| -> Vec<IndexRange> {
             (0..count).map(|at| range(at, MAX_INDEX, count * ((1 << 30) + 2 * at + 1))).collect()
         };

@@ -22,7 +22,7 @@ fn split(url: &str) -> Option<(&str, &str)> {
     Some(location.split_once('/').unwrap_or((location, "")))
 }
 
-/// A key as a path without `.`, `..` and empty parts. What names a folder ends in a slash.
+/// Normalizes a key as a path without `.`, `..` and empty parts. A folder's path ends in a slash.
 fn tidy(key: &[u8]) -> Vec<u8> {
     let mut parts: Vec<&[u8]> = Vec::new();
     let mut folder = true;
@@ -41,7 +41,7 @@ fn tidy(key: &[u8]) -> Vec<u8> {
     path
 }
 
-/// The bytes that percent signs stand for.
+/// Percent-decodes a text; malformed escapes stay as they are.
 fn decoded(text: &str) -> Vec<u8> {
     let hex = |byte: Option<&u8>| byte.and_then(|byte| char::from(*byte).to_digit(16));
     let (mut rest, mut bytes) = (text.as_bytes(), Vec::with_capacity(text.len()));

@@ -1,4 +1,4 @@
-//! References to secrets: what stands in a job in place of a value that only its tasks are to see.
+//! References to secrets: a job holds the reference, and only its tasks see the value.
 
 /// Secrets of one job.
 pub const MOST: usize = 32;
@@ -13,7 +13,7 @@ pub enum Source<'a> {
 }
 
 impl<'a> Source<'a> {
-    /// Reads a reference; nothing if it is none.
+    /// Parses a reference; `None` if it is malformed.
     pub fn parse(text: &'a str) -> Option<Self> {
         let letters = |text: &str, more: &[u8]| {
             text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte) || more.contains(&byte))

@@ -12,7 +12,7 @@ pub enum Malformed {
     Unit,
     /// No number in front of the unit.
     Number,
-    /// Nothing.
+    /// A size of zero.
     Zero,
     /// Above [`MAX_BYTES`].
     TooLarge,

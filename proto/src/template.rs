@@ -61,7 +61,7 @@ pub fn is_fixed(text: &str) -> bool {
     pieces(text) == [Piece::Literal(text)]
 }
 
-/// What expands to `text` itself.
+/// Escapes `text`, so that the result expands to `text` itself.
 pub fn literal(text: &str) -> Cow<'_, str> {
     let mut escaped = String::new();
     let (mut begin, mut from) = (0, 0);
@@ -149,8 +149,8 @@ fn placeholder_at(text: &str, brace: usize) -> Option<&str> {
     (!text[..brace].ends_with('$')).then_some(name)
 }
 
-/// The name in front of the closing brace, if it is one. Reads no further than a name goes, so that a text of many
-/// opening braces is read once.
+/// The valid name in front of a closing brace, if any. The scan stops at the end of the name, so that a text of many
+/// opening braces takes linear time.
 fn name_in(after_brace: &str) -> Option<&str> {
     let in_name = |byte: &u8| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'.');
     let length = after_brace.bytes().take_while(in_name).count();

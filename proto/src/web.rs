@@ -1,10 +1,10 @@
 //! Inputs from the web: `https://HOST/PATH#sha256=HEX`.
 
-/// What such a source begins with.
+/// The prefix of a web source.
 pub const SCHEME: &str = "https://";
-/// Between its address and its checksum.
+/// The separator between a source's URL and its checksum.
 pub const CHECKSUM: &str = "#sha256=";
-/// The way out for whoever has written something else.
+/// The hint shown with a malformed source.
 pub const HINT: &str = "write https://HOST/PATH#sha256=HEX, with the 64 digits that `sha256sum` prints";
 
 /// The address of a source and its SHA-256 in hexadecimal, once placeholders are replaced.

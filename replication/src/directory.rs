@@ -1,4 +1,4 @@
-//! A coordinator's data directory: whose it is, who the first members are, its log and its snapshots.
+//! A coordinator's data directory: its identity, the initial members, its log and its snapshots.
 
 use std::{collections::BTreeSet, path::Path};
 
@@ -34,7 +34,7 @@ pub struct Identity {
     pub name: String,
 }
 
-/// A coordinator's data directory, locked while this lives.
+/// A coordinator's data directory, locked until this value is dropped.
 ///
 /// ```text
 /// identity    who it is                        written at the first start
@@ -87,8 +87,8 @@ impl DataDirectory {
         Ok(DataDirectory { volume, identity, bootstrap, reserve: None })
     }
 
-    /// Says on the disk that a sync of it failed or that it is an old copy, for whoever starts this member again. The
-    /// process that had it open does this before it ends.
+    /// Marks the directory as unusable, because a sync failed or it is an old copy; every later start refuses it. The
+    /// process that had it open calls this before it exits.
     ///
     /// # Errors
     /// What the disk says; the mark may be there nevertheless.
@@ -96,7 +96,7 @@ impl DataDirectory {
         condemned::condemn(path).map_err(failed("mark", path.to_owned()))
     }
 
-    /// The log shall have so many bytes in reserve; they aren't taken before [`Reserve::make`].
+    /// Sets the size of the log's reserve. The space isn't allocated before [`Reserve::make`].
     pub fn keep_reserve(&mut self, bytes: u64) {
         self.reserve = Some(Reserve::of(&self.volume.path(""), bytes));
     }
@@ -106,7 +106,7 @@ impl DataDirectory {
         self.reserve.as_ref()
     }
 
-    /// Whose it is.
+    /// The member that this directory belongs to.
     pub fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -116,8 +116,8 @@ impl DataDirectory {
         self.bootstrap.as_ref()
     }
 
-    /// Says who the first members are: makes the empty log, then the record of it, both durable. Only id, name and
-    /// addresses of the members count; the same content again changes nothing.
+    /// Records the initial members: creates the empty log, then the bootstrap record, both durably. Only id, name and
+    /// addresses of the members count; repeating the same request changes nothing.
     ///
     /// # Errors
     /// [`Failure::BootstrapInvalid`], naming the field; [`Failure::BootstrapDiffers`] if it was bootstrapped
@@ -147,8 +147,8 @@ impl DataDirectory {
         Snapshots::open(FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()))
     }
 
-    /// Becomes a member of a cluster that there is, behind a snapshot that counts this disk as a member and is stored already.
-    /// Durable when it returns; after a crash in between it can be done again.
+    /// Joins an existing cluster, starting after a stored snapshot that lists this disk as a member. The change is
+    /// durable on return; a call that a crash interrupted can be repeated.
     ///
     /// # Errors
     /// [`Failure::BootstrapInvalid`] if the snapshot doesn't count this disk; [`Failure::BootstrapDiffers`] if it is a member
@@ -199,7 +199,7 @@ fn configuration(bootstrap: &BootstrapRequest) -> Configuration {
     Configuration { voters: bootstrap.members.iter().map(|member| member.id).collect(), ..Configuration::default() }
 }
 
-/// Members by id, without what each says only of itself.
+/// The request with its members sorted by id, and reduced to id, name and addresses.
 fn canonical(request: &BootstrapRequest) -> BootstrapRequest {
     let mut members: Vec<Member> = request
         .members
@@ -257,7 +257,7 @@ fn read_record<M: Message + Default>(volume: &FileVolume, name: &str) -> Result<
     M::decode(encoded).map(Some).map_err(|_| corrupt("it can't be read"))
 }
 
-/// There is either the whole record or none.
+/// Writes a record atomically and durably, by renaming a temporary file.
 fn write_record<M: Message>(volume: &mut FileVolume, name: &str, message: &M) -> Result<(), Failure> {
     let encoded = message.encode_to_vec();
     let mut bytes = crc32c::crc32c(&encoded).to_le_bytes().to_vec();

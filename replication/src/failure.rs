@@ -12,7 +12,7 @@ pub enum Failure {
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// An fsync failed. What was written before may be lost though later reads show it, so nothing may be
@@ -21,7 +21,7 @@ pub enum Failure {
     Sync {
         /// The file or directory.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// An fsync failed when this directory was last in use, or it turned out to be an old copy.
@@ -35,7 +35,7 @@ pub enum Failure {
         /// The data directory.
         path: PathBuf,
     },
-    /// An earlier write or sync failed; the log takes nothing any more.
+    /// An earlier write or sync failed, so the log refuses all further writes.
     #[error("the log at {} failed before and takes nothing any more", path.display())]
     Poisoned {
         /// The log's directory.
@@ -46,19 +46,19 @@ pub enum Failure {
     Corrupt {
         /// The file.
         path: PathBuf,
-        /// Where in it, in bytes.
+        /// The position in the file, in bytes.
         offset: u64,
         /// What is wrong there.
         reason: &'static str,
     },
-    /// Whole files say things that can't both be true.
+    /// Files that are intact contradict each other.
     #[error("the disk contradicts itself: {reason} ({left} against {right}); replace this member")]
     Contradiction {
-        /// What can't be.
+        /// The contradiction, in words.
         reason: &'static str,
-        /// One number.
+        /// The first of the two conflicting values.
         left: u64,
-        /// The other.
+        /// The second conflicting value.
         right: u64,
     },
     /// The data directory belongs to a member whose log is gone. Starting it empty would forget votes and
@@ -72,13 +72,13 @@ pub enum Failure {
         /// The data directory.
         path: PathBuf,
     },
-    /// The data directory has other files but not the one that says whose it is.
+    /// The data directory has a log or a bootstrap record, but no identity file.
     #[error("{} holds a log but no identity; restore the file `identity`", path.display())]
     IdentityMissing {
         /// The data directory.
         path: PathBuf,
     },
-    /// The data directory belongs to somebody else.
+    /// The data directory belongs to a member of another name.
     #[error("{} belongs to `{found}`, not to `{wanted}`", path.display())]
     IdentityDiffers {
         /// The file.
@@ -94,7 +94,7 @@ pub enum Failure {
         /// The data directory.
         path: PathBuf,
     },
-    /// It was bootstrapped before, with other members.
+    /// The directory was already bootstrapped with other members.
     #[error("{} is already bootstrapped as cluster `{cluster_id}` with other members", path.display())]
     BootstrapDiffers {
         /// The data directory.
@@ -102,7 +102,7 @@ pub enum Failure {
         /// The cluster it belongs to.
         cluster_id: String,
     },
-    /// A bootstrap request that can't be.
+    /// A bootstrap request is invalid.
     #[error("bootstrap: {field} {reason}")]
     BootstrapInvalid {
         /// The field of the request.
@@ -133,14 +133,14 @@ pub enum Failure {
     /// The consensus library refused what the disk holds.
     #[error("the consensus library refuses to start: {source}")]
     Consensus {
-        /// What it said.
+        /// The library's error.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
 }
 
 impl Failure {
-    /// The exit code of a process that ends of this: 70 after a failed sync, now or earlier (nothing may restart it), 71 when
-    /// the disk is damaged, else 1.
+    /// The process's exit code for this failure: 70 after a failed sync, now or earlier (the process must not be
+    /// restarted), 71 when the disk is damaged, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Sync { .. } | Failure::Condemned { .. } | Failure::Poisoned { .. } => 70,

@@ -1,8 +1,8 @@
 //! The write-ahead log: one file of records after another, for one group.
 //!
-//! A record carries the highest sequence that was synced when it was written, so that a torn tail (which may be cut:
-//! nobody was told of it) can be told from damage to something that was promised (which stops the replica). Each
-//! segment begins with the whole state of the log but its entries, so that whole segments can be forgotten.
+//! A record carries the highest sequence that was synced when it was written. That distinguishes a torn tail (never
+//! acknowledged, so it may be cut) from damage to acknowledged data (which stops the replica). Each segment begins with
+//! the log's whole state except its entries, so that old segments can be deleted.
 
 use prost::Message;
 use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite, SnapshotMetadata};
@@ -18,7 +18,7 @@ mod recovery;
 #[cfg(test)]
 mod tests;
 
-/// Whose log it is; stands in the head of every segment.
+/// The cluster and member that a log belongs to, written in the header of every segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
     /// At most 64 bytes.
@@ -53,11 +53,11 @@ pub struct LogContents {
     pub base_term: u64,
     /// The newest snapshot that the log relies on.
     pub snapshot: Option<SnapshotMetadata>,
-    /// All entries behind the base.
+    /// All entries after the base.
     pub entries: Vec<LogEntry>,
 }
 
-/// The write-ahead log on a volume. It takes nothing any more after a failed write or sync.
+/// The write-ahead log on a volume. After a failed write or sync it refuses all further writes.
 #[derive(Debug)]
 pub struct Log<V> {
     volume: V,
@@ -79,7 +79,7 @@ pub struct Log<V> {
 struct Segment {
     number: u64,
     length: u64,
-    /// The highest index of any entry in it.
+    /// The highest index of any entry in the segment.
     last_index: u64,
 }
 
@@ -87,13 +87,13 @@ impl<V: Volume> Log<V> {
     /// Makes an empty log for a member of `configuration`, in place of whatever unfinished one is there. Durable when
     /// it returns.
     pub fn create(volume: V, owner: &Owner, configuration: &Configuration) -> Result<V, Failure> {
-        // Raft can't say no to a candidate from term 0.
+        // The term starts at 1, because raft-rs can't send a rejection of a vote in term 0.
         let hard_state = Some(HardState { term: 1, vote: 0, commit: 0 });
         let configuration = Some(configuration.clone());
         Self::create_with(volume, owner, LogState { hard_state, configuration, ..LogState::default() })
     }
 
-    /// The same for a member that joins later: its log goes on behind a snapshot, which is on the disk already.
+    /// Like [`Log::create`], for a member that joins later: the log starts after a snapshot that is already stored.
     pub fn create_behind(volume: V, owner: &Owner, snapshot: &SnapshotMetadata) -> Result<V, Failure> {
         let state = LogState {
             hard_state: Some(HardState { term: snapshot.term, vote: 0, commit: snapshot.index }),
@@ -189,7 +189,7 @@ impl<V: Volume> Log<V> {
         Ok(())
     }
 
-    /// Forgets entries that a durable snapshot stands for, and removes the segments that hold nothing else.
+    /// Drops entries that a durable snapshot covers, and removes the segments that hold nothing else.
     pub fn compact(&mut self, compaction: &Compaction) -> Result<(), Failure> {
         self.check()?;
         if compaction.base_index > self.state.base_index {
@@ -206,12 +206,12 @@ impl<V: Volume> Log<V> {
         self.remove_segments()
     }
 
-    /// Gives the volume back, as a crash does.
+    /// Returns the volume without syncing, to simulate a crash.
     pub fn into_volume(self) -> V {
         self.volume
     }
 
-    /// The volume, to fail it.
+    /// The volume, for injecting faults.
     pub fn volume_mut(&mut self) -> &mut V {
         &mut self.volume
     }
@@ -229,7 +229,7 @@ impl<V: Volume> Log<V> {
         *self.segments.last().expect("a log is always in some segment")
     }
 
-    /// The file exists, durably, with its head, before its first record does.
+    /// Starts a segment. Its file and header are durable before its first record is written.
     fn begin_segment(&mut self, number: u64) -> Result<(), Failure> {
         let name = format::segment_name(number);
         let path = self.volume.path(&name);
@@ -251,7 +251,7 @@ impl<V: Volume> Log<V> {
         let record = format::encode_record(current.number, sequence, self.synced_sequence, kind, payload);
         let name = format::segment_name(current.number);
         if let Err(error) = self.volume.append(&name, &record) {
-            // Some of it may be in the file, and what comes behind would look like damage.
+            // Part of the record may be in the file, so a record appended after it would look like corruption.
             self.poisoned = true;
             return Err(failed("write", self.volume.path(&name))(error));
         }

@@ -12,23 +12,23 @@ pub struct Recovered {
     pub hard_state: HardState,
     /// Who is a member.
     pub configuration: Configuration,
-    /// Load the state machine from it before the first step; an empty state if absent.
+    /// The snapshot to load into the state machine before the first step; `None` means an empty state.
     pub snapshot: Option<SnapshotMetadata>,
     /// The last entry that is no longer in the log; at most the snapshot's index.
     pub base_index: u64,
     /// Its term.
     pub base_term: u64,
-    /// All entries behind the base.
+    /// All entries after the base.
     pub entries: Vec<LogEntry>,
 }
 
 impl Recovered {
-    /// The last entry of the log, or what stands for it.
+    /// The index of the last entry, or of the base if the log is empty.
     pub fn last_index(&self) -> u64 {
         self.entries.last().map_or(self.base_index, |entry| entry.index)
     }
 
-    /// What was proposed behind an entry, committed or not: index and data.
+    /// The index and data of each proposal after `index`, committed or not.
     pub fn data_behind(&self, index: u64) -> impl Iterator<Item = (u64, &Bytes)> {
         let entries = self.entries.iter().filter(move |entry| entry.index > index);
         entries.filter(|entry| entry.kind == 0 && !entry.data.is_empty()).map(|entry| (entry.index, &entry.data))
@@ -44,8 +44,8 @@ impl Recovered {
     }
 }
 
-/// Chooses the newest snapshot that the log vouches for. A snapshot that was received but that the log never heard
-/// of (the crash came between) is removed: the leader sends it again.
+/// Chooses the newest snapshot that matches the log. A snapshot that was received, but not recorded in the log before a
+/// crash, is removed: the leader sends it again.
 ///
 /// # Errors
 /// [`Failure::Contradiction`] if the log relies on a snapshot that isn't there, or on another one.

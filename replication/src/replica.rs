@@ -37,7 +37,7 @@ const MESSAGE_BYTES: u64 = 1 << 20;
 const INFLIGHT_MESSAGES: usize = 256;
 const UNCOMMITTED_BYTES: u64 = 64 << 20;
 const COMMITTED_BYTES_A_READY: u64 = 4 << 20;
-/// A commit index that changed alone is worth no write of its own; in ticks until it gets one all the same.
+/// Ticks that a changed commit index waits for another write before it is written on its own.
 const LAZY_COMMIT_TICKS: u64 = 10;
 
 /// One member of the group, as a pure step function: feed it with [`Replica::step`] whatever waits, then take
@@ -54,12 +54,12 @@ pub struct Replica {
     reads: Reads,
     held: Held,
     timeout: Timeout,
-    /// What the log was last handed, and since when that is out of date.
+    /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
     unwritten_since: Option<u64>,
     /// How far the state machine got.
     applied_index: u64,
-    /// How far the consensus library may believe it got, once that is persisted.
+    /// The applied index to report to raft-rs, once the entries up to it are persisted.
     applied_goal: u64,
     /// The number of the write that makes a received snapshot part of the log.
     installing: Option<u64>,
@@ -67,7 +67,7 @@ pub struct Replica {
     heard: BTreeMap<u64, u64>,
     /// The highest term that each other member has on its disk, as far as this one heard.
     known_terms: BTreeMap<u64, u64>,
-    /// While it leads: the commit index that each follower was last sent.
+    /// On a leader: the commit index last sent to each follower.
     told_commit: BTreeMap<u64, u64>,
     role: Role,
     outputs: Outputs,
@@ -92,10 +92,10 @@ impl Replica {
             heartbeat_tick: HEARTBEAT_TICKS,
             pre_vote: true,
             check_quorum: true,
-            // Its batching adds entries to an empty append of another place (seen in the tests): `send` does it.
+            // raft-rs may batch entries onto an empty append for another log position, so `send` batches instead.
             batch_append: false,
-            // Followers hear of a commit with the next append or heartbeat, or when they ask for a read: nobody else
-            // waits for it, and a message of its own to each of them would come when the outcome goes out.
+            // Followers learn of a commit with the next append or heartbeat, or when they ask for a read. Nothing else
+            // waits for that, and extra messages would compete with the answers to callers.
             skip_bcast_commit: true,
             read_only_option: ReadOnlyOption::Safe,
             max_size_per_msg: MESSAGE_BYTES,
@@ -203,7 +203,7 @@ impl Replica {
         self.ticks += 1;
         self.outputs.lost_reads.append(&mut self.reads.expire(self.ticks));
         self.ask_again();
-        // A campaign looks at the entries since the last applied one, which a snapshot has just replaced.
+        // raft-rs must not campaign during an install: it would read unapplied entries that the snapshot replaced.
         if self.installing.is_none() {
             self.node.tick();
             self.timeout.ticked(&self.node);
@@ -221,14 +221,14 @@ impl Replica {
             match kind {
                 Kind::ReadAsked => self.asked(message),
                 Kind::ReadAnswered => self.answered(&message),
-                // What the library says to a valid message (a proposal dropped, a peer unknown) concerns no one.
+                // The errors of raft-rs for a valid message (a dropped proposal, an unknown peer) need no handling.
                 _ => drop(self.node.step(convert::message_to_raft(message, kind))),
             }
         }
         Ok(())
     }
 
-    /// `None` of a message that is out of date.
+    /// Validates a message and returns its kind; `None` if the message is stale.
     fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, Refused> {
         let kind = guard::check(message, self.id, &self.members.configuration.removed)?;
         let installing = self.installing.is_some();
@@ -248,7 +248,7 @@ impl Replica {
         let mut message = Message { from: self.id, ..Message::default() };
         message.set_msg_type(MessageType::MsgPropose);
         message.set_entries(entries.into());
-        // A follower would forward it, and the leader then couldn't say what became of it.
+        // A follower would forward the proposals, and could then not report their outcome.
         if self.leading() && self.node.raft.step(message).is_ok() {
             let term = self.node.raft.term;
             let first = self.node.raft.raft_log.last_index() + 1 - proposals.len() as u64;
@@ -258,8 +258,8 @@ impl Replica {
         }
     }
 
-    /// The library drops reads without a word when it doesn't lead or has committed nothing in its term, so it is
-    /// asked only when neither holds.
+    /// Starts a round for the waiting reads. raft-rs silently drops reads unless it leads and has committed an entry in
+    /// its term, so it is asked only then.
     fn ask_reads(&mut self) {
         if !self.reads.any_waiting() {
             return;
@@ -295,7 +295,7 @@ impl Replica {
         self.applied_goal = self.applied_goal.max(index);
     }
 
-    /// After each change of the library's state: tell it how far the state machine got, and overrule its dice.
+    /// Reports the applied index to raft-rs and overrides its random election timeout. Must follow each of its steps.
     fn settle(&mut self) {
         let log = &self.node.raft.raft_log;
         let applied = self.applied_goal.min(log.committed).min(log.persisted);
@@ -318,8 +318,8 @@ impl Replica {
         self.outputs.compact = Some(Compaction { snapshot: metadata, base_index, base_term });
     }
 
-    /// The last entry to forget: the trailing ones stay, and so does what a live follower still needs, as long as
-    /// that isn't several times as much.
+    /// The last entry to compact. The trailing entries stay, and so do entries that an active follower still needs, up
+    /// to four times the trailing bytes.
     fn compaction_base(&self, snapshot: u64) -> u64 {
         let storage = self.node.store();
         let usual = storage.trailing_base(snapshot, self.trailing);
@@ -396,7 +396,7 @@ impl Replica {
         }
     }
 
-    /// A commit index that changed alone rides along with the next write, or goes after a while.
+    /// The write for a `Ready`, if any. A change of only the commit index waits for the next write or a timeout.
     fn write(&mut self, ready: &Ready, entries: Vec<LogEntry>, snapshot: Option<SnapshotMetadata>) -> Option<Write> {
         let hard_state = convert::hard_state_from_raft(&self.node.raft.hard_state());
         let changed = hard_state != self.written;
@@ -414,8 +414,8 @@ impl Replica {
         Some(Write { number: ready.number(), hard_state, entries, snapshot, must_sync: ready.must_sync() })
     }
 
-    /// The library hears of it before anybody can answer to the messages: a fresh leader must have no unpersisted
-    /// entries.
+    /// Tells raft-rs what is persisted, then sends the held messages. In this order, no reply can elect a leader that
+    /// still has unpersisted entries.
     fn release(&mut self, released: Option<(u64, Vec<Message>)>) {
         let Some((number, messages)) = released else { return };
         self.node.on_persist_ready(number);
@@ -441,7 +441,7 @@ impl Replica {
     }
 }
 
-/// What raft-rs would answer with a panic.
+/// Refuses a recovered state that would make raft-rs panic.
 fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), Failure> {
     let contradiction = |reason, left, right| Err(Failure::Contradiction { reason, left, right });
     let configuration = &recovered.configuration;

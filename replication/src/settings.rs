@@ -49,12 +49,12 @@ impl Default for Trailing {
     }
 }
 
-/// How much a line of the consensus library's own log matters.
+/// The severity of a line that the consensus library logs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
     /// Elections, changes of role.
     Info,
-    /// Unexpected, but it went on.
+    /// Unexpected, but the replica continues.
     Warning,
     /// A human must look.
     Error,
@@ -72,12 +72,12 @@ pub struct Settings {
     pub election: Election,
     /// After so many ticks without a word from a member, another disk may take its place.
     pub replace_after: u64,
-    /// Election timeouts are drawn from it.
+    /// The seed for election timeouts.
     pub seed: u64,
     /// A fresh random number each time the process starts: with the member's id and a counter it makes the
     /// context of a read unique.
     pub boot: u64,
-    /// What a compaction leaves.
+    /// How much of the log a compaction keeps.
     pub trailing: Trailing,
     /// Where the consensus library logs to; nowhere when absent.
     pub log: Option<LogSink>,

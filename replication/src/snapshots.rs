@@ -24,14 +24,14 @@ const MAGIC: &[u8; 8] = b"MILLGSNP";
 const FOOTER_BYTES: u64 = 16;
 const PIECE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = ".new";
-/// The newest one may be on its way to a follower while the next one is made.
+/// How many snapshots are kept: one may still be in transfer to a follower while the next is made.
 const KEPT: usize = 2;
 
 /// The snapshots on a volume of their own.
 #[derive(Debug)]
 pub struct Snapshots<V> {
     volume: V,
-    /// By index.
+    /// Sorted by index.
     stored: Vec<SnapshotMetadata>,
     begun: u64,
 }
@@ -72,18 +72,18 @@ impl<V: Volume> Snapshots<V> {
         Ok(snapshots)
     }
 
-    /// All stored ones, oldest first.
+    /// All stored snapshots, oldest first.
     pub fn list(&self) -> &[SnapshotMetadata] {
         &self.stored
     }
 
-    /// Begins one of this member's own.
+    /// Begins a snapshot of this member's own state.
     pub fn begin(&mut self, index: u64, term: u64, members: &Configuration) -> Result<IncomingSnapshot, Failure> {
         let metadata = SnapshotMetadata { index, term, configuration: Some(members.clone()), size: 0, checksum: 0 };
         self.begin_file(metadata, None)
     }
 
-    /// Begins one that a leader announced.
+    /// Begins to receive a snapshot that a leader announced.
     pub fn receive(&mut self, announced: &SnapshotMetadata) -> Result<IncomingSnapshot, Failure> {
         let metadata = SnapshotMetadata { size: 0, checksum: 0, ..announced.clone() };
         self.begin_file(metadata, Some(announced.clone()))
@@ -97,7 +97,7 @@ impl<V: Volume> Snapshots<V> {
         Ok(())
     }
 
-    /// Makes it durable under its name, and says what is stored.
+    /// Makes the snapshot durable under its final name, and returns its metadata.
     ///
     /// # Errors
     /// [`Failure::SnapshotDamaged`] if it isn't what was announced; it is removed then.
@@ -122,12 +122,12 @@ impl<V: Volume> Snapshots<V> {
         Ok(metadata)
     }
 
-    /// Gives one up.
+    /// Deletes an unfinished snapshot.
     pub fn abandon(&mut self, incoming: IncomingSnapshot) -> Result<(), Failure> {
         self.remove(&incoming.name)
     }
 
-    /// Stores one of this member's own, chunk by chunk.
+    /// Stores a snapshot of this member's own state, chunk by chunk.
     pub fn store<C: AsRef<[u8]>>(
         &mut self,
         index: u64,
@@ -173,8 +173,8 @@ impl<V: Volume> Snapshots<V> {
         self.volume.read(&name, offset, length).map_err(failed("read", self.volume.path(&name)))
     }
 
-    /// Keeps the newest two that the log relies on (up to `durable_index`, whose mention in the log is durable) and
-    /// whatever is newer: that may still have to be installed.
+    /// Deletes old snapshots. The newest two up to `durable_index` (which the log has durably recorded) are kept, and
+    /// so are all later snapshots, which may still have to be installed.
     pub fn prune(&mut self, durable_index: u64) -> Result<(), Failure> {
         let relied = self.stored.iter().filter(|metadata| metadata.index <= durable_index).count();
         let old: Vec<SnapshotMetadata> = self.stored.drain(..relied.saturating_sub(KEPT)).collect();
@@ -184,18 +184,18 @@ impl<V: Volume> Snapshots<V> {
         Ok(())
     }
 
-    /// Removes one that the log doesn't know.
+    /// Removes a snapshot that the log doesn't know.
     pub(crate) fn discard(&mut self, metadata: &SnapshotMetadata) -> Result<(), Failure> {
         self.stored.retain(|stored| stored != metadata);
         self.remove(&snapshot_name(metadata))
     }
 
-    /// Gives the volume back, as a crash does.
+    /// Returns the volume without syncing, to simulate a crash.
     pub fn into_volume(self) -> V {
         self.volume
     }
 
-    /// The volume, to fail it.
+    /// The volume, for injecting faults.
     pub fn volume_mut(&mut self) -> &mut V {
         &mut self.volume
     }
@@ -241,7 +241,7 @@ impl<V: Volume> Snapshots<V> {
     }
 }
 
-/// The content of a stored snapshot, to be read at leisure: it outlives the snapshot's removal.
+/// The open content of a stored snapshot, which stays readable after the snapshot is removed.
 #[derive(Debug)]
 pub struct SnapshotContent {
     path: PathBuf,
@@ -252,7 +252,7 @@ pub struct SnapshotContent {
 }
 
 impl Snapshots<FileVolume> {
-    /// Opens the content of one.
+    /// Opens the content of a stored snapshot.
     ///
     /// # Errors
     /// [`Failure::Io`], if it is gone already.
@@ -264,7 +264,7 @@ impl Snapshots<FileVolume> {
 }
 
 impl SnapshotContent {
-    /// The next bytes; so many, but at the end, after which there are none.
+    /// Reads the next `length` bytes; fewer at the end, and none after it.
     ///
     /// # Errors
     /// [`Failure::Corrupt`] with the last bytes, if all together aren't what was stored.

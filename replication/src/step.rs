@@ -11,12 +11,12 @@ pub enum Input {
     /// A peer said something. The caller has checked that the sender's certificate belongs to `from` and that the
     /// cluster is the same; a snapshot's file is already stored, whole and synced.
     Message(PeerMessage),
-    /// Replicate this. Only a leader takes it.
+    /// A proposal to replicate. Only a leader accepts it.
     Propose(Proposal),
     /// From which index on may a linearizable read be answered here? A follower asks the leader that it knows.
     /// Answered by [`Outputs::reads`] or [`Outputs::lost_reads`].
     Read {
-        /// The caller's own number for it; unique among those that wait.
+        /// The caller's number for the read, unique among pending reads.
         context: u64,
     },
     /// The write of this number, and all before it, are durable.
@@ -26,25 +26,25 @@ pub enum Input {
     },
     /// The state machine has applied all entries up to here.
     Applied {
-        /// The last one.
+        /// The index of the last applied entry.
         index: u64,
     },
     /// A snapshot that this member made of its own state is durable: the log may be compacted.
     SnapshotStored {
-        /// As the store returned it.
+        /// The metadata that the snapshot store returned.
         metadata: SnapshotMetadata,
     },
     /// The state machine was replaced by the snapshot that [`Outputs::install`] named.
     Installed {
-        /// The same.
+        /// The metadata of the installed snapshot.
         metadata: SnapshotMetadata,
     },
-    /// How the sending of a snapshot ended. Due on every path, time-outs included: until then that follower gets
-    /// nothing.
+    /// The result of sending a snapshot. It must be reported on every path, timeouts included: until then the follower
+    /// gets no entries.
     SnapshotReport {
         /// The follower.
         to: u64,
-        /// Whether it has stored all of it.
+        /// Whether the follower has stored the whole snapshot.
         delivered: bool,
     },
     /// Messages to this member were lost: its stream broke, or its queue is full.
@@ -63,7 +63,7 @@ pub enum Input {
 /// Bytes to replicate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Proposal {
-    /// The caller's own number for it; unique among those that wait.
+    /// The caller's number for the proposal, unique among pending proposals.
     pub id: u64,
     /// What to replicate; not empty, at most 1 MiB.
     pub data: Bytes,
@@ -81,7 +81,7 @@ pub struct Outputs {
     pub send_snapshot: Vec<PeerMessage>,
     /// For the log, in order; then step [`Input::Persisted`] with its number.
     pub write: Option<Write>,
-    /// For the log, behind the write.
+    /// A compaction for the log, to be done after the write.
     pub compact: Option<Compaction>,
     /// A snapshot of the leader's replaces the state: load it, then step [`Input::Installed`]. It comes before
     /// the committed entries behind it.
@@ -99,14 +99,14 @@ pub struct Outputs {
     pub want_snapshot: bool,
 }
 
-/// What is to be durable together.
+/// Changes to the log that become durable together.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Write {
-    /// Rises; names the write in [`Input::Persisted`]. Not dense.
+    /// Identifies the write in [`Input::Persisted`]. Numbers increase, with gaps.
     pub number: u64,
     /// Term, vote and commit, when changed.
     pub hard_state: Option<HardState>,
-    /// To append; they replace whatever has the same index, and all behind it.
+    /// Entries to append. They replace all existing entries from their first index on.
     pub entries: Vec<LogEntry>,
     /// A snapshot that was received: everything in the log before it is void. Comes before `entries`.
     pub snapshot: Option<SnapshotMetadata>,
@@ -117,7 +117,7 @@ pub struct Write {
 /// What the log may forget.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compaction {
-    /// The durable snapshot that allows it.
+    /// The durable snapshot that covers the dropped entries.
     pub snapshot: SnapshotMetadata,
     /// The last entry that is no longer needed; at most the snapshot's index.
     pub base_index: u64,
@@ -128,13 +128,13 @@ pub struct Compaction {
 /// An entry that every replica applies at its index.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Committed {
-    /// Its place.
+    /// The entry's index in the log.
     pub index: u64,
     /// The term of the leader that proposed it.
     pub term: u64,
     /// Empty for the first entry of a leader's term, and for a change of members.
     pub data: Bytes,
-    /// Who the members are from here on, if it changed them: part of every snapshot at this index and later ones.
+    /// The new configuration, if the entry changed it. Snapshots from this index on must carry it.
     pub members: Option<Box<Configuration>>,
     /// The id of the proposal, if it was this replica's own since it started.
     pub proposal: Option<u64>,
@@ -160,7 +160,7 @@ pub struct Role {
     pub leading: bool,
 }
 
-/// How a replica stands in the group.
+/// A replica's role in the group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RaftRole {
     /// Proposes and replicates.
@@ -180,7 +180,7 @@ pub struct Status {
     pub id: u64,
     /// The current term.
     pub term: u64,
-    /// What it is.
+    /// This member's role.
     pub standing: RaftRole,
     /// The leader's id, as far as known.
     pub leader: Option<u64>,
@@ -215,17 +215,17 @@ pub struct Follower {
     pub matched_index: u64,
     /// Whether anything was heard from it within an election timeout.
     pub active: bool,
-    /// How it is fed; `Probe` unless this replica leads.
+    /// How entries are replicated to the member; `Probe` unless this replica leads.
     pub state: FollowerState,
 }
 
-/// How a leader feeds a follower.
+/// How a leader replicates to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerState {
     /// One message at a time until it is known where its log ends.
     Probe,
     /// Streaming.
     Replicate,
-    /// It is being sent a snapshot.
+    /// The follower is being sent a snapshot.
     Snapshot,
 }

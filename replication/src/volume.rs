@@ -17,13 +17,13 @@ pub trait Volume {
     fn names(&self) -> io::Result<Vec<String>>;
     /// Makes an empty file; an error if the name is taken.
     fn create(&mut self, name: &str) -> io::Result<()>;
-    /// Writes all of it at the end of a file. After an error some of it may be there.
+    /// Appends all of `bytes` to a file. After an error, part of them may have been written.
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()>;
     /// Makes a file's bytes durable. After an error nothing is known about them, and a second try proves nothing.
     fn sync(&mut self, name: &str) -> io::Result<()>;
     /// Makes names durable.
     fn sync_directory(&mut self) -> io::Result<()>;
-    /// Gives a file another name, in place of what had it.
+    /// Renames a file, replacing any file named `to`.
     fn rename(&mut self, from: &str, to: &str) -> io::Result<()>;
     /// Removes a file.
     fn remove(&mut self, name: &str) -> io::Result<()>;
@@ -37,8 +37,8 @@ pub trait Volume {
     fn path(&self, name: &str) -> PathBuf;
 }
 
-/// Syncs every file and the directory, then drops the page cache: what was read back after a crash of the process
-/// need not have been on the disk, and what is read after this is.
+/// Syncs every file and the directory, then drops the page cache, so that later reads return only durable data. After a
+/// crash of the process, the cache may hold data that never reached the disk.
 pub(crate) fn settle<V: Volume>(volume: &mut V) -> Result<Vec<String>, Failure> {
     let names = volume.names().map_err(failed("list", volume.path("")))?;
     for name in &names {

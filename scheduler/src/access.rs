@@ -1,4 +1,4 @@
-//! Who may come in, and do what: tokens, roles, and certificates that are believed no more.
+//! Access control: tokens, roles, grants of secrets and revoked certificates.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,9 +11,9 @@ use proto::{
 
 use crate::{State, snapshot::Malformed, view::timestamp};
 
-/// In front of the name of a group, where roles are bound to one.
+/// The prefix that marks the subject of a role binding as a group.
 const GROUP: &str = "group:";
-/// In front of a token's id, where a certificate says by what its holder came in.
+/// The prefix of a token's id where a certificate names the token that it was issued for.
 pub const TOKEN: &str = "token:";
 
 #[derive(Debug, Clone, Default)]
@@ -31,14 +31,14 @@ pub(crate) struct Access {
 pub(crate) struct Token {
     pub secret_hash: [u8; 32],
     pub description: String,
-    /// Of workers; empty: people come in by it, who have this role.
+    /// The pool of a token for workers. Empty in a token for users, who get `role`.
     pub pool: String,
     pub role: UserRole,
     pub queue: String,
     pub uses_left: Option<u32>,
-    /// Log time.
+    /// When the token expires, in log time.
     pub until_ms: u64,
-    /// For people.
+    /// Wall-clock time, for display only.
     pub created_ms: i64,
     pub expire_ms: i64,
     pub creator: String,
@@ -46,39 +46,39 @@ pub(crate) struct Token {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Revocation {
-    /// For people.
+    /// Wall-clock time, for display only.
     pub created_ms: i64,
-    /// Log time; 0: for good.
+    /// When the revocation may be forgotten, in log time; 0 means never.
     pub until_ms: u64,
 }
 
-/// Certificates that are believed no more, by name, serial number or token. A clone costs nothing.
+/// Revoked certificates, by name, serial number or token. Cloning is cheap.
 #[derive(Debug, Clone, Default)]
 pub struct Revocations(OrdMap<Arc<str>, Revocation>);
 
 impl Revocations {
-    /// Whether this was revoked: a name, `serial:` and a number, or `token:` and an id.
+    /// Whether a subject is revoked: a name, `serial:` and a number, or `token:` and an id.
     pub fn has(&self, subject: &str) -> bool {
         self.0.contains_key(subject)
     }
 
-    /// Whether these are the same, without a look at each.
+    /// Whether both sets share their storage, which proves them equal without comparing elements.
     pub fn is_same(&self, other: &Self) -> bool {
         self.0.ptr_eq(&other.0)
     }
 }
 
-/// Whose jobs somebody sees beside their own.
+/// The jobs that a caller may see: their own, and all jobs of some queues.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Sight {
-    /// Their name.
+    /// The caller's name.
     pub owner: String,
-    /// Queues of which they see every job.
+    /// Queues in which the caller sees every job.
     pub queues: BTreeSet<String>,
 }
 
 impl Sight {
-    /// Whether they see a job of this owner in this queue.
+    /// Whether the caller may see a job of this owner in this queue.
     pub fn includes(&self, owner: &str, queue: &str) -> bool {
         self.owner == owner || self.queues.contains(queue)
     }
@@ -106,7 +106,7 @@ impl Token {
 }
 
 impl State {
-    /// What is bound to a name and to groups. The subject of each is left out.
+    /// The roles bound to a name or to any of its groups, each with its queue (empty for all queues).
     pub fn roles_of<'s>(&'s self, name: &'s str, groups: &'s [String]) -> impl Iterator<Item = (UserRole, &'s str)> {
         let groups = groups.iter().map(|group| format!("{GROUP}{group}"));
         let subjects = std::iter::once(name.to_owned()).chain(groups);
@@ -118,27 +118,27 @@ impl State {
         })
     }
 
-    /// All that is bound, by subject.
+    /// All role bindings, ordered by subject.
     pub fn roles(&self) -> Vec<RoleBinding> {
         self.access.roles.iter().map(binding).collect()
     }
 
-    /// One token, if it is still good for anything.
+    /// The token with this id, unless it has expired.
     pub fn token(&self, id: &str) -> Option<v1::Token> {
         self.access.tokens.get(id).filter(|token| token.until_ms > self.time_ms).map(|token| token.view(id))
     }
 
-    /// All tokens that are still good for anything, by id.
+    /// All unexpired tokens, ordered by id.
     pub fn tokens(&self) -> Vec<v1::Token> {
         self.access.tokens.keys().filter_map(|id| self.token(id)).collect()
     }
 
-    /// All that was revoked, by subject.
+    /// All revocations, ordered by subject.
     pub fn revoked(&self) -> Vec<v1::Revocation> {
         self.access.revocations.keys().filter_map(|subject| self.revocation(subject)).collect()
     }
 
-    /// When this was revoked.
+    /// The revocation of a subject, if any.
     pub fn revocation(&self, subject: &str) -> Option<v1::Revocation> {
         let known = self.access.revocations.get(subject)?;
         Some(v1::Revocation { subject: subject.to_owned(), create_time: Some(timestamp(known.created_ms)) })
@@ -157,7 +157,7 @@ impl State {
         granted(owner, "") || granted("", queue) || granted(owner, queue)
     }
 
-    /// What is not to be believed.
+    /// The current set of revocations.
     pub fn revocations(&self) -> Revocations {
         Revocations(self.access.revocations.clone())
     }

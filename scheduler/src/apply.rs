@@ -55,7 +55,7 @@ pub(crate) struct Step<'s> {
     changed_tasks: Vec<(u64, u32, u32)>,
 }
 
-/// Makes of the table below what the rules do with a command: a row is all that they must be told of a new one.
+/// Generates the dispatch of commands from the table below, so that a new command needs only a new row.
 macro_rules! commands {
     ($($command:ident $(($request:ident))? since $rules:ident: $admit:ident, $obey:ident;)*) => {
         /// The request that a command answers once, however often it is sent.
@@ -102,8 +102,8 @@ macro_rules! commands {
     };
 }
 
-// The command, `(request)` if it has one whose repeat gets the first answer again, the first rules that know it, what may
-// refuse it, and what does it.
+// Columns: the command; `(request)` if a repeat gets the first answer again; the first version of the rules that has
+// the command; the function that validates it; the function that applies it.
 commands! {
     SubmitJobs (request)    since OLDEST_RULES:  admit_submit,       submit;
     StreamJobs              since OLDEST_RULES:  admit_stream,       stream;
@@ -175,7 +175,7 @@ impl State {
         self.admit_new(command)
     }
 
-    /// What is stale in these commands is skipped, and never refused.
+    /// Admits every command of a kind whose stale parts are skipped instead of refused.
     fn admit_always<T>(&self, _: &T) -> Result<(), Rejection> {
         Ok(())
     }
@@ -193,7 +193,7 @@ impl<'s> Step<'s> {
         }
     }
 
-    /// Obeys one command, whole.
+    /// Applies one command, completely or not at all.
     pub fn obey(&mut self, command: &Command) -> Result<Outcome, Rejection> {
         if let Some(outcome) = self.state.answered_before(command)? {
             return Ok(outcome);
@@ -205,12 +205,12 @@ impl<'s> Step<'s> {
         Ok(outcome)
     }
 
-    /// What it is for, `State::apply` does behind the whole entry.
+    /// Does nothing here: `State::apply` handles a mark after the whole entry.
     fn mark(&mut self, _: &Mark) -> Outcome {
         Outcome::Nothing
     }
 
-    /// It is in the log, which is all that it is for.
+    /// Does nothing: the command exists only to record a refusal in the log.
     fn note_refusal(&mut self, _: &NoteRefusal) -> Outcome {
         Outcome::Nothing
     }
@@ -257,7 +257,7 @@ impl<'s> Step<'s> {
         }
     }
 
-    /// Brings in order what follows from the changes of a command: ends, dependents, indexes.
+    /// Propagates a command's changes: ends jobs, and updates dependents and indexes.
     fn settle(&mut self) {
         loop {
             self.settle_jobs();

@@ -1,4 +1,4 @@
-//! What the tasks of a job need of a worker, and of the grid: what decides where and when one can start.
+//! The requirements of a job's tasks, which decide where and when a task can start.
 
 use std::collections::BTreeMap;
 
@@ -6,35 +6,35 @@ use proto::v1;
 
 use crate::{session::About, shape::Shape};
 
-/// Shared by all jobs that need the same: the planner treats them alike.
+/// A task's requirements. Jobs with equal requirements share one value, and the planner treats them alike.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Ask {
-    /// At least one, in the order in which they are tried.
+    /// The alternative resource requests, at least one, in the order in which they are tried.
     pub shapes: Box<[Shape]>,
     pub constraints: Box<[Constraint]>,
     /// What each task takes of the grid's licenses.
     pub licenses: BTreeMap<Box<str>, u32>,
-    /// Of each attempt; 0: none.
+    /// The time limit of each attempt; 0 means none.
     pub time_limit_ms: u64,
     pub has_outputs: bool,
-    /// The job's: some workers serve one queue alone.
+    /// The job's queue, which matters because some workers serve only one queue.
     pub queue: Box<str>,
 }
 
-/// What keeps tasks from a worker.
+/// Why a worker is not eligible for a task.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unmet<'a> {
-    /// The first constraint that it doesn't meet.
+    /// The first constraint that the worker doesn't meet.
     Constraint(&'a Constraint),
-    /// It serves another queue.
+    /// The worker serves only another queue.
     Queue,
 }
 
-/// A label that a worker must have, or better has.
+/// A requirement or a preference on a worker's label.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Constraint {
     pub label: Box<str>,
-    /// Any of these; empty: whatever its value.
+    /// The label must have one of these values; if empty, any value matches.
     pub values: Box<[Box<str>]>,
     pub negated: bool,
     pub preferred: bool,
@@ -51,13 +51,13 @@ impl Ask {
         &self.shapes[0]
     }
 
-    /// The same with at least so much memory.
+    /// These requirements with every shape's memory raised to at least `memory_mib`.
     pub fn grown(&self, memory_mib: u64) -> Self {
         let grow = |shape: &Shape| Shape { memory_mib: shape.memory_mib.max(memory_mib), ..*shape };
         Self { shapes: self.shapes.iter().map(grow).collect(), ..self.clone() }
     }
 
-    /// Why a worker is none for these tasks, whatever room it has.
+    /// Why a worker is not eligible for these tasks, regardless of its capacity.
     pub fn unmet(&self, about: &About) -> Option<Unmet<'_>> {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
         let of_another = about.labels.get(QUEUE_LABEL).is_some_and(|queue| **queue != *self.queue);
@@ -69,7 +69,7 @@ impl Ask {
         self.shapes.iter().find(|shape| shape.fits(&about.capacity)).filter(|_| self.unmet(about).is_none())
     }
 
-    /// How many of its preferences a worker meets.
+    /// How many of the preferred constraints a worker meets.
     pub fn liking(&self, about: &About) -> usize {
         self.constraints.iter().filter(|one| one.preferred && one.holds(about)).count()
     }
@@ -85,7 +85,7 @@ impl Constraint {
         found != self.negated
     }
 
-    /// As the command line has it.
+    /// The constraint in the syntax of the command line.
     pub fn describe(&self) -> String {
         match (self.values.is_empty(), self.negated) {
             (true, false) => self.label.to_string(),

@@ -12,25 +12,25 @@ pub(crate) type Hash = [u8; 32];
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Blobs {
     pub stored: OrdMap<Hash, Blob>,
-    /// Derived: those that no job refers to, by the log time at which they are forgotten.
+    /// Derived: blobs that no job refers to, by the log time at which they expire.
     pub unused: OrdSet<(u64, Hash)>,
-    /// Derived: bytes of all.
+    /// Derived: the total size of all blobs.
     pub bytes: u64,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Blob {
     pub data: Bytes,
-    /// Log time at which it is forgotten unless a job refers to it.
+    /// Log time at which the blob expires unless a job refers to it.
     pub until_ms: u64,
-    /// Whoever stored it first; empty under older rules.
+    /// The owner who first stored the blob; empty under older rules.
     pub owner: Arc<str>,
     /// Derived: how many jobs refer to it.
     pub uses: u64,
 }
 
 impl Blobs {
-    /// Stores a blob, or lets one that is there live longer.
+    /// Stores a blob, or extends its lifetime if it is already stored.
     pub fn put(&mut self, hash: Hash, data: &Bytes, owner: &Arc<str>, time_ms: u64) {
         // In whole minutes, so that many are forgotten by one entry.
         let until_ms = (time_ms + limits::UNUSED_BLOB_MS).next_multiple_of(60_000);
@@ -44,7 +44,7 @@ impl Blobs {
             }
             None => {
                 self.bytes += data.len() as u64;
-                // A copy of its own: a slice would keep the whole entry in memory.
+                // The data is copied: a slice would keep the whole entry in memory.
                 let (data, owner) = (Bytes::copy_from_slice(data), owner.clone());
                 self.stored.insert(hash, Blob { data, until_ms, owner, uses: 0 });
                 self.unused.insert((until_ms, hash));
@@ -52,7 +52,7 @@ impl Blobs {
         }
     }
 
-    /// A job refers to it from now on.
+    /// Adds a job's reference to a blob.
     pub fn take_up(&mut self, hash: &Hash) {
         let blob = self.stored.get_mut(hash).expect("submits that refer to unknown blobs are rejected");
         if blob.uses == 0 {
@@ -61,7 +61,7 @@ impl Blobs {
         blob.uses += 1;
     }
 
-    /// A job refers to it no more.
+    /// Removes a job's reference to a blob.
     pub fn give_back(&mut self, hash: &Hash) {
         let blob = self.stored.get_mut(hash).expect("what a job refers to is stored");
         blob.uses -= 1;
@@ -74,7 +74,7 @@ impl Blobs {
         self.unused.get_min().map(|(until_ms, _)| *until_ms)
     }
 
-    /// Forgets the next one that is due.
+    /// Removes and returns the next expired blob.
     pub fn expire(&mut self, time_ms: u64) -> Option<(Hash, Blob)> {
         let (until_ms, hash) = self.unused.get_min().copied().filter(|(until_ms, _)| *until_ms <= time_ms)?;
         self.unused.remove(&(until_ms, hash));

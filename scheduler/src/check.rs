@@ -1,5 +1,4 @@
-//! Every invariant that can be stated of one state, stated: what is derived is computed again from the records,
-//! slowly and plainly, and compared.
+//! Checks the invariants of a state: all derived data is recomputed from the records, slowly and plainly, and compared.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +21,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{invariant}: {detail}")]
 pub struct Violation {
-    /// Which, in a few words.
+    /// The invariant, in a few words.
     pub invariant: &'static str,
     /// What was found.
     pub detail: String,
@@ -57,7 +56,7 @@ struct Census {
     dependents: BTreeSet<(u64, u64)>,
     newest: BTreeMap<Arc<str>, u64>,
     jobs: u64,
-    /// By the time of their end, with the bytes that they take.
+    /// The bytes of each ended job, by end time and id.
     ended: BTreeMap<(i64, u64), u64>,
     owners: BTreeMap<Arc<str>, Holdings>,
     blob_uses: BTreeMap<[u8; 32], u64>,

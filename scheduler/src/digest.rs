@@ -36,7 +36,7 @@ pub(crate) fn next(
     *blake3::hash(&bytes).as_bytes()
 }
 
-/// What an entry left of a job that it changed.
+/// Appends the counts and flags of a job that the entry changed.
 fn put_job(bytes: &mut Vec<u8>, job: &Job) {
     let counts = &job.counts;
     let by_place = [counts.pending, counts.backoff, counts.leased, counts.running, counts.publishing];
@@ -54,7 +54,7 @@ fn put_text(bytes: &mut Vec<u8>, text: &str) {
 
 fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
     match outcome {
-        // Its words may change with a release; what it means may not.
+        // Only the code is hashed, because a rejection's wording may change with a release.
         Err(rejection) => {
             bytes.put_u8(0);
             bytes.put_u8(rejection.code as u8);

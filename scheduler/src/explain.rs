@@ -27,7 +27,7 @@ pub struct Pool {
 }
 
 impl State {
-    /// Says why a job or one of its tasks waits, why it failed, or where it runs. `None`: there is no such thing.
+    /// Says why a job or one of its tasks waits, why it failed, or where it runs; `None` if it doesn't exist.
     pub fn explain(&self, id: u64, ordinal: Option<u32>, pools: &[Pool]) -> Option<v1::Explanation> {
         let job = self.jobs.get(id)?;
         if ordinal.is_some_and(|ordinal| ordinal >= job.tasks.count()) {
@@ -76,7 +76,7 @@ impl State {
         })
     }
 
-    /// The task whose attempts explain: the one asked about if it failed before, or the job's first that did.
+    /// The task whose attempts are shown: the requested task if it has failed before, or the job's first such task.
     fn task_to_look_at(&self, job: &Job, ordinal: Option<u32>) -> Option<u32> {
         let failed = |ordinal: u32| job.newest_fact(ordinal).is_some_and(|fact| fact.place != Place::Succeeded);
         match ordinal {
@@ -139,7 +139,7 @@ impl State {
         if may_start {
             reasons.extend(self.reason_of_share(job));
         }
-        // Room there is, and nothing forbids: then it is only not its turn, or the plan is on its way.
+        // Nothing blocks the job, so either other jobs come first or its grant is about to be planned.
         if let (true, Some(ahead)) = (reasons.is_empty(), self.position(id, job).1) {
             let detail = format!("jobs before it in its queue are served first, the last of them job {ahead}");
             let advice = format!("`millgrid job reprioritize {id} --priority N` moves it forward");
@@ -148,7 +148,7 @@ impl State {
         reasons
     }
 
-    /// Whether the owner has as much in the queue as one may.
+    /// The reason to wait, if the owner's quota in the queue is used up.
     fn reason_of_quota(&self, job: &Job, ask: &Ask) -> Option<Reason> {
         let (name, owner) = (&job.terms.queue, &job.terms.owner);
         let queue = self.queues.get(name).filter(|queue| !queue.quotas.is_empty())?;
@@ -183,18 +183,18 @@ impl State {
         open.take(10).map(dependency).collect()
     }
 
-    /// What is asked for: more memory than the job for a task that ran out of it.
+    /// The effective requirements, with the grown memory of a task that ran out of memory.
     fn ask_of(&self, job: &Job, ordinal: Option<u32>) -> Ask {
         let record = match ordinal {
             Some(ordinal) => job.records.get(&ordinal),
-            // All that is left of it may be such tasks.
+            // The job's only remaining tasks may be tasks whose memory has grown.
             None if job.counts.pending == 0 => job.records.values().find(|record| record.memory_mib > 0),
             None => None,
         };
         job.terms.ask.grown(record.map_or(0, |record| record.memory_mib))
     }
 
-    /// What was said of the end before the back-off, e.g. that S3 didn't answer.
+    /// Describes the end that caused the back-off, e.g. that S3 didn't answer.
     fn why_backed_off(&self, job: &Job, ordinal: Option<u32>) -> Option<String> {
         let backs_off =
             |(ordinal, record): (&u32, &Record)| matches!(record.phase, Phase::Backoff { .. }).then_some(*ordinal);
@@ -203,7 +203,7 @@ impl State {
         Some(summary::describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail))
     }
 
-    /// When the back-off of a task is over; of a job, when all that is left of it backs off, the first.
+    /// When a task's back-off ends. For a job without pending tasks, when its earliest back-off ends.
     fn backoff_until(&self, id: u64, job: &Job, ordinal: Option<u32>) -> Option<u64> {
         match ordinal {
             Some(ordinal) => match job.records.get(&ordinal)?.phase {
@@ -221,7 +221,7 @@ fn reason(reason: WaitReason, workers: u32, detail: impl Into<String>, advice: i
     Reason { reason: reason as i32, workers, detail: detail.into(), advice: advice.into() }
 }
 
-/// The word for a job's state among those for tasks.
+/// The task state that corresponds to a job state.
 fn task_state_of(state: JobState) -> TaskState {
     match state {
         JobState::Unspecified => TaskState::Unspecified,

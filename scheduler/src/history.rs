@@ -1,13 +1,13 @@
 //! The history: where jobs go that ended long ago.
 //!
-//! An ended job is *due* when it has been ended for long enough, or when there are too many of its kind. Due jobs are
-//! written, oldest end first, into *segments*: bytes that are a function of the log alone, so that every replica makes
-//! the same ([`cut`]). Of a segment its checksum stays in the state. Once a majority has it on its disks, an entry
-//! *settles* it, and the jobs in it leave the state; of each its outcome stays, for those who wait for it, and where it
-//! is found. A job that was written and is opened again by a retry before it left stays, and is written anew later.
+//! An ended job is *due* when it ended long enough ago, or when ended jobs are too many or too large. Due jobs are
+//! written, oldest end first, into *segments*, whose bytes depend only on the log and so are identical on every replica
+//! ([`cut`]). The state keeps each segment's checksum. Once a majority has stored a segment, an entry *settles* it, and
+//! its jobs leave the state, except for their outcome (for dependents) and their location. A job that is retried after
+//! it was written, but before it left, stays and is written again later.
 //!
-//! What has left is read by putting it back into a clone of the state ([`archive`]): the same code answers, with the same
-//! words.
+//! A job that has left is read by restoring it into a clone of the state ([`archive`]), so that the same code answers
+//! for it as for any other job.
 
 mod archive;
 mod cut;
@@ -24,7 +24,7 @@ use crate::{
     rules::{LOG_TIME_RULES, SHARE_RULES},
 };
 
-/// A segment as the state knows it. They are numbered from 1.
+/// The state's record of a segment. Segments are numbered from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Segment {
     /// Index of the entry that cut it.
@@ -33,29 +33,29 @@ pub struct Segment {
     pub bytes: u32,
     /// BLAKE3.
     pub checksum: [u8; 32],
-    /// Jobs that begin in it.
+    /// The number of jobs that begin in the segment.
     pub jobs: u32,
 }
 
-/// All segments of a history: that at position 0 is number 1. A clone costs next to nothing.
+/// All segments of a history; position 0 holds segment 1. Cloning is cheap.
 pub type Segments = Vector<Segment>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct History {
-    /// Jobs leave when they ended longer ago...
+    /// How long ended jobs stay in the state.
     pub keep_ms: u64,
-    /// ...or when there are more of them.
+    /// How many ended jobs stay in the state at most.
     pub keep_jobs: u64,
     pub segments: Segments,
-    /// How many of them, from the first, are settled.
+    /// How many segments, from the first, are settled.
     pub settled: u32,
     /// Jobs that were written, whole, and have not left.
     pub cuts: OrdMap<u64, Cut>,
-    /// The job of which the next segment holds more.
+    /// The partly written job, which the next segment continues.
     pub part: Option<Part>,
     /// Derived: ended jobs that may be written, by the time of their end: see [`time_of_end`].
     pub free: OrdSet<(i64, u64)>,
-    /// Derived: about how many bytes they take.
+    /// Derived: the approximate size of the jobs in `free`.
     pub free_bytes: u64,
 }
 
@@ -106,7 +106,7 @@ impl Default for History {
 }
 
 impl History {
-    /// A job changes: what was written of it isn't true any more.
+    /// Forgets that a job was written, because the job has changed and the written copy is stale.
     pub fn void(&mut self, id: u64) {
         self.cuts.remove(&id);
         self.part.take_if(|part| part.job == id);
@@ -127,21 +127,21 @@ impl History {
     }
 }
 
-/// By what ended jobs leave in their order: log time in seconds, which stands still while nobody leads and never jumps;
-/// older rules went by the wall clock, in milliseconds.
+/// The key by which ended jobs move to the history: log time in seconds, which pauses without a leader and never jumps.
+/// Older rules used the wall clock, in milliseconds.
 pub(crate) fn time_of_end(rules: u32, job: &Job) -> Option<i64> {
     let ended_ms = job.ended_ms.get()?;
     Some(if rules >= LOG_TIME_RULES { i64::from(job.ended_s) } else { ended_ms })
 }
 
-/// What an ended job takes: what was submitted, and what is known of its attempts. A retry changes nothing of it before the
-/// job has left this list.
+/// The bytes of an ended job: its submission and the facts of its attempts. The value must not change while the job is
+/// in `History::free`; a retry takes the job out before it does.
 pub(crate) fn kept_bytes(job: &Job) -> u64 {
     bytes_of(job) + job.tasks.facts_bytes()
 }
 
 impl State {
-    /// All segments; that at position 0 is number 1.
+    /// All segments; position 0 holds segment 1.
     pub fn segments(&self) -> &Segments {
         &self.history.segments
     }
@@ -151,7 +151,7 @@ impl State {
         self.history.settled
     }
 
-    /// Jobs that have left.
+    /// The number of jobs in the history.
     pub fn moved_jobs(&self) -> u64 {
         self.jobs.left()
     }
@@ -174,7 +174,7 @@ impl State {
             || self.is_heavy(limits::SEGMENT_BYTES as u64)
     }
 
-    /// Whether ended jobs take so many bytes more than they may.
+    /// Whether ended jobs exceed their limit in bytes by more than `over`.
     fn is_heavy(&self, over: u64) -> bool {
         self.rules >= SHARE_RULES && self.history.free_bytes > limits::KEEP_BYTES + over
     }
@@ -192,8 +192,8 @@ impl State {
         (many || u64::try_from(age).is_ok_and(|age| age >= history.keep_ms)).then_some(id)
     }
 
-    /// From now on the history goes by log time. For jobs that have ended it begins now: how long ago that was, the wall
-    /// clock alone could say.
+    /// Switches the history to log time. Jobs that have already ended count as ending now, because only the wall clock
+    /// knows their real age.
     pub(crate) fn date_ends_by_log_time(&mut self) {
         (self.history.free, self.history.free_bytes) = (OrdSet::new(), 0);
         let ended: Vec<(u64, i64)> = self.jobs.iter().filter_map(|(id, job)| Some((id, job.ended_ms.get()?))).collect();
@@ -203,8 +203,8 @@ impl State {
         }
     }
 
-    /// Whether an ended job must stay: its owner's newest is what `last` means, and those that wait for it task by task
-    /// have to find its tasks, also when they are retried.
+    /// Whether an ended job must stay in the state: `last` refers to an owner's newest job, and task-by-task dependents
+    /// need the job's tasks, also when they are retried.
     fn is_bound(&self, id: u64) -> bool {
         let newest = self.jobs.get(id).and_then(|job| self.indexes.newest.get(&job.terms.owner));
         newest == Some(&id) || self.indexes.twins.range((id, 0)..=(id, u64::MAX)).next().is_some()

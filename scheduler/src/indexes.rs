@@ -1,4 +1,4 @@
-//! Derived: ways to find things without looking at the rest. Never in a snapshot; made anew when one is read.
+//! Indexes derived from the state. They are not in snapshots, and are rebuilt when a snapshot is read.
 
 mod line;
 
@@ -17,9 +17,9 @@ use crate::{
 pub(crate) struct Indexes {
     /// Jobs that may be granted from, in the order of their queue, by what their tasks need.
     pub ready: OrdMap<Bucket, Line>,
-    /// Tasks that are queued with more memory than their job's others: each stands for itself, with its ordinal.
+    /// Queued tasks whose memory request has grown beyond their job's, listed one by one with their ordinals.
     pub grown: OrdMap<Bucket, OrdSet<(Turn, u32)>>,
-    /// Queues in which each owner has lines of their own: those with quotas, so that a plan passes by whoever has theirs.
+    /// Queues with quotas. Their buckets are split by owner, so that a plan can skip an owner whose quota is used up.
     pub by_owner: OrdSet<Arc<str>>,
     /// Log time at which a back-off is over: time, job, ordinal.
     pub timers: OrdSet<(u64, u64, u32)>,
@@ -35,13 +35,13 @@ pub(crate) struct Indexes {
     pub open: OrdMap<Arc<str>, Line>,
     /// Newest job of each owner. Entries of removed jobs can't be derived, and are in the header of a snapshot.
     pub newest: OrdMap<Arc<str>, u64>,
-    /// Worker's name to the session that lives.
+    /// The live session of each worker name.
     pub workers: OrdMap<Arc<str>, u64>,
     /// All terms in use, so that equal ones are shared.
     pub terms: OrdSet<Arc<Terms>>,
-    /// All that is asked for, likewise.
+    /// All requirements in use, so that equal ones are shared.
     pub asks: OrdSet<Arc<Ask>>,
-    /// Terms of jobs that left: others may have them too.
+    /// Terms of jobs that left the state, to be dropped once no other job uses them.
     left_terms: OrdSet<Arc<Terms>>,
     /// Tasks whose outputs are being published.
     pub unpublished: u64,
@@ -51,12 +51,12 @@ pub(crate) struct Indexes {
     pub owners: Owners,
 }
 
-/// Jobs whose tasks are interchangeable for the planner: what one doesn't fit into, none does.
+/// The key of jobs whose tasks are interchangeable for the planner: where one task doesn't fit, none does.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bucket {
     pub queue: Arc<str>,
     pub ask: Arc<Ask>,
-    /// Where it matters whose they are.
+    /// The jobs' owner, in queues with quotas.
     pub owner: Option<Arc<str>>,
 }
 
@@ -67,24 +67,24 @@ pub(crate) fn turn_of(terms: &Terms, id: u64) -> Turn {
     (-terms.priority, id)
 }
 
-/// Its tasks are counted apart, as they end.
+/// What one job adds to its owner's holdings. Tasks are counted separately, because they end one by one.
 fn one_job(job: &Job) -> Holdings {
     Holdings { jobs: 1, job_bytes: bytes_of(job), ..Holdings::default() }
 }
 
 impl Indexes {
-    /// Where jobs of these terms stand.
+    /// The bucket of jobs with these terms.
     pub fn bucket(&self, terms: &Terms) -> Bucket {
         self.bucket_for(terms, terms.ask.clone())
     }
 
-    /// Where tasks of such a job stand that ask for something else.
+    /// The bucket of a job's tasks whose requirements differ from the job's.
     pub fn bucket_for(&self, terms: &Terms, ask: Arc<Ask>) -> Bucket {
         let owner = self.by_owner.contains(&terms.queue).then(|| terms.owner.clone());
         Bucket { queue: terms.queue.clone(), ask, owner }
     }
 
-    /// Gives each owner lines of their own in a queue, or all the same ones. Takes time for each job that waits in it.
+    /// Splits a queue's buckets by owner, or merges them. Takes time linear in the queue's waiting jobs.
     pub fn part_by_owner(&mut self, queue: &Arc<str>, parted: bool, jobs: &Jobs) {
         if parted == self.by_owner.contains(queue) {
             return;
@@ -112,7 +112,7 @@ impl Indexes {
         }
     }
 
-    /// Counts the tasks of a job that have not ended, where these were `before`.
+    /// Updates an owner's count of unended tasks when a job's count changes from `before` to `now`.
     pub fn count_unended(&mut self, owner: &Arc<str>, before: u32, now: u32) {
         if before != now {
             let tasks = |tasks: u32| Holdings { tasks: tasks.into(), ..Holdings::default() };
@@ -120,7 +120,7 @@ impl Indexes {
         }
     }
 
-    /// The one copy of these terms.
+    /// The shared copy of these terms.
     pub fn intern(&mut self, terms: Terms) -> Arc<Terms> {
         if let Some(known) = self.terms.get(&terms) {
             return known.clone();
@@ -130,7 +130,7 @@ impl Indexes {
         terms
     }
 
-    /// The one copy of what is asked for.
+    /// The shared copy of these requirements.
     pub fn intern_ask(&mut self, ask: Ask) -> Arc<Ask> {
         if let Some(known) = self.asks.get(&ask) {
             return known.clone();
@@ -170,7 +170,7 @@ impl Indexes {
         }
     }
 
-    /// The one copy of an owner's name.
+    /// The shared copy of an owner's name.
     pub fn owner(&self, name: &str) -> Arc<str> {
         self.newest.get_key_value(name).map_or_else(|| name.into(), |(known, _)| known.clone())
     }
@@ -222,8 +222,8 @@ impl Indexes {
         self.left_terms.insert(job.terms.clone());
     }
 
-    /// Drops terms, and what is asked for, that only these tables have. What a snapshot still has is looked at again
-    /// the next time.
+    /// Drops the terms and requirements of departed jobs that only these tables refer to. Values that a snapshot still
+    /// refers to are checked again on the next call.
     pub fn drop_unused_terms(&mut self) {
         let unused: Vec<_> = self.left_terms.iter().filter(|terms| Arc::strong_count(terms) == 2).cloned().collect();
         unused.into_iter().for_each(|terms| self.drop_if_unused(terms));
@@ -231,18 +231,18 @@ impl Indexes {
 
     /// Drops the terms of one job that has left, unless another job or a snapshot has them.
     pub fn drop_if_unused(&mut self, terms: Arc<Terms>) {
-        // The two tables and the argument.
+        // Three references remain when unused: the two tables and the argument.
         if Arc::strong_count(&terms) == 3 {
             self.left_terms.remove(&terms);
             self.terms.remove(&terms);
-            // The table and these terms.
+            // Two references remain when unused: the table and these terms.
             if Arc::strong_count(&terms.ask) == 2 {
                 self.asks.remove(&terms.ask);
             }
         }
     }
 
-    /// Takes in a job: at its submit, and for every job of a snapshot.
+    /// Indexes a job, at its submit or when a snapshot is read.
     pub fn add_job(&mut self, id: u64, job: &Job) {
         self.spec_bytes += job.text.spec().len() as u64;
         self.owners.add(&job.terms.owner, one_job(job));

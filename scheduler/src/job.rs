@@ -1,4 +1,4 @@
-//! The record of a job: one, whatever its size.
+//! The record of a job. There is one per job, however many tasks it has.
 //!
 //! A job is `waiting` until its dependencies are met, then `queued`; `running` while any of its tasks is leased,
 //! runs or is being published; and ended when no task of it is left. It is failed when a task failed, else
@@ -41,10 +41,10 @@ static PLAIN: [IndexRange; 1] = [IndexRange { first: 0, last: 0, step: 1 }];
 #[derive(Debug, Clone)]
 pub(crate) struct Job {
     pub text: Text,
-    /// What many jobs have in common.
+    /// The job's settings, shared with all jobs that have the same.
     pub terms: Arc<Terms>,
     pub tasks: Tasks,
-    /// Of every task that is leased, runs, publishes, waits for its back-off, or was tried and is queued again.
+    /// A record for each task that is leased, running, publishing, backing off or requeued, by ordinal.
     pub records: OrdMap<u32, Record>,
     pub counts: Counts,
     /// Wall clock at its submit.
@@ -59,11 +59,11 @@ pub(crate) struct Job {
     pub highest_attempt: u32,
     pub runs: Runs,
     pub held: bool,
-    /// Its dependencies were met, once and for ever.
+    /// Whether the job's dependencies were met. This is never reset.
     pub released: bool,
-    /// What most jobs haven't got.
+    /// Fields that most jobs don't need.
     pub extra: Option<Box<Extra>>,
-    /// Derived: what the indexes hold of it.
+    /// Derived: what the indexes currently hold for this job.
     pub indexed: Indexed,
 }
 
@@ -80,7 +80,7 @@ pub(crate) struct Counts {
     pub failed: u32,
     pub cancelled: u32,
     pub skipped: u32,
-    /// Each waits for the one at its place in another array.
+    /// Tasks that wait for the task at the same ordinal in another array.
     pub blocked: u32,
     /// Queued again, with more memory than the others.
     pub grown: u32,
@@ -118,9 +118,9 @@ impl Counts {
     }
 }
 
-/// How long this job's tasks ran of late; decides what is granted ahead of need.
+/// Recent run times of a job's or a queue's tasks. A job's run times decide what is granted ahead of need.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-// Without four bytes of padding a queued job fits into the next smaller piece of memory.
+// Packing saves four bytes of padding, which puts a queued job into a smaller size class of the allocator.
 #[repr(Rust, packed(4))]
 pub(crate) struct Runs {
     pub ends: u32,
@@ -141,7 +141,7 @@ impl Runs {
     }
 }
 
-/// What most jobs haven't got.
+/// Fields that most jobs don't need, boxed to keep [`Job`] small.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extra {
     /// Absent for a plain job.
@@ -157,15 +157,15 @@ pub(crate) struct Extra {
     pub details_bytes: u32,
     /// Wall clock at the last cancel or skip: the end of tasks that never had an attempt.
     pub stopped_ms: Option<i64>,
-    /// As what tasks failed that never had an attempt.
+    /// The cause reported for tasks that failed without any attempt.
     pub stopped_cause: Cause,
     /// Log time from which its time limits count, if it has any.
     pub released_ms: Option<u64>,
-    /// Derived: when they are over, as the timers have it.
+    /// Derived: the deadlines of the queue and total time limits, as entered in the index.
     pub armed: [Option<u64>; 2],
-    /// Which of them are over and done with.
+    /// Which of the two time limits have expired and been enforced.
     pub fired: [bool; 2],
-    /// What its attempts took of machines whose price is known, in billionths; 0: of none.
+    /// The cost of the job's attempts on machines with a known price, in billionths of the currency unit.
     pub cost_nanos: u64,
 }
 
@@ -174,13 +174,13 @@ pub(crate) struct Extra {
 pub(crate) struct Edge {
     pub job: u64,
     pub condition: DependencyCondition,
-    /// With the condition on exit codes: which.
+    /// The accepted exit codes, if the condition is on exit codes.
     pub exit_codes: Box<[u32]>,
-    /// Once met it stays so, also when that job is retried.
+    /// Whether the dependency was met. It stays met even if the other job is retried.
     pub met: bool,
 }
 
-/// What the end of a job means for one that waits for it.
+/// The state of a dependency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Bearing {
     Open,
@@ -189,12 +189,12 @@ pub(crate) enum Bearing {
 }
 
 impl Edge {
-    /// Whether it is between single tasks; then what follows says nothing.
+    /// Whether the dependency is task by task. Such an edge is evaluated per task, not by [`Edge::bearing`].
     pub fn is_by_task(&self) -> bool {
         self.condition == DependencyCondition::Element
     }
 
-    /// What it means that the job waited for is in this state, which it reached with this exit code.
+    /// Evaluates the dependency against the other job's state and exit code.
     pub fn bearing(&self, state: JobState, exit_code: Option<i32>) -> Bearing {
         use DependencyCondition as On;
         let ended = match state {
@@ -212,7 +212,7 @@ impl Edge {
         if met { Bearing::Met } else { Bearing::Impossible }
     }
 
-    /// The condition as the command line names it.
+    /// The condition in words, for messages.
     pub fn word(&self) -> String {
         match self.condition {
             DependencyCondition::Any => "the end".to_owned(),
@@ -229,12 +229,12 @@ impl Edge {
 
 /// Derived: where the indexes hold a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-// Likewise: two bytes that a job needs elsewhere.
+// Packing saves two bytes of padding, which other fields of the job use.
 #[repr(Rust, packed(2))]
 pub(crate) struct Indexed {
-    /// It stands in the order of its queue.
+    /// The job is in the ready index of its queue.
     pub ready: bool,
-    /// It is among the jobs that have not ended.
+    /// The job is in the index of jobs that have not ended.
     pub open: bool,
     /// Its tasks that are counted as queued in its queue, back-offs included.
     pub queued: u32,
@@ -260,7 +260,7 @@ impl Job {
         }
     }
 
-    /// Its time limits, if it has any that count from its release, count from now.
+    /// Starts the job's queue and total time limits, if it has any, at `now_ms`.
     pub fn start_limits(&mut self, now_ms: u64) {
         if self.terms.queue_time_limit_ms > 0 || self.terms.total_time_limit_ms > 0 {
             let extra = self.extra_mut();
@@ -324,12 +324,12 @@ impl Job {
         }
     }
 
-    /// Whether queued tasks of it may be granted, if it has any.
+    /// Whether the job's queued tasks, if any, may be granted.
     pub fn startable(&self) -> bool {
         self.released && !self.held && self.room() > 0
     }
 
-    /// Whether it stands in its queue. (Tasks with memory of their own stand for themselves.)
+    /// Whether the job belongs in the ready index. (Tasks whose memory has grown are indexed separately.)
     pub fn ready(&self) -> bool {
         self.counts.pending > 0 && self.startable()
     }
@@ -363,7 +363,7 @@ impl Job {
         self.tasks.facts(ordinal, self.created_ms)
     }
 
-    /// The exit code that those who wait for it look at.
+    /// The exit code that dependencies on this job are checked against.
     pub fn exit_code(&self) -> Option<i32> {
         self.verdict().1
     }

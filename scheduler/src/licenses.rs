@@ -1,4 +1,4 @@
-//! Licenses: things that the grid has a number of, wherever their users run.
+//! Licenses: counted resources of the whole grid, independent of the worker that a task runs on.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -23,7 +23,7 @@ impl License {
 }
 
 impl Licenses {
-    /// How many more tasks that need these can have them.
+    /// How many more tasks with these needs the free licenses allow.
     pub fn room(&self, needed: &BTreeMap<Box<str>, u32>) -> u64 {
         let each = needed.iter().filter(|(_, count)| **count > 0);
         each.map(|(name, count)| self.free(name) / u64::from(*count)).min().unwrap_or(u64::MAX)

@@ -27,9 +27,9 @@ pub struct Applied {
 pub enum Outcome {
     /// Jobs `first`, `first + 1`, ... were accepted.
     Jobs {
-        /// Number of the first.
+        /// The first job's id.
         first: u64,
-        /// How many.
+        /// The number of jobs.
         count: u32,
         /// Whether this request had been accepted before.
         duplicate: bool,
@@ -38,18 +38,18 @@ pub enum Outcome {
     Blob([u8; 32]),
     /// Tasks of a job were cancelled or asked to stop.
     Cancelled {
-        /// Whose tasks.
+        /// The job's id.
         job: u64,
-        /// How many this very request stopped.
+        /// The number of tasks that this request stopped.
         count: u32,
-        /// Why it stopped none, or not all.
+        /// Why the request stopped no task, or not all.
         note: Note,
     },
-    /// A retry, a hold or a release of this job.
+    /// This job was retried, held, released, changed or removed.
     Job(u64),
     /// A session was opened.
     Session(u64),
-    /// A report was taken up, or was ahead of its turn.
+    /// A report was applied, or was ignored because of a gap in its sequence numbers.
     Reported {
         /// Highest sequence that was ever applied for this session.
         applied_sequence: u64,
@@ -58,39 +58,39 @@ pub enum Outcome {
         /// Items of this report that were not simply accepted for the first time, by sequence.
         verdicts: Vec<(u64, Verdict)>,
     },
-    /// A worker was asked to drain.
+    /// This worker was drained, cordoned or uncordoned.
     Worker(String),
     /// A queue was made, changed or deleted.
     Queue(String),
-    /// Use of the grid counts half after so many milliseconds.
+    /// The half-life of fair-share usage was set to this many milliseconds.
     FairShare(u64),
-    /// How long ended jobs stay was set.
+    /// The retention of ended jobs was set.
     History,
     /// Jobs of a stream were decided, or had been before.
     Streamed {
         /// Highest number that was ever decided in this stream.
         last: u64,
-        /// Everything that was asked is decided. Else it began above the next number, or the client has to take answers
-        /// first.
+        /// Whether every job of the message is decided. If not, the message left a gap in the sequence, or the client
+        /// must acknowledge answers first.
         whole: bool,
         /// The answers to the numbers that were asked, in their order.
         decided: Vec<Decided>,
     },
     /// A license was set.
     License(String),
-    /// A token of this id was made, revoked, or let somebody in.
+    /// The token with this id was created, revoked or used.
     Token(String),
     /// A role was given or taken away.
     Role(RoleBinding),
-    /// A certificate is believed no more, or is again.
+    /// This subject was revoked, or its revocation was lifted.
     Revocation(String),
     /// A pool was made, changed or deleted.
     Pool(String),
     /// A secret was granted to somebody, or taken back.
     Secret(SecretGrant),
-    /// Grants, publications and timers: how many of the parts were in order; the rest was stale and skipped.
+    /// The number of items that took effect (grants, publications, timers, ...); stale items were skipped.
     Count(u32),
-    /// There is nothing to say.
+    /// The command has no result.
     Nothing,
 }
 
@@ -99,18 +99,18 @@ pub enum Outcome {
 pub enum Decided {
     /// `count` jobs from this number on became `job`, `job + 1`, ...
     Jobs {
-        /// Number of the first in its stream.
+        /// The first job's sequence number in the stream.
         first: u64,
-        /// How many.
+        /// The number of jobs.
         count: u32,
-        /// Number of the first in the grid.
+        /// The first job's id.
         job: u64,
     },
-    /// One was refused.
+    /// A job was refused.
     Refused {
         /// Its number in the stream.
         sequence: u64,
-        /// Why.
+        /// Why the job was refused.
         refusal: Arc<Refusal>,
     },
 }
@@ -118,50 +118,50 @@ pub enum Decided {
 /// Something that happened. Its canonical bytes go into the digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
-    /// State, counts or any other field of a job. Once an entry for each job.
+    /// A job's state, counts or other fields changed. Emitted at most once per job and entry.
     JobChanged {
         /// Its number.
         job: u64,
     },
-    /// Any field of these tasks.
+    /// Tasks in this range may have changed.
     TasksChanged {
-        /// Whose.
+        /// The job's id.
         job: u64,
-        /// Which.
+        /// The tasks' ordinals.
         tasks: OrdinalRange,
     },
     /// A session got the lease of a new attempt.
     Granted {
-        /// Who has it.
+        /// The session that holds the lease.
         session: u64,
         /// The attempt.
         key: AttemptKey,
         /// Whether it holds no capacity yet: to be started when there is room.
         ahead: bool,
-        /// What it gets, where that isn't what its job asks for first.
+        /// The attempt's resources, if they differ from the job's first choice.
         resources: Option<proto::v1::Resources>,
     },
     /// The process of an attempt is known to run.
     AttemptStarted {
-        /// Where.
+        /// The session that runs the attempt.
         session: u64,
         /// The attempt.
         key: AttemptKey,
     },
     /// An attempt was given back unstarted.
     AttemptReturned {
-        /// By whom.
+        /// The session that returned the attempt.
         session: u64,
         /// The attempt.
         key: AttemptKey,
     },
     /// The lease of an attempt is over.
     AttemptEnded {
-        /// Whose lease it was.
+        /// The session that held the lease.
         session: u64,
         /// The attempt.
         key: AttemptKey,
-        /// Why.
+        /// Why the attempt ended.
         cause: Cause,
         /// Meaningful when the cause is an exit code.
         exit_code: i32,
@@ -170,16 +170,16 @@ pub enum Event {
         /// What it means for the task.
         end: End,
     },
-    /// Attempts of a job, those that run too, may take so long from their start.
+    /// The time limit of a job's attempts changed. It counts from an attempt's start, also for running attempts.
     TimeLimitChanged {
-        /// Which.
+        /// The job's id.
         job: u64,
         /// Milliseconds; 0: no limit.
         time_limit_ms: u64,
     },
     /// A session is asked to stop an attempt.
     KillAsked {
-        /// Who.
+        /// The session that holds the lease.
         session: u64,
         /// The attempt.
         key: AttemptKey,
@@ -188,14 +188,14 @@ pub enum Event {
     },
     /// A session is to complete the uploads of an attempt.
     PublicationAssigned {
-        /// Who.
+        /// The session that must complete the uploads.
         session: u64,
         /// The attempt.
         key: AttemptKey,
     },
-    /// The outputs of an attempt stand at their names: its task succeeded.
+    /// An attempt's outputs were published, so its task succeeded.
     Published {
-        /// Who completed them.
+        /// The session that completed the uploads.
         session: u64,
         /// The attempt.
         key: AttemptKey,
@@ -209,20 +209,20 @@ pub enum Event {
     },
     /// A session's silence was noted or its note cleared, or it is to drain.
     SessionChanged {
-        /// Which.
+        /// The session's id.
         session: u64,
-        /// Not heard of for half its time.
+        /// The worker has been silent for half the session's timeout.
         silent: bool,
-        /// Gets nothing more.
+        /// The session gets no new tasks.
         draining: bool,
     },
-    /// A session is over; all its leases are.
+    /// A session ended, and with it all its leases.
     SessionEnded {
-        /// Which.
+        /// The session's id.
         session: u64,
         /// The worker's name.
         worker: String,
-        /// Why.
+        /// Why the session ended.
         reason: SessionEnd,
     },
     /// A blob was stored.
@@ -239,9 +239,9 @@ pub enum Event {
     SegmentCut {
         /// Its number, from 1.
         number: u32,
-        /// BLAKE3 of the bytes, which stand for them in the digest.
+        /// The BLAKE3 of `data`, which goes into the digest in its place.
         checksum: [u8; 32],
-        /// All of it.
+        /// The segment's bytes.
         data: Bytes,
     },
 }
@@ -249,7 +249,7 @@ pub enum Event {
 /// Why a session ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SessionEnd {
-    /// It didn't renew in time; with what the leader said.
+    /// The session was ended for the given reason, usually because it wasn't renewed in time.
     Expired(String),
     /// A worker of the same name joined anew, as this session.
     Replaced(u64),
@@ -268,15 +268,15 @@ impl std::fmt::Display for SessionEnd {
 /// What the end of an attempt means for its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
-    /// It succeeded.
+    /// The task succeeded.
     Succeeded,
-    /// It will have succeeded when its outputs are published.
+    /// The task succeeds once its outputs are published.
     Publishing,
-    /// It failed for good.
+    /// The task failed, and is not retried.
     Failed,
-    /// It was cancelled.
+    /// The task was cancelled.
     Cancelled,
-    /// It is queued again, from this log time on.
+    /// The task is queued again, from this log time on.
     Retried {
         /// Milliseconds of log time.
         not_before_ms: u64,

@@ -1,7 +1,7 @@
-//! What each owner has of what the grid can hold, and how much of it may be one's.
+//! Each owner's use of the grid's bounded tables, and the share that one owner may use.
 //!
-//! An owner may take more for as long as she then has no more than is left free. So one who is alone can have half, and
-//! whoever comes later finds room, however many came before: nobody can fill the grid, and no quota has to be set.
+//! An owner may hold at most as much as remains free. A single owner can therefore take half, and later owners still
+//! find room: nobody can fill the grid, and no quota has to be set.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ pub struct Holdings {
     pub tasks: u64,
     /// Bytes of what was submitted for these jobs: specs, labels, dependencies.
     pub job_bytes: u64,
-    /// Bytes of blobs that nobody had stored before.
+    /// Bytes of the blobs that the owner was the first to store.
     pub blob_bytes: u64,
     /// Streams of submits that were not closed.
     pub streams: u64,
@@ -127,19 +127,19 @@ const KINDS: [Kind; 5] = [
     },
 ];
 
-/// How much of something one may have when `others` have so much of all there is: no more than is left free, so that
-/// whoever comes next finds room.
+/// One owner's limit when other owners hold `others` of the total `most`: half the rest, so that the next owner finds
+/// room.
 pub fn share(most: u64, others: u64) -> u64 {
     most.saturating_sub(others) / 2
 }
 
 impl State {
-    /// What all owners have who have something, by name.
+    /// The holdings of every owner who has any, by name.
     pub fn owners(&self) -> impl Iterator<Item = (&str, Holdings)> {
         self.indexes.owners.by_name.iter().map(|(name, holdings)| (&**name, *holdings))
     }
 
-    /// Whether an owner's share is counted, so that a blob has to say whose it is.
+    /// Whether the rules count shares per owner, so that a blob must name its owner.
     pub fn has_shares(&self) -> bool {
         self.rules >= SHARE_RULES
     }
@@ -167,7 +167,7 @@ impl State {
     }
 }
 
-/// What a job takes of its owner's share for as long as it is in the state. Nothing in it changes in that time.
+/// The bytes that a job takes of its owner's share. The value is constant while the job is in the state.
 pub(crate) fn bytes_of(job: &Job) -> u64 {
     let after = job.after().iter().map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len()).sum::<usize>();
     let (ranges, blobs) = job
@@ -178,7 +178,7 @@ pub(crate) fn bytes_of(job: &Job) -> u64 {
     (job.text.size() + labels + after + RANGE_BYTES * ranges + HASH_BYTES * blobs) as u64
 }
 
-/// The same before it is one; about, since its name may have a placeholder.
+/// Estimates [`bytes_of`] for a submission; inexact, since the name may have a placeholder.
 pub(crate) fn bytes_asked(job: &JobSubmission) -> u64 {
     let after = job.after.iter().map(|edge| EDGE_BYTES + 4 * edge.exit_codes.len()).sum::<usize>();
     let labels = job.labels.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();

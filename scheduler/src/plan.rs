@@ -1,10 +1,10 @@
 //! The leader's planner: reads a state, proposes grants. It decides nothing, since `apply` looks at every grant
 //! again; so it may change with any release.
 //!
-//! The queue that used least of late for its weight comes first (module `lanes`); in a queue, jobs by their order.
-//! Jobs whose tasks need the same stand in one bucket, and what fits no worker now fits none later in the same plan:
-//! so a plan looks at the head of each bucket, at each worker, and at what it grants, but never at the queued rest.
-//! The first job of a queue that fits nowhere gets room kept for it (module `reserve`).
+//! The queue with the least recent usage for its weight comes first (module `lanes`); within a queue, jobs go in order.
+//! Jobs with equal requirements share a bucket, and a task that fits no worker fits none later in the same plan. So a
+//! plan looks at the head of each bucket, at each worker and at what it grants, but never at the rest of the queue. A
+//! queue's first job that fits nowhere gets a reservation (module `reserve`).
 
 mod ahead;
 mod lanes;
@@ -58,7 +58,7 @@ pub struct Plan {
     pub grants: Vec<GrantRun>,
     /// Publications whose session ended, and who is to complete them.
     pub publications: Vec<Assignment>,
-    /// Room to keep, or not to keep any more, on workers for jobs that fit nowhere.
+    /// Reservations to make or release, for jobs that fit nowhere.
     pub reservations: Vec<Reserved>,
     /// Where to go on when the plan isn't finished.
     pub cursor: Cursor,
@@ -72,8 +72,8 @@ pub fn plan(state: &State, heard: &BTreeSet<u64>, cursor: &Cursor, budget: usize
     plan_with(state, heard, &[], cursor, budget)
 }
 
-/// The plan that there would be if these workers joined now, in this order; the state knows nothing of them. Its grants name
-/// the sessions that they would get: it is to be looked at, not to be proposed.
+/// The plan that would result if these workers joined now, in this order. Its grants name sessions that don't exist
+/// yet, so it is only for inspection and must not be proposed.
 pub fn plan_with(
     state: &State,
     heard: &BTreeSet<u64>,
@@ -105,21 +105,21 @@ const LEAST_GRANTS: usize = 64;
 struct Planner<'s> {
     state: &'s State,
     workers: Vec<Worker<'s>>,
-    /// What all workers have.
+    /// The total capacity of the plan's workers.
     capacity: Shape,
-    /// What the queues will hold, and what they used of late.
+    /// Each queue's load including this plan's grants, and its recent usage.
     loads: BTreeMap<&'s str, (Load, Usage)>,
-    /// What owners will have in queues where that is bounded, if the plan gives them something.
+    /// Loads by (queue, owner) including this plan's grants; only for owners who got a grant in a queue with quotas.
     owners: BTreeMap<(&'s str, &'s str), Load>,
     /// Licenses that the plan has handed out.
     licenses: BTreeMap<&'s str, u64>,
     taken: BTreeMap<u64, Taken>,
-    /// By queue, and which of the shapes of what is asked for.
+    /// Candidate workers, by queue, requirements and index of the alternative shape.
     spreads: BTreeMap<(&'s str, &'s Ask, usize), Spread>,
-    /// What is asked for so that nothing which waits could slip past it.
+    /// Requirements that need no reservation, because no queued task is small enough to overtake them.
     unpassable: BTreeSet<&'s Ask>,
     reservations: Vec<Reserved>,
-    /// Whether room was kept on any worker; until then no job has to look for it.
+    /// Whether any worker may have a reservation; while false, the search for one is skipped.
     keeps_room: bool,
     steps: usize,
     tasks: usize,
@@ -131,9 +131,9 @@ struct Planner<'s> {
 struct Taken {
     /// Tasks in all.
     count: u32,
-    /// Those among them that had memory of their own.
+    /// The granted tasks whose memory request had grown.
     grown: u32,
-    /// From which ordinal on its queued tasks are untouched.
+    /// The ordinal from which to look for the job's next queued task.
     next: u32,
 }
 
@@ -172,8 +172,8 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// Gives publications whose session ended to those that are heard, evenly. They need no capacity; a worker
-    /// that drains does it only where there is no other.
+    /// Assigns publications whose session ended to the `heard` sessions, round-robin. Publications need no capacity; a
+    /// draining worker gets them only if there is no other worker.
     fn publications(&self, heard: &BTreeSet<u64>) -> Vec<Assignment> {
         let mut sessions: Vec<u64> = self.workers.iter().map(|worker| worker.session).collect();
         if sessions.is_empty() {
@@ -204,7 +204,7 @@ impl<'s> Planner<'s> {
         self.state.queues.get(&bucket.queue).expect("a bucket's queue exists")
     }
 
-    /// How many more tasks of this bucket, with one of its shapes, its queue, a quota and the licenses allow.
+    /// How many more tasks of this bucket and shape are allowed by the queue's limits, the quota and the licenses.
     fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
         let queue = self.queue(bucket);
         let by_quota = bucket.owner.as_deref().map_or(u64::MAX, |owner| {
@@ -276,7 +276,7 @@ impl<'s> Planner<'s> {
         Served::Nothing
     }
 
-    /// Finds room for `wanted` tasks of a head; for how many there was.
+    /// Places up to `wanted` tasks of a head on workers; returns the number placed.
     fn place(&mut self, head: &Head<'s>, wanted: u64) -> u64 {
         let mut granted = u64::from(wanted > 0 && self.keeps_room && self.use_reservation(head));
         for alternative in 0..head.bucket.ask.shapes.len() {
@@ -288,7 +288,7 @@ impl<'s> Planner<'s> {
                 let spread = Spread::new(&self.workers, &head.bucket.ask, &shape, placement, self.state.time_ms);
                 self.spreads.insert(key, spread);
             }
-            // However small the budget, each plan gets on.
+            // Every plan makes progress, however small its budget.
             let steps = self.steps.max(LEAST_GRANTS);
             let most = (wanted - granted).min(self.room(head.bucket, &shape)).min(self.tasks as u64).min(steps as u64);
             if most == 0 {
@@ -301,7 +301,7 @@ impl<'s> Planner<'s> {
         granted
     }
 
-    /// Proposes the lowest queued tasks of a job for workers: (position, how many). How many there were.
+    /// Proposes grants of a job's lowest queued tasks for `shares` of (worker's position, count); returns their number.
     fn hand_out(&mut self, head: &Head<'s>, shares: &[(usize, usize)], alternative: usize, ahead: bool) -> u64 {
         let (id, job) = (head.turn.1, self.job(head.turn.1));
         let mut at = self.taken.get(&id).copied().unwrap_or_default().next;

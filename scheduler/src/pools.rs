@@ -19,12 +19,12 @@ mod views;
 
 pub use views::{GroupTerms, MachineView, PoolTerms};
 
-/// How long a machine may idle when nothing is said: 5 minutes.
+/// How long a machine may idle by default: 5 minutes.
 const IDLE_MS: u64 = 300_000;
-/// How long one takes to start when nothing is said: a minute.
+/// The default estimate of a machine's boot time: a minute.
 const BOOT_MS: u64 = 60_000;
 
-/// What a machine is taken for of which nobody knows yet what it has: the first that joins will say.
+/// The assumed capacity of a group's machines until the first of them joins.
 const LARGEST: Shape = Shape {
     cpu_milli: limits::CPU_MILLI,
     memory_mib: limits::MEMORY_MIB,
@@ -41,7 +41,7 @@ pub(crate) struct Pool {
     pub backlog_ms: u64,
     /// A scaling policy of AWS starts the machines.
     pub metrics: bool,
-    /// Workers get these when they join.
+    /// Labels that workers get when they join.
     pub labels: Arc<BTreeMap<String, String>>,
     /// Never empty, and in the order in which they are tried.
     pub groups: Vec<Group>,
@@ -53,13 +53,13 @@ pub(crate) struct Pool {
     pub stopped: OrdMap<Arc<str>, u64>,
 }
 
-/// Machines that have the same.
+/// Machines of the same size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Group {
-    /// Of an Auto Scaling group; else empty.
+    /// The name of the Auto Scaling group; empty if there is none.
     pub name: Arc<str>,
     pub machine: Option<Shape>,
-    /// That of the last machine which joined.
+    /// The instance type of the machine that joined last.
     pub instance_type: Arc<str>,
     /// The labels of that machine's worker, without [`VARYING_LABELS`].
     pub labels: Arc<BTreeMap<String, String>>,
@@ -67,22 +67,22 @@ pub(crate) struct Group {
 
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Machine {
-    /// Log time at which it was asked for.
+    /// Log time at which the machine was requested.
     pub since_ms: u64,
     /// Name of its group.
     pub group: Arc<str>,
     /// The name of its worker, once that is known.
     pub worker: Option<Arc<str>>,
     pub joined: bool,
-    /// It goes, and gets nothing any more.
+    /// The machine is to be stopped, and gets no more tasks.
     pub retired: bool,
 }
 
-/// Of a worker: the machine that it is on, where its name isn't that.
+/// The label by which a worker names its machine, if their names differ.
 pub(crate) const MACHINE_LABEL: &str = "machine";
 /// Labels of a worker that say nothing about the next machine of its group.
 const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, "zone"];
-/// Of a worker: the type of its machine.
+/// The label by which a worker names its instance type.
 pub(crate) const TYPE_LABEL: &str = "instance_type";
 
 impl About {
@@ -91,14 +91,14 @@ impl About {
         self.labels.get(MACHINE_LABEL).map_or(&*self.worker, String::as_str)
     }
 
-    /// Whether it says so itself, so that it can't be a worker that only has such a name.
+    /// Whether the worker names its machine by the label, which rules out a mere coincidence of names.
     pub fn names_machine(&self) -> bool {
         self.labels.contains_key(MACHINE_LABEL)
     }
 }
 
 impl Machine {
-    /// Whether a worker is on this machine of that name.
+    /// Whether a worker is on this machine, whose name is `name`.
     pub fn has(&self, name: &str, about: &About) -> bool {
         self.worker.as_ref() == Some(&about.worker) && (!self.group.is_empty() || about.pool_machine() == name)
     }
@@ -173,7 +173,7 @@ impl Pool {
         About { labels, ..About::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0) }
     }
 
-    /// Machines that are to stay.
+    /// The number of machines that are not retired.
     pub fn kept(&self) -> u32 {
         self.machines.values().filter(|machine| !machine.retired).count() as u32
     }
@@ -189,12 +189,12 @@ impl Pool {
         self.machines.iter().find(|(name, machine)| machine.has(name, about)).map(|(name, _)| name.clone())
     }
 
-    /// The worker of a machine has joined: what it has is what the next ones of its group will have, and so is how long it took.
+    /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join.
     pub fn learn(&mut self, name: &str, about: &About, now_ms: u64, rules: u32) {
         let Some(machine) = self.machines.get_mut(name).filter(|machine| !machine.joined) else { return };
         machine.joined = true;
         let took_ms = now_ms.saturating_sub(machine.since_ms);
-        // One that was found and not asked for has begun earlier than is known.
+        // A discovered machine began to boot before `since_ms`, so a sample counts as at least half the estimate.
         let boot_ms = (self.boot_ms.saturating_mul(3) + took_ms.max(self.boot_ms / 2)) / 4;
         self.boot_ms = boot_ms.min(limits::LONGEST_POOL_MS);
         let group = machine.group.clone();
@@ -210,7 +210,7 @@ impl Pool {
     }
 }
 
-/// The pool in whose name a machine's begins.
+/// The pool of a machine, whose name is `POOL-NUMBER`.
 pub(crate) fn pool_of(machine: &str) -> Option<&str> {
     machine.rsplit_once('-').map(|(pool, _)| pool)
 }

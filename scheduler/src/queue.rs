@@ -14,28 +14,29 @@ pub(crate) const DEFAULT: &str = "default";
 pub(crate) struct Queue {
     pub weight: u32,
     pub paused: bool,
-    /// No submit is taken.
+    /// The queue accepts no new jobs.
     pub draining: bool,
     pub limits: QueueLimits,
     pub quotas: Quotas,
     pub guarantee: QueueGuarantee,
     pub placement: Placement,
     pub usage: Usage,
-    /// How long its tasks ran of late.
+    /// Recent run times of the queue's tasks.
     pub recent: Runs,
-    /// Room that is kept for its first job that fitted nowhere.
+    /// The reservation for the queue's first job that fitted nowhere.
     pub reservation: Option<Reservation>,
-    /// Derived.
+    /// Derived: the queue's current load.
     pub load: Load,
-    /// Derived: what of it is whose, of all who have something.
+    /// Derived: the load of each owner who has any.
     pub owners: OrdMap<Arc<str>, Load>,
 }
 
-/// Room kept for a job: what it leaves of a worker, others may have, and the rest until it could start.
+/// Capacity reserved for a job. Other tasks may use the rest of the worker, and the reserved part until the job could
+/// start.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Reservation {
     pub job: u64,
-    /// On whose workers: at least one.
+    /// The sessions on which capacity is reserved; at least one.
     pub sessions: Box<[u64]>,
 }
 
@@ -51,7 +52,7 @@ pub(crate) struct Load {
 }
 
 impl Load {
-    /// Counts a new lease; one that is held ahead has no room yet.
+    /// Counts a new lease. A lease held ahead takes no capacity yet.
     pub fn lease(&mut self, shape: &Shape, ahead: bool) {
         self.running += 1;
         if !ahead {
@@ -79,7 +80,7 @@ impl Load {
     }
 }
 
-/// Takes over a setting that is named.
+/// Overwrites a setting if a new value is given.
 pub(crate) fn take<T: Copy>(field: &mut T, value: Option<T>) {
     *field = value.unwrap_or(*field);
 }
@@ -102,7 +103,7 @@ impl Queue {
         }
     }
 
-    /// Takes over what is named.
+    /// Applies the settings that are present.
     pub fn set(&mut self, settings: &QueueSettings) {
         take(&mut self.weight, settings.weight);
         take(&mut self.paused, settings.paused);
@@ -117,17 +118,17 @@ impl Queue {
         take(&mut self.placement, settings.placement.and_then(|placement| Placement::try_from(placement).ok()));
     }
 
-    /// How many more tasks of this shape its limits allow, when so much is in use.
+    /// How many more tasks of this shape the queue's limits allow at the given load.
     pub fn room(&self, load: &Load, shape: &Shape) -> u64 {
         load.room(&self.limits, shape)
     }
 
-    /// What is whose in it.
+    /// An owner's load in the queue.
     pub fn load_of(&self, owner: &str) -> Load {
         self.owners.get(owner).copied().unwrap_or_default()
     }
 
-    /// Counts what comes or goes, for the queue and for its owner.
+    /// Applies a change to both the queue's load and the owner's.
     pub fn count(&mut self, owner: &Arc<str>, change: impl Fn(&mut Load)) {
         change(&mut self.load);
         let load = self.owners.entry(owner.clone()).or_default();
@@ -137,14 +138,14 @@ impl Queue {
         }
     }
 
-    /// Whether so much in use is less than it is guaranteed.
+    /// Whether `load` is below the queue's guarantee.
     pub fn is_short(&self, load: &Load) -> bool {
         load.running < self.guarantee.running
             || load.used.cpu_milli < self.guarantee.cpu_milli
             || load.used.memory_mib < self.guarantee.memory_mib
     }
 
-    /// Brings its usage up to date; before any change of what is in use.
+    /// Brings the usage up to date. Must be called before any change of `load.used`.
     pub fn count_usage(&mut self, now_ms: u64, half_life_ms: u64) {
         if self.usage.at_ms < now_ms {
             self.usage = self.usage.until(now_ms, &self.load.used, half_life_ms);

@@ -10,14 +10,14 @@ use crate::{
     shape::{Resource, Shape},
 };
 
-/// Those of a queue. The one without a name is of every owner who has none of their own.
+/// A queue's quotas by owner. The empty name holds the default for owners without a quota of their own.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Quotas(OrdMap<Arc<str>, Quota>);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Quota {
     pub limits: QueueLimits,
-    /// In a second; zero: no limit.
+    /// Submits per second; 0 means no limit.
     pub max_submits: u32,
 }
 
@@ -44,17 +44,17 @@ impl Quotas {
         self.0.contains_key(owner)
     }
 
-    /// What an owner may have; without limits if nothing is said.
+    /// An owner's quota, or else the default quota, or else no limits.
     pub fn of(&self, owner: &str) -> Quota {
         self.0.get(owner).or_else(|| self.0.get("")).copied().unwrap_or_default()
     }
 
-    /// How many more tasks of this shape an owner may have who has so much.
+    /// How many more tasks of this shape an owner's quota allows at the given load.
     pub fn room(&self, owner: &str, load: &Load, shape: &Shape) -> u64 {
         load.room(&self.of(owner).limits, shape)
     }
 
-    /// What keeps a task of this shape from an owner who has so much, in words.
+    /// Describes the limit of an owner's quota that blocks a task of this shape at the given load.
     pub fn why_full(&self, owner: &str, load: &Load, shape: &Shape) -> String {
         let QueueLimits { max_running, max_cpu_milli, max_memory_mib, .. } = self.of(owner).limits;
         let alone = |limits: QueueLimits| load.room(&limits, shape) == 0;

@@ -19,18 +19,18 @@ const MINUTE_MS: u64 = 60_000;
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Requests {
     pub answers: OrdMap<Key, Stored>,
-    /// By owner, in the order of their arrival: the minute at which each may be forgotten. Older rules kept all as if they
-    /// were of one owner without a name.
+    /// Each owner's ids in order of arrival, with the minute at which they expire. Older rules kept all ids under the
+    /// empty name.
     pub order: OrdMap<Arc<str>, Vector<(u64, Key)>>,
-    /// Derived: the first minute of each.
+    /// Derived: the earliest minute of expiry of each owner.
     due: OrdSet<(u64, Arc<str>)>,
-    /// Derived from the rules: whether each owner has an order of her own.
+    /// Derived from the rules: whether ids are kept per owner.
     pub by_owner: bool,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stored {
-    /// Of the content, cut to 16 bytes.
+    /// The hash of the request's content, cut to 16 bytes.
     pub payload: Key,
     pub answer: Answer,
 }
@@ -64,7 +64,7 @@ pub enum Note {
     TasksEnded = 2,
     /// Outputs are being published: those tasks end by themselves.
     Publishing = 3,
-    /// What runs was asked to stop before.
+    /// The running tasks had already been asked to stop.
     AskedBefore = 4,
 }
 
@@ -75,7 +75,7 @@ impl Note {
             .find(|note| *note as u32 == code)
     }
 
-    /// What is said of it to whoever cancelled this job; empty when there is nothing to say.
+    /// The message for the caller who cancelled this job; empty for [`Note::None`].
     pub fn text(self, job: u64) -> String {
         match self {
             Self::None => String::new(),
@@ -88,7 +88,7 @@ impl Note {
 }
 
 impl Answer {
-    /// What is kept of an outcome; nothing of those that no request has.
+    /// The stored form of an outcome; `None` for outcomes of commands that aren't deduplicated by request id.
     fn of(outcome: &Outcome) -> Option<Self> {
         Some(match outcome {
             Outcome::Jobs { first, count, .. } => Self::Jobs { first: *first, count: *count },
@@ -150,7 +150,7 @@ fn payload_of(request: &Request) -> Key {
 }
 
 impl Requests {
-    /// What came of a request before; a conflict when its id was used for another content.
+    /// The stored answer to a request, if any; a conflict if its id was used for other content.
     pub fn answered(&self, request: Option<&Request>) -> Result<Option<&Answer>, Rejection> {
         let Some(request) = request.filter(|request| !request.id.is_empty()) else { return Ok(None) };
         if request.id.len() > limits::REQUEST_ID_BYTES {
@@ -169,7 +169,7 @@ impl Requests {
         }
     }
 
-    /// Keeps what came of a request, if it has an id, for whoever sends it again.
+    /// Stores the outcome of a request that has an id, to answer repeats.
     pub fn store(&mut self, request: Option<&Request>, outcome: &Outcome, time_ms: u64) {
         let Some(request) = request.filter(|request| !request.id.is_empty()) else { return };
         let answer = Answer::of(outcome).expect("a command with a request has an outcome that is kept");
@@ -179,7 +179,7 @@ impl Requests {
         self.bound(limits::REQUEST_IDS);
     }
 
-    /// Keeps an answer behind all others of its owner.
+    /// Stores an answer as its owner's newest.
     pub fn put(&mut self, owner: &str, minute: u64, key: Key, stored: Stored) {
         self.answers.insert(key, stored);
         match self.order.get_mut(owner) {
@@ -192,8 +192,8 @@ impl Requests {
         }
     }
 
-    /// Forgets the oldest ids of whoever has most, while there are too many: so nobody makes the requests of others unsafe
-    /// to repeat.
+    /// Evicts the oldest ids of the owner who has the most until `most` remain, so that one owner's flood can't make
+    /// other owners' requests unsafe to repeat.
     fn bound(&mut self, most: usize) {
         while self.answers.len() > most
             && let Some((owner, _)) = self.order.iter().max_by_key(|(_, order)| order.len())
@@ -221,7 +221,7 @@ impl Requests {
         self.due.get_min().map(|(minute, _)| minute * MINUTE_MS)
     }
 
-    /// Forgets what is due; how many these were.
+    /// Removes the expired ids, and returns their number.
     pub fn expire(&mut self, time_ms: u64) -> u32 {
         let mut count = 0;
         while let Some((_, owner)) = self.due.get_min().filter(|(due, _)| due * MINUTE_MS <= time_ms).cloned() {

@@ -1,13 +1,13 @@
 //! Versions of the rules: what entries of the log mean.
 //!
-//! A release follows all versions from [`OLDEST_RULES`] to [`NEWEST_RULES`]; which of them holds is in the state, and an
-//! entry raises it. So members of two releases make the same of one log: as long as an older one is among them, the
-//! leader raises nothing, and the newer ones do as it does.
+//! A release supports all versions from [`OLDEST_RULES`] to [`NEWEST_RULES`]. The active version is in the state, and
+//! an entry raises it. Members of two releases therefore apply a log identically: the leader doesn't raise the version
+//! beyond what the oldest member supports.
 //!
 //! - **1**: jobs stay in the state for ever.
 //! - **2**: jobs that ended long ago move to the history.
-//! - **3**: bounds for each owner, a history that goes by log time, sessions that belong to a machine, proofs of logs, tasks
-//!   named by steps, ticks that end so much at most, and braces in names of jobs that stay as written.
+//! - **3**: bounds for each owner, a history that goes by log time, sessions that belong to a machine, proofs of logs,
+//!   tasks named by steps, bounded work per tick, and braces in names of jobs that stay as written.
 //! - **4**: tokens, roles and revocations.
 //! - **5**: quotas of owners, who may have which secret, and pools.
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
@@ -31,27 +31,28 @@ pub const OUTBOX_RULES: u32 = 6;
 pub const MACHINE_RULES: u32 = 3;
 /// The first version in which tasks are cancelled and retried by ranges with steps.
 const STEP_RULES: u32 = 3;
-/// The first version in which a tick does so much at most.
+/// The first version in which the work of a tick is bounded.
 const BOUNDED_TICK_RULES: u32 = 3;
-/// The first version in which the end of a job is weighed for itself by those that wait for others too.
+/// The first version in which a job's end re-evaluates only the edges to that job, while a dependent has other open
+/// edges.
 const LONE_EDGE_RULES: u32 = 3;
 /// The first version in which an owner has a share of the grid and no more.
 pub(crate) const SHARE_RULES: u32 = 3;
-/// The first version in which nothing hangs on a wall clock.
+/// The first version in which no decision depends on a wall clock.
 pub(crate) const LOG_TIME_RULES: u32 = 3;
 /// The first version that keeps what proves the logs of an attempt.
 pub const PROOF_RULES: u32 = 3;
 /// The first version that knows images.
 pub const IMAGE_RULES: u32 = 7;
-/// The first version in which only `{{name}}` stands for other braces than those that are written.
+/// The first version in which doubled braces are an escape only in `{{name}}`.
 pub(crate) const BRACES_RULES: u32 = 3;
 /// The first version that knows checkpoints and requeues.
 const REQUEUE_RULES: u32 = 6;
-/// The first version that knows who may do what.
+/// The first version with tokens, roles and revocations.
 pub const ACCESS_RULES: u32 = 4;
 /// The first version that knows workers that serve one queue alone.
 pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
-/// The first version that knows what one owner may have in a queue.
+/// The first version with quotas per owner.
 pub(crate) const QUOTA_RULES: u32 = 5;
 /// The first version with the same bound on retries as clients have.
 const RETRY_RULES: u32 = 6;
@@ -100,7 +101,7 @@ impl State {
         Err(Rejection::conflict("RULES_VERSION", message))
     }
 
-    /// Refuses what only this version and later ones know.
+    /// Refuses a command unless the active rules are at least version `needed`.
     pub(crate) fn admit_since(&self, needed: u32) -> Result<(), Rejection> {
         if self.rules >= needed {
             return Ok(());

@@ -14,37 +14,37 @@ use crate::shape::Shape;
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
     pub about: Arc<About>,
-    /// Not heard of for half its time.
+    /// Log time at which the worker was noted as silent for half the session's timeout.
     pub silent_since_ms: Option<u64>,
-    /// Why it gets nothing more; absent while it does.
+    /// Why the worker is draining, if it is. A draining session never gets tasks again.
     pub draining: Option<Arc<str>>,
-    /// Why it gets nothing until that is taken back.
+    /// Why the worker is cordoned, if it is. It gets no tasks until it is uncordoned.
     pub cordoned: Option<Arc<str>>,
-    /// Which of its disks is full, as it says: it gets nothing until it says otherwise.
+    /// The disk that the worker reports as full. The worker gets no tasks until it reports otherwise.
     pub full_disk: Option<Arc<str>>,
-    /// Host name of another machine that asks for its name; for people alone.
+    /// Host name of another machine that claims the worker's name; for display only.
     pub rival: Option<Arc<str>>,
     /// Highest sequence of its reports that was applied.
     pub applied_sequence: u64,
-    /// It gave back what it had ahead: nothing more of that kind until one of its attempts ends.
+    /// The worker returned a lease unstarted, so it gets no grants ahead until one of its attempts ends.
     pub sated: bool,
     pub health: Health,
     /// Derived from the jobs' records.
     pub holds: Holds,
 }
 
-/// Whether what runs there fails, whichever job it is of.
+/// A worker's recent failures and successes, which decide on its quarantine.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Health {
-    /// Different jobs that failed there since one succeeded there.
+    /// Distinct jobs that failed on the worker since its last success.
     pub failed_jobs: Vec<u64>,
     /// Log time of the first of these failures.
     pub failing_since_ms: u64,
     /// Log time of the last success.
     pub succeeded_ms: Option<u64>,
-    /// What failed there since something succeeded there, of the first job that goes on failing.
+    /// The streak of failures since the last success, for the first job that keeps failing.
     pub failed_row: Row,
-    /// Why it gets nothing more until an operator says otherwise.
+    /// Why the worker is quarantined, if it is. It gets no tasks until an operator uncordons it.
     pub quarantined: Option<Arc<str>>,
 }
 
@@ -58,7 +58,7 @@ pub(crate) struct Row {
     pub highest: u32,
 }
 
-/// What a session is for its whole life.
+/// The description of a session's worker, as given at its join.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct About {
     pub worker: Arc<str>,
@@ -66,14 +66,14 @@ pub(crate) struct About {
     pub labels: BTreeMap<String, String>,
     pub capacity: Shape,
     pub version: String,
-    /// Where its processes run; absent before rules 3, and of older workers.
+    /// The worker's machine; absent before rules 3, and for workers of older releases.
     pub machine: Option<Machine>,
     /// Wall clock at its join.
     pub opened_ms: i64,
 }
 
 impl About {
-    /// What a join says, at this time by the wall clock.
+    /// The description of a worker that joins at wall-clock time `opened_ms`.
     pub fn of(open: &OpenSession, opened_ms: i64) -> Self {
         Self {
             worker: open.worker.as_str().into(),
@@ -94,9 +94,9 @@ pub(crate) struct Holds {
     pub used: Shape,
     /// Every lease: job, ordinal.
     pub leases: OrdSet<(u64, u32)>,
-    /// Those among them that hold no capacity, in the order in which they were granted: index, job, ordinal.
+    /// The leases that hold no capacity yet, in the order of their grants: log index, job, ordinal.
     pub ahead: OrdSet<(u64, u64, u32)>,
-    /// Publications that it is to complete.
+    /// Publications that the session must complete: job, ordinal.
     pub publications: OrdSet<(u64, u32)>,
 }
 
@@ -105,12 +105,12 @@ impl Session {
         self.about.capacity.less(&self.holds.used)
     }
 
-    /// Whether it may get tasks at all.
+    /// Whether the session may be granted tasks.
     pub fn accepts(&self) -> bool {
         self.in_service() && self.full_disk.is_none()
     }
 
-    /// Whether it gets tasks, now or by itself as soon as its disk has room again.
+    /// Whether the session may be granted tasks, ignoring a full disk, which clears without an operator.
     pub fn in_service(&self) -> bool {
         self.draining.is_none() && self.cordoned.is_none() && self.health.quarantined.is_none()
     }

@@ -33,7 +33,7 @@ impl Resource {
         }
     }
 
-    /// An amount of it for people, with its unit.
+    /// Formats an amount of this resource, with its unit.
     pub fn amount(self, amount: u64) -> String {
         match self {
             Self::Cpu if amount.is_multiple_of(1000) => format!("{}", amount / 1000),
@@ -94,7 +94,7 @@ impl Shape {
         self.gpus += other.gpus;
     }
 
-    /// Panics when there isn't so much: then the accounts are wrong.
+    /// Subtracts `other`. Panics on underflow, which means that the accounting is wrong.
     pub fn subtract(&mut self, other: &Self) {
         assert!(other.fits(self), "more is given back than was taken: {other:?} of {self:?}");
         self.cpu_milli -= other.cpu_milli;
@@ -113,7 +113,7 @@ impl Shape {
         }
     }
 
-    /// For people: every resource that isn't zero.
+    /// Formats every resource that isn't zero.
     pub fn describe(&self) -> String {
         let parts: Vec<String> = Resource::ALL
             .into_iter()

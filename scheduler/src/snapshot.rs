@@ -22,7 +22,7 @@ const PIECE_BYTES: usize = 1 << 20;
 #[error("malformed snapshot: {0}")]
 pub struct Malformed(pub(crate) &'static str);
 
-/// One fact alone, in the form of a chunk's.
+/// Encodes a single fact in the format of a chunk's facts.
 fn fact_bytes(fact: &Fact) -> Vec<u8> {
     let mut facts = Facts::new(1);
     facts.append(0, 0, fact);

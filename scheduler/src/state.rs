@@ -28,7 +28,7 @@ use crate::{
 /// Everything that the grid knows. A clone shares all that doesn't change afterwards, and costs microseconds.
 #[derive(Debug, Clone)]
 pub struct State {
-    /// What entries mean.
+    /// The active version of the rules.
     pub(crate) rules: u32,
     pub(crate) index: u64,
     pub(crate) time_ms: u64,
@@ -37,12 +37,12 @@ pub struct State {
     /// Oldest first, at most [`limits::MARKS`].
     pub(crate) marks: Vec<(u64, [u8; 32])>,
     pub(crate) jobs: Jobs,
-    /// Those that live.
+    /// The live sessions, by id.
     pub(crate) sessions: OrdMap<u64, Session>,
     /// The worker of every session there ever was; that of session 1 comes first.
     pub(crate) session_workers: Vector<Arc<str>>,
     pub(crate) queues: OrdMap<Arc<str>, Queue>,
-    /// Use of the grid counts half after so much log time.
+    /// The half-life of fair-share usage, in log time.
     pub(crate) half_life_ms: u64,
     pub(crate) licenses: Licenses,
     pub(crate) pools: OrdMap<Arc<str>, Pool>,
@@ -125,7 +125,7 @@ impl State {
         self.time_ms
     }
 
-    /// The leader's wall clock at the last entry, milliseconds since the Unix epoch; for people alone.
+    /// The leader's wall clock at the last entry, in milliseconds since the Unix epoch; for display only.
     pub fn wall_ms(&self) -> i64 {
         self.wall_ms
     }

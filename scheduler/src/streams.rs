@@ -1,7 +1,7 @@
 //! Streams of submits: how far each has come, and the answers that its client may not have yet.
 //!
-//! A stream costs the same however many jobs go through it: its last number, and answers in runs, of which the client
-//! says how far it has them.
+//! A stream's size doesn't grow with the jobs that pass through it: it keeps its last sequence number, and run-length
+//! encoded answers until the client acknowledges them.
 
 use std::sync::Arc;
 
@@ -10,13 +10,13 @@ use proto::internal::Refusal;
 
 use crate::{limits, outcome::Decided, requests::Key};
 
-/// Time is kept in minutes, so that a busy stream doesn't change its place all the time.
+/// Expiry is kept in minutes, so that a busy stream rarely moves in `Streams::order`.
 const MINUTE_MS: u64 = 60_000;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Streams {
     pub known: OrdMap<Key, Stream>,
-    /// Derived: the minute at which each may be forgotten.
+    /// Derived: the minute at which each stream expires.
     pub order: OrdSet<(u64, Key)>,
 }
 
@@ -25,11 +25,11 @@ pub(crate) struct Streams {
 pub(crate) struct Stream {
     /// The highest number that was decided.
     pub last: u64,
-    /// To the numbers that the client may have no answer to, ascending, without gap, up to `last`.
+    /// The unacknowledged answers, ascending and without gaps, up to `last`.
     pub answers: Vec<Run>,
-    /// When it may be forgotten.
+    /// The minute of log time at which the stream expires.
     pub minute: u64,
-    /// Whose it is; empty where older rules began it.
+    /// The stream's owner; empty if it began under older rules.
     pub owner: Arc<str>,
 }
 
@@ -43,7 +43,7 @@ pub(crate) struct Run {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Answer {
-    /// They became this job and those behind it.
+    /// The jobs were accepted under consecutive ids, starting with this id.
     Jobs(u64),
     Refused(Arc<Refusal>),
 }
@@ -53,7 +53,7 @@ impl Run {
         self.first + u64::from(self.count)
     }
 
-    /// The part of it within these numbers, if there is one.
+    /// The part of the run within `from..end`, if any.
     fn within(&self, from: u64, end: u64) -> Option<Decided> {
         let (first, end) = (self.first.max(from), self.end().min(end));
         let count = u32::try_from(end.checked_sub(first)?).ok().filter(|count| *count > 0)?;
@@ -65,7 +65,7 @@ impl Run {
 }
 
 impl Stream {
-    /// Forgets the answers that the client has.
+    /// Drops the answers up to `sequence`, which the client has acknowledged.
     pub fn answered(&mut self, sequence: u64) {
         self.answers.retain(|run| run.end() > sequence + 1);
         if let Some(run) = self.answers.first_mut()
@@ -126,7 +126,7 @@ impl Streams {
         self.order.get_min().map(|(minute, _)| minute * MINUTE_MS)
     }
 
-    /// Forgets the next one that is due.
+    /// Removes and returns the next expired stream.
     pub fn expire(&mut self, time_ms: u64) -> Option<Stream> {
         let (_, key) = self.order.get_min().copied().filter(|(due, _)| due * MINUTE_MS <= time_ms)?;
         self.remove(&key)

@@ -1,11 +1,11 @@
-//! What a queue used of late, in integers: what is in use adds up, and at every 64th part of the half-life all of it
-//! shrinks by the 64th root of one half. So equal histories are equal numbers on every replica.
+//! A queue's recent usage, with exponential decay: current use accumulates, and every 64th of the half-life the sum is
+//! multiplied by the 64th root of one half. Integer arithmetic gives the same numbers on every replica.
 
 use crate::shape::{Resource, Shape};
 
 /// Steps in a half-life.
 const STEPS: u64 = 64;
-/// After so many half-lives nothing of the past is left to speak of.
+/// Usage older than this many half-lives is negligible, and is dropped.
 const HALF_LIVES: u64 = 10;
 /// 2^(-1/64), in units of 2^-32.
 const SHRINK: u128 = 4_248_701_965;
@@ -22,7 +22,7 @@ pub(crate) struct Usage {
 }
 
 impl Usage {
-    /// As it is at `now_ms`, when `used` has been in use since it was last brought up to date.
+    /// The usage at `now_ms`, given that `used` has been in use since the last update.
     pub fn until(mut self, now_ms: u64, used: &Shape, half_life_ms: u64) -> Self {
         if now_ms <= self.at_ms {
             return self;
@@ -71,7 +71,7 @@ impl Usage {
     }
 }
 
-/// What constant use adds up to in the long run, in milliseconds of it: the half-life divided by ln 2.
+/// The usage that a constant use of one unit converges to, in milliseconds: the half-life divided by ln 2.
 pub(crate) fn memory_ms(half_life_ms: u64) -> u64 {
     half_life_ms + half_life_ms * 443 / 1000
 }

@@ -23,15 +23,15 @@ use crate::Sight;
 pub struct JobFilter {
     /// Whose jobs; absent: everyone's.
     pub owner: Option<String>,
-    /// Those alone that the caller may see; absent: all.
+    /// Only jobs that the caller may see; absent: all.
     pub sight: Option<Sight>,
-    /// Ended ones too. Without it and without `states` only those that have not ended.
+    /// Whether to include ended jobs. They are also included if `states` names an ended state.
     pub ended: bool,
-    /// Any of these; empty: no choice by state.
+    /// Only jobs in one of these states; empty: any state.
     pub states: Vec<JobState>,
-    /// Of this queue alone; empty: all.
+    /// Only jobs of this queue; empty: all queues.
     pub queue: String,
-    /// All must match.
+    /// Only jobs that have all of these labels.
     pub labels: BTreeMap<String, String>,
     /// Accepted at this time or later, milliseconds since the Unix epoch.
     pub created_after_ms: Option<i64>,
@@ -44,35 +44,35 @@ pub struct Page {
     pub jobs: Vec<v1::Job>,
     /// Below which number the next page begins, if there may be more.
     pub next: Option<u64>,
-    /// The page ends here before its time: this job is in the history, and not at hand.
+    /// The job at which the page ends early, because it is in a segment of the history that isn't loaded.
     pub missing: Option<u64>,
 }
 
 /// What is needed to rebuild the full spec of a job and to grant its tasks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSubmissionView {
-    /// What it is asked to be now, as changed since the submit, in the form that snapshots have.
+    /// The job's current terms, including changes since the submit, in the format of snapshots.
     pub terms: state_jobs::Terms,
     /// Its indexes; a plain job has the index 0 alone.
     pub ranges: Vec<IndexRange>,
-    /// What it waits, or waited, for.
+    /// The job's dependencies, met or not.
     pub after: Vec<v1::Dependency>,
     /// Whether it is held now.
     pub held: bool,
 }
 
-/// A session that lives.
+/// A live session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionView {
     /// Its number, from 1.
     pub id: u64,
     /// The worker's name, as its certificate says.
     pub worker: String,
-    /// Log time, milliseconds, at which it was noted as not heard of for half its time; absent: it isn't.
+    /// Log time in milliseconds at which the worker was noted as silent for half the session's timeout, if it is.
     pub silent_since_ms: Option<u64>,
-    /// Gets nothing more: it drains, is cordoned or quarantined, or has a full disk.
+    /// The worker gets no tasks: it drains, is cordoned or quarantined, or has a full disk.
     pub draining: bool,
-    /// Whether it is known where it runs.
+    /// Whether the worker's machine is known.
     pub on_machine: bool,
     /// Which of its disks is full, as it was noted last.
     pub full_disk: Option<Arc<str>>,
@@ -82,10 +82,10 @@ pub struct SessionView {
     pub applied_sequence: u64,
 }
 
-/// Something a session is asked to do, standing in the state.
+/// An instruction to a session, derived from the state.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Instruction {
-    /// It holds the lease of this attempt.
+    /// The session holds the lease of this attempt.
     Grant {
         /// The attempt.
         key: AttemptKey,
@@ -93,10 +93,10 @@ pub enum Instruction {
         granted_index: u64,
         /// Whether it is to be started only when there is room.
         ahead: bool,
-        /// What it gets, where that isn't what its job asks for first.
+        /// The attempt's resources, if they differ from the job's first choice.
         resources: Option<Resources>,
     },
-    /// It is to stop this attempt, of which it also holds the lease.
+    /// The session must stop this attempt, whose lease it holds.
     Kill {
         /// The attempt.
         key: AttemptKey,
@@ -105,7 +105,7 @@ pub enum Instruction {
         /// Index of the entry that asked for it.
         index: u64,
     },
-    /// It is to complete the uploads of this attempt.
+    /// The session must complete the uploads of this attempt.
     Publish {
         /// The attempt.
         key: AttemptKey,
@@ -116,7 +116,7 @@ pub enum Instruction {
     },
 }
 
-/// Where what an attempt wrote is found.
+/// Where an attempt's logs are found.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLocation {
     /// The attempt.
@@ -125,13 +125,13 @@ pub struct LogLocation {
     pub session: u64,
     /// The worker's name.
     pub worker: String,
-    /// Which of the session's bundles; 0: objects of their own, or none.
+    /// The session's bundle that holds the logs; 0 if they are separate objects, or there are none.
     pub bundle: u32,
-    /// Length of what it wrote, once it ended.
+    /// The length of the standard output, once the attempt has ended.
     pub stdout_bytes: u64,
-    /// Length of what it wrote, once it ended.
+    /// The length of the standard error, once the attempt has ended.
     pub stderr_bytes: u64,
-    /// What proves them; empty: nothing does.
+    /// The proof that the stored logs are verified against; empty if there is none.
     pub log_proof: Bytes,
     /// Whether its process has ended.
     pub ended: bool,
@@ -139,7 +139,7 @@ pub struct LogLocation {
     pub lost: bool,
 }
 
-/// Milliseconds since the Unix epoch, as the API has them.
+/// Converts milliseconds to the API's duration.
 pub(crate) fn duration(ms: u64) -> prost_types::Duration {
     prost_types::Duration { seconds: (ms / 1_000) as i64, nanos: (ms % 1_000) as i32 * 1_000_000 }
 }

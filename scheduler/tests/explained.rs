@@ -1,4 +1,4 @@
-//! Explanations are the planner's own: what is said not to fit never starts, and what nothing is said against does.
+//! Explanations agree with the planner: a job starts exactly when `explain` gives no reason to wait.
 #![allow(clippy::unwrap_used)]
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -106,7 +106,7 @@ fn grid(workers: &[(Amounts, u8, Amounts, bool)], license_in_use: bool) -> State
                 ..OpenSession::default()
             }),
         );
-        // Something that runs there, if it fits, and nowhere else.
+        // A job that occupies this worker, if it fits, and can run nowhere else.
         let there = Constraint { label: "name".to_owned(), values: vec![worker.clone()], ..Constraint::default() };
         let licenses = u32::from(license_in_use && number == 0);
         let busy = Asked { first: *taken, other: None, zone: None, licenses, limited_queue: number == 1 };
@@ -114,7 +114,7 @@ fn grid(workers: &[(Amounts, u8, Amounts, bool)], license_in_use: bool) -> State
         let heard: BTreeSet<u64> = state.sessions().map(|session| session.id).collect();
         let runs = plan(&state, &heard, &Cursor::default(), usize::MAX).grants;
         apply(&mut state, C::GrantTasks(proto::internal::GrantTasks { runs }));
-        // What found no room is of no use here.
+        // A job that didn't fit is cancelled, so that it can't compete with the job under test.
         let last = state.newest_job_of("").unwrap();
         if state.job(last).unwrap().tasks.unwrap().queued > 0 {
             apply(&mut state, C::CancelTasks(proto::internal::CancelTasks { job_id: last, ..Default::default() }));
@@ -150,7 +150,7 @@ proptest! {
         if Pool::feasible(&pools, &resources(asked.first), &alternatives).is_err() {
             prop_assert!(!starts);
         }
-        // What is said before the submit is what is said after it.
+        // The prediction of `plan_job` agrees with the plan.
         let before = state.plan_job(&submission(&asked), &pools);
         if before.tasks_startable_now > 0 && !asked.limited_queue {
             prop_assert!(starts, "{:?} but {:?}", before, explained);

@@ -115,7 +115,7 @@ fn a_job_that_is_larger_than_a_segment_is_read_back_whole() {
     let whole = grid.state.with_archives(&grid.archives, Detail::Tasks).unwrap();
     assert_eq!(whole.job(1), job);
     assert_eq!(tasks(&whole), all);
-    // Without one of its segments nothing is said of its tasks; without any but the first the job is there.
+    // Reading the tasks needs all of the job's segments; reading its record needs only the first.
     let some: Vec<_> = grid.archives.iter().filter(|one| one.number() != 2).cloned().collect();
     let without_one = grid.state.with_archives(&some, Detail::Tasks).unwrap();
     assert_eq!((without_one.job(1), without_one.job(2).is_some()), (None, true));
@@ -142,7 +142,7 @@ fn a_list_ends_at_what_is_not_at_hand() {
     assert_eq!(list(&grid.state, None), (vec![5, 4], Some(4), Some(3)));
     assert_eq!(grid.state.segments_below(3, 1).into_iter().collect::<Vec<_>>(), [2]);
     assert_eq!(grid.state.segments_below(3, 9).into_iter().collect::<Vec<_>>(), [1, 2]);
-    // Who doesn't ask for such needs nothing of them.
+    // A filter that can't match the jobs in the history needs none of their segments.
     let failed = JobFilter { states: vec![proto::v1::JobState::Failed], ..filter.clone() };
     let page = grid.state.jobs(&failed, None, 10);
     assert_eq!((page.jobs.len(), page.next, page.missing), (0, None, None));

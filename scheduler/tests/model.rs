@@ -27,7 +27,7 @@ proptest! {
     }
 }
 
-/// What once went wrong stays here.
+/// A regression test.
 #[test]
 fn a_plan_on_an_empty_grid_proposes_nothing() {
     let mut pair = Pair::new();
@@ -35,7 +35,7 @@ fn a_plan_on_an_empty_grid_proposes_nothing() {
     pair.drain();
 }
 
-/// Success of a job in one life of it, failure in another.
+/// One dependency needs a job's failure and another its success; a retry lets the job meet both.
 #[test]
 fn an_edge_stays_met_though_its_job_was_skipped_for_another_one() {
     let submit = |after| Operation::Submit(operation::Submit::plain(after));

@@ -1,4 +1,4 @@
-//! Numbers at equal distances, and what two such rows of them have in common: by arithmetic, whatever their length.
+//! Arithmetic progressions and their intersections, computed in a time that doesn't depend on their length.
 
 use super::MAX_INDEX;
 use crate::v1::IndexRange;
@@ -10,12 +10,12 @@ pub(super) struct Progression {
     pub last: u64,
     /// At least 1; 1 for a single number.
     pub step: u64,
-    /// What each leaves when it is divided by the step.
+    /// The remainder of every element modulo `step`.
     rest: u64,
 }
 
 impl Progression {
-    /// The indexes of a range, as far as an array may have them; nothing for one that runs backwards.
+    /// The indexes of a range up to [`MAX_INDEX`]; `None` if there are none.
     pub fn of(range: &IndexRange) -> Option<Self> {
         let last = range.last.min(MAX_INDEX);
         if last < range.first {
@@ -24,7 +24,7 @@ impl Progression {
         Some(Self::new(range.first, last, range.stride()))
     }
 
-    /// Up to `last`, which it need not reach.
+    /// A progression whose `last` is rounded down to an element.
     pub fn new(first: u64, last: u64, step: u64) -> Self {
         let last = if step == 1 { last } else { last - (last - first) % step };
         match last == first {
@@ -45,12 +45,12 @@ impl Progression {
         (self.first..=self.last).contains(&number) && (self.step == 1 || number % self.step == self.rest)
     }
 
-    /// Whether it takes more than a division to say what these two have in common.
+    /// Whether intersecting the two progressions takes more than a division.
     pub fn is_hard_to_meet(&self, other: &Self) -> bool {
         self.step != other.step && self.step > 1 && other.step > 1
     }
 
-    /// What both have: again numbers at equal distances.
+    /// The intersection, which is again a progression; `None` if it is empty.
     #[inline]
     pub fn common(&self, other: &Self) -> Option<Self> {
         if self.step != other.step {
@@ -71,10 +71,10 @@ impl Progression {
         if low > high {
             return None;
         }
-        // The first of `self` that isn't below the other's first; from there on every so many steps one is of both.
+        // The first element of `self` that is at least `other.first`; common elements recur periodically from there.
         let start = self.first + (low - self.first).div_ceil(self.step) * self.step;
         let (divisor, inverse) = divisor_and_inverse(self.step % other.step, other.step);
-        // How far the next number of the other is from there.
+        // The distance from `start` to the next element of `other`.
         let distance = (other.step - (start - other.first) % other.step) % other.step;
         if !distance.is_multiple_of(divisor) {
             return None;
@@ -90,11 +90,11 @@ impl Progression {
     }
 }
 
-/// The greatest common divisor `d` of `a` and `b`, and the number below `b / d` by which `a / d` gives 1, modulo
-/// `b / d`. `a` is below `b`.
+/// The greatest common divisor `d` of `a` and `b`, and the inverse of `a / d` modulo `b / d` (extended Euclidean
+/// algorithm). Requires `a < b`.
 fn divisor_and_inverse(a: u64, b: u64) -> (u64, u64) {
     let (mut rest, mut next) = (b, a);
-    // Below 2^53 all of these stay, as `b` does.
+    // The factors can't overflow: their magnitude is at most `b`, which is below 2^53.
     let (mut factor, mut next_factor) = (0i64, 1i64);
     while next != 0 {
         let quotient = rest / next;

@@ -1,4 +1,4 @@
-//! The mark on a disk that holds less than its member promised: it outlives the process, and whoever restarts it.
+//! The marker file of a disk that may have lost acknowledged writes. The marker keeps the member from restarting.
 
 use std::{
     fs::{File, OpenOptions},
@@ -12,8 +12,8 @@ const TEXT: &str = "This disk may hold less than this member promised to the oth
                     old copy. So this member must never be started from this directory again, even if all in it can be \
                     read. Keep the other members' disks.\n";
 
-/// Leaves the mark, as durable as the disk still allows: a sync of it may well fail too, and until the machine
-/// restarts the mark is seen all the same.
+/// Writes the marker, as durably as the disk still allows. Even if this sync fails too, the marker stays visible until
+/// the machine reboots.
 pub(super) fn condemn(directory: &Path) -> io::Result<()> {
     let mut file = match OpenOptions::new().write(true).create_new(true).open(directory.join(MARK)) {
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
@@ -27,6 +27,6 @@ pub(super) fn condemn(directory: &Path) -> io::Result<()> {
 
 /// Whether the mark is there.
 pub(super) fn is_condemned(directory: &Path) -> bool {
-    // What can't be looked at is not to be trusted either; a name that isn't there is the one good answer.
+    // A failed lookup counts as condemned: the directory is trusted only if the marker is certainly absent.
     !matches!(directory.join(MARK).try_exists(), Ok(false))
 }

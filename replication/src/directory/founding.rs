@@ -1,7 +1,7 @@
-//! A cluster that begins on one disk with a state that it was given: out of a backup, or of what is left of a lost cluster.
+//! Founds a cluster on one disk from a given state: a backup, or what is left of a lost cluster.
 //!
-//! Everything is made in a folder beside the log. Once it is whole and durable that folder gets a name which says so, and
-//! whoever opens the directory next moves its content into place; a crash at any moment leaves the old or the new.
+//! The files are prepared in a folder beside the log. Once complete and durable, the folder is renamed and its content
+//! moved into place, if need be at the next open. A crash at any moment leaves the old cluster or the new.
 
 use std::{
     fs::{self, File},
@@ -27,21 +27,21 @@ const FORMER: &str = "former";
 /// A cluster that is to begin on this disk.
 #[derive(Debug, Clone)]
 pub struct Founding {
-    /// Never used before.
+    /// A cluster id that was never used before.
     pub cluster_id: String,
     /// This disk, under an id that was never used before.
     pub first: Member,
-    /// Members to come: a coordinator that starts under one of these names may join. Their ids are of no disk.
+    /// Expected members: a coordinator that starts under one of these names may join. Their ids are placeholders.
     pub awaited: Vec<Member>,
-    /// The entry after which the state is.
+    /// The index of the last entry that the state includes.
     pub index: u64,
-    /// Not below the term of any entry that led to it.
+    /// At least the term of every entry that the state includes.
     pub term: u64,
 }
 
 impl DataDirectory {
-    /// Stores all that a new cluster begins with, given in pieces, beside what is here and in place of the folder `former`. It
-    /// holds once [`Self::found`] says so.
+    /// Writes a new cluster's files beside the current ones, from a state given in chunks, and deletes the folder
+    /// `former`. The new cluster takes effect only with [`Self::found`].
     ///
     /// # Errors
     /// What the disk says. Nothing has changed then.
@@ -77,7 +77,7 @@ impl DataDirectory {
     }
 }
 
-/// Puts into place what a founding has made, if there is one that is whole. Done again after a crash.
+/// Moves the files of a completely prepared cluster into place, if there is one. Safe to repeat after a crash.
 pub(super) fn finish(root: &Path) -> Result<(), Failure> {
     let (whole, former) = (root.join(WHOLE), root.join(FORMER));
     if !whole.is_dir() {

@@ -175,7 +175,7 @@ fn a_damaged_record_is_refused() {
 fn a_disk_that_failed_to_sync_is_never_opened_again() {
     let (temporary, directory) = bootstrapped();
     let path = temporary.path().join("c2");
-    // Whoever finds out has it open.
+    // The process that condemns a directory still has it open.
     DataDirectory::condemn(&path).unwrap();
     DataDirectory::condemn(&path).unwrap();
     drop(directory);
@@ -186,7 +186,7 @@ fn a_disk_that_failed_to_sync_is_never_opened_again() {
         let message = failure.to_string();
         assert!(message.contains("must not be used again") && message.contains("empty directory"), "{message}");
     }
-    // Under another name neither.
+    // Another name doesn't open the directory either.
     assert!(matches!(DataDirectory::open(&path, "c4", 4), Err(Failure::Condemned { .. })));
 }
 
@@ -222,7 +222,7 @@ fn the_reserve_of_an_earlier_process_is_not_held_open() {
     directory.keep_reserve(1 << 20);
     assert!(directory.reserve().unwrap().is_held());
     let _recovered = directory.recover(LogSettings::default()).unwrap();
-    // Removed while somebody has it open it would free nothing.
+    // Removing a file that is still open would free no space.
     let open = fs::read_dir("/proc/self/fd").unwrap().flatten().filter_map(|entry| fs::read_link(entry.path()).ok());
     assert_eq!(open.filter(|file| *file == path.join("reserve")).count(), 0);
 }

@@ -22,14 +22,14 @@ pub(super) enum Kind {
     State = 1,
     /// `LogWrite`.
     Write = 2,
-    /// Nothing but what its `synced` says.
+    /// No payload: the record only carries its `synced` field.
     Mark = 3,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Header {
     pub(super) number: u64,
-    /// Of its first record: whatever the segment before holds from here on was never acknowledged.
+    /// The sequence of the first record. The previous segment's records from this sequence on were never acknowledged.
     pub(super) first_sequence: u64,
     pub(super) owner: Owner,
 }
@@ -39,7 +39,7 @@ pub(super) struct Record<'a> {
     pub(super) synced: u64,
     pub(super) kind: Kind,
     pub(super) payload: &'a [u8],
-    /// Where the next one begins.
+    /// The offset of the next record.
     pub(super) end: usize,
 }
 
@@ -53,7 +53,7 @@ pub(super) fn segment_number(name: &str) -> Option<u64> {
     (segment_name(number) == name).then_some(number)
 }
 
-/// Of the whole record, in bytes.
+/// A record's length in bytes, with header and padding.
 pub(super) fn record_length(payload: usize) -> u64 {
     (RECORD_BYTES + payload.next_multiple_of(8)) as u64
 }

@@ -1,4 +1,4 @@
-//! Reading a log back: what is torn may be cut, what was promised must be there.
+//! Reads a log back: a torn tail may be cut, but every synced record must be intact.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +34,7 @@ pub(super) fn open<V: Volume>(
         if header.first_sequence != expected {
             return Err(corrupt(24, "the segment doesn't go on where the one before ended"));
         }
-        // What is behind the next segment's first sequence was cut when that segment began.
+        // Records from the next segment's first sequence on were discarded when that segment began.
         let until = headers.get(position + 1).map(|next| next.first_sequence);
         let mut offset = format::HEADER_BYTES;
         let mut last_index = 0;
@@ -51,8 +51,8 @@ pub(super) fn open<V: Volume>(
             }
         }
         if until.is_none() {
-            // A head alone lacks the state that a segment begins with: what was appended to it couldn't be read once the
-            // segments before it are gone.
+            // A segment with only a header lacks its initial state record: records appended to it would be unreadable
+            // once the earlier segments are deleted.
             clean = offset == bytes.len() && offset > format::HEADER_BYTES;
             if !clean && was_synced(header.number, &bytes, offset, expected) {
                 return Err(corrupt(offset, "a record is damaged that had been synced"));
@@ -75,7 +75,7 @@ pub(super) fn open<V: Volume>(
         poisoned: false,
     };
     if !clean {
-        // Bytes behind a cut may look like records of this segment; those of the next have another seed.
+        // Leftover bytes of a torn tail could pass for records of this segment; a new segment has a new checksum seed.
         log.begin_segment(headers[newest].number + 1)?;
         log.sync()?;
     }
@@ -96,7 +96,7 @@ fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Re
             Some(header) if header.owner != *owner => return Err(corrupt("it belongs to another member or cluster")),
             Some(header) if header.number != *number => return Err(corrupt("it has the name of another segment")),
             Some(header) => headers.push(header),
-            // Its head is synced before its first record: without one, the crash came while it was being made.
+            // A header is synced before the first record, so a crash interrupted the creation of this segment.
             None if position > 0 && position + 1 == numbers.len() && !any_record(*number, &bytes) => {
                 volume.remove(&name).map_err(failed("remove", path.clone()))?;
                 volume.sync_directory().map_err(sync_failed(volume.path("")))?;
@@ -110,7 +110,7 @@ fn read_headers<V: Volume>(volume: &mut V, owner: &Owner, numbers: &[u64]) -> Re
     Ok(headers)
 }
 
-/// Whether some record behind `offset` says that record `expected` had been synced.
+/// Whether a record after `offset` shows that record `expected` had been synced.
 fn was_synced(segment: u64, bytes: &[u8], offset: usize, expected: u64) -> bool {
     records_from(segment, bytes, offset + 8).any(|record| record.synced >= expected)
 }
@@ -119,13 +119,13 @@ fn any_record(segment: u64, bytes: &[u8]) -> bool {
     records_from(segment, bytes, 0).next().is_some()
 }
 
-/// Whatever looks like a record at any multiple of 8.
+/// All valid records at offsets from `from` on that are multiples of 8.
 fn records_from(segment: u64, bytes: &[u8], from: usize) -> impl Iterator<Item = Record<'_>> {
     let from = from.next_multiple_of(8);
     (from..bytes.len()).step_by(8).filter_map(move |offset| format::decode_record(segment, bytes, offset))
 }
 
-/// What the records say, one after the other.
+/// The log's state and entries, rebuilt record by record.
 #[derive(Default)]
 struct Replay {
     state: Option<LogState>,
@@ -166,8 +166,8 @@ impl Replay {
         if let Some(first) = write.entries.first() {
             self.entries.split_off(&first.index);
         }
-        // A compaction that comes later may stand for entries whose predecessors are in no segment any more, so
-        // that gaps count only at the end.
+        // Gaps are checked only at the end of the replay: a later compaction may cover entries whose predecessors were
+        // in deleted segments.
         self.entries.extend(write.entries.into_iter().map(|entry| (entry.index, entry)));
         Ok(last_index)
     }

@@ -17,7 +17,7 @@ use crate::{Compaction, Failure, FileVolume, MemoryVolume, Volume, Write};
 /// A disk whose bytes a test may look at and change.
 trait Disk {
     type V: Volume;
-    /// Every how many bytes to do damage: a real disk takes its time to sync.
+    /// The distance in bytes between damaged positions; larger on a real disk, where syncs are slow.
     const STRIDE: usize;
     fn new() -> Self;
     fn volume(&self) -> Self::V;
@@ -351,7 +351,7 @@ fn what_was_cut_does_not_come_back<D: Disk>() {
     let mut torn = disk.bytes(&name);
     torn[start + 40] ^= 1;
     disk.set(&name, &torn);
-    // That the log was opened in between synced the third one, and the fourth says so.
+    // Reopening the log synced the third record, and the fourth record says so.
     check_corrupt(&disk, &name, start + 40);
     let (disk, start) = with_unsynced_tail::<D>();
     let mut torn = disk.bytes(&name);

@@ -1,13 +1,13 @@
 //! Reads at a follower: it asks the leader from which index on it may answer them.
 //!
-//! A request is a vote of confidence. Whoever asks in term T had voted for nobody in a later term when it asked; a
-//! leader of T that takes the request hasn't either. If these two are a majority of the voters, nobody led a later term
-//! when the read was asked for, and everything that was committed by then is below the leader's commit index, once that
-//! covers an entry of T: no round to the others is needed. If they are none (five voters, or a learner that asks), the
-//! read shares the next round of the leader's own.
+//! A request confirms leadership. A follower that asks in term T has not voted in a later term, nor has the leader of T
+//! that takes the request. If these two are a majority of the voters, no later term had a leader when the read was
+//! requested, so the leader's commit index, once it covers an entry of T, covers everything committed by then, and no
+//! round is needed. If they are not a majority (five voters, or a learner asks), the read joins the leader's next
+//! round.
 //!
-//! Both messages may be lost, late or repeated: the index is right for a read that was asked for before the request
-//! left, whenever it arrives. Neither changes anything but the reads of the two.
+//! Request and answer may be lost, late or duplicated: whenever the index arrives, it is valid for every read that
+//! began before the request was sent. Neither message affects anything but reads.
 
 use proto::internal::PeerMessage;
 use raft::StateRole;
@@ -22,7 +22,7 @@ mod tests;
 const REPEAT_TICKS: u64 = 2;
 
 impl Replica {
-    /// Whether there is somebody to ask.
+    /// Whether this replica follows a known leader.
     pub(super) fn knows_another_leader(&self) -> bool {
         let raft = &self.node.raft;
         raft.state == StateRole::Follower && raft.leader_id != 0 && raft.leader_id != self.id
@@ -34,7 +34,7 @@ impl Replica {
         self.tell(self.node.raft.leader_id, Kind::ReadAsked, context, 0);
     }
 
-    /// Asks again for what was not answered in time.
+    /// Repeats the requests that were not answered in time.
     pub(super) fn ask_again(&mut self) {
         if self.knows_another_leader() {
             for context in self.reads.unanswered(self.ticks, REPEAT_TICKS) {
@@ -43,10 +43,10 @@ impl Replica {
         }
     }
 
-    /// A follower asks.
+    /// Handles a follower's request for a read index.
     pub(super) fn asked(&mut self, message: PeerMessage) {
-        // Of another term: it asks its leader again, when it knows who that is. Before the first entry of this term is
-        // committed the commit index may be older than what an earlier leader has acknowledged.
+        // A request from another term is dropped; the follower asks again once it knows its leader. Until an entry of
+        // this term is committed, the commit index may be older than what an earlier leader acknowledged.
         let raft = &self.node.raft;
         if message.term != raft.term || !self.leading() || !raft.commit_to_current_term() {
             return;
@@ -60,21 +60,21 @@ impl Replica {
         }
     }
 
-    /// A follower that waits to get as far as this commit index hears of it at once, if it hasn't yet.
+    /// Sends the commit index to a follower whose read waits for it, unless it was sent already.
     fn tell_commit(&mut self, to: u64, commit: u64) {
         if self.told_commit.get(&to).is_none_or(|told| *told < commit) && self.node.raft.prs().get(to).is_some() {
             self.node.raft.send_append(to);
         }
     }
 
-    /// The leader answers.
+    /// Handles the leader's answer to a request for a read index.
     pub(super) fn answered(&mut self, message: &PeerMessage) {
         if message.term == self.node.raft.term {
             self.confirmed(&message.context, message.index);
         }
     }
 
-    /// A round is confirmed, of this replica's own or by the leader: everyone who shared it may go on.
+    /// Releases all reads of a round that a quorum or the leader has confirmed.
     pub(super) fn confirmed(&mut self, context: &[u8], index: u64) {
         let answered = self.reads.answered(context);
         self.outputs.reads.extend(answered.own.into_iter().map(|context| ReadReady { context, index }));

@@ -1,8 +1,7 @@
-//! Fewer, larger messages: an append that goes on where the one before it to the same follower ends becomes part of
-//! it.
+//! Batches messages: contiguous appends to the same follower are merged.
 //!
-//! The library has a setting for that, but takes any empty append for a beginning, though it may be of another
-//! place in the log: the follower would acknowledge entries that it doesn't have.
+//! The batching of raft-rs extends any empty append, even one for another position in the log, so that the follower
+//! would acknowledge entries that it doesn't have.
 
 use proto::internal::PeerMessage;
 

@@ -1,4 +1,4 @@
-//! Between the library's messages and ours, field by field.
+//! Converts between the messages of raft-rs and ours, field by field.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -12,12 +12,12 @@ use super::guard::Kind;
 
 /// Kind of an entry that changes the members, as the library numbers them; all others are 0.
 pub(super) const MEMBERS: u32 = 2;
-/// Kinds of changes, likewise.
+/// Kinds of membership changes, as raft-rs numbers them.
 pub(super) const VOTER: u32 = 0;
 pub(super) const REMOVED: u32 = 1;
 pub(super) const LEARNER: u32 = 2;
 
-/// Of a checked message; its kind is what the check found.
+/// Converts a validated message; `kind` is the result of the validation.
 pub(super) fn message_to_raft(message: PeerMessage, kind: Kind) -> Message {
     let mut converted = Message {
         to: message.to,
@@ -72,7 +72,7 @@ pub(super) fn entry_to_raft(entry: LogEntry) -> Entry {
     converted
 }
 
-/// `None` of a change that no release makes.
+/// Converts a membership change; `None` if its transition or a kind is unknown.
 pub(super) fn change_to_raft(change: &MembersChange) -> Option<ConfChangeV2> {
     let mut converted = ConfChangeV2::default();
     converted.set_transition(match change.transition {
@@ -122,8 +122,8 @@ pub(super) fn configuration_to_raft(configuration: &Configuration) -> ConfState 
     }
 }
 
-/// Size and checksum of the file travel where the library expects the content, and behind them what it doesn't know of the
-/// members.
+/// Converts a snapshot's metadata. In place of the content, `data` holds the file's size and checksum, then the full
+/// configuration, of which raft-rs knows only the ids.
 pub(super) fn snapshot_to_raft(metadata: &SnapshotMetadata) -> Snapshot {
     let mut converted = RaftSnapshotMetadata { index: metadata.index, term: metadata.term, ..Default::default() };
     converted.set_conf_state(configuration_to_raft(&metadata.configuration.clone().unwrap_or_default()));
@@ -135,7 +135,7 @@ pub(super) fn snapshot_to_raft(metadata: &SnapshotMetadata) -> Snapshot {
     snapshot
 }
 
-/// `None` of an empty one.
+/// Converts a snapshot's metadata back; `None` for an empty snapshot.
 pub(super) fn snapshot_from_raft(snapshot: &Snapshot) -> Option<SnapshotMetadata> {
     let metadata = snapshot.get_metadata();
     if metadata.index == 0 {

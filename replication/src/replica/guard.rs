@@ -1,4 +1,4 @@
-//! What is checked of a peer's message before the library sees it: the library answers nonsense with a panic.
+//! Validates a peer's message before raft-rs sees it, because raft-rs panics on invalid input.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use raft::{RawNode, StateRole, eraftpb::MessageType};
 
 use super::{convert, storage::MemoryStorage};
 
-/// Beyond any term or index that will ever be; room for what the library adds.
+/// The bound on terms and indexes: above any real value, and low enough that additions in raft-rs can't overflow.
 const HIGHEST: u64 = 1 << 62;
 const CONTEXT_BYTES: usize = 64;
 
@@ -21,19 +21,19 @@ pub enum Refused {
         /// Its number.
         kind: u32,
     },
-    /// It is for another member.
+    /// The message is addressed to another member.
     #[error("the message is for member {to}")]
     Receiver {
-        /// Whom it is for.
+        /// The addressee's id.
         to: u64,
     },
-    /// The sender was a member, and is none any more.
+    /// The sender was removed from the group, or its id is 0 or the receiver's own.
     #[error("member {from} was removed from this group")]
     Sender {
-        /// Who sent it.
+        /// The sender's id.
         from: u64,
     },
-    /// A field has a value that can't be.
+    /// A field has an invalid value.
     #[error("field {field} of a message can't be {value}")]
     Field {
         /// Its name.
@@ -41,10 +41,10 @@ pub enum Refused {
         /// Its value, or its length.
         value: u64,
     },
-    /// Entries that aren't a piece of a log.
+    /// The entries are malformed, not consecutive, or have impossible terms.
     #[error("the entries of a message aren't a piece of a log at index {index}")]
     Entries {
-        /// The first bad one.
+        /// The index of the first invalid entry.
         index: u64,
     },
     /// Metadata of a snapshot that can't be installed.
@@ -57,29 +57,29 @@ pub enum Refused {
     /// look.
     #[error("the leader counts on entry {index} but the log ends at {last}: this disk lost what it acknowledged")]
     Lost {
-        /// What the leader counts on.
+        /// The commit index that the leader sent.
         index: u64,
-        /// What is there.
+        /// The last index in this member's log.
         last: u64,
     },
-    /// A peer remembers this member in a later term than its disk does: that is an old copy. A human must look.
+    /// A peer has seen this member in a later term than its disk holds: the disk is an old copy. A human must look.
     #[error("a peer knows this member from term {known}, but it is at term {term}: this disk is an old copy")]
     Forgotten {
-        /// What the peer remembers.
+        /// The term that the peer has seen.
         known: u64,
-        /// What the disk says.
+        /// The term on this disk.
         term: u64,
     },
-    /// It comes at a moment when it can't be answered; the peer will say it again.
+    /// The message can't be handled while a write is pending; the peer will send it again.
     #[error("a message of kind {kind} can't be taken while a write is on its way to the disk")]
     Untimely {
-        /// Its number.
+        /// The number of the message's kind.
         kind: u32,
     },
 }
 
 impl Refused {
-    /// Whether this member's disk holds less than it promised to others: it must never speak for this member again.
+    /// Whether this member's disk has lost acknowledged data. Such a disk must never be used for this member again.
     pub fn is_loss(&self) -> bool {
         matches!(self, Refused::Lost { .. } | Refused::Forgotten { .. })
     }
@@ -96,9 +96,9 @@ pub(super) enum Kind {
     Heartbeat,
     HeartbeatResponse,
     TimeoutNow,
-    /// Never reaches the library: see `asked`.
+    /// A follower's request for a read index; handled in `asked`, not by raft-rs.
     ReadAsked,
-    /// Neither does this.
+    /// The leader's answer with a read index; handled in `asked`, not by raft-rs.
     ReadAnswered,
     RequestPreVote,
     RequestPreVoteResponse,
@@ -124,8 +124,8 @@ impl Kind {
         })
     }
 
-    /// Whether its sender has its term on the disk: all but what asks who would vote in a term that may never come, and
-    /// what never reaches the library.
+    /// Whether a message of this kind counts as proof that its sender has persisted its term. A pre-vote, for example,
+    /// names a term that may never begin.
     pub(super) fn has_durable_term(self) -> bool {
         match self {
             Kind::Append
@@ -165,8 +165,8 @@ impl Kind {
     }
 }
 
-/// What can be said of a message by itself. A sender that this member doesn't know yet may have joined in entries that are
-/// still to come: it may need this member's vote to bring them.
+/// The checks that need no Raft state. An unknown sender is accepted: it may have joined by entries that this member
+/// lacks, and may need this member's vote to replicate them.
 pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<Kind, Refused> {
     let kind = Kind::new(message.kind).ok_or(Refused::Kind { kind: message.kind })?;
     if message.to != id {
@@ -175,7 +175,7 @@ pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<K
     if message.from == 0 || message.from == id || removed.contains(&message.from) {
         return Err(Refused::Sender { from: message.from });
     }
-    // The library takes a message of term 0 for its own.
+    // raft-rs treats a message of term 0 as a local one.
     if message.term == 0 || message.term > HIGHEST {
         return Err(Refused::Field { field: "term", value: message.term });
     }
@@ -213,7 +213,7 @@ pub(super) fn check(message: &PeerMessage, id: u64, removed: &[u64]) -> Result<K
     Ok(kind)
 }
 
-/// What can be said of a message only by a replica in its present state. `false`: it is out of date, drop it.
+/// The checks against the replica's current state. `false` means that the message is stale and must be dropped.
 pub(super) fn check_against(
     message: &PeerMessage,
     kind: Kind,
@@ -236,18 +236,18 @@ pub(super) fn check_against(
             if !message.reject && message.index > last {
                 return Err(Refused::Field { field: "index", value: message.index });
             }
-            // What it matched in this term it can't have rejected later: the rejection is older. Stepping it would
-            // move the library's probe below what matched (its bug 557).
+            // A rejection of an index that the follower has matched in this term is stale. Stepping it would move the
+            // probe below the matched index (raft-rs issue 557).
             Ok(!(message.reject && (message.index <= matched || message.reject_hint < matched)))
         }
-        // Nobody can have answered a request that is still held back.
+        // No peer can have answered a vote request that is still held back for a sync.
         Kind::RequestVoteResponse if raft.state == StateRole::Candidate && must_sync => Err(untimely),
         Kind::Snapshot | Kind::TimeoutNow if installing => Err(untimely),
         _ => Ok(true),
     }
 }
 
-/// That it is a configuration that the library takes, and that `id` is in it.
+/// Checks that raft-rs accepts the configuration, and that `id` is a member.
 pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Result<(), Refused> {
     let refuse = |reason| Err(Refused::Snapshot { reason });
     let Configuration { voters, learners, voters_outgoing: outgoing, learners_next, auto_leave, .. } = configuration;
@@ -269,18 +269,18 @@ pub(super) fn check_configuration(configuration: &Configuration, id: u64) -> Res
     Ok(())
 }
 
-/// Everybody who has the log, with a vote or without.
+/// The ids of all voters and learners.
 pub(super) fn ids_of(configuration: &Configuration) -> BTreeSet<u64> {
     let Configuration { voters, learners, voters_outgoing, learners_next, .. } = configuration;
     [voters, learners, voters_outgoing, learners_next].into_iter().flatten().copied().collect()
 }
 
-/// The same as of a snapshot.
+/// The ids of all voters and learners in a snapshot.
 pub(super) fn members_of(metadata: &SnapshotMetadata) -> BTreeSet<u64> {
     metadata.configuration.as_ref().map(ids_of).unwrap_or_default()
 }
 
-/// An entry that can be applied wherever it is committed.
+/// Whether an entry has a known kind and, if it changes the members, can be decoded.
 fn is_entry(kind: u32, data: &[u8]) -> bool {
     kind == 0
         || (kind == convert::MEMBERS
@@ -288,7 +288,7 @@ fn is_entry(kind: u32, data: &[u8]) -> bool {
 }
 
 fn check_entries(message: &PeerMessage) -> Result<(), Refused> {
-    // The library takes term 0 for the term of whatever lies behind its log.
+    // raft-rs reports term 0 for any index beyond its log, so a `log_term` of 0 would match there.
     if (message.index == 0) != (message.log_term == 0) || message.log_term > message.term {
         return Err(Refused::Field { field: "log_term", value: message.log_term });
     }

@@ -1,4 +1,4 @@
-//! Messages that answer for something on the disk, until it is there.
+//! Holds messages back until the writes that they acknowledge are on the disk.
 
 use std::collections::VecDeque;
 
@@ -12,7 +12,7 @@ pub(super) struct Held {
 
 struct Step {
     number: u64,
-    /// Whether it has a write that must be synced; absent without a write.
+    /// Whether the step's pending write must be synced; `None` if no write is pending.
     write: Option<bool>,
     messages: Vec<Message>,
 }
@@ -27,7 +27,7 @@ impl Held {
         self.steps.iter().any(|step| step.write == Some(true))
     }
 
-    /// All up to this write are persisted: the highest number that is, and what may be sent.
+    /// Marks all writes up to `number` as persisted. Returns the last released step's number and the messages to send.
     pub(super) fn persisted(&mut self, number: u64) -> Option<(u64, Vec<Message>)> {
         for step in self.steps.iter_mut().take_while(|step| step.number <= number) {
             step.write = None;

@@ -1,4 +1,4 @@
-//! The library's own log lines, for whoever wants them.
+//! Forwards the log lines of raft-rs to an optional sink.
 
 use std::{fmt, panic::AssertUnwindSafe};
 

@@ -1,9 +1,9 @@
-//! Who takes part, and how that changes.
+//! The group's membership, and how it changes.
 //!
-//! A member's *name* is a place in the group, its *id* one disk. A coordinator with another disk that asks to take part under
-//! the name of a member that no longer answers takes its place: it gets the log without a vote first, and once it has all of
-//! it, one joint change brings it in and takes the lost disk out. Each step is an entry, so that a new leader goes on where the
-//! one before it was. Nothing of this waits: who asks, asks again until it votes.
+//! A member's *name* is a place in the group, its *id* one disk. A coordinator with a new disk may replace a silent
+//! member of the same name: it joins as a learner, and once it has caught up, one joint change makes it a voter and
+//! removes the lost disk. Each step is an entry, so that a new leader continues where the old one stopped. No call here
+//! blocks: the newcomer repeats its request until it is a voter.
 
 use std::collections::BTreeMap;
 
@@ -20,29 +20,29 @@ use super::{
     guard,
 };
 
-/// Transition of a change that holds in both the old and the new majority until another entry ends it.
+/// The transition for joint consensus: both the old and the new majority are needed until another entry ends it.
 const JOINT: u32 = 2;
-/// A newcomer is given a vote once it was so close behind, in entries,
+/// A learner counts as caught up within this many entries of the commit index.
 const CLOSE: u64 = 1_000;
-/// for so many election timeouts: 1 s, or half of that.
+/// Election timeouts (1 s or 0.5 s each) for which a learner must stay caught up before it becomes a voter.
 const STEADY: u64 = 1;
-/// A name that somebody let in holds for so many ticks: ten minutes.
+/// Ticks for which an invitation is valid: ten minutes.
 const INVITED: u64 = 12_000;
-/// Removed ids that are remembered: who was removed before them has long heard of it, or never comes back.
+/// How many removed ids are remembered. A disk that was removed earlier has long learned of it, or never returns.
 const REMEMBERED: usize = 256;
 
-/// How far a coordinator is that asked to take part.
+/// The progress of a coordinator that asked to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Place {
-    /// An entry that makes it a learner is on its way.
+    /// A change was proposed to make the coordinator a learner, or to make way for that.
     Asked,
-    /// It gets the log.
+    /// The coordinator receives the log, but has no vote.
     Learner,
-    /// It votes.
+    /// The coordinator votes.
     Voter,
 }
 
-/// Why members don't change as somebody asked. Nothing was changed.
+/// Why a membership change was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unchanged {
     /// Only a leader changes the members, once it is sure that it leads.
@@ -60,7 +60,7 @@ pub enum Unchanged {
         /// The name.
         name: String,
     },
-    /// No member has this name, and nobody let it in.
+    /// No member has this name, and the name was not invited.
     #[error("no member is named `{name}`")]
     Unknown {
         /// The name.
@@ -69,24 +69,24 @@ pub enum Unchanged {
     /// Another change is under way.
     #[error("another change of members is under way")]
     Busy,
-    /// Those who stay and answer would be no majority.
+    /// The remaining voters that answer would not be a majority.
     #[error("without `{name}` the members that answer are no majority")]
     NoMajority {
-        /// Who was to go.
+        /// The member that was to be removed.
         name: String,
     },
 }
 
-/// What a replica knows of the group beside what the library does.
+/// The membership state that raft-rs doesn't track.
 #[derive(Debug, Default)]
 pub(super) struct Members {
-    /// As applied.
+    /// The configuration as of the last applied change.
     pub configuration: Configuration,
-    /// Learners that say they have all, and since which tick that is true.
+    /// Learners that have caught up, and since which tick.
     ready: BTreeMap<u64, u64>,
-    /// Names that somebody let in, and until when.
+    /// Invited names, and the tick at which each invitation expires.
     invited: BTreeMap<String, u64>,
-    /// Since when this replica leads; whoever was not heard since may still have answered the leader before.
+    /// The tick at which this replica became leader. A member's silence counts from then at the earliest.
     pub leads_since: u64,
 }
 
@@ -99,7 +99,7 @@ impl Members {
         !self.configuration.voters_outgoing.is_empty()
     }
 
-    /// Whether it has the log, with a vote or without.
+    /// Whether `id` is a voter or a learner.
     fn takes_part(&self, id: u64) -> bool {
         guard::ids_of(&self.configuration).contains(&id)
     }
@@ -122,8 +122,8 @@ impl Replica {
         &self.members.configuration
     }
 
-    /// A coordinator asks to take part with this disk, under its name; it is to ask again every few hundred milliseconds until
-    /// it votes. `ready`: it has all that the group has but for the last moments.
+    /// Handles a coordinator's request to join, which it repeats every few hundred milliseconds until it is a voter.
+    /// `ready` says that the coordinator has caught up with the group.
     ///
     /// # Errors
     /// Why it can't, now or ever.
@@ -148,7 +148,7 @@ impl Replica {
             return Ok(Place::Learner);
         }
         let namesakes: Vec<u64> = members.iter().filter(|other| other.name == name).map(|other| other.id).collect();
-        // One that takes no part is awaited: this group began with the state of one in which it was a member.
+        // A namesake that is neither voter nor learner is a placeholder from the founding of this group.
         let present: Vec<u64> = namesakes.iter().copied().filter(|other| self.members.takes_part(*other)).collect();
         if present.iter().any(|other| self.answers(*other)) {
             return Err(Unchanged::NameInUse { name });
@@ -157,7 +157,7 @@ impl Replica {
             return Err(Unchanged::Unknown { name });
         }
         let change = match present.iter().find(|other| learners.contains(other)) {
-            // It was lost before it came to vote.
+            // A learner of this name was lost before its promotion, and is removed first.
             Some(lost) => change(0, [(REMOVED, *lost)]),
             None => MembersChange { context: member.encode_to_vec().into(), ..change(0, [(LEARNER, id)]) },
         };
@@ -176,14 +176,14 @@ impl Replica {
         if self.members.name_of(self.id) == name {
             return Err(Unchanged::NameInUse { name: name.to_owned() });
         }
-        // Names are few: each was typed by somebody.
+        // Operators type invitations by hand, so this bound is not reached in practice.
         if self.members.invited.len() < REMEMBERED {
             self.members.invited.insert(name.to_owned(), self.ticks + INVITED);
         }
         Ok(())
     }
 
-    /// Takes a member out for good; its disk never comes back. The leader is taken out by the next one.
+    /// Removes a member permanently; its disk can never rejoin. A leader can't remove itself, only its successor can.
     ///
     /// # Errors
     /// Why it can't be.
@@ -218,10 +218,10 @@ impl Replica {
         }
     }
 
-    /// An entry that changes the members is committed: it holds from here on.
+    /// Applies a committed membership change; returns the new configuration, or `None` if the change is invalid.
     pub(super) fn apply_change(&mut self, data: &[u8]) -> Option<Box<Configuration>> {
         let change = MembersChange::decode(data).ok()?;
-        // The library refuses what doesn't fit the present members, everywhere alike.
+        // raft-rs refuses a change that doesn't fit the current members, identically on every replica.
         let state = self.node.apply_conf_change(&convert::change_to_raft(&change)?).ok()?;
         let before = self.members.configuration.clone();
         let sorted = |ids: &[u64]| {
@@ -239,7 +239,7 @@ impl Replica {
         };
         let ids = guard::ids_of(&after);
         let joins = Member::decode(&*change.context).ok().filter(|member| ids.contains(&member.id));
-        // Whoever is awaited stays so until a disk of the name is here, or somebody gives up on it.
+        // An awaited member stays listed until a disk joins under its name, or it is removed.
         let parted = guard::ids_of(&before);
         let is_awaited = |one: &Member| {
             !parted.contains(&one.id)
@@ -254,16 +254,16 @@ impl Replica {
         let surplus = after.removed.len().saturating_sub(REMEMBERED);
         after.removed.drain(..surplus);
         self.set_members(after.clone());
-        // Whoever joins has yet to fetch all before it can say anything.
+        // A newcomer counts as just heard, because it must fetch a snapshot before it can answer.
         self.heard.extend(joins.map(|member| (member.id, self.ticks)));
         Some(Box::new(after))
     }
 
-    /// The members are others now, by an entry or by a snapshot.
+    /// Adopts the configuration from an entry or a snapshot.
     pub(super) fn set_members(&mut self, configuration: Configuration) {
         let ids = guard::ids_of(&configuration);
         self.members.ready.retain(|id, _| configuration.learners.contains(id));
-        // Whoever was let in votes now: the next one is to be let in anew.
+        // An invitation is used up once its member votes.
         let before = std::mem::take(&mut self.members.configuration);
         let votes_now = |id: u64| configuration.voters.contains(&id) && !before.voters.contains(&id);
         for member in configuration.members.iter().filter(|member| votes_now(member.id)) {
@@ -275,10 +275,10 @@ impl Replica {
         self.members.configuration = configuration;
     }
 
-    /// Whether a member keeps its place: it is this one, or was heard of late, and nobody said that another may have it.
+    /// Whether a member keeps its place: it is this replica, or it was heard recently and no replacement is invited.
     fn answers(&self, id: u64) -> bool {
         let heard = self.heard.get(&id).copied().unwrap_or(0).max(self.members.leads_since);
-        // A newcomer has the name from whoever let it in.
+        // An invitation displaces only a voter, not the learner that joined by it.
         let Members { configuration, invited, .. } = &self.members;
         let is_given_up = configuration.voters.contains(&id) && invited.contains_key(self.members.name_of(id));
         id == self.id || (self.ticks - heard < self.replace_after && !is_given_up)
@@ -303,7 +303,7 @@ impl Replica {
         }
     }
 
-    /// Gives learners that have been ready for a while their vote, and takes out those whose names they have.
+    /// Promotes learners that have been ready for long enough, and removes the voters that they replace.
     fn promote(&mut self) {
         let due = self.ticks.saturating_sub(STEADY * self.patience());
         let ready = self.members.ready.iter().filter(|(id, since)| **since <= due && self.is_active(**id));
@@ -313,7 +313,7 @@ impl Replica {
         if taken_over.iter().any(|old| self.answers(*old)) {
             return;
         }
-        // An even number of voters bears no more losses than one less: a third waits for a fifth.
+        // An even number of voters tolerates no more failures than one fewer, so a fourth voter waits for a fifth.
         let odd = (self.members.configuration.voters.len() + more.len()) % 2 == 1;
         let more = &more[..more.len() - usize::from(!odd && !more.is_empty())];
         let votes = takeovers.iter().chain(more).map(|id| (VOTER, *id));

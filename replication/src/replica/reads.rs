@@ -1,14 +1,13 @@
-//! Reads that wait for the leader to be sure that it still is one: this replica's own, and those of followers that
-//! share its rounds.
+//! Reads that wait for a confirmation of leadership: this replica's own, and followers' reads that share its rounds.
 
 use std::collections::BTreeMap;
 
-/// The library knows a round by (member, boot, counter), which no other round ever has; the callers know their own
-/// numbers.
+/// Pending reads, grouped into rounds. raft-rs identifies a round by the unique triple (member, boot, counter); callers
+/// identify their reads by their own numbers.
 pub(super) struct Reads {
     member: u64,
     boot: u64,
-    /// In ticks; raft itself repeats a round's message with each heartbeat, so what is older is lost.
+    /// Ticks after which a read counts as lost. Until then raft-rs repeats a round's message with each heartbeat.
     patience: u64,
     counter: u64,
     waiting: Waiting,
@@ -21,12 +20,12 @@ struct Round {
     since: u64,
 }
 
-/// Who shares a round.
+/// The reads that share a round.
 #[derive(Default)]
 pub(super) struct Waiting {
     /// The callers' numbers.
     pub own: Vec<u64>,
-    /// Followers, and what each knows its own round by. They ask again by themselves.
+    /// Followers' ids, each with the context of its request. Followers repeat lost requests themselves.
     pub of_followers: Vec<(u64, Vec<u8>)>,
 }
 
@@ -53,7 +52,7 @@ impl Reads {
         self.since(now).own.push(context);
     }
 
-    /// A follower's round shares the next one of this replica; one that it repeats, once.
+    /// Adds a follower's request to the next round, replacing any request of that follower that still waits.
     pub(super) fn wait_for(&mut self, member: u64, context: Vec<u8>, now: u64) {
         let waiting = self.since(now);
         waiting.of_followers.retain(|(other, _)| *other != member);
@@ -75,7 +74,7 @@ impl Reads {
         self.waiting.own.len() + self.rounds.values().map(|round| round.waiting.own.len()).sum::<usize>()
     }
 
-    /// One round for all that wait: what the library is to be asked with.
+    /// Starts one round for all waiting reads, and returns its context.
     pub(super) fn ask(&mut self, now: u64) -> Vec<u8> {
         self.counter += 1;
         self.rounds.insert(self.counter, Round { waiting: std::mem::take(&mut self.waiting), since: now });
@@ -86,13 +85,13 @@ impl Reads {
         [self.member, self.boot, counter].iter().flat_map(|number| number.to_le_bytes()).collect()
     }
 
-    /// What was asked with in rounds that have waited for a multiple of so many ticks.
+    /// The contexts of the rounds whose age is a positive multiple of `ticks`.
     pub(super) fn unanswered(&self, now: u64, ticks: u64) -> Vec<Vec<u8>> {
         let old = |round: &Round| now > round.since && (now - round.since).is_multiple_of(ticks);
         self.rounds.iter().filter(|(_, round)| old(round)).map(|(counter, _)| self.context(*counter)).collect()
     }
 
-    /// Who shared the round that was asked for with `context`; nobody if it is not known any more.
+    /// Ends the round with this context and returns its reads; empty if the round is unknown.
     pub(super) fn answered(&mut self, context: &[u8]) -> Waiting {
         let own: Vec<u8> = [self.member, self.boot].iter().flat_map(|number| number.to_le_bytes()).collect();
         let counter = context.strip_prefix(&*own).and_then(|counter| counter.try_into().ok()).map(u64::from_le_bytes);

@@ -54,7 +54,7 @@ impl MemoryStorage {
         self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index)
     }
 
-    /// Whether a follower asked in vain since the last call.
+    /// Whether a follower has needed a snapshot that wasn't available, since the last call.
     pub(super) fn take_wanted(&self) -> bool {
         self.wanted.take()
     }
@@ -93,7 +93,7 @@ impl MemoryStorage {
         }
     }
 
-    /// The last entry to forget so that at most these many stay behind a snapshot.
+    /// The last entry to compact so that at most `trailing` of the entries covered by a snapshot stay.
     pub(super) fn trailing_base(&self, snapshot: u64, trailing: Trailing) -> u64 {
         let mut base = snapshot.min(self.last());
         let (mut entries, mut bytes) = (0, 0);
@@ -166,7 +166,7 @@ impl Storage for MemoryStorage {
         Ok(self.last())
     }
 
-    /// Only the metadata: the file is sent from the disk. Who isn't a member in it yet can't begin with it.
+    /// Returns only the metadata: the file is sent from the disk. A snapshot is unusable unless it lists `to`.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
         let counts = |metadata: &SnapshotMetadata| guard::members_of(metadata).contains(&to);
         match &self.snapshot {

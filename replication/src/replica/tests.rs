@@ -22,7 +22,7 @@ fn replica(id: u64) -> Replica {
     Replica::new(Settings::new(id, id, 1), recovered(9)).unwrap()
 }
 
-/// Everything there is, with each write persisted at once.
+/// Collects all outputs, persisting each write at once.
 fn run(replica: &mut Replica) -> (Vec<PeerMessage>, Outputs) {
     let (mut messages, mut all) = (Vec::new(), Outputs::default());
     while let Some(outputs) = replica.outputs() {
@@ -69,7 +69,7 @@ fn answer(replica: &mut Replica) {
     }
 }
 
-/// What an agreeable member 2 says.
+/// Member 2's positive reply to a message.
 fn agree(message: &PeerMessage) -> Option<PeerMessage> {
     let last = message.entries.last().map_or(message.index, |entry| entry.index);
     let (kind, index) = match message.kind {
@@ -255,12 +255,12 @@ fn an_old_copy_of_a_disk_is_told_by_whoever_remembers_its_later_term() {
     member.step(Input::Message(heartbeat)).unwrap();
     let (answers, _) = run(&mut member);
     let mut leader = leader();
-    // The heartbeat was made up: this leader wasn't there yet.
+    // The heartbeat was made up: the leader never reached its term, so `receiver_term` is cleared.
     let answer = PeerMessage { receiver_term: 0, ..answers.last().unwrap().clone() };
     assert_eq!((answer.from, answer.term), (2, 7));
     leader.step(Input::Message(answer)).unwrap();
 
-    // The copy was made before; whatever is said to it by whoever heard the answer tells.
+    // The copy predates term 7, so any message from a member that saw the answer exposes it.
     let mut copy = Replica::new(Settings::new(2, 2, 1), disk).unwrap();
     let told = loop {
         leader.step(Input::Tick).unwrap();

@@ -5,8 +5,8 @@ use raft::{RawNode, StateRole};
 use super::storage::MemoryStorage;
 use crate::draw::Draw;
 
-/// The library draws its timeouts from the thread's generator, at every change of term or role; this draws anew on
-/// the same occasions and overrules it after each step.
+/// A deterministic election timeout. raft-rs draws its own from the thread's generator at every change of term or role;
+/// this type draws from the seed on the same occasions, and overrides raft-rs after each step.
 pub(super) struct Timeout {
     draw: Draw,
     election: usize,
@@ -21,7 +21,7 @@ impl Timeout {
         timeout
     }
 
-    /// A campaign that came to nothing waits for another while.
+    /// Draws a new timeout when the election timer restarts, so that a failed campaign is retried after a new delay.
     pub(super) fn ticked(&mut self, node: &RawNode<MemoryStorage>) {
         if node.raft.election_elapsed == 0 {
             self.redraw();

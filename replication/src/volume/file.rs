@@ -29,11 +29,11 @@ pub struct FileVolume {
 /// What a volume does on a disk that is almost full.
 #[derive(Debug)]
 enum Room {
-    /// It uses the disk to its last byte.
+    /// The volume uses the disk to its last byte.
     Disk,
-    /// After the last byte it gives this up.
+    /// The volume releases this reserve when the disk is full.
     Reserve(Reserve),
-    /// It leaves as much as this free for those who have it.
+    /// The volume leaves the size of this reserve free for the log.
     Spare(Reserve),
 }
 
@@ -60,18 +60,18 @@ impl FileVolume {
         }
     }
 
-    /// The same, with a reserve that it gives up rather than fail on a full disk.
+    /// Makes the volume release a reserve rather than fail on a full disk.
     pub fn with_reserve(self, reserve: Option<Reserve>) -> FileVolume {
         FileVolume { room: reserve.map_or(Room::Disk, Room::Reserve), ..self }
     }
 
-    /// The same for what can wait: it fails as on a full disk while less than the reserve's size would be left free,
-    /// so that it never takes what the log lives on.
+    /// Makes appends fail as on a full disk if they would leave less than the reserve's size free, so that files that
+    /// can wait never take the space that the log needs.
     pub fn sparing(self, reserve: Option<Reserve>) -> FileVolume {
         FileVolume { room: reserve.map_or(Room::Disk, Room::Spare), ..self }
     }
 
-    /// Whether what failed may be tried again, because the reserve made room.
+    /// Releases the reserve if the error means a full disk; returns whether the operation may be retried.
     fn made_room(&self, error: &io::Error) -> bool {
         matches!(&self.room, Room::Reserve(reserve) if reserve::is_full(error) && reserve.release())
     }
@@ -125,7 +125,7 @@ impl Volume for FileVolume {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(written) => rest = &rest[written..],
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                // A part of it may be there, so that nothing but the rest may follow.
+                // Part of the bytes may be written already, so only the rest is retried.
                 Err(error) if self.made_room(&error) => {}
                 Err(error) => return Err(error),
             }
@@ -136,7 +136,7 @@ impl Volume for FileVolume {
     fn sync(&mut self, name: &str) -> io::Result<()> {
         match self.open.get(name) {
             Some(file) => file.sync_data(),
-            // Not kept open: a file that nobody writes to gives its room back when it is removed.
+            // This handle isn't cached: an open handle would keep a removed file's space allocated.
             None => OpenOptions::new().append(true).open(self.path.join(name))?.sync_data(),
         }
     }
@@ -174,7 +174,7 @@ impl Volume for FileVolume {
     fn forget_cached(&mut self, name: &str) -> io::Result<()> {
         let file = File::open(self.path.join(name))?;
         match fadvise(&file, 0, None, Advice::DontNeed) {
-            // File systems in memory know no advice, and have nothing behind the cache to read.
+            // In-memory file systems don't support `fadvise`, and have no disk below the cache.
             Ok(()) | Err(rustix::io::Errno::NOTSUP | rustix::io::Errno::NOSYS) => Ok(()),
             Err(error) => Err(error.into()),
         }

@@ -24,11 +24,11 @@ pub struct MemoryVolume {
 /// How the machine below a [`MemoryVolume`] fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process died: all it wrote can be read, but what wasn't synced still isn't.
+    /// The process died: everything written stays readable, but unsynced data is still not durable.
     Process,
-    /// The power failed: of what wasn't synced nothing, a part, or a part with holes is left.
+    /// The power failed: unsynced data survives wholly, partly, with holes, or not at all.
     Power {
-        /// What is lost is drawn from it.
+        /// The seed that decides what is lost.
         seed: u64,
     },
 }
@@ -46,12 +46,12 @@ enum NameChange {
 }
 
 impl MemoryVolume {
-    /// An empty one.
+    /// An empty volume.
     pub fn new() -> MemoryVolume {
         MemoryVolume::default()
     }
 
-    /// Crashes. Names are lost as a journal loses them: all from some change on.
+    /// Simulates a crash. As with a journal, a power failure loses all unsynced directory changes from some point on.
     pub fn crash(&mut self, crash: Crash) {
         self.sync_fails = false;
         let Crash::Power { seed } = crash else { return };

@@ -1,5 +1,5 @@
-//! The group in two halves while a lost disk is replaced, and the lost one comes back. Each half has one of the members that
-//! stay, and one of the two disks that have the third member's name: if both count, both halves elect a leader and go on.
+//! Network partitions while a lost disk is replaced and then comes back. Each side has one of the remaining members and
+//! one of the two disks with the third member's name: if both disks count as voters, both sides elect a leader.
 
 use replication::{Configuration, Crash, Input, Proposal, RaftRole};
 
@@ -46,7 +46,7 @@ pub fn lose_the_leader_after_the_change(seed: u64, marked: bool) {
     let (mut world, leader, follower) = without_one(seed, Plant::None);
     run_until(&mut world, leader, |members| members.removed.contains(&LOST));
     if marked {
-        // One of the two is enough: the other learns of it in the election.
+        // One follower with the entry is enough: the other learns of it in the election.
         world.cut.insert((leader, if seed.is_multiple_of(2) { follower } else { NEWCOMER }));
         let mark = Proposal { id: MARK, data: MARK.to_le_bytes().to_vec().into() };
         world.member(leader).running.as_mut().expect("it leads").step(Input::Propose(mark));
@@ -62,7 +62,7 @@ pub fn lose_the_leader_after_the_change(seed: u64, marked: bool) {
     world.heal_and_check();
 }
 
-/// A group whose third disk nobody reaches, and an empty one that asks for its place; who leads, and who follows.
+/// A group whose third disk is unreachable, with an empty disk that asks to replace it; also the leader and follower.
 fn without_one(seed: u64, plant: Plant) -> (World, u64, u64) {
     let begun = (seed..).map(|seed| World::new(seed, plant)).find_map(|mut world| {
         world.faults = false;
@@ -77,7 +77,7 @@ fn without_one(seed: u64, plant: Plant) -> (World, u64, u64) {
     (world, leader, follower)
 }
 
-/// Lets both halves try for a while, and then makes one of them again.
+/// Partitions the network for a while, then heals it and checks the result.
 fn part(world: &mut World, one: [u64; 2], other: [u64; 2]) {
     let across = one.iter().flat_map(|here| other.iter().flat_map(|there| [(*here, *there), (*there, *here)]));
     world.cut = across.collect();
@@ -92,7 +92,7 @@ fn run_until(world: &mut World, member: u64, reached: impl Fn(&Configuration) ->
     }
 }
 
-/// Who the members are, as far as this one applied.
+/// The configuration that this member has applied.
 fn members(world: &mut World, member: u64) -> &Configuration {
     world.member(member).running.as_ref().expect("it runs").replica.configuration()
 }

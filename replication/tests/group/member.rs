@@ -20,11 +20,11 @@ pub enum Plant {
     None,
     AckBeforeSync,
     NoSyncAtStart,
-    /// What a newcomer says counts as the vote of the disk whose place it is to take.
+    /// A learner's messages count as those of the voter that it is to replace.
     LearnerCounts,
-    /// What a disk says that was removed counts as the vote of the one in its place.
+    /// A removed disk's messages count as those of its replacement.
     GhostCounts,
-    /// A member that starts while members change forgets those who voted before.
+    /// A member that restarts in a joint configuration forgets the outgoing voters.
     JointForgotten,
     /// The disk with which a group begins anew keeps the id that it had.
     IdKept,
@@ -42,9 +42,9 @@ pub struct Member {
     pub running: Option<Running>,
     /// Log and snapshots; absent while it runs, and before it has joined.
     disk: Option<(MemoryVolume, MemoryVolume)>,
-    /// Another disk has its name by now.
+    /// Another disk has taken this member's name.
     pub is_ghost: bool,
-    /// It has applied its own removal, and never starts again.
+    /// The member has applied its own removal, and never starts again.
     pub is_condemned: bool,
     starts: u64,
 }
@@ -54,7 +54,7 @@ pub struct Running {
     pub log: MemoryLog,
     pub snapshots: MemorySnapshots,
     pub queue: VecDeque<Work>,
-    /// What the log is busy with, and when it is done with it.
+    /// The write in progress: when it completes, its number, and whether it must be synced.
     pub syncing: Option<(u64, Option<u64>, bool)>,
     pub state: State,
     /// Who the members are, from which index on.
@@ -115,12 +115,12 @@ impl Member {
         Member { id, name: format!("c{id}"), running: None, disk, is_ghost: false, is_condemned: false, starts: 0 }
     }
 
-    /// One with an empty disk, under a name that others may know.
+    /// A member with an empty disk, under a name that others may know.
     pub fn empty(id: u64, name: &str) -> Member {
         Member { id, name: name.to_owned(), running: None, disk: None, is_ghost: false, is_condemned: false, starts: 0 }
     }
 
-    /// The first one of another group, which begins with a state and awaits others under these names.
+    /// The founder of a new group, which begins with a state and awaits members under these names.
     pub fn anew(id: u64, name: &str, awaited: &[(u64, String)], state: &State) -> Member {
         let others = awaited.iter().map(|(id, name)| record(*id, name));
         let members = [record(id, name)].into_iter().chain(others).collect();
@@ -132,7 +132,7 @@ impl Member {
         Member { disk: Some((log, snapshots.into_volume())), ..Member::empty(id, name) }
     }
 
-    /// All that its disk holds, whether or not it knows that it was committed.
+    /// The state after all entries on this member's disk, committed or not.
     pub fn rest(&mut self) -> State {
         let (log, snapshots) = self.disk.take().unwrap();
         let (_, contents) = Log::open(log, &owner(self.id), LogSettings { segment_bytes: SEGMENT_BYTES }).unwrap();
@@ -166,7 +166,7 @@ impl Member {
         self.disk = Some((log, snapshots.into_volume()));
     }
 
-    /// Whatever the disk holds is enough, or the replica refuses.
+    /// Starts the member from its disk; panics if recovery fails.
     pub fn start(&mut self, seed: u64, plant: Plant) {
         let (mut log_volume, mut snapshot_volume) = self.disk.take().unwrap();
         self.starts += 1;
@@ -220,7 +220,7 @@ impl Running {
         self.replica.step(input).expect("no message of a healthy peer is refused");
     }
 
-    /// A peer says something; who was removed doesn't know it yet.
+    /// Delivers a peer's message. A refused sender is tolerated: it may not know yet that it was removed.
     pub fn hear(&mut self, message: PeerMessage) {
         match self.replica.step(Input::Message(message)) {
             Ok(()) | Err(Refused::Sender { .. }) => {}

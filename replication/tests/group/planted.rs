@@ -1,4 +1,4 @@
-//! Drivers that take one disk of a member for another. A message is heard once more, as the mistaken driver has it.
+//! Planted bugs that confuse two disks of one name: a message is delivered again with the wrong sender or receiver.
 
 use replication::{Input, PeerMessage};
 
@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl World {
-    /// What else is heard of a message when that bug is planted.
+    /// Delivers the extra copy of a message that the planted bug causes.
     pub fn mistake(&mut self, from: u64, to: u64, message: &PeerMessage, lost: bool) {
         let (name, is_ghost, plant) = (self.member(from).name.clone(), self.member(from).is_ghost, self.plant);
         match plant {
@@ -54,7 +54,7 @@ fn voter_named(member: &Member, name: &str) -> Option<u64> {
     named.map(|one| one.id)
 }
 
-/// Such a driver hears of no refusal.
+/// Delivers a message and ignores a refusal.
 fn hear(member: &mut Member, message: PeerMessage) {
     if let Some(running) = &mut member.running {
         let _ = running.replica.step(Input::Message(message));

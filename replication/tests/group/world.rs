@@ -8,7 +8,7 @@ use replication::{Crash, Input, Outputs, PeerMessage, Place, Proposal, Unchanged
 use crate::member::{Member, Plant, State};
 
 const MEMBERS: u64 = 3;
-/// A coordinator that doesn't vote asks for it so often, in virtual milliseconds.
+/// The interval between a non-voter's requests to join, in virtual milliseconds.
 const ASK: u64 = 100;
 /// In virtual milliseconds.
 const TICK: u64 = 50;
@@ -50,9 +50,9 @@ pub struct Figures {
     pub reads: u64,
     /// Disks that were replaced.
     pub replaced: u64,
-    /// Askers whose name was that of a living member.
+    /// Joins refused because a live member had the name.
     pub in_use: u64,
-    /// Former members that heard it.
+    /// Joins refused because the disk had been removed.
     pub removed: u64,
     pub history: u64,
 }
@@ -72,7 +72,7 @@ pub struct World {
     pub acked: BTreeMap<u64, u64>,
     highest_acked: u64,
     dropped: BTreeSet<u64>,
-    /// Context -> the highest index that was acknowledged when it was asked, and by whom it was.
+    /// Pending reads by context: the highest index acknowledged when the read began, and the member that was asked.
     reads: BTreeMap<u64, (u64, u64)>,
     pub next_value: u64,
     /// The first value that was proposed after the last change of members was committed.
@@ -134,7 +134,7 @@ impl World {
     /// Everything heals: a leader is found, all is applied everywhere, and nothing that was promised is missing.
     pub fn heal_and_check(&mut self) {
         self.faults = false;
-        // Its driver is mended too: what counts is what was promised until now.
+        // The planted bug is switched off too: only the damage done so far is checked.
         self.plant = Plant::None;
         self.cut.clear();
         let ghosts: Vec<u64> = self.members.iter().filter(|member| member.is_ghost).map(|ghost| ghost.id).collect();
@@ -212,7 +212,7 @@ impl World {
         self.members[self.dice.below(count) as usize].id
     }
 
-    /// Whether all that have a name vote, and nobody else, as somebody who leads has applied.
+    /// Whether some leader has applied a configuration whose voters are exactly the members that weren't replaced.
     fn is_whole(&self) -> bool {
         let voters: Vec<u64> = self.members.iter().filter(|member| !member.is_ghost).map(|member| member.id).collect();
         self.members.iter().filter_map(|member| member.running.as_ref()).any(|running| {
@@ -225,7 +225,7 @@ impl World {
 
     /// The disk of a member is lost, or the machine is only out of reach and comes back when nobody expects it.
     pub fn replace(&mut self, id: u64, comes_back: bool) {
-        // The one before was made whole.
+        // The caller has made sure that any earlier replacement is complete.
         self.figures.replaced += 1;
         let name = self.member(id).name.clone();
         if comes_back {
@@ -241,7 +241,7 @@ impl World {
         self.next_id += 1;
     }
 
-    /// One that has no vote asks whoever leads for it, and begins with a snapshot once it is told that it gets the log.
+    /// Lets a non-voter ask the leader to join, and starts it from a snapshot once it is a learner.
     fn join(&mut self, id: u64) {
         let member = self.member(id);
         let (record, has_joined) = (member.record(), member.has_joined());

@@ -8,7 +8,7 @@ use proto::{
 };
 use replication::{Election, Input, RaftRole, Recovered, Replica, Settings, SnapshotMetadata};
 
-/// So many ticks are a second.
+/// Ticks per second.
 const SECOND: u64 = 20;
 
 pub struct Group {
@@ -42,7 +42,7 @@ impl Group {
         String::new()
     }
 
-    /// It answers again, and knows what it knew.
+    /// A lost disk answers again, with its old state.
     pub fn come_back(&mut self, id: u64) -> String {
         self.lost.remove(&id);
         String::new()
@@ -55,7 +55,7 @@ impl Group {
         String::new()
     }
 
-    /// Somebody is elected, if nobody leads any more, and hands on to this one.
+    /// Waits for a leader to be elected, and transfers leadership to `id`.
     pub fn lead(&mut self, id: u64) -> String {
         for _ in 0..60 * SECOND {
             let leads = |(other, replica): &(&u64, &Replica)| {
@@ -73,7 +73,7 @@ impl Group {
         "it isn't elected".to_owned()
     }
 
-    /// Whoever was told that it gets the log begins with a snapshot of the leader's.
+    /// Starts a learner from a snapshot of the leader's state.
     pub fn begin(&mut self, id: u64) -> String {
         let leader = &self.replicas[&self.leader];
         let (configuration, status) = (leader.configuration().clone(), leader.status());
@@ -163,7 +163,7 @@ impl Group {
                 messages.into_iter().filter(|one| !self.lost.contains(&one.from) && !self.lost.contains(&one.to))
             {
                 if let Some(replica) = self.replicas.get_mut(&message.to) {
-                    // Whoever was removed is refused, as it should be.
+                    // Messages of removed members are refused, as expected.
                     let _ = replica.step(Input::Message(message));
                 }
             }

@@ -1,4 +1,4 @@
-//! Tokens, roles and revocations: what admins set, and those who come in by it.
+//! Commands that manage and use tokens, roles, grants of secrets and revocations.
 
 use std::sync::Arc;
 
@@ -62,8 +62,8 @@ impl State {
         ))
     }
 
-    /// Whether somebody may come in by the token of this secret. What is wrong with one that isn't good isn't said: it is of
-    /// use to nobody who came by it honestly.
+    /// Refuses a secret that belongs to no usable token. The rejection doesn't say which check failed, because that
+    /// would only help an attacker.
     pub(crate) fn admit_use_token(&self, asked: &UseToken) -> Result<(), Rejection> {
         let token = self.access.tokens.get(token_id(&asked.secret_hash).as_str());
         let good = token.is_some_and(|token| {
@@ -211,7 +211,7 @@ impl Step<'_> {
         Outcome::Token(id)
     }
 
-    /// Certificates that it let in live on for a while: so long it is remembered that they are not to be believed.
+    /// Deletes a token, and revokes the certificates issued for it for as long as any of them can be valid.
     pub fn revoke_token(&mut self, revoke: &RevokeToken) -> Outcome {
         self.state.access.tokens.remove(revoke.id.as_str());
         let until_ms = self.state.time_ms + limits::LONGEST_CERTIFICATE_MS;

@@ -1,7 +1,7 @@
 //! A grid that begins with the state of one that is lost: from a backup, or from one of its disks.
 //!
-//! The old grid may have gone on after the last entry that is known, and what it had started may still run somewhere. So
-//! nothing that it handed out counts any more, and no number that it may have given is given again.
+//! The old grid may have continued past the last known entry, and its tasks may still run. So all of its sessions end,
+//! and no id that it may have assigned is assigned again.
 
 use std::sync::Arc;
 
@@ -10,18 +10,18 @@ use proto::v1::Cause;
 use super::Step;
 use crate::{State, outcome::SessionEnd};
 
-/// Numbers of jobs that are left out, at least,
+/// The minimum number of job ids to skip.
 const JOBS: u64 = 10_000_000;
-/// and for each second since the last entry.
+/// Additional job ids to skip for each second since the last entry.
 const JOBS_A_SECOND: u64 = 1_000;
-/// However long ago that was.
+/// The cap on job ids skipped for elapsed time, and on those skipped to reach [`Given::jobs`].
 const MOST_JOBS: u64 = 1_000_000_000;
-/// Numbers of sessions that are left out.
+/// Session ids to skip.
 const SESSIONS: u64 = 65_536;
-/// However many others have left out.
+/// The cap on session ids skipped to reach [`Given::sessions`].
 const MOST_SESSIONS: u64 = 16 * SESSIONS;
 
-/// Numbers of machines that are left out.
+/// Machine numbers to skip.
 const MACHINES: u64 = 1_000_000;
 
 /// What was under way when the old grid was lost.
@@ -33,23 +33,24 @@ pub struct Interrupted {
     pub at_most_once: u64,
 }
 
-/// The highest numbers that were given.
+/// The highest ids that were assigned.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Given {
-    /// Of jobs.
+    /// The highest job id.
     pub jobs: u64,
-    /// Of sessions.
+    /// The highest session id.
     pub sessions: u64,
 }
 
 impl State {
-    /// What this state gave, or left out.
+    /// The highest ids that this state has assigned or skipped.
     pub fn given(&self) -> Given {
         Given { jobs: self.jobs.len(), sessions: self.session_workers.len() as u64 }
     }
 
-    /// Makes of the state of a lost grid the first state of another one, which gives no number up to `given`; `wall_ms` is the
-    /// time of day, in milliseconds since the Unix epoch. Not for states that others apply entries to: it is no entry.
+    /// Turns a lost grid's state into the first state of a new grid, which assigns no id up to `given`. `wall_ms` is in
+    /// milliseconds since the Unix epoch. This change bypasses the log, so it must not be made to a state that is being
+    /// replicated.
     pub fn begin_anew(&mut self, wall_ms: i64, given: Given) -> Interrupted {
         let silent_s = wall_ms.saturating_sub(self.wall_ms).max(0) as u64 / 1_000;
         self.wall_ms = self.wall_ms.max(wall_ms);
@@ -69,7 +70,7 @@ impl State {
         }
         let unended = step.state.jobs.iter().filter(|(_, job)| job.terms.at_most_once && !job.ended());
         for id in unended.map(|(id, _)| id).collect::<Vec<_>>() {
-            // One that waits may have run since the last entry that is known.
+            // A task that is queued here may have run after the last known entry.
             let reason = "the grid was lost: it may have started, and must not start twice";
             step.fail_rest(id, Cause::WorkerLost, reason.to_owned());
             step.settle();
@@ -77,7 +78,7 @@ impl State {
         drop(step.finish());
         let last = self.given();
         let unused = JOBS + silent_s.saturating_mul(JOBS_A_SECOND).min(MOST_JOBS);
-        // A round number is recognized.
+        // A round first id makes the new grid's jobs easy to recognize.
         let first = (last.jobs.max(given.jobs.min(last.jobs + MOST_JOBS)) + unused).next_multiple_of(JOBS);
         self.jobs.skip(first - last.jobs);
         let sessions = given.sessions.min(last.sessions + MOST_SESSIONS).saturating_sub(last.sessions) + SESSIONS;

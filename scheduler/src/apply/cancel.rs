@@ -1,5 +1,5 @@
-//! Cancels. What is queued is cancelled at once; what has a lease is asked to stop and keeps its capacity until
-//! its end is reported, whatever that end is.
+//! Cancellation. A queued task is cancelled at once; a leased task is asked to stop, and keeps its capacity until its
+//! end is reported, whatever that end is.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -56,7 +56,7 @@ pub(super) fn selected(job: &Job, selection: &[OrdinalRange]) -> Vec<Span> {
     selection.iter().map(Span::from).collect()
 }
 
-/// Cuts a text off at a boundary of its letters.
+/// Truncates a text to at most `bytes`, at a character boundary.
 pub(super) fn cut(text: &str, bytes: usize) -> &str {
     if text.len() <= bytes {
         return text;
@@ -137,7 +137,7 @@ impl Step<'_> {
         stopped
     }
 
-    /// Stops those tasks of a span that have records. Those that are queued again keep their place for now.
+    /// Stops the tasks of a span that have records. Requeued tasks in `Place::Pending` are left for the caller to move.
     fn stop_records(&mut self, id: u64, span: &Span, stopped: &mut Stopped) {
         let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
@@ -173,7 +173,7 @@ impl Step<'_> {
                         stopped.count += 1;
                     }
                     job.records.remove(&ordinal);
-                    // Its attempts were given back; their number must not be used again by a retry.
+                    // The task's last attempt was returned unstarted; the fact keeps a retry from reusing its number.
                     if attempt > job.tasks.newest_attempt(ordinal) {
                         job.record_fact(ordinal, given_back(attempt, *wall_ms));
                     }

@@ -1,5 +1,5 @@
-//! Time limits that count in log time from when a job waits for no other: how long its tasks may be queued before
-//! their first start, and how long it may take in all. (How long one attempt may run is its keeper's clock's.)
+//! Time limits that count in log time from when a job's dependencies are met: how long its tasks may be queued before
+//! their first start, and how long the job may take in all. (The keeper enforces the limit of a single attempt.)
 
 use proto::v1::{AttemptKey, Cause};
 
@@ -9,11 +9,11 @@ use crate::{
     job::{Job, Kill, Phase, Place},
 };
 
-/// The place of the two limits in `Job::deadlines`.
+/// The position of the queue time limit in `Job::deadlines`.
 const QUEUE: u8 = 0;
 
 impl Step<'_> {
-    /// Does what is due, so much at most; how many limits were over.
+    /// Enforces at most `most` expired limits, and returns their number.
     pub(super) fn end_limits(&mut self, most: u32) -> u32 {
         let mut count = 0;
         while let Some((_, id, which)) = self.overdue().filter(|_| count < most) {
@@ -47,13 +47,13 @@ impl Step<'_> {
         self.fail_untried(id, Cause::QueueTimeLimit, format!("its limit of {} in the queue is over", span(limit_ms)));
     }
 
-    /// All that is left of the job fails; what runs is asked to stop.
+    /// Fails the rest of a job whose total time limit has expired.
     fn end_all(&mut self, id: u64) {
         let limit_ms = self.job(id).terms.total_time_limit_ms;
         self.fail_rest(id, Cause::TimeLimit, format!("its total time limit of {} is over", span(limit_ms)));
     }
 
-    /// Tasks that have not ended fail; what runs is asked to stop.
+    /// Fails the job's waiting tasks, and asks its leased tasks to stop.
     pub(super) fn fail_rest(&mut self, id: u64, cause: Cause, reason: String) {
         self.fail_untried(id, cause, reason);
         let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
@@ -71,7 +71,7 @@ impl Step<'_> {
                     }
                     continue;
                 }
-                // It has succeeded but for its outputs.
+                // The task has succeeded, and only its outputs remain to be published.
                 Phase::Publishing(_) => continue,
                 Phase::Backoff { until_ms } => {
                     indexes.timers.remove(&(*until_ms, id, *ordinal));
@@ -86,7 +86,7 @@ impl Step<'_> {
             let mut fact = super::cancel::given_back(attempt, *wall_ms);
             (fact.place, fact.cause) = (Place::Failed, cause);
             if let Some(last) = job.newest_fact(*ordinal).filter(|last| last.attempt >= attempt) {
-                // What its last attempt did is known better.
+                // The recorded fact of the last attempt is more informative, so it is kept.
                 fact = last;
             } else {
                 job.record_fact(*ordinal, fact.clone());
@@ -110,7 +110,7 @@ impl Step<'_> {
             let mut at = 0;
             while let Some((run, length)) = job.tasks.next(at, from) {
                 at = run + length;
-                // Those that were tried and are queued again have records.
+                // Requeued tasks have records, and are left alone.
                 let tried: Vec<u32> = job.records.range(run..at).map(|(ordinal, _)| *ordinal).collect();
                 let mut first = run;
                 for end in tried.into_iter().chain([at]) {
@@ -134,7 +134,7 @@ impl Step<'_> {
     }
 }
 
-/// Fails all of a run that were never tried; how many these were.
+/// Fails the tasks of `first..end` that are in place `from`, and returns their number.
 fn fail_run(job: &mut Job, first: u32, end: u32, from: Place, cause: Cause) -> u32 {
     if first >= end {
         return 0;
@@ -150,7 +150,7 @@ fn fail_run(job: &mut Job, first: u32, end: u32, from: Place, cause: Cause) -> u
     moved
 }
 
-/// Milliseconds for people.
+/// Formats a duration for a message.
 fn span(milliseconds: u64) -> String {
     if milliseconds.is_multiple_of(1000) { format!("{} s", milliseconds / 1000) } else { format!("{milliseconds} ms") }
 }

@@ -1,4 +1,4 @@
-//! Jobs that wait for others. What can no longer run is skipped, and so is what waits for its success.
+//! Dependencies between jobs. A job that can no longer run is skipped, and so are the jobs that need its success.
 
 use super::Step;
 use proto::v1::JobState;
@@ -9,7 +9,7 @@ use crate::{
 };
 
 impl State {
-    /// What has become of the job that an edge leads to.
+    /// Whether a dependency is met, still open, or impossible.
     pub(super) fn bearing(&self, edge: &Edge) -> Bearing {
         if edge.met {
             return Bearing::Met;
@@ -21,18 +21,19 @@ impl State {
         }
     }
 
-    /// How a job stands, or ended before it left.
+    /// The state of a job, even if the job has moved to the history.
     pub(super) fn state_of_job(&self, id: u64) -> JobState {
         let here = self.jobs.get(id).map(Job::state);
         here.or_else(|| Some(self.jobs.remains(id)?.state)).unwrap_or(JobState::Unspecified)
     }
 
-    /// What the twins of a task mean for it; for how many from it on that holds, and which job is to blame.
+    /// Evaluates a task's twins (the tasks at the same ordinal in the arrays that it waits for). Returns the result,
+    /// the number of consecutive tasks that share it, and the job that makes it impossible, if any.
     fn twins_of(&self, job: &Job, ordinal: u32) -> (Bearing, u32, u64) {
         let (mut all, mut length, mut blame) = (Bearing::Met, u32::MAX, 0);
         for edge in job.after().iter().filter(|edge| edge.is_by_task()) {
             let Some(other) = self.jobs.get(edge.job) else {
-                // It left before this job came, and is waited for since all of it succeeded.
+                // The other job left the state before this submit, which was accepted only if all its tasks succeeded.
                 continue;
             };
             let (place, run) = other.tasks.run_at(ordinal);
@@ -49,7 +50,7 @@ impl State {
 }
 
 impl Step<'_> {
-    /// Tells all who wait for a job that it has ended.
+    /// Re-evaluates the jobs that depend on a job that has ended.
     pub(super) fn tell_dependents(&mut self, ended: u64) {
         let waiting: Vec<u64> =
             self.state.indexes.dependents.range((ended, 0)..=(ended, u64::MAX)).map(|(_, waiting)| *waiting).collect();
@@ -61,8 +62,8 @@ impl Step<'_> {
         }
     }
 
-    /// Notes that the edges to a job that has ended are met, where others are open still: thousands may wait for
-    /// thousands, and each end is told to all. False when all edges have to be weighed.
+    /// Marks only the edges to `ended` as met, if other edges are still open: a fast path, since thousands of jobs may
+    /// each wait for thousands. Returns false if all edges must be evaluated.
     fn meet_edges(&mut self, id: u64, ended: u64) -> bool {
         let Some(job) = self.state.jobs.get(id).filter(|job| !job.released && !job.ended()) else { return true };
         let open = job.after().iter().enumerate().filter(|(_, edge)| !edge.met && !edge.is_by_task());
@@ -90,7 +91,7 @@ impl Step<'_> {
         // Edges between tasks hold up single tasks, not the job.
         let weigh = |edge: &Edge| if edge.is_by_task() { Bearing::Open } else { self.state.bearing(edge) };
         let bearings: Vec<Bearing> = job.after().iter().map(weigh).collect();
-        // What is met stays met, whatever becomes of the job: a retry of it asks for the others alone.
+        // A met edge stays met, so a retry of this job waits only for the other edges.
         let met: Vec<bool> = bearings.iter().map(|bearing| *bearing == Bearing::Met).collect();
         let changed = job.after().iter().zip(&met).any(|(edge, met)| edge.met != *met);
         let impossible = bearings.iter().position(|bearing| *bearing == Bearing::Impossible);
@@ -122,7 +123,7 @@ impl Step<'_> {
         }
     }
 
-    /// Looks again at those of `first..end` that wait for their twins in other arrays.
+    /// Re-evaluates the tasks of `first..end` that wait for their twins in other arrays.
     pub(super) fn weigh_twins(&mut self, id: u64, first: u32, end: u32) {
         let mut at = first;
         while let Some((run, count)) = self.state.jobs.get(id).and_then(|job| job.tasks.next(at, Place::Blocked)) {
@@ -173,7 +174,7 @@ impl Step<'_> {
     }
 }
 
-/// What became of a job, for people.
+/// A job's state as a verb phrase for messages.
 pub(crate) fn state_word(state: JobState) -> &'static str {
     match state {
         JobState::Succeeded => "succeeded",

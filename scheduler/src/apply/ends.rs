@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct Ending {
     pub key: AttemptKey,
     pub fact: Fact,
-    /// It had been asked to stop, for this.
+    /// Why the attempt was asked to stop, if it was.
     pub killed: Option<Cause>,
     /// Whether trying again could help.
     pub retryable: bool,
@@ -33,7 +33,7 @@ enum Budget {
     Own,
     /// The attempts that the infrastructure may lose.
     Infrastructure,
-    /// None: it can't be tried again.
+    /// No budget: the task can't be retried.
     None,
 }
 
@@ -55,12 +55,12 @@ fn budget_of(rules: &[Rule], cause: Cause, exit_code: i32) -> Budget {
     }
 }
 
-/// Whether another attempt waits first: what a lost machine did says nothing about the next.
+/// Whether the next attempt waits for a back-off. Losing a machine is no reason to wait.
 fn backs_off(cause: Cause) -> bool {
     !matches!(cause, Cause::WorkerLost | Cause::SpotReclaimed)
 }
 
-/// How long the attempt after `number` failures waits: doubling, and spread by a hash over its second half.
+/// The back-off after `number` failures: exponential, with a deterministic jitter between half and the full value.
 fn backoff_ms(job: &Job, key: &AttemptKey, number: u16) -> u64 {
     let doublings = u32::from(number.saturating_sub(1)).min(40);
     let longest = job.terms.min_backoff_ms.saturating_mul(1 << doublings).min(job.terms.max_backoff_ms);
@@ -75,8 +75,8 @@ fn backoff_ms(job: &Job, key: &AttemptKey, number: u16) -> u64 {
 }
 
 impl Step<'_> {
-    /// Takes the lease of this very attempt from this very session, whose capacity is free again. The record
-    /// stays, pending, until [`Step::conclude`] decides.
+    /// Takes an attempt's lease from the session that holds it, and frees its capacity. The record stays pending until
+    /// [`Step::conclude`] decides.
     pub(super) fn take_lease(&mut self, session_id: u64, key: &AttemptKey) -> Option<Lease> {
         let State { jobs, sessions, queues, licenses, time_ms, half_life_ms, .. } = &mut *self.state;
         let held = jobs.get(key.job_id)?.records.get(&key.ordinal)?;
@@ -95,7 +95,7 @@ impl Step<'_> {
         queue.count_usage(*time_ms, *half_life_ms);
         queue.count(&job.terms.owner, |load| load.end(&shape, lease.ahead));
         licenses.give_back(&job.terms.ask.licenses);
-        // Absent while the session itself is ending.
+        // The session is absent while it is itself being ended.
         if let Some(session) = sessions.get_mut(&session_id) {
             session.holds.leases.remove(&(key.job_id, key.ordinal));
             if lease.ahead {
@@ -107,8 +107,8 @@ impl Step<'_> {
         Some(lease)
     }
 
-    /// Lets what a session holds ahead take the capacity that came free, in the order in which it was granted:
-    /// so will the worker.
+    /// Gives freed capacity to the leases that a session holds ahead of need, in the order of their grants, which is
+    /// the order in which the worker starts them.
     pub(super) fn promote(&mut self, session_id: u64) {
         let State { jobs, sessions, queues, time_ms, half_life_ms, .. } = &mut *self.state;
         let Some(session) = sessions.get_mut(&session_id) else { return };
@@ -238,7 +238,7 @@ impl Step<'_> {
         end
     }
 
-    /// Ends an array of which as many tasks have failed as may.
+    /// Cancels the rest of an array that has reached its limit of failures.
     fn break_off(&mut self, id: u64) {
         let job = self.state.jobs.get(id).expect("it was found");
         let (failed, count) = (job.counts.failed, job.tasks.count());
@@ -252,7 +252,7 @@ impl Step<'_> {
     }
 }
 
-/// Lets a task be granted again: with the others of its job, or in a line of its own.
+/// Queues a task again: with the other tasks of its job, or separately if its memory request has grown.
 pub(super) fn requeue(job: &mut Job, indexes: &mut Indexes, id: u64, ordinal: u32) {
     match job.records.get(&ordinal).map_or(0, |record| record.memory_mib) {
         0 => {

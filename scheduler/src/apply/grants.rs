@@ -1,4 +1,4 @@
-//! Grants: what the leader's plan proposed, looked at again task by task. What is stale is skipped.
+//! Applies the grants that the leader planned, revalidating each task. Stale grants are skipped.
 
 use proto::{
     internal::{GrantRun, GrantTasks},
@@ -36,7 +36,7 @@ impl Step<'_> {
         for run in &grants.runs {
             granted += self.grant_run(run);
             if granted > 0 {
-                // A job that has no more room, or no more tasks, is out of its line before the next run.
+                // A job at its `max_running`, or without queued tasks, leaves the ready index before the next run.
                 self.settle();
             }
         }
@@ -108,7 +108,7 @@ struct Granting<'a> {
 }
 
 impl Granting<'_> {
-    /// Grants what is queued of `first..end` as long as there is room; the runs that were granted.
+    /// Grants the queued tasks of `first..end` while there is room; returns the granted runs as (first, count).
     fn grant(&mut self, first: u32, end: u32) -> Vec<(u32, u32)> {
         let end = end.min(self.job.tasks.count());
         let shape = self.ask.shapes[self.alternative];
@@ -141,13 +141,13 @@ impl Granting<'_> {
         granted
     }
 
-    /// What a task gets that is queued with more memory than the others of its job.
+    /// The memory in MiB of a queued task whose request has grown beyond its job's.
     fn grown_at(&self, ordinal: u32) -> Option<u64> {
         let record = self.job.records.get(&ordinal)?;
         (matches!(record.phase, Phase::Pending) && record.memory_mib > 0).then_some(record.memory_mib)
     }
 
-    /// Grants one task, unless nothing has room for it.
+    /// Grants one task; returns false if the job, queue, quota, licenses or worker have no room for it.
     fn grant_one(&mut self, ordinal: u32, shape: &Shape) -> bool {
         let (job, session) = (&mut *self.job, &mut *self.session);
         let (queue, owner) = (&mut *self.queue, &job.terms.owner);
@@ -161,7 +161,7 @@ impl Granting<'_> {
             return false;
         }
         let fits = shape.fits(&session.free());
-        // A license is taken by what runs.
+        // A task that needs a license isn't granted ahead: it would hold the license without running.
         let may_wait = !job.terms.at_most_once && self.ask.licenses.is_empty();
         let ahead_allowed = self.may_be_ahead && may_wait && session.holds.ahead.len() < limits::AHEAD;
         if !fits && !ahead_allowed {

@@ -1,4 +1,4 @@
-//! Hold and release: whether a job's queued tasks may be granted. What runs goes on.
+//! Hold and release: whether a job's queued tasks may be granted. Running tasks are not affected.
 
 use proto::internal::SetHold;
 
@@ -16,7 +16,7 @@ impl State {
 }
 
 impl State {
-    /// Whether a job has ended, whether it has left or not.
+    /// Whether a job has ended, including a job that has moved to the history.
     pub(super) fn has_ended(&self, field: &'static str, id: u64) -> Result<bool, Rejection> {
         match self.jobs.get(id) {
             Some(job) => Ok(job.ended()),

@@ -66,7 +66,8 @@ impl State {
         admit_terms(set, known)
     }
 
-    /// A worker that joins, with the labels of its pool. They override its own, since machines are started on their promise.
+    /// Adds the pool's labels to a joining worker. They override the worker's own, because the decision to start the
+    /// machine relied on them.
     pub(super) fn with_pool_labels(&self, mut about: About) -> About {
         if let Some(pool) = self.pools.get(&*about.pool) {
             about.labels.extend((*pool.labels).clone());
@@ -163,13 +164,13 @@ impl Step<'_> {
         let Some(pool) = pools.get_mut(&*start.pool).filter(|_| *next_machine == start.first) else {
             return Outcome::Count(0);
         };
-        // Those too that are still to be stopped: what can't be stopped is paid for.
+        // Retired machines count towards the maximum too: they cost money until they are stopped.
         let count = start.count.min(pool.max.saturating_sub(pool.machines.len() as u32));
         let mut left = count;
         while left > 0 {
             let name: Arc<str> = format!("{}-{next_machine}", start.pool).into();
             *next_machine += 1;
-            // A worker that no pool has started may be called so.
+            // A worker that no pool started may already have this name.
             if !indexes.workers.contains_key(&name) {
                 let group = start.group.as_str().into();
                 pool.machines.insert(name, Machine { since_ms: *time_ms, group, ..Machine::default() });
@@ -179,7 +180,7 @@ impl Step<'_> {
         Outcome::Count(count)
     }
 
-    /// A worker that joins may be that of a machine. Whether it gets nothing, since that goes.
+    /// Links a joining worker to its pool's machine, if any. Returns whether that machine is retired.
     pub(super) fn join_machine(&mut self, about: &About) -> bool {
         let State { pools, indexes, sessions, time_ms, next_machine, rules, .. } = &mut *self.state;
         let Some(pool) = pools.get_mut(&*about.pool) else { return false };
@@ -189,7 +190,7 @@ impl Step<'_> {
             name.rsplit_once('-').filter(|(of, _)| *of == about.pool).and_then(|(_, number)| number.parse().ok());
         let is_late = about.names_machine() && number.is_some_and(|number: u64| number < *next_machine);
         if is_late && !pool.machines.contains_key(name) {
-            // It was stopped and forgotten before it had started: it has to be stopped again.
+            // The machine came up after it was stopped and forgotten, so it must be stopped again.
             pool.stopped.remove(name);
             pool.machines.insert(name.into(), Machine { since_ms: *time_ms, retired: true, ..Machine::default() });
         }
@@ -197,7 +198,7 @@ impl Step<'_> {
         let holder = machine.worker.as_ref().filter(|holder| **holder != about.worker);
         let holder = holder.and_then(|holder| sessions.get(indexes.workers.get(holder)?));
         let is_retired = machine.retired;
-        // Two can't be one machine: the first is.
+        // If two workers claim one machine, the first keeps it.
         if holder.is_none_or(|holder| !machine.has(name, &holder.about)) {
             machine.worker = Some(about.worker.clone());
             pool.learn(name, about, *time_ms, *rules);
@@ -205,8 +206,8 @@ impl Step<'_> {
         is_retired
     }
 
-    /// The fleet knows by which name the worker of a machine will come, or has found a machine that nobody asked for: a group
-    /// may replace one by itself.
+    /// Records the worker name that the fleet reports for a machine, or adds a machine that was never requested: an
+    /// Auto Scaling group may replace a machine by itself.
     pub fn name_machine(&mut self, named: &NameMachine) -> Outcome {
         let State { pools, indexes, sessions, time_ms, next_machine, rules, .. } = &mut *self.state;
         let Some(pool) = pools.get_mut(&*named.pool) else { return Outcome::Count(0) };
@@ -227,7 +228,7 @@ impl Step<'_> {
         if !pool.machines.contains_key(&name) || known.as_ref() == Some(&name) {
             return Outcome::Count(0);
         }
-        // It was found before its start was known to have succeeded.
+        // The machine may have been discovered before its start was confirmed; the two records are merged.
         let found = known.and_then(|known| pool.machines.remove(&known)).unwrap_or_default();
         let machine = pool.machines.get_mut(&name).expect("it is there");
         machine.worker = Some(worker.clone());
@@ -240,7 +241,7 @@ impl Step<'_> {
         Outcome::Count(1)
     }
 
-    /// What holds something is never retired: it may have been granted since the leader looked.
+    /// Retires a machine unless it holds leases or publications, which it may have got since the leader decided.
     pub fn retire_machine(&mut self, retire: &RetireMachine) -> Outcome {
         let name = &*retire.machine;
         let known = pool_of(name).and_then(|pool| self.state.pools.get(pool)?.machines.get(name));
@@ -283,13 +284,13 @@ impl Step<'_> {
         Outcome::Count(1)
     }
 
-    /// Adds to a job what an attempt took of a machine whose price is known: its share of the machine, for as long as it ran.
+    /// Adds an attempt's cost to its job: the machine's price, if known, times the attempt's share and run time.
     pub(super) fn charge(&mut self, about: &About, job: u64, lease: &Lease, fact: &Fact) {
         let State { pools, jobs, time_ms, .. } = &mut *self.state;
         let of_type = about.labels.get(TYPE_LABEL);
         let price = of_type.and_then(|of_type| pools.get(&*about.pool)?.prices.get(&**of_type)).copied();
         let (Some(price), Some(start_ms), Some(job)) = (price, fact.start_ms, jobs.get_mut(job)) else { return };
-        // By the worker's clock, which may be wrong, but no longer than it had the task.
+        // The worker's clock may be wrong, so the run time is capped by the age of the lease.
         let ran_ms = u64::try_from(fact.end_ms - start_ms).unwrap_or(0).min(time_ms.saturating_sub(lease.granted_ms));
         let share = lease.shape(job.terms.shape()).millionths_of(&about.capacity);
         let nanos = u128::from(price) * u128::from(share) * u128::from(ran_ms) / 1_000 / 3_600_000;

@@ -70,7 +70,7 @@ impl Step<'_> {
         let job = self.state.jobs.get_mut(key.job_id).expect("a publication is of a job");
         let published = Published { attempt: key.attempt, manifest, etags: etags.to_vec() };
         job.extra_mut().outputs.insert(key.ordinal, Arc::new(published));
-        // The task has ended when its outputs stand at their names, not before.
+        // The task ends only when its outputs are published.
         let end_ms = publication.fact.end_ms.max(wall_ms);
         job.record_fact(key.ordinal, Fact { end_ms, ..publication.fact });
         job.records.remove(&key.ordinal);

@@ -1,9 +1,8 @@
-//! Workers on which everything fails: what is granted to them is lost, and they come free fastest.
+//! Quarantine of workers on which everything fails. Such a worker is free again fastest, so it would eat the queue.
 //!
-//! One is quarantined when so many different jobs failed there in a row, within a short time, that it is more likely
-//! to blame than they; and only while others succeed elsewhere: when all fails everywhere, it is the jobs. From rules 3
-//! on one job is enough, if its tasks fail there and those next to them succeed elsewhere, more clearly than chance has
-//! it.
+//! A worker is quarantined when many different jobs fail on it in a row within a short time, but only while tasks
+//! succeed on other workers: if everything fails everywhere, the jobs are at fault. From rules 3 on one job is enough,
+//! if its tasks fail on the worker and neighbouring tasks succeed elsewhere, to a degree that chance can't explain.
 
 use proto::v1::{AttemptKey, Cause};
 
@@ -37,8 +36,8 @@ fn speaks_against_the_worker(cause: Cause) -> bool {
     }
 }
 
-/// Whether an end says that the worker lacks what this job wants, which is no fault of it: a program that isn't there,
-/// or is of another architecture. Shells say so by 126 and 127.
+/// Whether the job's program is missing on the worker or built for another architecture, which doesn't make the worker
+/// faulty. Shells report these cases as 127 and 126.
 fn wants_another_worker(fact: &Fact) -> bool {
     match fact.cause {
         Cause::CommandNotFound | Cause::CommandNotExecutable => true,
@@ -47,7 +46,7 @@ fn wants_another_worker(fact: &Fact) -> bool {
 }
 
 impl Step<'_> {
-    /// Notes how an attempt ended that nobody had asked to stop.
+    /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
     pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &Fact, succeeded: bool) {
         let now_ms = self.state.time_ms;
         let Some(session) = self.state.sessions.get_mut(&session_id) else { return };
@@ -84,7 +83,7 @@ impl Step<'_> {
 }
 
 impl State {
-    /// Many different jobs failed on a worker in a row, while others succeeded elsewhere.
+    /// The reason for a quarantine, if many different jobs failed on a worker in a row while tasks succeeded elsewhere.
     fn fails_whatever_it_gets(&self, session_id: u64) -> Option<String> {
         let health = &self.sessions.get(&session_id)?.health;
         let (jobs, since_ms) = (health.failed_jobs.len(), health.failing_since_ms);
@@ -95,12 +94,12 @@ impl State {
             .then(|| format!("{jobs} different jobs failed there in a row, while others succeeded elsewhere"))
     }
 
-    /// Counts a failure into the row of its job, and looks at how the tasks between those of the row fared elsewhere.
-    /// Neighbours, since tasks that fail for a reason of their own often stand together, and are granted together.
+    /// Adds a failure to the worker's streak, and returns a reason for a quarantine if neighbouring tasks succeeded
+    /// elsewhere. Neighbours are the fair comparison: faulty tasks are often adjacent, and are granted together.
     fn fails_what_others_do(&mut self, session_id: u64, key: &AttemptKey) -> Option<String> {
         let health = &self.sessions.get(&session_id)?.health;
         let counted = health.failed_row;
-        // Another job keeps the row only as long as it fails there still: its other tasks may run elsewhere for days.
+        // Another job keeps the streak only while it still fails here: its other tasks may run elsewhere for days.
         let goes_on = counted.job == key.job_id
             || health.failed_jobs.contains(&counted.job) && self.jobs.get(counted.job).is_some_and(|job| !job.ended());
         let mut row = if counted.count > 0 && goes_on {
@@ -114,7 +113,7 @@ impl State {
         row.count = row.count.saturating_add(1);
         (row.lowest, row.highest) = (row.lowest.min(key.ordinal), row.highest.max(key.ordinal));
         self.sessions.get_mut(&session_id)?.health.failed_row = row;
-        // Looked at more seldom the longer the row is: a job of which every task fails everywhere costs little.
+        // The test runs only at powers of two, so that a job whose tasks fail everywhere costs little.
         if row.count < limits::QUARANTINE_ROW || !row.count.is_power_of_two() {
             return None;
         }
@@ -138,11 +137,11 @@ impl State {
     }
 }
 
-/// Whether all of the tasks that ended here would fail by chance less often than once in [`limits::QUARANTINE_ODDS`]
-/// cases, if as many failures fell on tasks wherever these ran (Fisher's exact test).
+/// Whether all tasks on this worker would fail by chance at most once in [`limits::QUARANTINE_ODDS`] cases, if failures
+/// were independent of the worker (Fisher's exact test).
 fn is_no_chance(failed_here: u32, failed_elsewhere: u32, succeeded_elsewhere: u32) -> bool {
     let (here, elsewhere) = (u128::from(failed_here), u128::from(failed_elsewhere));
-    // In thousandths; each success elsewhere makes it less likely.
+    // The odds against chance, in thousandths; each success elsewhere raises them.
     let mut odds = 1_000;
     for success in 1..=u128::from(succeeded_elsewhere) {
         odds = odds * (here + elsewhere + success) / (elsewhere + success);

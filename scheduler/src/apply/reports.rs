@@ -38,7 +38,7 @@ impl State {
         Ok(())
     }
 
-    /// What a session is told about an item that was applied before: what became of the attempt.
+    /// The verdict on a repeated or refused item, derived from the attempt's current state.
     fn verdict_of(&self, session: u64, key: &AttemptKey) -> Verdict {
         let Some(job) = self.jobs.get(key.job_id) else { return Verdict::Fenced };
         if let Some(record) = job.records.get(&key.ordinal).filter(|record| record.attempt == key.attempt) {
@@ -82,7 +82,7 @@ impl Step<'_> {
                 verdicts.push((sequence, self.state.verdict_of(id, &key)));
                 continue;
             }
-            // A refused item takes its number too: else everything behind it would wait for ever.
+            // A refused item consumes its number too, or all later items would wait for ever.
             self.state.sessions.get_mut(&id).expect("it was looked up").applied_sequence = sequence;
             if !self.take_up(id, &key, item) {
                 verdicts.push((sequence, self.state.verdict_of(id, &key)));
@@ -92,7 +92,7 @@ impl Step<'_> {
         Outcome::Reported { applied_sequence: applied(self), gap: false, verdicts }
     }
 
-    /// Whether an item was this session's to say.
+    /// Applies one item; returns false if the session doesn't hold the lease or publication that it reports on.
     fn take_up(&mut self, session: u64, key: &AttemptKey, item: &ReportItem) -> bool {
         match &item.item {
             None => false,
@@ -132,9 +132,8 @@ impl Step<'_> {
         true
     }
 
-    /// What was granted ahead runs: it holds the capacity from now on. If it seems to have overtaken another
-    /// task, which holds it by the accounts but hasn't started, they change places; a task that runs at most once
-    /// keeps its own.
+    /// Accounts for the start of a task that was granted ahead. If no capacity is free, the task swaps with an
+    /// unstarted lease of the same shape that holds capacity; a task that runs at most once is never swapped out.
     fn count_start(&mut self, session_id: u64, key: &AttemptKey) {
         self.promote(session_id);
         let State { jobs, sessions, queues, time_ms, half_life_ms, .. } = &mut *self.state;
@@ -165,7 +164,7 @@ impl Step<'_> {
         }
     }
 
-    /// An attempt that was never started: its task is queued again, at the cost of a number alone.
+    /// Requeues the task of an attempt that was returned unstarted. This costs an attempt number, but no retry.
     fn returned(&mut self, session_id: u64, key: &AttemptKey) -> bool {
         let Some(lease) = self.take_lease(session_id, key) else { return false };
         if let Some(session) = self.state.sessions.get_mut(&session_id) {
@@ -180,7 +179,7 @@ impl Step<'_> {
         }
         let State { jobs, indexes, .. } = &mut *self.state;
         let job = jobs.get_mut(key.job_id).expect("it was found");
-        // `take_lease` left the record as it is to be.
+        // `take_lease` has already set the record to pending.
         requeue(job, indexes, key.job_id, key.ordinal);
         self.touch_tasks(key.job_id, key.ordinal, 1);
         true
@@ -218,7 +217,7 @@ impl Step<'_> {
     }
 }
 
-/// A manifest of no outputs at all: there is nothing to publish.
+/// Whether a manifest lists no outputs, so that there is nothing to publish.
 fn is_empty(manifest: &Manifest) -> bool {
     manifest.entries.is_empty() && manifest.hash.is_empty()
 }

@@ -1,4 +1,4 @@
-//! Room kept for jobs that fit nowhere now: replicated, so that a new leader goes on keeping it.
+//! Reservations of capacity for jobs that fit nowhere now. They are replicated, so that a new leader keeps them.
 
 use proto::internal::Reserve;
 

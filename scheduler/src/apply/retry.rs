@@ -1,5 +1,5 @@
-//! New attempts for tasks that have ended. Their numbers count on; their budgets begin anew; jobs that waited
-//! for this one are not touched.
+//! Retries of tasks that have ended. Attempt numbers continue, retry budgets are reset, and dependent jobs are not
+//! touched.
 
 use proto::{
     internal::RetryTasks,
@@ -73,7 +73,7 @@ impl State {
         self.admit_dependencies_of_retry(id, job)
     }
 
-    /// A job that was skipped, or was cancelled while it waited, still waits.
+    /// Refuses to retry a job that was never released and has a dependency that can no longer be met.
     fn admit_dependencies_of_retry(&self, id: u64, job: &Job) -> Result<(), Rejection> {
         if job.released {
             return Ok(());
@@ -95,7 +95,7 @@ impl State {
     }
 
     fn started_once(&self, job: &Job, spans: &[Span], failed_only: bool) -> bool {
-        // Where a grid began anew, what waited may have started in the one before.
+        // After a recovery from a lost grid, a task without any attempt may have started in the old grid.
         let lost = job.extra.as_deref().is_some_and(|extra| extra.stopped_cause == Cause::WorkerLost);
         let started = |fact: Fact| fact.session != 0 || fact.cause == Cause::WorkerLost;
         places(failed_only)
@@ -120,7 +120,7 @@ pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: Place) -> 
     })
 }
 
-/// The fields that aren't zero take the place of what was asked before.
+/// The shape with each resource replaced that is not zero in `by`.
 fn replaced(shape: &Shape, by: &Resources) -> Shape {
     let or = |new: u64, old: u64| if new == 0 { old } else { new };
     Shape {

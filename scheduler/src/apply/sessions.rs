@@ -1,4 +1,4 @@
-//! Sessions: opened, noted as silent, drained, ended. With a session end all its leases.
+//! Sessions: opened, noted as silent, drained, ended. A session's leases end with it.
 
 use std::sync::Arc;
 
@@ -64,8 +64,8 @@ impl State {
         note.machine.as_ref().map_or(Ok(()), admit_texts)
     }
 
-    /// Refuses a machine while another one has a session under the name: what that one runs is dead for certain only
-    /// when the session is over. On the same machine the keeper has seen to it.
+    /// Refuses a machine while another machine has a session under the same name: that session's tasks are certain to
+    /// be dead only when it ends. On the same machine, the keeper has already killed them.
     fn admit_machine(&self, worker: &str, machine: Option<&Machine>) -> Result<(), Rejection> {
         let Some(machine) = machine else { return Ok(()) };
         admit_texts(machine)?;
@@ -129,7 +129,7 @@ impl State {
     }
 }
 
-/// A machine's words are kept: they have a bound.
+/// Bounds the length of a machine's identifiers, because they are kept in the state.
 fn admit_texts(machine: &Machine) -> Result<(), Rejection> {
     let texts = [("machine.id", &machine.id), ("machine.boot", &machine.boot), ("machine.host", &machine.host)];
     for (field, text) in texts {
@@ -141,7 +141,7 @@ fn admit_texts(machine: &Machine) -> Result<(), Rejection> {
     Ok(())
 }
 
-/// The reason why a machine gets no session: another one has the name.
+/// The reason of the rejection when another machine has a session under the worker's name.
 pub const NAME_TAKEN: &str = "NAME_TAKEN";
 
 fn worker_not_found(name: &str) -> Rejection {
@@ -157,7 +157,7 @@ impl Step<'_> {
         }
         let about = self.state.with_pool_labels(About::of(open, self.state.wall_ms));
         let worker = about.worker.clone();
-        // One that is about to be stopped may join anew, and gets nothing.
+        // The worker of a retired machine may join again, but gets no tasks.
         let retired = self.join_machine(&about);
         let session = Session {
             about: Arc::new(about),
@@ -226,7 +226,7 @@ impl Step<'_> {
         Outcome::Nothing
     }
 
-    /// Notes what is amiss with a worker, or that nothing is any more.
+    /// Records or clears a worker's problems: a full disk, or another machine that claims its name.
     pub fn note_worker(&mut self, note: &NoteWorker) -> Outcome {
         let session = self.state.sessions.get_mut(&note.session).expect("it was looked up");
         if let (None, Some(machine)) = (&session.about.machine, &note.machine) {
@@ -242,7 +242,7 @@ impl Step<'_> {
         Outcome::Nothing
     }
 
-    /// Cordons a worker; or ends that, and a quarantine.
+    /// Cordons a worker, or lifts both its cordon and its quarantine.
     pub fn set_cordon(&mut self, set: &SetCordon) -> Outcome {
         let id = *self.state.indexes.workers.get(set.worker.as_str()).expect("it was looked up");
         let session = self.state.sessions.get_mut(&id).expect("a worker's session lives");
@@ -262,7 +262,7 @@ impl Step<'_> {
         let reason = cut(&drain.reason, limits::REASON_BYTES);
         let new = match session.draining.as_deref() {
             None => true,
-            // That its machine goes is more than that somebody wants to do something to it.
+            // The worker's own reason (its machine is going away) replaces an operator's.
             Some(old) => drain.session != 0 && old != reason,
         };
         if new {

@@ -1,4 +1,4 @@
-//! Changes of a job that has not ended: its priority and its limits, which hold at once, also for what runs.
+//! Changes to the priority and limits of a job that has not ended. They apply at once, also to running tasks.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ impl Step<'_> {
         let now_ms = self.state.time_ms;
         let job = self.state.jobs.get_mut(id).expect("it was looked up");
         if limits_changed && job.released {
-            // What had no such limit until now counts from now.
+            // A job that had no such limit before starts counting now.
             let since = job.extra.as_deref().and_then(|extra| extra.released_ms);
             job.start_limits(since.unwrap_or(now_ms));
         }
@@ -64,7 +64,7 @@ impl Step<'_> {
         Outcome::Job(id)
     }
 
-    /// Gives a job other terms: takes it out of every line it stands in, and puts it into the new ones.
+    /// Replaces a job's terms, and moves its queued tasks to the matching buckets.
     pub(super) fn replace_terms(&mut self, id: u64, terms: Terms) {
         let State { jobs, indexes, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
@@ -87,7 +87,7 @@ impl Step<'_> {
                 job.records.iter().filter(|(_, one)| one.lease().is_some()).map(|(at, _)| *at).collect();
             for ordinal in leased {
                 if let Some(lease) = job.records.get_mut(&ordinal).and_then(|record| record.lease_mut()) {
-                    // What it gives back is what it took.
+                    // The lease must release the resources that it took, not the new ones.
                     lease.pinned.get_or_insert_with(|| Box::new(before));
                 }
             }
@@ -96,7 +96,7 @@ impl Step<'_> {
         for (ordinal, memory_mib) in grown {
             indexes.set_grown(id, job, ordinal, memory_mib, true);
         }
-        // Lines, limits and counts follow.
+        // Settling updates the ready index, the deadlines and the counts.
         self.touch(id);
     }
 

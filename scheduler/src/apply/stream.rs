@@ -1,4 +1,4 @@
-//! Streams of submits: each job for itself, under a number that is decided once.
+//! Submit streams: each job is accepted or refused on its own, exactly once per sequence number.
 
 use std::sync::Arc;
 
@@ -54,7 +54,7 @@ impl Step<'_> {
             return Outcome::Streamed { last: stream.last, whole: true, decided: Vec::new() };
         }
         let owner = self.state.indexes.owner(&request.owner);
-        // Numbers below were decided before, whatever is sent under them now.
+        // Sequence numbers up to `last` are already decided, whatever is sent under them now.
         let repeated = (stream.last + 1 - first) as usize;
         for item in asked.items.iter().skip(repeated) {
             if stream.is_full() {
@@ -92,7 +92,7 @@ impl Step<'_> {
     }
 }
 
-/// It is kept until the client has it, and may repeat what was wrong.
+/// Truncates a refusal's texts, which may quote large input and stay in the state until the client acknowledges them.
 fn clipped(refusal: Refusal) -> Refusal {
     let clip = |text: String| cut(&text, limits::REFUSAL_BYTES).to_owned();
     let Refusal { code, reason, message, hint, field } = refusal;

@@ -1,4 +1,4 @@
-//! Submits: whole or not at all.
+//! Submits: the jobs of a request are accepted all together or not at all.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -34,7 +34,7 @@ impl State {
         self.admit_jobs(submit.request.as_ref().map_or("", |request| &request.owner), jobs)
     }
 
-    /// Looks through all jobs of one submit.
+    /// Validates all jobs of one submit.
     pub(super) fn admit_jobs(&self, owner: &str, jobs: &[JobSubmission]) -> Result<(), Rejection> {
         let count = jobs.len();
         if count == 0 {
@@ -100,7 +100,7 @@ impl State {
         Ok(())
     }
 
-    /// What rules without shares ask: that all owners together don't have too much.
+    /// Checks the grid-wide totals, under rules that have no shares per owner.
     fn admit_sums(&self, tasks: u64, spec_bytes: u64) -> Result<(), Rejection> {
         let unended = self.indexes.owners.all.tasks;
         if unended + tasks > limits::UNENDED_TASKS {
@@ -118,7 +118,7 @@ impl State {
         Ok(())
     }
 
-    /// Looks through one job of a submit; its number of tasks. `sizes` are those of the jobs before it.
+    /// Validates one job and returns its number of tasks. `sizes` has the task counts of the submit's earlier jobs.
     fn admit_job(&self, job: &JobSubmission, sizes: &[u64]) -> Result<u64, Rejection> {
         if job.spec.len() > limits::SPEC_BYTES {
             let message = format!("the spec has {} bytes, {} at most", job.spec.len(), limits::SPEC_BYTES);
@@ -140,7 +140,7 @@ impl State {
             return Err(Rejection::invalid("priority", message));
         }
         self.admit_needs(job)?;
-        // How much there is to compare was looked at before it was proposed.
+        // The effort of comparing the ranges was bounded before the command was proposed.
         let tasks = ranges::validate_within(&mut Effort::unbounded(), &job.ranges)
             .map_err(|why| Rejection::invalid("array.ranges", why.to_string()))?;
         if !job.is_array && (tasks != 1 || job.ranges[0].first != 0) {
@@ -181,7 +181,7 @@ impl State {
                     (Some(other), _) => u64::from(other.tasks.count()),
                     (None, Some(gone)) => {
                         admit_gone(id, gone.state, dependency)?;
-                        // What it means for each task alike needs no sizes.
+                        // The outcome of a job in the history applies to all tasks alike, so sizes don't matter.
                         continue;
                     }
                     (None, None) => return Err(Rejection::job_not_found("after", id)),
@@ -202,7 +202,7 @@ impl State {
         Ok(())
     }
 
-    /// The jobs of a submit that is too large for an entry.
+    /// Reads the jobs of a submit that was too large for one entry from the blobs that hold its parts.
     pub(super) fn read_parts(&self, submit: &SubmitJobs) -> Result<Vec<JobSubmission>, Rejection> {
         let mut jobs = Vec::new();
         for hash in &submit.parts {
@@ -243,7 +243,7 @@ impl State {
     }
 }
 
-/// Of a job in the history it is known how it ended as a whole; so tasks can wait for its tasks only if all succeeded.
+/// Refuses a task-by-task dependency on a job in the history unless it succeeded: only its overall outcome is known.
 fn admit_gone(id: u64, state: JobState, dependency: &Dependency) -> Result<(), Rejection> {
     if dependency.condition() != DependencyCondition::Element || state == JobState::Succeeded {
         return Ok(());
@@ -305,7 +305,7 @@ fn queue_of(job: &JobSubmission) -> &str {
 pub(super) fn backoff_of(job: &JobSubmission) -> (u64, u64) {
     let low = if job.min_backoff_ms == 0 { limits::MIN_BACKOFF_MS } else { job.min_backoff_ms };
     let high = if job.max_backoff_ms == 0 { limits::MAX_BACKOFF_MS.max(low) } else { job.max_backoff_ms };
-    // A longest wait below the default shortest one means: always so long.
+    // A maximum below the default minimum lowers the minimum to match.
     let low = if job.min_backoff_ms == 0 { low.min(high) } else { low };
     (low, high)
 }
@@ -356,7 +356,7 @@ impl Step<'_> {
         for hash in &blobs {
             state.blobs.take_up(hash);
         }
-        // Such jobs always have edges, which is what makes them wait.
+        // Tasks with a task-by-task dependency start out blocked.
         let by_task = edges.iter().any(Edge::is_by_task);
         let (place, counts) = match by_task {
             true => (Place::Blocked, Counts { blocked: count, ..Counts::default() }),
@@ -367,7 +367,7 @@ impl Step<'_> {
             .then(|| Box::new(Extra { ranges, after: edges, blobs, ..Extra::default() }));
         let id = state.jobs.len() + 1;
         let mut job = Job {
-            // A copy of its own: a slice would keep the whole entry in memory.
+            // The spec is copied: a slice would keep the whole entry in memory.
             text: Text::new(&name_of(&asked.name, id, state.rules), &asked.spec),
             terms,
             tasks: Tasks::new(count, place),
@@ -391,7 +391,7 @@ impl Step<'_> {
         let twins: Vec<u64> = job.after().iter().filter(|edge| edge.is_by_task()).map(|edge| edge.job).collect();
         state.indexes.add_job(id, &job);
         state.jobs.push(job);
-        // The owner's newest so far may leave from now on; what this one waits for task by task may not.
+        // The owner's previous newest job may now move to the history; jobs that this job needs task by task may not.
         for other in newest_before.into_iter().chain(twins) {
             state.weigh_for_history(other);
         }

@@ -13,7 +13,7 @@ use crate::{
 impl Step<'_> {
     pub fn tick(&mut self, _: &Tick) -> Outcome {
         let mut count = 0;
-        // What is left is due still, and the leader proposes the next one at once.
+        // Timers beyond this bound stay due, and the leader proposes the next tick at once.
         let most = if self.state.bounds_ticks() { limits::DUE_IN_A_TICK } else { u32::MAX };
         while let Some((until_ms, id, ordinal)) = self.due().filter(|_| count < most) {
             let State { jobs, indexes, .. } = &mut *self.state;

@@ -63,7 +63,7 @@ impl State {
             startable = startable.saturating_add(ask.shapes.iter().map(|shape| shape.times(&free)).max().unwrap_or(0));
         }
         let tasks_startable_now = startable.min(most).min(self.licenses.room(&ask.licenses));
-        // It would stand behind all that are there. Where no worker could hold it, the others' pace says nothing.
+        // The job would be last among its priority. If no worker could hold it, the queue's pace predicts nothing.
         let waits = tasks_startable_now == 0 && workers_that_fit > 0;
         let turn = (-job.priority, u64::MAX);
         JobPlan {

@@ -1,4 +1,4 @@
-//! Jobs that tasks submit and then wait for: they never start where nothing but such tasks holds the room.
+//! Explains a deadlock: a job that a task submitted can't start while submitting tasks hold all the capacity.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,18 @@ use crate::{
     shape::Shape,
 };
 
-/// Open jobs of the owner, newest first, whose parents are looked for.
+/// How many of the owner's open jobs, newest first, are searched for parent tasks.
 const JOBS_LOOKED_AT: usize = 10_000;
-/// Bytes of these jobs, all of which may have to be read for the parent's name.
+/// How many bytes of specs are searched for parent tasks.
 const BYTES_LOOKED_AT: usize = 16 << 20;
 
 impl State {
-    /// Whether a job can't start before tasks end that may be waiting for it, or for another job that they have
-    /// submitted: that would be for ever.
+    /// The reason to wait, if a job needs capacity that is held by tasks that submitted jobs. If these tasks wait for
+    /// their jobs, that is a deadlock.
     pub(super) fn reason_of_parent(&self, job: &Job, ask: &Ask) -> Option<Reason> {
         let parent = proto::parent::of(job.text.spec())?;
         self.lease_of(&parent)?;
-        // What such tasks hold, by session. Each is counted once, however many jobs it has submitted.
+        // The capacity that parent tasks hold, by session. A task counts once, however many jobs it has submitted.
         let mut held: BTreeMap<u64, Shape> = BTreeMap::new();
         let mut parents: Vec<ParentTask> = self.open_jobs_of(&job.terms.owner).filter_map(parent_of).collect();
         parents.sort_unstable_by_key(|one| (one.job_id, one.index));

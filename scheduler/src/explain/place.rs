@@ -11,19 +11,18 @@ use crate::{
     plan::rank_of,
 };
 
-/// Jobs before one that are counted for its position; with more it stays unknown.
+/// Most jobs ahead that are counted for a position; with more, the position is unknown.
 const COUNTED_AHEAD: usize = 50_000;
-/// Jobs before one whose tasks are counted for the time of its start; with more it stays unknown.
+/// Most jobs ahead whose tasks are counted for an estimated start; with more, there is no estimate.
 const WEIGHED_AHEAD: usize = 1_000;
 
-/// Leases of which the age is looked at.
+/// How many leases are sampled for their mean age.
 const AGES_LOOKED_AT: usize = 256;
-/// Tasks that run so many times as long as those that ended of late are others, and nobody knows how long they take.
+/// No start is estimated once running tasks are older than this multiple of the recent mean run time.
 const LIKE_BEFORE: u64 = 2;
 
 impl State {
-    /// The place of a job in its queue, from 1, and the job in front of it; nothing for one that doesn't stand
-    /// there.
+    /// A job's position in its queue, from 1, and the job just ahead of it; `None` for a job that isn't ready.
     pub(super) fn position(&self, id: u64, job: &Job) -> (Option<u64>, Option<u64>) {
         if !job.indexed.ready {
             return (None, None);
@@ -71,13 +70,13 @@ impl State {
         Some(reason(WaitReason::FairShare, 0, detail, advice))
     }
 
-    /// When a job may start that only waits for its turn and for room: from how many tasks stand before it, and how
-    /// fast those of its queue end. Nothing is said without such an end, or behind tasks that take longer.
+    /// Estimates the start of a job that waits only for its turn and for capacity, from the tasks ahead of it and the
+    /// rate at which its queue's tasks end. `None` if no task has ended yet, or running tasks take much longer.
     pub(super) fn estimated_start(&self, id: u64, job: &Job) -> Option<Timestamp> {
         if job.indexed.ready { self.start_of_turn(&job.terms.queue, turn_of(&job.terms, id)) } else { None }
     }
 
-    /// The same for whatever would stand there.
+    /// Estimates the start of any job at position `turn` of a queue.
     pub(super) fn start_of_turn(&self, name: &str, turn: Turn) -> Option<Timestamp> {
         let queue = self.queues.get(name).filter(|queue| queue.load.running > 0)?;
         let lines = self.indexes.ready.iter().filter(|(bucket, _): &(&Bucket, _)| *bucket.queue == *name);
@@ -97,14 +96,14 @@ impl State {
             return None;
         }
         let mean_ms = recent_ms.max(age_ms);
-        // So many end, and are followed by others, in the mean time that one runs.
+        // As many tasks as run now end, and are replaced, within one mean run time.
         let wait_ms = (tasks + 1).saturating_mul(mean_ms.max(1)) / queue.load.running;
         let wall_ms = self.wall_ms.saturating_add(i64::try_from(wait_ms).unwrap_or(i64::MAX));
         Some(crate::view::timestamp(wall_ms))
     }
 
-    /// How long tasks of a queue that run now have had their workers, in the mean over some of them: they take at least
-    /// as long, whatever others took before.
+    /// The mean age of a sample of the queue's leases: a lower bound on the run time of the current tasks, whatever
+    /// earlier tasks took.
     fn mean_age_ms(&self, queue: &str) -> u64 {
         let held = |(id, ordinal): &(u64, u32)| {
             let job = self.jobs.get(*id).filter(|job| *job.terms.queue == *queue)?;

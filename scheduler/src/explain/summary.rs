@@ -86,7 +86,7 @@ fn reason_text(reason: &Reason) -> String {
     if reason.detail.is_empty() { word } else { format!("{word} ({})", reason.detail) }
 }
 
-/// A cause with what belongs to it.
+/// Describes an end: its cause, exit code or signal, and detail.
 pub(super) fn describe_end(cause: Cause, exit_code: Option<i32>, signal: i32, detail: &str) -> String {
     let what = match cause {
         Cause::ExitCode => format!("exit code {}", exit_code.unwrap_or_default()),

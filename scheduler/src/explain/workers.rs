@@ -1,4 +1,4 @@
-//! What the workers say to a job, counted: by the predicates of the planner.
+//! Counts why workers can't start a job's task, using the planner's predicates.
 
 use std::collections::BTreeMap;
 
@@ -13,21 +13,21 @@ use crate::{
     shape::{Resource, Shape},
 };
 
-/// What a worker says to what is asked for.
+/// What keeps one worker from starting a task.
 enum Obstacle {
-    /// It could start a task now.
+    /// The worker could start a task now.
     None,
     Draining,
     Cordoned,
     Quarantined,
-    /// Which, and how much is left there.
+    /// A disk is full; the text names it and its free space.
     DiskFull(String),
     Silent,
-    /// A label that it must have.
+    /// The worker doesn't meet this constraint.
     Constraint(String),
-    /// It serves another queue alone.
+    /// The worker serves only another queue.
     OtherQueue,
-    /// It has room, which is kept for this job.
+    /// The worker's free capacity is reserved for the job with this id.
     Kept(u64),
     Lacking(Vec<Resource>),
 }
@@ -66,18 +66,18 @@ impl State {
         }
     }
 
-    /// Whether room is kept for others than a job, and not only for one behind it.
+    /// Whether a reservation keeps job `id` out: it is for another job, which `id` doesn't precede in the same queue.
     fn is_kept_from(&self, id: u64, kept: &Reservation) -> bool {
         kept.job != id && !self.stands_before(id, kept.job)
     }
 
-    /// Whether a task leaves as much as is kept there. (One with a time limit may start in spite of it.)
+    /// Whether a task fits beside the reserved capacity. (A task with a time limit may be backfilled even if not.)
     fn fits_beside(&self, kept: &Reservation, free: &Shape, ask: &Ask) -> bool {
         let Some(job) = self.jobs.get(kept.job) else { return true };
         ask.shapes.iter().any(|shape| shape.fits(&free.less(job.terms.shape())))
     }
 
-    /// What the workers say, counted; empty when one could start a task now.
+    /// The obstacles of all workers, grouped and counted; empty if some worker could start a task now.
     pub(super) fn reasons_of_workers(&self, id: u64, ask: &Ask, pools: &[Pool]) -> Vec<Reason> {
         let all = self.sessions.len() as u32;
         if all == 0 {
@@ -87,7 +87,7 @@ impl State {
             };
             return vec![reason(WaitReason::NoWorkers, 0, detail, "start a worker")];
         }
-        // The first queue's, where several keep room on one worker.
+        // If several queues have a reservation on one worker, the first queue's counts.
         let reservations = self.queues.values().rev().filter_map(|queue| queue.reservation.as_ref());
         let reservations: BTreeMap<u64, &Reservation> =
             reservations.flat_map(|kept| kept.sessions.iter().map(move |session| (*session, kept))).collect();

@@ -18,12 +18,12 @@ use crate::{
     snapshot::{read_chunk, read_job, read_published, read_terms},
 };
 
-/// What of jobs in the history is asked for.
+/// How much of a job to read from the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
-    /// What there is to say of the job as a whole.
+    /// Only the job's own record.
     Record,
-    /// All of it.
+    /// The record and all tasks.
     Tasks,
 }
 
@@ -45,7 +45,7 @@ struct More {
 }
 
 impl Archive {
-    /// Reads the bytes of a segment, of which the checksum was compared.
+    /// Decodes a segment. The caller must have verified its checksum.
     pub fn read(number: u32, data: &Bytes) -> Result<Self, Malformed> {
         let mut archive = Self { number, bytes: data.len(), jobs: BTreeMap::new(), more: None };
         let mut rest = data.clone();
@@ -114,8 +114,8 @@ fn extend(
 }
 
 impl State {
-    /// Puts an empty segment in the place of one whose bytes are lost, and returns its bytes: jobs that left into it can't be
-    /// shown any more, others are written anew. Not for states that others apply entries to: it is no entry.
+    /// Replaces a lost segment by an empty one, and returns the new bytes. Jobs that had left into it can't be shown
+    /// any more; the others are written again. This bypasses the log, so the state must not be under replication.
     pub fn lose_segment(&mut self, number: u32) -> Bytes {
         let header = HistoryHeader { rules_version: self.rules, number };
         let data = HistoryPiece { piece: Some(Piece::Header(header)) }.encode_length_delimited_to_vec();
@@ -145,7 +145,7 @@ impl State {
         gone.first_segment..gone.first_segment + count
     }
 
-    /// The segments with the records of jobs that have left, from this number down: so many at most.
+    /// At most `most` segments that hold the records of jobs with ids from `from` downwards.
     pub fn segments_below(&self, from: u64, most: usize) -> BTreeSet<u32> {
         let mut segments = BTreeSet::new();
         for id in (1..=from).rev().take(limits::LIST_SCAN) {
@@ -158,17 +158,17 @@ impl State {
         segments
     }
 
-    /// A job that has left, alone in a state of its own, to be looked at for as long as somebody likes: a clone of the whole
-    /// state would keep all of it. Nothing when these segments don't hold what is asked for.
+    /// A state that holds only one job from the history. It can be kept for long, unlike a clone of the whole state,
+    /// which would pin all its memory. `None` if these segments don't hold what is asked for.
     pub fn brought(&self, job: u64, archives: &[Arc<Archive>], detail: Detail) -> Result<Option<Self>, Malformed> {
         let Some(record) = self.read_from(archives, job, detail)? else { return Ok(None) };
-        // Sessions keep their numbers for ever, and workers their names.
+        // The job's attempts name their workers by session id; this table only grows, so it covers them.
         let session_workers = self.session_workers.clone();
         Ok(Some(Self { session_workers, jobs: Jobs::alone(job, record), ..Self::new() }))
     }
 
-    /// This state with all jobs of these segments that have left it put back, to be looked at alone: its indexes don't
-    /// know them. With their tasks, a job that is in several segments is put back only when all of them are there.
+    /// A clone of this state with the jobs of these segments restored, only for reading: the indexes don't have them.
+    /// With [`Detail::Tasks`], a job that spans several segments is restored only if all of them are given.
     pub fn with_archives(&self, archives: &[Arc<Archive>], detail: Detail) -> Result<Self, Malformed> {
         let mut state = self.clone();
         for job in archives.iter().flat_map(|archive| archive.jobs.keys()) {
@@ -181,7 +181,7 @@ impl State {
 
     fn read_from(&self, archives: &[Arc<Archive>], id: u64, detail: Detail) -> Result<Option<Arc<Job>>, Malformed> {
         let Some(gone) = self.jobs.gone(id) else { return Ok(None) };
-        // What another segment holds of a job that was opened again isn't true.
+        // Other segments may hold stale copies of a job that was retried after it was written.
         let first = archives.iter().find(|archive| archive.number == gone.first_segment);
         let Some(job) = first.and_then(|archive| archive.jobs.get(&id)) else { return Ok(None) };
         if gone.segments == 1 || detail == Detail::Record {

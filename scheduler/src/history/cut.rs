@@ -27,7 +27,7 @@ impl State {
 }
 
 impl Step<'_> {
-    /// Writes what is due into the next segment; how many jobs begin in it.
+    /// Writes due jobs into the next segment; returns how many jobs begin in it.
     pub fn cut_segment(&mut self, _: &CutSegment) -> Outcome {
         let State { rules, index, .. } = *self.state;
         let number = self.state.history.segments.len() as u32 + 1;
@@ -61,14 +61,14 @@ impl Step<'_> {
     }
 }
 
-/// A segment on its way.
+/// A segment that is being written.
 struct Writer {
     header: HistoryHeader,
     jobs: HistoryJobs,
     /// Positions of terms in `jobs`.
     terms: BTreeMap<Arc<Terms>, u32>,
     tasks: Vec<StateTasks>,
-    /// About how long it is.
+    /// The approximate encoded length so far.
     bytes: usize,
 }
 
@@ -101,7 +101,7 @@ impl Writer {
         self.jobs.ids.push(id);
     }
 
-    /// Writes on until there is no room; whether the job is whole.
+    /// Writes a job's tasks and outputs until the segment is full; returns whether the job is complete.
     fn tasks(&mut self, job: &Job, part: &mut Part) -> bool {
         let mut piece = StateTasks { job: part.job, ..StateTasks::default() };
         if let Next::Chunk(from) = part.next {

@@ -1,4 +1,4 @@
-//! Letting jobs go.
+//! Settles segments, which removes their jobs from the state.
 
 use proto::internal::{SetHistory, SettleSegments};
 use proto::v1::JobState;
@@ -23,7 +23,7 @@ impl State {
 }
 
 impl Step<'_> {
-    /// Lets go of all jobs in the segments up to this one; how many.
+    /// Removes the jobs of all segments up to `through` from the state; returns their number.
     pub fn settle_segments(&mut self, settle: &SettleSegments) -> Outcome {
         let history = &mut self.state.history;
         history.settled = history.settled.max(settle.through);
@@ -33,7 +33,7 @@ impl Step<'_> {
         for (id, cut) in leaving {
             self.state.history.cuts.remove(&id);
             if self.state.is_bound(id) {
-                // Somebody waits for its tasks meanwhile.
+                // A task-by-task dependent was submitted after the job was written.
                 self.state.weigh_for_history(id);
                 continue;
             }
@@ -56,7 +56,7 @@ impl Step<'_> {
         for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {
             blobs.give_back(hash);
         }
-        // Arrays that this one waited for task by task may be free now.
+        // Arrays that this job depended on task by task may now move to the history.
         for edge in job.after().iter().filter(|edge| edge.is_by_task()) {
             self.state.weigh_for_history(edge.job);
         }

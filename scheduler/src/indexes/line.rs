@@ -1,5 +1,5 @@
-//! An ordered set of turns, dense: jobs stand in line by the million, and most of those in front of and behind one
-//! have the numbers next to it.
+//! An ordered set of queue positions, stored as a sparse bitmap: millions of jobs may be queued, mostly with
+//! consecutive ids.
 
 use imbl::OrdMap;
 
@@ -12,7 +12,7 @@ pub(crate) struct Line {
     len: usize,
 }
 
-/// The turns of one word, from both ends.
+/// A double-ended iterator over the turns in one word.
 struct Bits {
     at: Turn,
     word: u64,
@@ -71,7 +71,7 @@ impl Line {
         self.iter().next()
     }
 
-    /// The first at or behind a turn.
+    /// The first turn at or after `turn`.
     pub fn get_next(&self, turn: Turn) -> Option<Turn> {
         let (at, bit) = place(turn);
         let rest = self.words.get(&at).map_or(0, |word| word & u64::MAX << bit);
@@ -82,7 +82,7 @@ impl Line {
         Bits { at, word }.next()
     }
 
-    /// Those before a turn, in order.
+    /// The turns before `turn`, in order.
     pub fn before(&self, turn: Turn) -> impl DoubleEndedIterator<Item = Turn> + '_ {
         let (end, bit) = place(turn);
         let last = self.words.get(&end).map_or(0, |word| word & !(u64::MAX << bit));

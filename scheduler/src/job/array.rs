@@ -4,19 +4,19 @@ use std::sync::Arc;
 
 use proto::{ranges, v1::IndexRange};
 
-/// Ranges from which on it is worth remembering where each begins.
+/// The number of ranges from which lookups use a binary search.
 const MANY: usize = 8;
 
-/// The ranges of an array, ready to be asked for the index of any task: thousands are, for each entry of the log.
+/// The ranges of an array, with a fast lookup from ordinal to index: one log entry may need thousands of lookups.
 #[derive(Debug, Clone)]
 pub(crate) struct Array {
     ranges: Arc<[IndexRange]>,
-    /// The ordinal behind each range; absent when there are few.
+    /// One past the last ordinal of each range; absent when there are few ranges.
     ends: Option<Arc<[u32]>>,
 }
 
 impl Array {
-    /// Of ranges that were looked at.
+    /// Builds an array from ranges that were validated.
     pub fn new(ranges: Vec<IndexRange>) -> Self {
         let ends = (ranges.len() >= MANY).then(|| {
             let mut end = 0;

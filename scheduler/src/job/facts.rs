@@ -1,6 +1,5 @@
-//! What is kept of attempts that ended, in about twenty bytes each, and twelve more of those that wrote something: varints
-//! in one buffer for 256 tasks, every entry pointing back to the one before it of the same task. The history takes this
-//! over in time.
+//! Compact records of ended attempts: about twenty bytes each, and twelve more if the attempt wrote a log. They are
+//! varints in one buffer per 256 tasks, and each entry points back to the same task's previous entry.
 
 use bytes::{Buf, BufMut};
 use prost::encoding::{decode_varint, encode_varint};
@@ -13,7 +12,7 @@ use crate::limits;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Fact {
     pub attempt: u32,
-    /// 0: it was given back, and cancelled before the next.
+    /// The session that held the attempt; 0 if it was returned unstarted and its task then ended without another.
     pub session: u64,
     /// Succeeded, failed or cancelled.
     pub place: Place,
@@ -30,17 +29,17 @@ pub(crate) struct Fact {
     pub stdout_bytes: u64,
     pub stderr_bytes: u64,
     pub log_bundle: u32,
-    /// From [`crate::rules::PROOF_RULES`] on, of attempts that wrote something.
+    /// Present from [`crate::rules::PROOF_RULES`] on, for attempts that wrote a log.
     pub log_proof: Option<LogProof>,
-    /// From [`crate::rules::IMAGE_RULES`] on, of attempts that ran in an image.
+    /// Present from [`crate::rules::IMAGE_RULES`] on, for attempts that ran in an image.
     pub image: Option<Digest>,
     pub detail: Box<str>,
 }
 
-/// What tells a stored log from any other (storage/src/proof.rs).
+/// The value that a stored log is verified against (storage/logs/src/proof.rs).
 pub(crate) type LogProof = [u8; limits::LOG_PROOF_BYTES];
 
-/// In the byte of an entry that says its place: a time of the start follows, a proof follows, an image's digest follows.
+/// Flags in an entry's place byte: the entry has a start time, a log proof, an image digest.
 const STARTED: u8 = 8;
 const PROVEN: u8 = 16;
 const IN_IMAGE: u8 = 32;
@@ -55,9 +54,9 @@ pub(crate) struct Facts {
 
 /// The head of an entry, which is read alone where the rest isn't needed.
 struct Head {
-    /// Where the entry before it of the same task begins, plus one; 0: none.
+    /// The offset of the same task's previous entry, plus one; 0 if there is none.
     before: u32,
-    /// How many of the same task stand before it.
+    /// The number of earlier entries of the same task.
     depth: u32,
     attempt: u32,
 }
@@ -81,7 +80,7 @@ impl Facts {
         }
     }
 
-    /// All that are kept of one task, oldest first.
+    /// All kept facts of one task, oldest first.
     pub fn all(&self, position: usize, base_ms: i64) -> Vec<Fact> {
         let mut facts = Vec::new();
         let mut at = self.newest[position];
@@ -97,7 +96,7 @@ impl Facts {
     pub fn append(&mut self, position: usize, base_ms: i64, fact: &Fact) {
         let mut before = self.newest[position];
         let mut depth = if before == 0 { 0 } else { self.head(before).0.depth + 1 };
-        // Twice what is kept, so that rewriting is paid for by as many attempts.
+        // Rewriting only at twice the kept number amortizes its cost.
         if depth >= 2 * limits::ATTEMPTS {
             self.rewrite(base_ms);
             before = self.newest[position];
@@ -209,7 +208,7 @@ impl Facts {
         (self.entries.len() + size_of_val(&*self.newest)) as u64
     }
 
-    /// Whether bytes from a snapshot can be read without harm.
+    /// Whether facts from a snapshot are well-formed, so that reading them can't panic.
     pub fn readable(&self) -> bool {
         self.newest.iter().all(|at| {
             let mut at = *at;
@@ -221,7 +220,7 @@ impl Facts {
         })
     }
 
-    /// Walks over one entry without trusting it; where the one before begins.
+    /// Validates one untrusted entry, and returns where the previous entry begins.
     fn skim(&self, at: u32) -> Option<u32> {
         let mut rest = self.entries.get(at as usize - 1..)?;
         let next = |rest: &mut &[u8]| decode_varint(rest).ok();

@@ -1,4 +1,4 @@
-//! What failed in a job, by cause: kept up to date, so that nobody looks at a million tasks to say it.
+//! A job's failures, grouped by cause. The groups are updated incrementally, so that a summary needs no scan of tasks.
 
 use std::collections::BTreeMap;
 
@@ -20,7 +20,7 @@ pub(crate) struct Group {
     pub count: u32,
     /// Some of the tasks, in ascending order.
     pub ordinals: Vec<u32>,
-    /// Of the first that failed so.
+    /// The detail of the group's first failure.
     pub detail: Box<str>,
 }
 
@@ -45,7 +45,7 @@ pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
     }
 }
 
-/// The exit code by which a shell would speak of such an end (interfaces, section 2).
+/// The exit code that a shell would report for this end (interfaces, section 2).
 fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
     match cause {
         Cause::ExitCode => exit_code,
@@ -73,7 +73,7 @@ fn kind_of(fact: &Fact) -> Kind {
 }
 
 impl Failures {
-    /// Tasks that failed without an attempt, for one cause.
+    /// Adds consecutive tasks that failed for one cause without any attempt.
     pub fn add_run(&mut self, first: u32, count: u32, cause: Cause) {
         let mut kind = (cause as i32, 0, 0);
         if self.groups.len() >= limits::FAILURE_GROUPS && !self.groups.contains_key(&kind) {
@@ -107,7 +107,7 @@ impl Failures {
     pub fn remove(&mut self, ordinal: u32, fact: &Fact) {
         let mut kind = kind_of(fact);
         if !self.groups.contains_key(&kind) {
-            // It was counted with another kind when there were too many.
+            // The task was counted in the last group because there were too many groups.
             let Some(last) = self.groups.keys().next_back() else { return };
             kind = *last;
         }
@@ -119,7 +119,8 @@ impl Failures {
         }
     }
 
-    /// Cause, exit code and signal of what decides: by itself before by the grid, then the highest code.
+    /// The cause, exit code and signal that represent the job: a task's own failure outranks the grid's, then the
+    /// highest shell code wins.
     pub fn verdict(&self) -> (Cause, Option<i32>, i32) {
         let decisive = self.groups.keys().max_by_key(|(cause, exit_code, signal)| {
             let cause = Cause::try_from(*cause).unwrap_or_default();

@@ -1,5 +1,5 @@
-//! All jobs, by number, in shards that snapshots share. Of a job that has left for the history its outcome stays, and
-//! where it is found.
+//! All jobs by id, in copy-on-write shards that snapshots share. A job that has moved to the history leaves only its
+//! outcome and its location.
 
 use std::sync::Arc;
 
@@ -7,18 +7,18 @@ use proto::v1::JobState;
 
 use super::Job;
 
-/// Jobs in a shard: what the first change after a snapshot copies the pointers of.
+/// Jobs per shard. The first change to a shard after a snapshot copies this many pointers.
 pub(crate) const SHARD: usize = 512;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Jobs {
     shards: Vec<Arc<Shard>>,
-    /// Shards that are not there in front of them: only where one job was taken out, to be looked at.
+    /// The number of omitted shards before `shards`; not 0 only in a table made by [`Jobs::alone`].
     base: usize,
     len: u64,
-    /// Derived: how many have not left.
+    /// Derived: the number of jobs in the state.
     here: u64,
-    /// Derived: how many were removed.
+    /// Derived: the number of removed jobs.
     removed: u64,
     /// Numbers that no job ever had, ascending: the first, and how many.
     unused: Vec<(u64, u64)>,
@@ -29,11 +29,11 @@ pub(crate) struct Jobs {
 pub struct Gone {
     /// How it ended.
     pub state: JobState,
-    /// The code that those who wait for it look at, if it failed with one.
+    /// The exit code that dependencies are checked against, if the job failed with one.
     pub exit_code: Option<i32>,
     /// The segment that its record is in.
     pub first_segment: u32,
-    /// How many segments, that one included, hold it; 0 when it was removed.
+    /// The number of segments that hold the job; 0 if it was removed.
     pub segments: u32,
 }
 
@@ -42,7 +42,7 @@ impl Gone {
         self.segments == 0
     }
 
-    /// The exit code that those who wait for it look at.
+    /// The exit code that dependencies on the job are checked against.
     pub(crate) fn end_code(&self) -> Option<i32> {
         if self.state == JobState::Succeeded { Some(0) } else { self.exit_code }
     }
@@ -52,11 +52,11 @@ impl Gone {
 struct Shard {
     /// Absent where a job has left; empty when all have.
     jobs: Vec<Option<Arc<Job>>>,
-    /// Those that have left, ascending.
+    /// The jobs that have left the state, in ascending order.
     gone: Vec<Run>,
 }
 
-/// Neighbours that left alike.
+/// Consecutive jobs that left with the same outcome and location.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Run {
     first: u16,
@@ -107,7 +107,7 @@ impl Jobs {
         Some(((position / SHARD).checked_sub(self.base)?, position % SHARD))
     }
 
-    /// One job alone, under its number.
+    /// A table that holds only one job, under its id.
     pub fn alone(id: u64, job: Arc<Job>) -> Self {
         let base = (id.saturating_sub(1) / SHARD as u64) as usize;
         let mut jobs = Self { shards: vec![Arc::default()], base, len: id, here: 1, ..Self::default() };
@@ -115,22 +115,22 @@ impl Jobs {
         jobs
     }
 
-    /// The number of the newest.
+    /// The highest id that was assigned or skipped.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// How many are in the history.
+    /// The number of jobs in the history.
     pub fn left(&self) -> u64 {
         self.len - self.here - self.removed - self.unused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
-    /// How many have not left.
+    /// The number of jobs in the state.
     pub fn here(&self) -> u64 {
         self.here
     }
 
-    /// One that has not left.
+    /// The job with this id, if it is in the state.
     pub fn get(&self, id: u64) -> Option<&Job> {
         let (shard, position) = self.place_of(id)?;
         self.shards.get(shard)?.jobs.get(position)?.as_deref()
@@ -153,7 +153,7 @@ impl Jobs {
         self.shards.get(shard)?.gone(position)
     }
 
-    /// Adds the next one; its number.
+    /// Adds a job under the next id, and returns that id.
     pub fn push(&mut self, job: Job) -> u64 {
         self.next_shard().jobs.push(Some(Arc::new(job)));
         self.len += 1;
@@ -161,7 +161,7 @@ impl Jobs {
         self.len
     }
 
-    /// Adds the next ones as such that have left.
+    /// Assigns the next `count` ids to jobs that have already left the state.
     pub fn push_gone(&mut self, count: u32, gone: Gone) {
         for _ in 0..count {
             let position = self.len as usize % SHARD;
@@ -173,7 +173,7 @@ impl Jobs {
         }
     }
 
-    /// Leaves out the next numbers. It costs a pointer for each shard of them.
+    /// Skips the next `count` ids, at the cost of one pointer per shard.
     pub fn skip(&mut self, count: u64) {
         self.unused.push((self.len + 1, count));
         self.len += count;
@@ -191,7 +191,7 @@ impl Jobs {
         &self.unused
     }
 
-    /// The numbers of jobs below one, the newest first.
+    /// The ids of all jobs below `below`, newest first.
     pub fn numbers_below(&self, below: u64) -> impl Iterator<Item = u64> {
         let mut first = 1;
         let mut runs = Vec::with_capacity(self.unused.len() + 1);
@@ -210,7 +210,7 @@ impl Jobs {
         Arc::make_mut(self.shards.last_mut().expect("there is one"))
     }
 
-    /// Lets a job go.
+    /// Takes a job out of the state, leaving `gone` in its place.
     pub fn leave(&mut self, id: u64, gone: Gone) -> Option<Arc<Job>> {
         let (shard, position) = self.place_of(id)?;
         let shard = Arc::make_mut(self.shards.get_mut(shard)?);
@@ -230,7 +230,7 @@ impl Jobs {
         self.removed += 1;
     }
 
-    /// Puts a job that has left back in its place, to be looked at.
+    /// Restores a job from the history, only for reading.
     pub fn put_back(&mut self, id: u64, job: Arc<Job>) {
         let Some((shard, position)) = self.place_of(id) else { return };
         let Some(shard) = self.shards.get_mut(shard).map(Arc::make_mut) else { return };
@@ -240,7 +240,7 @@ impl Jobs {
         shard.jobs[position] = Some(job);
     }
 
-    /// Those that have not left, shard by shard.
+    /// The jobs in the state, shard by shard.
     pub fn by_shard(&self) -> impl Iterator<Item = Vec<(u64, &Arc<Job>)>> {
         self.shards.iter().enumerate().map(|(number, shard)| {
             let jobs = shard.jobs.iter().zip((number * SHARD) as u64 + 1..);
@@ -248,12 +248,12 @@ impl Jobs {
         })
     }
 
-    /// Those that have not left.
+    /// The jobs in the state, by id.
     pub fn iter(&self) -> impl Iterator<Item = (u64, &Job)> {
         self.by_shard().flatten().map(|(id, job)| (id, job.as_ref()))
     }
 
-    /// Those that have left: number of the first, how many alike, and what is left of each.
+    /// The jobs that have left the state, as runs: first id, count, and their common outcome and location.
     pub fn gone_runs(&self) -> impl Iterator<Item = (u64, u32, Gone)> + '_ {
         let runs = self.shards.iter().enumerate().flat_map(|(number, shard)| {
             let first = (number * SHARD) as u64 + 1;

@@ -1,18 +1,18 @@
-//! A time that may not have come, in eight bytes: every job has two of them.
+//! An optional timestamp in eight bytes, to keep jobs small: every job has two.
 
 /// Milliseconds since the Unix epoch, or none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Moment(i64);
 
 impl Moment {
-    /// No worker and no leader ever says this time.
+    /// No time. Real times are clamped so that they never have this value.
     pub const NONE: Self = Self(i64::MIN);
 
     pub fn get(self) -> Option<i64> {
         (self != Self::NONE).then_some(self.0)
     }
 
-    /// Sets it, unless it is set.
+    /// Sets the time unless it is already set.
     pub fn set_once(&mut self, time_ms: i64) {
         if *self == Self::NONE {
             *self = Some(time_ms).into();

@@ -14,19 +14,19 @@ pub(crate) struct Record {
     pub attempt: u32,
     /// Attempts that failed by themselves since the submit or the last `retry`.
     pub failures: u16,
-    /// Attempts that the infrastructure lost, likewise.
+    /// Attempts that the infrastructure lost since the submit or the last `retry`.
     pub lost: u16,
-    /// Attempts that ended in a requeue, likewise.
+    /// Attempts that ended in a requeue since the submit or the last `retry`.
     pub requeues: u16,
-    /// What the next attempt gets at least, where memory grew; 0: it didn't.
+    /// The minimum memory of the next attempt, if the request has grown; otherwise 0.
     pub memory_mib: u64,
     pub phase: Phase,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) enum Phase {
-    /// Queued again. Entered by a return, by a loss, or when a back-off is over; left by a grant or a cancel. With
-    /// memory of its own it stands in a line of its own.
+    /// Queued again. Entered by a return, by a loss, or when a back-off is over; left by a grant or a cancel. A task
+    /// whose memory has grown is indexed separately from its job.
     Pending,
     /// Shown as queued. Entered by a failure that is retried; left by a `Tick` at its time, or a cancel.
     Backoff {
@@ -47,13 +47,13 @@ pub(crate) struct Lease {
     pub granted_wall_ms: i64,
     /// Log time of its grant.
     pub granted_ms: u64,
-    /// It was asked to stop.
+    /// Present once the attempt was asked to stop.
     pub kill: Option<Kill>,
     /// By the worker's clock; known once the task was reported to run.
     pub start_ms: Option<i64>,
-    /// Holds no capacity yet.
+    /// The lease was granted ahead of need, and holds no capacity yet.
     pub ahead: bool,
-    /// What it takes of its worker, where that isn't the job's first choice of now.
+    /// The lease's resources, if they differ from the job's current first choice.
     pub pinned: Option<Box<Shape>>,
 }
 
@@ -62,13 +62,13 @@ pub(crate) struct Lease {
 pub(crate) struct Kill {
     /// Index of the entry that asked.
     pub index: u64,
-    /// Cancelled: whatever it ends with, it was. A time limit: unless it succeeds nevertheless.
+    /// After a cancel the task is cancelled however it ends; after a time limit it fails unless it still succeeds.
     pub cause: Cause,
 }
 
 #[derive(Debug, Clone)]
 pub(crate) struct Publication {
-    /// Who is to complete it, and the index that said so; absent when that session ended.
+    /// The session that must complete the uploads, and the index of the assigning entry; absent if that session ended.
     pub assigned: Option<(u64, u64)>,
     /// What will be recorded once it is published.
     pub fact: Fact,
@@ -109,7 +109,7 @@ impl Record {
 }
 
 impl Lease {
-    /// What it takes of its worker; `current` is what the job asks for now.
+    /// The resources that the lease takes; `current` is what the job asks for now.
     pub fn shape(&self, current: &Shape) -> Shape {
         self.pinned.as_deref().copied().unwrap_or(*current)
     }

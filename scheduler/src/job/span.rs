@@ -1,4 +1,4 @@
-//! Some tasks of a job, at equal distances.
+//! A strided range of a job's tasks.
 
 use proto::internal::OrdinalRange;
 
@@ -12,14 +12,14 @@ pub(crate) struct Span {
 }
 
 impl From<&OrdinalRange> for Span {
-    /// Of a range that was looked at: its end is no higher than an array has tasks.
+    /// Converts a validated range, whose end is at most the size of an array.
     fn from(range: &OrdinalRange) -> Self {
         Self { first: range.first, end: range.end() as u32, step: range.stride() }
     }
 }
 
 impl Span {
-    /// Neighbours.
+    /// A span of consecutive tasks.
     pub fn run(first: u32, end: u32) -> Self {
         Self { first, end, step: 1 }
     }
@@ -28,19 +28,19 @@ impl Span {
         (self.first..self.end).contains(&ordinal) && (ordinal - self.first).is_multiple_of(self.step)
     }
 
-    /// The first one from this ordinal on; it may lie behind the end.
+    /// The span's first ordinal at or after `ordinal`; the result may be past the end.
     pub fn next_from(&self, ordinal: u32) -> u32 {
         let distance = ordinal.saturating_sub(self.first);
         self.first + distance.next_multiple_of(self.step)
     }
 
-    /// How many there are from `low` on and below `high`.
+    /// The number of the span's tasks in `low..high`.
     pub fn count_between(&self, low: u32, high: u32) -> u32 {
         let (low, high) = (self.next_from(low), self.end.min(high));
         if low < high { (high - 1 - low) / self.step + 1 } else { 0 }
     }
 
-    /// Those among the 64 from `base` on, a bit for each.
+    /// A bit mask of the span's tasks in `base..base + 64`.
     pub fn bits(&self, base: u32) -> u64 {
         let (low, high) = (self.next_from(base), self.end.min(base + 64));
         if low >= high {

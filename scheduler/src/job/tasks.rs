@@ -1,7 +1,7 @@
 //! Where each task of a job is: nothing for tasks that nothing happened to, three bits for the others.
 //!
-//! Tasks come in chunks of 256. A chunk that isn't there has all its tasks in one place, the same for all such
-//! chunks: so an array of any length costs nothing until it is touched, and is cancelled at once.
+//! Tasks come in chunks of 256. All tasks of absent chunks are in one common place, so an array of any length costs
+//! nothing until it is touched, and an untouched array is cancelled in constant time.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -16,7 +16,7 @@ use super::{
 pub(crate) const CHUNK: u32 = 256;
 const WORDS: usize = CHUNK as usize / 64;
 
-/// Where a task is. The number is its three bits.
+/// The coarse state of a task. The discriminant is its three-bit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
     /// May be granted, as soon as its job is ready.
@@ -27,14 +27,14 @@ pub(crate) enum Place {
     Failed = 3,
     Cancelled = 4,
     Skipped = 5,
-    /// Waits for the task at its place in another array.
+    /// Waits for the task at the same ordinal in another array.
     Blocked = 6,
 }
 
 impl Place {
     pub const ENDS: [Self; 4] = [Self::Succeeded, Self::Failed, Self::Cancelled, Self::Skipped];
 
-    /// Unknown codes can't come from a snapshot that was looked through.
+    /// Decodes a place. Panics on an unknown code, which the validation of snapshots rules out.
     pub fn from_code(code: u8) -> Self {
         match code {
             0 => Self::Pending,
@@ -52,10 +52,10 @@ impl Place {
 #[derive(Debug, Clone)]
 pub(crate) struct Tasks {
     count: u32,
-    /// Of all tasks whose chunk isn't there.
+    /// The place of all tasks whose chunk is absent.
     rest: Place,
     chunks: OrdMap<u32, Arc<Chunk>>,
-    /// Derived: no task below it is pending.
+    /// Derived: no task below this ordinal is pending.
     low: u32,
 }
 
@@ -98,7 +98,7 @@ impl Chunk {
         }
     }
 
-    /// Moves those of a span that are in `from` to `to`, in the chunk that begins at `start`; how many these were.
+    /// Moves the span's tasks in place `from` to `to`, in the chunk that begins at `start`; returns their number.
     fn shift(&mut self, span: &Span, start: u32, from: Place, to: Place) -> u32 {
         let mut moved = 0;
         for word in 0..WORDS {
@@ -168,12 +168,12 @@ impl Tasks {
         self.chunks.range(from..).map(|(number, chunk)| (*number, chunk))
     }
 
-    /// From a snapshot; its chunks follow.
+    /// Starts to restore tasks from a snapshot; [`Tasks::extend`] adds the chunks.
     pub fn restore(count: u32, rest: Place) -> Self {
         Self { count, rest, chunks: OrdMap::new(), low: 0 }
     }
 
-    /// More chunks from a snapshot.
+    /// Adds chunks from a snapshot.
     pub fn extend(&mut self, chunks: OrdMap<u32, Arc<Chunk>>) {
         self.chunks.extend(chunks);
     }
@@ -182,7 +182,7 @@ impl Tasks {
         self.chunks.get(&(ordinal / CHUNK)).map_or(self.rest, |chunk| chunk.place(ordinal % CHUNK))
     }
 
-    /// Where a chunk's tasks end, counted within it.
+    /// The number of tasks in a chunk; only the last chunk may be short.
     pub fn length_of(&self, number: u32) -> u32 {
         (self.count - number * CHUNK).min(CHUNK)
     }
@@ -193,7 +193,7 @@ impl Tasks {
         if at >= self.count {
             return None;
         }
-        // Most often it is in the very chunk.
+        // Fast path: the run is usually in the chunk of `at`.
         if let Some(chunk) = self.chunks.get(&(at / CHUNK)) {
             let number = at / CHUNK;
             if let Some((first, count)) = chunk.next(at % CHUNK, self.length_of(number), place) {
@@ -215,13 +215,13 @@ impl Tasks {
         (at < self.count && self.rest == place).then(|| (at, self.count - at))
     }
 
-    /// Where a task is, and how many from it on are there too; it may be a part of a longer run.
+    /// A task's place, and how many consecutive tasks from it on share that place; the real run may be longer.
     pub fn run_at(&self, ordinal: u32) -> (Place, u32) {
         let place = self.place(ordinal);
         (place, self.next(ordinal, place).map_or(1, |(_, count)| count))
     }
 
-    /// How many of `first..end` are in a place.
+    /// How many tasks of `first..end` are in a place.
     pub fn count_in(&self, first: u32, end: u32, place: Place) -> u32 {
         let mut total = 0;
         let mut at = first;
@@ -235,7 +235,7 @@ impl Tasks {
         total
     }
 
-    /// How many of a span are in a place.
+    /// How many tasks of a span are in a place.
     pub fn count_of(&self, span: &Span, place: Place) -> u32 {
         if span.step == 1 {
             return self.count_in(span.first, span.end, place);
@@ -274,7 +274,7 @@ impl Tasks {
         self.moved(first, end, place);
     }
 
-    /// Moves all of `first..end` that are in `from` to `to`; how many these were.
+    /// Moves the tasks of `first..end` in place `from` to `to`; returns their number.
     pub fn shift(&mut self, first: u32, end: u32, from: Place, to: Place) -> u32 {
         let whole = first == 0 && end == self.count;
         let mut moved = 0;
@@ -299,7 +299,7 @@ impl Tasks {
                 if self.chunks.contains_key(&number) || (self.rest == from && !all) {
                     moved += self.shift_within(number, at % CHUNK, stop - number * CHUNK, from, to);
                 } else if self.rest == from {
-                    // A whole chunk that nothing had happened to: all such share one.
+                    // All untouched chunks that move as a whole share one allocation.
                     self.chunks.insert(number, untouched.clone());
                     moved += stop - at;
                 }
@@ -312,13 +312,13 @@ impl Tasks {
         moved
     }
 
-    /// Moves those of a span that are in `from` to `to`; how many these were.
+    /// Moves the span's tasks in place `from` to `to`; returns their number.
     pub fn shift_span(&mut self, span: &Span, from: Place, to: Place) -> u32 {
         if span.step == 1 {
             return self.shift(span.first, span.end, from, to);
         }
         let mut moved = 0;
-        // Chunks that nothing had happened to are alike where the span meets them at the same position.
+        // Untouched chunks that the span enters at the same offset end up equal, and share one allocation.
         let mut alike: BTreeMap<u32, Arc<Chunk>> = BTreeMap::new();
         let mut at = span.first;
         while at < span.end {
@@ -357,7 +357,7 @@ impl Tasks {
         moved
     }
 
-    /// Keeps `low` true.
+    /// Updates `low` after tasks of `first..end` moved to `place`.
     fn moved(&mut self, first: u32, end: u32, place: Place) {
         if place == Place::Pending {
             self.low = self.low.min(first);
@@ -366,7 +366,7 @@ impl Tasks {
         }
     }
 
-    /// Raises `low` over what was found not to be pending.
+    /// Raises `low` to the first pending task.
     pub fn raise_low(&mut self) {
         self.low = self.next(self.low, Place::Pending).map_or(self.count, |(first, _)| first);
     }
@@ -382,7 +382,7 @@ impl Tasks {
         facts.append((ordinal % CHUNK) as usize, base_ms, fact);
     }
 
-    /// Of all that is known of attempts.
+    /// The bytes that the facts of all attempts take.
     pub fn facts_bytes(&self) -> u64 {
         self.chunks.values().filter_map(|chunk| chunk.facts.as_deref()).map(Facts::bytes).sum()
     }

@@ -1,6 +1,6 @@
-//! What a job was asked to be, apart from its name and size: shared by all jobs that ask for the same.
+//! A job's terms: its settings apart from name and size, shared by all jobs with equal settings.
 //!
-//! A term stands in a submission and in snapshots under the same name. It is read from both, and written, in this file.
+//! Each setting has the same field name in a submission and in a snapshot. This file has all conversions.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{ask::Ask, limits, shape::Shape};
 pub(crate) struct Terms {
     pub owner: Arc<str>,
     pub queue: Arc<str>,
-    /// Shared by all terms that ask for the same.
+    /// The tasks' requirements, shared by all terms with equal requirements.
     pub ask: Arc<Ask>,
     pub priority: i32,
     pub retries: u32,
@@ -51,7 +51,7 @@ impl Terms {
             || (self.has_checkpoint && cause == Cause::SpotReclaimed)
     }
 
-    /// As snapshots and the history have them.
+    /// The terms as stored in snapshots and in the history.
     pub fn message(&self) -> state_jobs::Terms {
         let ask = &self.ask;
         state_jobs::Terms {
@@ -81,9 +81,9 @@ impl Terms {
     }
 }
 
-/// A message that says what a job is asked to be.
+/// A message that carries a job's terms.
 pub(crate) trait Asked {
-    /// What its tasks need; its resources were looked at.
+    /// The tasks' requirements. The message's resources must have been validated.
     fn ask(&self) -> Ask;
     fn terms(&self, owner: Arc<str>, queue: Arc<str>, ask: Arc<Ask>) -> Terms;
 }
@@ -132,9 +132,9 @@ asked!(JobSubmission, state_jobs::Terms);
 /// A kind of end that is tried again.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rule {
-    /// A number of [`Cause`].
+    /// The numeric value of a [`Cause`].
     cause: i32,
-    /// Empty: every one.
+    /// The exit codes that match; if empty, all do.
     exit_codes: Box<[u32]>,
     /// Thousandths; 0: memory doesn't grow.
     memory_factor_milli: u32,
@@ -148,7 +148,7 @@ impl Rule {
         self.cause == cause as i32 && (cause != Cause::ExitCode || self.exit_codes.is_empty() || named())
     }
 
-    /// Memory of the attempt after one that had `memory_mib` and ended so; as before where it doesn't grow.
+    /// The next attempt's memory after an attempt with `memory_mib` ended by `cause`; unchanged if no growth applies.
     pub fn next_memory_after(&self, cause: Cause, memory_mib: u64) -> u64 {
         if self.memory_factor_milli == 0 || self.cause != cause as i32 {
             return memory_mib;

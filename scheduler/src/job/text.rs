@@ -1,14 +1,14 @@
-//! A job's name and spec, in one piece of memory: there are millions of them.
+//! A job's name and spec in a single allocation, because there may be millions of jobs.
 
-/// Both are as they were submitted, for good.
+/// A job's name and spec, which never change after the submit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Text(Box<[u8]>);
 
-/// Bytes in front that say how long the name is.
+/// The size of the prefix that holds the name's length.
 const LENGTH: usize = size_of::<u16>();
 
 impl Text {
-    /// Of a name that was looked at: it is far shorter than what is cut off here.
+    /// Packs a name and a spec. The name is cut at 65,535 bytes, far above what validation allows.
     pub fn new(name: &str, spec: &[u8]) -> Self {
         let mut end = name.len().min(usize::from(u16::MAX));
         while !name.is_char_boundary(end) {
@@ -17,7 +17,7 @@ impl Text {
         Self([&(end as u16).to_le_bytes(), &name.as_bytes()[..end], spec].concat().into_boxed_slice())
     }
 
-    /// Bytes that it takes.
+    /// The size in bytes.
     pub fn size(&self) -> usize {
         self.0.len()
     }

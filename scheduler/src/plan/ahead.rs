@@ -1,21 +1,21 @@
-//! Grants ahead of need: a worker whose tasks take less than the way to the leader and back would idle between
-//! them; so it is given some of the same job before it has room.
+//! Grants ahead of need. A worker whose tasks are shorter than a round trip to the leader would idle between them, so
+//! it gets further tasks of the same job before it has capacity for them.
 //!
-//! A job is short when enough of its tasks have ended and they took less than 100 ms on average. Nothing is
-//! granted ahead over the head of a job that stands before it and could use the same worker: else the short one
-//! would take each place that comes free, for ever.
+//! A job is short when enough of its tasks have ended and they took less than 100 ms on average. Nothing is granted
+//! ahead on a worker that an earlier job could use: the short job would take every freed slot and starve the earlier
+//! job.
 
 use super::{Cursor, Planner, Worker, lanes::Head};
 use crate::{job::Job, limits, session::Session};
 
-/// Ends after which the mean is believed.
+/// The number of ends from which the mean run time is trusted.
 const PROVEN_ENDS: u32 = 16;
 /// How much work a worker is granted ahead, in milliseconds.
 const AHEAD_MS: f64 = 100.0;
 /// The least that a task is taken to run: spawning alone takes that long.
 const LEAST_MS: f64 = 0.5;
 
-/// How many tasks of a job are 100 ms of work for one place; `None` when they aren't short.
+/// How many of a job's tasks make 100 ms of work for one slot; `None` if the job isn't granted ahead.
 fn depth(job: &Job) -> Option<f64> {
     if job.terms.at_most_once || job.runs.ends < PROVEN_ENDS {
         return None;
@@ -40,7 +40,7 @@ impl<'s> Planner<'s> {
                     self.fill_ahead(&head, &open, depth);
                 }
                 if self.pending(&head) > 0 && self.room(head.bucket, ask.shape()) > 0 {
-                    // What is left of it comes next: nothing behind it may be there before.
+                    // This job's remaining tasks come next, so later jobs get nothing on workers that it could use.
                     open.retain(|worker| {
                         let worker = &self.workers[*worker];
                         !ask.shapes.iter().any(|shape| worker.could_hold(ask, shape))
@@ -52,7 +52,7 @@ impl<'s> Planner<'s> {
         }
     }
 
-    /// Whether a worker has a task of this job: what it runs of others may take long.
+    /// Whether a worker has a task of this job. Only then is a slot sure to free up soon: other jobs may run long.
     fn runs(&self, worker: &Worker, id: u64) -> bool {
         let leases = |session: &Session| session.holds.leases.range((id, 0)..=(id, u32::MAX)).next().is_some();
         worker.granted == id || self.state.sessions.get(&worker.session).is_some_and(leases)
@@ -65,11 +65,11 @@ impl<'s> Planner<'s> {
         for worker in open {
             let one = &self.workers[*worker];
             let places = ask.shape().times(&one.about.capacity) as f64;
-            // Rounded up, so that a worker has at least one waiting for each place.
+            // Rounded up, so that a worker has at least one task waiting for each slot.
             let target = ((depth * places).ceil() as usize).min(limits::AHEAD);
             // Topped up when half is gone: many small entries would cost more than they bring.
             let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
-            // Where room is kept for somebody, nothing else may be waiting for it.
+            // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
             if let Some(kept) = one.kept.as_ref().filter(|kept| kept.job != id) {
                 kept.mattered.set(true);
                 continue;
@@ -78,7 +78,7 @@ impl<'s> Planner<'s> {
                 hungry.push((*worker, target - one.ahead));
             }
         }
-        // What is scarce is shared evenly, or the last worker would run long alone.
+        // Scarce tasks are shared evenly, or one worker would still be busy long after the others.
         let mut left = room as usize;
         let mut shares = Vec::with_capacity(hungry.len());
         hungry.sort_unstable_by_key(|(_, wanted)| *wanted);

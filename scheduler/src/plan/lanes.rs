@@ -1,6 +1,6 @@
-//! Which queue is served next: first those that have less than they are guaranteed, then the one that used least of
-//! late for its weight, by its dominant resource. What the plan itself hands out counts as if it ran for a second, so
-//! that queues without a past share what is free by their weights too.
+//! The order in which queues are served: first the queues below their guarantee, then by least recent usage of the
+//! dominant resource relative to weight. The plan's own grants count as one second of usage, so that queues without
+//! past usage also share free capacity by weight.
 
 use std::{
     cmp::Reverse,
@@ -17,12 +17,12 @@ use crate::{
     usage::Usage,
 };
 
-/// As how long a use what is in use now counts, in milliseconds.
+/// Resources in use now count as this many milliseconds of usage.
 const PRESENT_MS: u64 = 1_000;
-/// Shares are counted in parts of the grid's capacity as small as this.
+/// The fixed-point scale of shares: this value stands for the grid's whole capacity.
 const UNIT: u128 = 1 << 32;
 
-/// The first of a bucket's jobs, or a task that stands for itself.
+/// The first job of a bucket, or the first task of a bucket of tasks whose memory has grown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Head<'s> {
     pub turn: Turn,
@@ -31,7 +31,7 @@ pub(super) struct Head<'s> {
     pub bucket: &'s Bucket,
 }
 
-/// One queue, and what stands first in it.
+/// One queue, with the heads of its buckets.
 #[derive(Debug)]
 pub(super) struct Lane<'s> {
     name: Arc<str>,
@@ -48,7 +48,7 @@ impl<'s> Lane<'s> {
         self.heads.push(Reverse(head));
     }
 
-    /// Puts what stands behind a head in its bucket in its place.
+    /// Pushes the successor of `head` in its bucket, if there is one.
     pub fn push_next(&mut self, state: &'s State, head: &Head<'s>) {
         let (priority, job) = head.turn;
         let next = match head.grown {
@@ -71,7 +71,7 @@ impl<'s> Lane<'s> {
 pub(super) struct Lanes<'s> {
     order: BinaryHeap<Reverse<(Rank, usize)>>,
     lanes: Vec<Option<Lane<'s>>>,
-    /// Those that nothing can be granted of any more.
+    /// Queues from which this plan can grant nothing more.
     closed: Vec<Arc<str>>,
 }
 
@@ -83,7 +83,7 @@ pub(crate) struct Rank {
 }
 
 impl<'s> Lanes<'s> {
-    /// Takes out the lane that is to be served, and how many tasks it may have before another is.
+    /// Takes out the next lane to serve, with the number of tasks that it may get before another lane's turn.
     pub fn first(&mut self, planner: &Planner<'s>) -> Option<(Lane<'s>, u64)> {
         let Reverse((rank, at)) = self.order.pop()?;
         let lane = self.lanes[at].take().expect("a lane in the order is there");
@@ -107,7 +107,7 @@ impl<'s> Lanes<'s> {
 
     pub fn close(&mut self, lane: Lane<'s>) {
         self.closed.push(lane.name);
-        // Its place stays empty: a lane that is put back takes any.
+        // The lane's slot stays empty; `put_back` uses any empty slot.
     }
 
     /// Where a later plan goes on.
@@ -180,7 +180,7 @@ impl State {
     }
 }
 
-/// The rank of a queue as the state has it, for those who explain.
+/// A queue's rank in the current state, for `explain`.
 pub(crate) fn rank_of(state: &State, queue: &Queue, capacity: &Shape) -> Rank {
     let usage = queue.usage.until(state.time_ms, &queue.load.used, state.half_life_ms);
     rank(queue, &queue.load, &usage, capacity)
@@ -193,7 +193,7 @@ fn rank(queue: &Queue, load: &Load, usage: &Usage, capacity: &Shape) -> Rank {
     Rank { has_its_guarantee: !queue.is_short(load), share: dominant(used, queue, capacity) }
 }
 
-/// The largest part of any resource that these amounts are, for the queue's weight.
+/// The dominant share: the largest fraction of any resource that the amounts take, divided by the queue's weight.
 fn dominant(amount: impl Fn(Resource) -> u128, queue: &Queue, capacity: &Shape) -> u128 {
     let part = |resource: Resource| {
         let all = u128::from(capacity.amount(resource)) * u128::from(queue.weight.max(1));

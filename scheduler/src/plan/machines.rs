@@ -9,7 +9,7 @@ use crate::{State, job::Job, session::About};
 
 /// Steps of one such plan, beside one look at each worker.
 const BUDGET: usize = 6_000;
-/// Lines, and jobs in them, whose work is added up.
+/// Most buckets, and most jobs, whose work is added up.
 const WEIGHED: usize = 1_000;
 /// The assumed run time of a task of which nothing is known: 10 minutes.
 const UNKNOWN_MS: u64 = 600_000;

@@ -1,8 +1,8 @@
-//! No starvation: for the first job of a queue that fits nowhere, room is kept on the worker where it will come free
-//! soonest. Others may have what is left beside it, or what they give back, by their time limits, before it starts.
+//! Reservations prevent starvation: a queue's first job that fits nowhere reserves capacity on the worker where it will
+//! be free soonest. Other tasks may use the remainder, or be backfilled if their time limits end before the job starts.
 //!
-//! A plan keeps such room by itself; it is written into the log only once somebody would have taken of it, and then
-//! stays until it is used or void, whoever leads.
+//! A reservation is at first local to one plan. It is written to the log only once it has kept another task out, and
+//! then lasts, across leaders, until it is used or invalid.
 
 use std::{cell::Cell, sync::Arc};
 
@@ -16,13 +16,13 @@ use crate::{
     shape::Shape,
 };
 
-/// Workers of which it is computed when their tasks will have ended.
+/// Most workers for which the earliest start is computed.
 const CANDIDATES: usize = 16;
-/// Rooms that one plan keeps by itself.
+/// A plan adds no reservation once this many workers have one.
 const KEPT_BY_A_PLAN: usize = 8;
 
 impl<'s> Planner<'s> {
-    /// Keeps the room that the log says, and voids what doesn't hold any more.
+    /// Loads the replicated reservations, and releases those that are no longer valid.
     pub(super) fn take_up_reservations(&mut self) {
         let state = self.state;
         for (name, queue) in &state.queues {
@@ -47,8 +47,8 @@ impl<'s> Planner<'s> {
         (waits && allowed && worker_of.kept.is_none()).then(|| (worker, self.kept(id, shape, worker_of)))
     }
 
-    /// Grants a task of a job where room is kept for it, if it has come free; or for one that stands behind it in its
-    /// queue. (It wasn't there, or held, when the room was kept: the other can't start before it has.)
+    /// Grants one task on a worker reserved for this job, or for a later job of its queue, if the task fits now. (An
+    /// earlier job may have been absent or held when the reservation was made, and must still start first.)
     pub(super) fn use_reservation(&mut self, head: &Head<'s>) -> bool {
         let id = head.turn.1;
         let mine = |kept: &Kept| kept.job == id || self.state.stands_before(id, kept.job);
@@ -60,7 +60,7 @@ impl<'s> Planner<'s> {
         let Some(alternative) = ask.shapes.iter().position(fits) else { return false };
         let now_ms = self.state.time_ms;
         let worker = &mut self.workers[at];
-        // The other's is kept until it is its turn. When that will be, this plan can't say.
+        // A later job's reservation stays. Its start time is now unknown, so this plan backfills nothing there.
         worker.kept = worker.kept.take().filter(|kept| kept.job != id).map(|kept| Kept { start_ms: now_ms, ..kept });
         worker.free = worker.free.less(&ask.shapes[alternative]);
         worker.leases += 1;
@@ -78,7 +78,7 @@ impl<'s> Planner<'s> {
         if head.bucket.ask.shapes.iter().all(|shape| self.room(head.bucket, shape) == 0) {
             return;
         }
-        // Where all ask for as much, nobody slips past: whatever comes free fits the first of them.
+        // If no queued task is smaller, none can overtake this job, and no reservation is needed.
         let ask = &*head.bucket.ask;
         if self.unpassable.contains(ask) {
             return;
@@ -103,7 +103,7 @@ impl<'s> Planner<'s> {
             let Some(shape) = ask.shapes.iter().find(|shape| worker.could_hold(ask, shape)) else { continue };
             candidates.push((lacking(shape, worker), position, *shape));
         }
-        // Least lacking first: those are the likeliest, and there may be very many.
+        // There may be very many workers, so only those that lack the least are examined.
         candidates.sort_unstable();
         let candidates = candidates.into_iter().take(CANDIDATES);
         let kept = candidates.map(|(lack, position, shape)| {
@@ -117,7 +117,7 @@ impl<'s> Planner<'s> {
         Kept { job, shape: *shape, start_ms: self.start_on(worker, shape), mattered: Cell::new(false) }
     }
 
-    /// When so much will be free there. What has no time limit may end at any moment.
+    /// The log time at which `shape` will fit on a worker. A task without a time limit counts as ending now.
     fn start_on(&self, worker: &Worker, shape: &Shape) -> u64 {
         let now_ms = self.state.time_ms;
         let mut free = worker.free;
@@ -145,7 +145,7 @@ impl<'s> Planner<'s> {
         start_ms
     }
 
-    /// What to write into the log: voids, and rooms that others would have taken of.
+    /// The changes to write to the log: released reservations, and new reservations that kept a task out.
     pub(super) fn new_reservations(&self) -> Vec<Reserved> {
         let mut reservations = self.reservations.clone();
         for worker in &self.workers {

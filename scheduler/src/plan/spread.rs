@@ -1,5 +1,5 @@
-//! Which workers get the tasks of one shape: those it likes best, and among them always the one with the greatest
-//! free share, so that load is even; or with the least, so that whole workers come free.
+//! Chooses workers for tasks of one shape: the workers that meet the most preferences, and among them the one with the
+//! largest free share (to spread the load) or the smallest (to pack, so that whole workers become idle).
 
 use std::{cmp::Ordering, collections::BinaryHeap};
 
@@ -8,9 +8,9 @@ use proto::v1::Placement;
 use super::Worker;
 use crate::{ask::Ask, shape::Shape};
 
-/// The workers that one shape fits, the best first. An entry that was overtaken, since other shapes took of its
-/// worker, is put back where it belongs when it comes up. (Packing, the worker would have come up earlier: it is
-/// found a little late, which costs a little of the packing and nothing else.)
+/// A heap of the workers that one shape fits, the best first. An entry goes stale when other shapes are placed on its
+/// worker, and is reinserted when popped. (When packing, such a worker is found a little late, which only makes the
+/// packing slightly worse.)
 #[derive(Debug)]
 pub(super) struct Spread {
     heap: BinaryHeap<Entry>,
@@ -42,7 +42,8 @@ impl PartialOrd for Entry {
     }
 }
 
-/// Machines that may go are filled one after the other, and behind workers that stay: so the rest of them can go.
+/// A worker's sort key. Machines of pools are packed, and used after permanent workers, so that the rest can be
+/// stopped.
 fn share(worker: &Worker, placement: Placement) -> f64 {
     if worker.elastic || placement == Placement::Pack { -worker.share() } else { worker.share() }
 }
@@ -90,7 +91,7 @@ impl Spread {
                 self.heap.push(Entry { share: share(worker, self.placement), leases: worker.leases, ..top });
             }
         }
-        // Runs of neighbours for each worker make the entry small.
+        // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
         shares.dedup_by(|next, kept| {
             let same = next.0 == kept.0;

@@ -13,31 +13,31 @@ pub(super) struct Worker<'s> {
     pub session: u64,
     pub about: &'s About,
     pub free: Shape,
-    /// What it holds ahead of need.
+    /// The number of leases held ahead of need.
     pub ahead: usize,
     pub sated: bool,
     pub leases: usize,
-    /// It is a machine that goes when it has nothing to do.
+    /// The worker belongs to a pool that stops idle machines.
     pub elastic: bool,
-    /// The job of which it was granted a task last in this plan; 0: none.
+    /// The job of the worker's latest grant in this plan; 0 if there is none.
     pub granted: u64,
-    /// Room that is kept there for a job.
+    /// The reservation on this worker, if any.
     pub kept: Option<Kept>,
 }
 
-/// Room kept on a worker.
+/// Capacity reserved on a worker for one job.
 #[derive(Debug, Clone)]
 pub(super) struct Kept {
     pub job: u64,
     pub shape: Shape,
-    /// Log time at which there will be so much, as far as time limits say.
+    /// Log time at which the reserved shape will be free, judging by time limits.
     pub start_ms: u64,
-    /// Somebody would have taken of it.
+    /// Whether the reservation has kept another task out in this plan.
     pub mattered: Cell<bool>,
 }
 
 impl<'s> Worker<'s> {
-    /// One that holds nothing yet.
+    /// A worker without any lease.
     pub fn new(session: u64, about: &'s About) -> Self {
         Self {
             session,
@@ -67,13 +67,13 @@ impl<'s> Worker<'s> {
         self.free.cpu_milli as f64 / self.about.capacity.cpu_milli.max(1) as f64
     }
 
-    /// Whether it could ever run what is asked for.
+    /// Whether the worker could run the task if it were idle.
     pub fn could_hold(&self, ask: &Ask, shape: &Shape) -> bool {
         ask.unmet(self.about).is_none() && shape.fits(&self.about.capacity)
     }
 
-    /// Whether a task may start there now: there is room, and it delays nobody for whom room is kept, since it leaves
-    /// as much or will have ended by then.
+    /// Whether a task may start on the worker now: it fits, and doesn't delay a reservation, because it leaves the
+    /// reserved capacity free or ends before that is needed.
     pub fn fits(&self, ask: &Ask, shape: &Shape, now_ms: u64) -> bool {
         if !shape.fits(&self.free) {
             return false;

@@ -1,4 +1,4 @@
-//! Pools as others see them.
+//! Read-only views of pools.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -7,39 +7,39 @@ use proto::v1::{self, Capacity};
 use super::{Group, Machine, Pool, group, price};
 use crate::{Pool as Ceiling, State, session::About, view::duration};
 
-/// A machine of a pool, for whoever looks after them.
+/// A machine of a pool, as shown to the code that scales the pool.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct MachineView {
-    /// Used once.
+    /// The machine's name, which is never reused.
     pub name: String,
     /// Name of its group.
     pub group: String,
-    /// Log time at which it was asked for.
+    /// Log time at which the machine was requested.
     pub since_ms: u64,
     /// The name of its worker, once that is known.
     pub worker: Option<String>,
-    /// Its worker has joined, once.
+    /// Whether the machine's worker has ever joined.
     pub joined: bool,
-    /// It goes, and gets nothing any more.
+    /// The machine is to be stopped, and gets no more tasks.
     pub retired: bool,
-    /// That of its worker, if it lives.
+    /// The live session of the machine's worker, if any.
     pub session: Option<u64>,
-    /// Its worker has nothing.
+    /// Whether the worker has a session without leases or publications.
     pub idle: bool,
     /// Log time at which a task last succeeded there or tasks began to fail; 0 if neither has happened.
     pub worked_ms: u64,
 }
 
-/// What was set of a pool.
+/// A pool's settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PoolTerms {
-    /// There are never fewer machines.
+    /// The minimum number of machines.
     pub min: u32,
-    /// There are never more.
+    /// The maximum number of machines.
     pub max: u32,
-    /// A machine that has had nothing for so long may go.
+    /// How long a machine must be idle before it may be retired.
     pub idle_ms: u64,
-    /// How long one takes to start.
+    /// The estimated boot time of a machine.
     pub boot_ms: u64,
     /// Work that may be queued for each machine before another one is started.
     pub backlog_ms: u64,
@@ -53,24 +53,24 @@ pub struct PoolTerms {
     pub next: u64,
 }
 
-/// Machines that have the same.
+/// Machines of the same size.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupTerms {
-    /// Of an Auto Scaling group; else empty.
+    /// The name of the Auto Scaling group; empty if there is none.
     pub name: String,
-    /// What each has, if that is known.
+    /// The capacity of each machine, if known.
     pub machine: Option<Capacity>,
 }
 
 impl State {
-    /// Whether a worker of a pool is on none of its machines, so that nobody knows which of them it is.
+    /// Whether the pool has a worker whose name or label matches none of its machines.
     pub fn has_strangers(&self, pool: &str) -> bool {
         let machines = self.pools.get(pool).map(|pool| &pool.machines);
         let mut of_it = self.sessions.values().map(|session| &session.about).filter(|about| about.pool == pool);
         of_it.any(|about| machines.is_none_or(|machines| !machines.contains_key(about.pool_machine())))
     }
 
-    /// Whether outputs wait for somebody who publishes them.
+    /// Whether any publication waits to be assigned to a session.
     pub fn has_orphans(&self) -> bool {
         !self.indexes.orphans.is_empty()
     }
@@ -85,7 +85,7 @@ impl State {
         self.pools.keys().map(ToString::to_string).collect()
     }
 
-    /// What was set of a pool.
+    /// A pool's settings.
     pub fn pool_terms(&self, name: &str) -> Option<PoolTerms> {
         let &Pool { min, max, idle_ms, boot_ms, backlog_ms, metrics, ref groups, ref prices, .. } =
             self.pools.get(name)?;

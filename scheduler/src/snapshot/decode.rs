@@ -1,4 +1,4 @@
-//! Reading: strictly, and then everything that is derived is made anew.
+//! Decodes a snapshot strictly, and then rebuilds all derived data.
 
 use std::sync::Arc;
 
@@ -66,9 +66,9 @@ pub(super) struct Reader {
     pub(super) state: State,
     /// Tasks come after their job; so the jobs move into the state at the end.
     jobs: Vec<(u64, Job)>,
-    /// Those that have left: first, count, what is left of each.
+    /// Runs of jobs that have left the state: first id, count, outcome and location.
     pub(super) gone: Vec<(u64, u32, Gone)>,
-    /// How many of these are below the next job.
+    /// How many runs of `gone` lie below `next_id`.
     pub(super) passed: usize,
     /// Number of the next job.
     pub(super) next_id: u64,
@@ -322,7 +322,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Makes anew whatever is derived.
+    /// Rebuilds all derived data.
     fn finish(mut self) -> Result<State, Malformed> {
         if !self.ended {
             return Err(Malformed("its end is missing"));
@@ -377,7 +377,7 @@ fn usage_of(usage: &state_header::Usage) -> Usage {
     Usage { at_ms: usage.at_ms, cpu: usage.cpu, memory: usage.memory, gpus: usage.gpus, scratch: usage.scratch }
 }
 
-/// Notes with its session what a record holds.
+/// Adds a record's lease or publication to the derived accounts of its session, its queue and the licenses.
 fn hold(
     id: u64,
     ordinal: u32,

@@ -1,11 +1,11 @@
-//! The digest of a whole state: what the chain over the events can't see, because nothing was said about it.
+//! The digest of a whole state. It detects differences that appear in no event, which the chain of digests misses.
 
 use crate::State;
 
 impl State {
-    /// BLAKE3 over the pieces of [`Self::encode`], each behind its length: all that a snapshot keeps and nothing that
-    /// it doesn't, so that equal states have equal digests however they came about. Takes time in proportion to the
-    /// state; meant for a clone, in the background. `pause` is called behind each piece of about 1 MiB.
+    /// BLAKE3 over the length-prefixed pieces of [`Self::encode`]. It covers exactly what a snapshot keeps, so equal
+    /// states have equal digests however they came about. Takes time in proportion to the state; meant for a clone, in
+    /// the background. `pause` is called after each piece of about 1 MiB.
     pub fn digest_of_all(&self, mut pause: impl FnMut()) -> [u8; 32] {
         let mut hasher = blake3::Hasher::new();
         for piece in self.encode() {
@@ -50,7 +50,7 @@ mod tests {
     fn state_of(commands: Vec<C>) -> State {
         let mut state = State::new();
         apply(&mut state, commands);
-        // What was said on the way is not of interest here.
+        // The chain depends on the order of events, which these tests ignore.
         state.chain = [0; 32];
         state
     }

@@ -130,7 +130,7 @@ impl State {
         let by_owner = self.requests.order.iter();
         let mut order = by_owner.flat_map(|(owner, order)| order.iter().map(move |(minute, key)| (owner, minute, key)));
         std::iter::from_fn(move || {
-            // Each piece names an owner where another's ids begin.
+            // Within a piece, an owner's name is written only with the first of that owner's ids.
             let mut named: &str = "";
             let requests: Vec<_> = order
                 .by_ref()
@@ -321,7 +321,7 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
     }
 }
 
-/// Whatever a job has beside its own record, in pieces of bounded size.
+/// A job's chunks, task records and outputs, in pieces of bounded size.
 fn task_pieces(id: u64, job: &Job) -> impl Iterator<Item = Piece> + '_ {
     let mut chunks = job.tasks.chunks_from(0).map(|(number, chunk)| chunk_of(number, chunk)).peekable();
     let mut records = job.records.iter().peekable();

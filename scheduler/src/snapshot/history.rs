@@ -17,7 +17,7 @@ use crate::{
 /// How many small records make a piece.
 const RECORDS_IN_A_PIECE: usize = 16_384;
 
-/// In the place of what is left of a job: there never was one.
+/// The marker for skipped ids, which no job ever had.
 pub(super) const NOBODY: Gone = Gone { state: JobState::Unspecified, exit_code: None, first_segment: 0, segments: 0 };
 
 impl History {
@@ -83,7 +83,7 @@ impl State {
         })
     }
 
-    /// What is left of jobs that have left, and in between, in no segment, the numbers that no job ever had.
+    /// The runs of jobs that have left the state, merged in order with the runs of skipped ids.
     pub(super) fn gone_pieces(&self) -> impl Iterator<Item = Piece> + '_ {
         let (mut gone, mut unused) = (self.jobs.gone_runs().peekable(), self.jobs.unused().iter().peekable());
         let mut runs = std::iter::from_fn(move || match (gone.peek(), unused.peek()) {
@@ -138,7 +138,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Numbers of jobs that have left are not given to others.
+    /// Advances `next_id` past jobs that have left the state, and past skipped ids.
     pub(super) fn skip_gone(&mut self) {
         while let Some((first, count, _)) = self.gone.get(self.passed).filter(|(first, ..)| *first == self.next_id) {
             self.next_id = first + u64::from(*count);

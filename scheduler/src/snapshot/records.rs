@@ -19,7 +19,7 @@ use crate::{
     shape::Shape,
 };
 
-/// What many jobs have in common; nothing of it is shared with others yet.
+/// Decodes a job's terms, without interning them.
 pub(crate) fn read_terms(terms: &state_jobs::Terms) -> Result<Terms, Malformed> {
     if terms.resources.is_none() {
         return Err(Malformed("a job without resources"));

@@ -54,7 +54,7 @@ impl State {
         self.queues.get(queue).map_or(0, |queue| queue.quotas.of(owner).max_submits)
     }
 
-    /// What each owner has in a queue who has something, by name.
+    /// The load of each owner who has any in a queue, by name.
     pub fn uses_of(&self, queue: &str) -> impl Iterator<Item = v1::QueueUse> + '_ {
         let owners = self.queues.get(queue).into_iter().flat_map(|queue| &queue.owners);
         owners.map(|(owner, load)| v1::QueueUse {
@@ -66,7 +66,7 @@ impl State {
         })
     }
 
-    /// After how much of the grid's time use counts half, in milliseconds.
+    /// The half-life of fair-share usage, in milliseconds of log time.
     pub fn half_life_ms(&self) -> u64 {
         self.half_life_ms
     }
@@ -109,7 +109,7 @@ impl State {
         self.sessions.get(&id).map(|session| worker_view(id, session))
     }
 
-    /// Workers by name, those behind a name, so many at most.
+    /// At most `most` workers whose names sort after `behind`, by name.
     pub fn workers(&self, behind: &str, most: usize) -> Vec<v1::Worker> {
         let workers = self.indexes.workers.range::<_, str>((Bound::Excluded(behind), Bound::Unbounded));
         let session = |(_, id): (&Arc<str>, &u64)| self.sessions.get(id).map(|session| worker_view(*id, session));
@@ -154,7 +154,7 @@ impl State {
         instructions
     }
 
-    /// What a session is to complete the uploads of, if it is to do so for this attempt.
+    /// The manifest of an attempt's publication, if that is assigned to this session.
     pub fn publication(&self, session: u64, key: &AttemptKey) -> Option<Manifest> {
         let record = self.jobs.get(key.job_id)?.records.get(&key.ordinal).filter(|one| one.attempt == key.attempt)?;
         let publication = record.publication()?;
@@ -280,12 +280,12 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         labels: about.labels.clone(),
         capacity: Some(about.capacity.into()),
         free: Some(session.free().into()),
-        // What it holds ahead has no place there yet.
+        // Leases held ahead of need don't run yet.
         running: (session.holds.leases.len() - session.holds.ahead.len()) as u64,
         join_time: Some(timestamp(about.opened_ms)),
         reason: reasons.join("; "),
         session: id,
-        // Of its connection, which the state knows nothing of.
+        // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,
     }

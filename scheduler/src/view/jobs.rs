@@ -77,8 +77,8 @@ impl State {
         self.jobs.get(job)?.index_of(ordinal)
     }
 
-    /// Whether this job waits for others task by task, or others for it: then each change of a task is weighed for
-    /// itself.
+    /// Whether the job is on either side of a task-by-task dependency, so that each task's change is evaluated
+    /// separately.
     pub fn waits_by_task(&self, job: u64) -> bool {
         self.indexes.twins.range((job, 0)..=(job, u64::MAX)).next().is_some()
             || self.jobs.get(job).is_some_and(|job| job.after().iter().any(Edge::is_by_task))
@@ -140,7 +140,7 @@ impl State {
             };
             last = Some(id);
             if filter.created_after_ms.is_some_and(|after| job.created_ms < after) {
-                // Those before it were created no later, unless the clock was wrong for a while.
+                // Jobs with lower ids are at least as old, unless the clock was wrong for a while.
                 older += 1;
                 if older >= limits::OLDER_JOBS {
                     return page;

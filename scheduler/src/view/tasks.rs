@@ -1,4 +1,4 @@
-//! Tasks and attempts, as the public API shows them, and where what they made is found.
+//! Tasks and attempts as the public API shows them, and the locations of their logs and outputs.
 
 use std::{
     cmp::Reverse,
@@ -49,9 +49,9 @@ impl State {
         Some((tasks.collect(), next))
     }
 
-    /// Tasks from the ordinal `from` on, ascending, and where the next page begins, if there may be more. `selection` is
-    /// what the job has of a selection, all when empty; of `states` any, all when empty. A page looks at
-    /// [`limits::LIST_SCAN`] tasks at most, so that it may be short.
+    /// A page of ordinals from `from` on, ascending, and where the next page begins, if there may be more. Tasks must
+    /// be in `selection` and in one of `states`; an empty list matches all. A page looks at [`limits::LIST_SCAN`] tasks
+    /// at most, so it may be short.
     pub fn ordinals(
         &self,
         job: u64,
@@ -62,7 +62,7 @@ impl State {
     ) -> Option<(Vec<u32>, Option<u32>)> {
         let record = self.jobs.get(job)?;
         let everything = [OrdinalRange::run(0, record.tasks.count())];
-        // It comes from a page's token, which may say anything.
+        // `from` comes from a page token, which is untrusted.
         let from = from.min(record.tasks.count());
         let selection = if selection.is_empty() { &everything } else { selection };
         let spans: Vec<Span> = selection.iter().map(Span::from).collect();
@@ -84,7 +84,7 @@ impl State {
         Some((published.attempt, published.manifest.clone(), published.etags.clone()))
     }
 
-    /// Where the logs of an attempt are; of the latest for 0.
+    /// Where the logs of an attempt are; attempt 0 means the latest.
     pub fn logs(&self, job: u64, ordinal: u32, attempt: u32) -> Option<LogLocation> {
         let record = self.jobs.get(job).filter(|record| ordinal < record.tasks.count())?;
         let attempt = if attempt == 0 { record.attempt_of(ordinal) } else { attempt };
@@ -128,7 +128,7 @@ impl State {
         }
     }
 
-    /// Name of the worker that a session is or was of; empty for none.
+    /// The worker's name for a live or ended session; empty if the session is unknown.
     pub(crate) fn worker_of(&self, session: u64) -> String {
         let position = usize::try_from(session).ok().and_then(|session| session.checked_sub(1));
         position.and_then(|position| self.session_workers.get(position)).map(ToString::to_string).unwrap_or_default()
@@ -252,7 +252,7 @@ impl State {
     }
 }
 
-/// The ordinals of all spans from `from` on, where the spans reach into one another too.
+/// The ordinals of all spans from `from` on, ascending even if the spans interleave.
 fn ascending(spans: &[Span], from: u32) -> impl Iterator<Item = u32> {
     let heads = spans.iter().enumerate().map(|(at, span)| (span.next_from(from), at));
     let mut heads: BinaryHeap<_> = heads.filter(|(next, at)| *next < spans[*at].end).map(Reverse).collect();

@@ -16,7 +16,7 @@ pub struct Grid {
     /// The second queue.
     pub paused: bool,
     pub max_running: usize,
-    /// Whether that is also by a quota of its owners.
+    /// Whether the second queue has a quota per owner.
     pub has_quota: bool,
     pub licenses: u64,
 }
@@ -36,7 +36,7 @@ pub struct Job {
     pub queue_is_over: bool,
     pub total_is_over: bool,
     pub max_running: usize,
-    /// It had a limit that counts from its release.
+    /// The job has had a time limit that counts from its release.
     pub was_limited: bool,
 }
 
@@ -46,9 +46,9 @@ pub struct Task {
     pub attempt: u32,
     pub failures: u32,
     pub lost: u32,
-    /// Of the next attempt, where it grew.
+    /// The next attempt's memory, if the request has grown.
     pub memory: u64,
-    /// It was granted since the submit or the last retry.
+    /// The task was granted since the submit or the last retry.
     pub tried: bool,
     /// How its last ended attempt failed, and which that was.
     pub why: Why,
@@ -57,7 +57,7 @@ pub struct Task {
     pub started: bool,
 }
 
-/// In the order in which failures decide about a job: whether it is to blame itself, and the code a shell would say.
+/// A failure, ordered by precedence: whether the task itself is to blame, the shell's code, and the exit code.
 pub type Why = (bool, u32, Option<u32>);
 
 const OUT_OF_TIME: Why = (true, 124, None);
@@ -163,7 +163,7 @@ impl Job {
         self.after.iter().any(|(_, on, _)| *on == 4)
     }
 
-    /// The exit code by which it ended, as those see it that wait for it.
+    /// The exit code that dependencies on the job are checked against.
     fn exit_code(&self) -> Option<u32> {
         match self.state() {
             JobState::Succeeded => Some(0),
@@ -335,7 +335,7 @@ impl Grid {
                 continue;
             }
             let memory = job.memory_of(ordinal);
-            // Such a task stands for itself: it is granted when it is named first, and alone.
+            // A task whose memory has grown is granted only as the first of a run, and alone.
             let grown = job.tasks[ordinal].memory > 0;
             if grown && ordinal != first {
                 continue;
@@ -361,7 +361,7 @@ impl Grid {
         granted
     }
 
-    /// Whether the session may say so; `not_before` is what the rules drew for a back-off.
+    /// Applies a report, and returns whether it was accepted; `not_before` is the back-off that the real rules chose.
     pub fn report(&mut self, session: usize, key: (usize, usize, u32), kind: Kind, not_before: Option<u64>) -> bool {
         let (id, ordinal, attempt) = key;
         let Some(task) = self.jobs.get(id).and_then(|job| job.tasks.get(ordinal)) else { return false };
@@ -430,7 +430,7 @@ impl Grid {
         }
     }
 
-    /// What is held ahead takes the place that is free, in the order of its grant.
+    /// Gives free capacity to leases held ahead, in the order of their grants.
     pub fn promote(&mut self, session: usize) {
         loop {
             let waiting =
@@ -458,7 +458,7 @@ impl Grid {
         (task.why, task.ended_attempt) = (why(kind), task.attempt);
         let killed = matches!(task.at, At::Leased { killed: true, .. });
         let overdue = matches!(task.at, At::Leased { overdue: true, .. });
-        // With a rule of its own for what ran out of memory the others must be named, too.
+        // Whether one of the job's retry rules covers this kind of end.
         let named = |kind: Kind| match kind {
             Kind::Failed => true,
             Kind::OutOfMemory => !picky || grows,
@@ -502,8 +502,8 @@ impl Grid {
         }
     }
 
-    /// Stops everything that waits for a job, whatever for. Of one that has `moved` to the history nobody knows any more
-    /// for whom it waited.
+    /// Cancels all dependents of a job, transitively. A job that has `moved` to the history has lost its edges, so the
+    /// cascade stops there.
     pub fn stop_dependents(&mut self, id: usize, moved: &dyn Fn(usize) -> bool) {
         for other in id + 1..self.jobs.len() {
             let behind = self.jobs[other].after.iter().any(|(job, ..)| *job == id);
@@ -559,7 +559,7 @@ impl Grid {
         self.weigh();
     }
 
-    /// Whether the rules allow it.
+    /// Retries tasks; returns whether the retry is allowed.
     pub fn retry(&mut self, id: usize, failed_only: bool, first: usize, count: usize, cpu: u64) -> bool {
         let tasks = first..first + count;
         let job = &self.jobs[id];
@@ -616,7 +616,7 @@ impl Grid {
         }
     }
 
-    /// The limit that was over first: when, whose, and whether it is the one on queueing.
+    /// The earliest expired limit: its deadline, its job, and whether it is the queue time limit.
     fn overdue(&self) -> Option<(u64, usize, bool)> {
         let of = |(id, job): (usize, &Job)| {
             let due = |seconds: u64| job.released_ms + 1000 * seconds;

@@ -1,4 +1,4 @@
-//! What may happen, with small numbers that the pair resolves against what there is.
+//! The random operations. Their small numbers are mapped onto existing jobs and sessions when they are applied.
 
 use proptest::prelude::*;
 
@@ -77,7 +77,7 @@ pub enum Operation {
     },
     /// Writes ended jobs into the history.
     Cut,
-    /// Lets go of what was written.
+    /// Settles all segments, so that their jobs leave the state.
     Settle,
 }
 

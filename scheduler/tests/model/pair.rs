@@ -51,7 +51,7 @@ impl Pair {
         pair
     }
 
-    /// A copy of the state becomes another grid's: nobody holds anything there, and what may run once has ended.
+    /// Checks that a copy of the state can found a new grid: consistent, without sessions, and with the same jobs.
     pub fn begin_anew(&self) {
         let mut anew = self.state.clone();
         let newest = self.grid.jobs.len() as u64;
@@ -111,7 +111,7 @@ impl Pair {
         }
         job.max_running = usize::from(max_running);
         if let Some(seconds) = total_s.map(u64::from).filter(|seconds| *seconds != job.total_s) {
-            // What had no limit of the kind until now counts from now.
+            // A job that had no such limit before starts counting now.
             let limited = job.queue_s > 0 || job.total_s > 0;
             job.total_s = seconds;
             if job.released && (job.queue_s > 0 || seconds > 0) {
@@ -219,7 +219,7 @@ impl Pair {
         self.compare();
     }
 
-    /// Any session there was, and one that there was not.
+    /// Maps a number to the id of any past or live session, or to the first unused id.
     fn session(&self, number: u8) -> usize {
         usize::from(number) % (self.grid.sessions.len() + 1) + 1
     }
@@ -338,7 +338,7 @@ impl Pair {
         granted
     }
 
-    /// What the planner proposes is all in order, and leaves nothing that could start.
+    /// Applies a plan, and checks that all its grants are valid and that no startable task is left waiting.
     fn plan(&mut self) -> bool {
         let live = (1..=self.grid.sessions.len()).filter(|session| self.grid.live(*session));
         let heard: BTreeSet<u64> = live.map(|session| session as u64).collect();
@@ -523,7 +523,7 @@ impl Pair {
         moved
     }
 
-    /// Everything that people see, wherever it is.
+    /// Compares all visible state with the model, including jobs in the history.
     fn compare(&self) {
         self.state.check().unwrap();
         self.twin.check().unwrap();

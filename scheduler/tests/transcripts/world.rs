@@ -350,7 +350,7 @@ impl World {
         };
         let budget = line.number("budget").unwrap_or(1_000_000) as usize;
         let planned = plan(&self.state, &heard, &Cursor::default(), budget);
-        // They are a command of their own, which the next line gives.
+        // Reservations are a separate command, so they are applied only by a `plan` line that grants nothing.
         if planned.grants.is_empty() && !planned.reservations.is_empty() {
             return Some(command::Command::Reserve(Reserve { reservations: planned.reservations }));
         }
@@ -417,7 +417,7 @@ impl World {
         }];
         let job = line.number("job").unwrap_or_default();
         let ordinal = line.number("at").map(|ordinal| ordinal as u32);
-        // What has left is looked at as whoever has all segments does.
+        // Reads see the jobs in the history too, with all segments loaded.
         let state = self.state.with_archives(&self.archives, Detail::Tasks).unwrap();
         match line.verb() {
             "history" => {
@@ -610,7 +610,7 @@ fn child(parent: &str) -> Bytes {
     prost::Message::encode_to_vec(&spec).into()
 }
 
-/// Of the word that stands for a token's secret.
+/// The hash of the word that stands for a token's secret.
 fn secret_hash(line: &Line<'_>) -> Bytes {
     Bytes::copy_from_slice(blake3::hash(line.get("secret").unwrap_or_default().as_bytes()).as_bytes())
 }

@@ -8,7 +8,7 @@ const APPEND: u32 = 3;
 const ASKED: u32 = 15;
 const ANSWERED: u32 = 16;
 
-/// Member `id` of a group of so many, with a log of nine entries.
+/// Member `id` of a group of `voters` members, with a log of nine entries.
 fn replica(id: u64, voters: u64) -> Replica {
     let recovered = Recovered {
         hard_state: HardState { term: 3, vote: 0, commit: 4 },
@@ -21,7 +21,7 @@ fn replica(id: u64, voters: u64) -> Replica {
     Replica::new(Settings::new(id, id, 1), recovered).unwrap()
 }
 
-/// Everything there is, with each write persisted at once.
+/// Collects all outputs, persisting each write at once.
 fn run(replica: &mut Replica) -> Outputs {
     let mut all = Outputs::default();
     while let Some(outputs) = replica.outputs() {
@@ -35,7 +35,7 @@ fn run(replica: &mut Replica) -> Outputs {
     all
 }
 
-/// What members that agree with everything say to these.
+/// The positive replies of `members` to these messages.
 fn agree(messages: &[PeerMessage], members: &[u64]) -> Vec<PeerMessage> {
     let agree = |message: &PeerMessage| {
         let last = message.entries.last().map_or(message.index, |entry| entry.index);
@@ -52,7 +52,7 @@ fn agree(messages: &[PeerMessage], members: &[u64]) -> Vec<PeerMessage> {
     messages.iter().filter(|message| members.contains(&message.to)).filter_map(agree).collect()
 }
 
-/// Makes member 1 lead with the help of these.
+/// Elects member 1 with the votes of `members`.
 fn leader(voters: u64, members: &[u64]) -> Replica {
     let mut replica = replica(1, voters);
     for _ in 0..200 {
@@ -145,7 +145,7 @@ fn of_three_a_leader_answers_whoever_follows_it_at_once() {
 fn who_asks_hears_of_the_commit_that_it_waits_for_unless_it_has() {
     let mut replica = leader(3, &[2, 3]);
     let term = replica.status().term;
-    // A configuration may be changed below this; of that followers hear at once.
+    // raft-rs broadcasts every commit while an unapplied entry could be a membership change.
     replica.step(Input::Applied { index: replica.status().commit_index }).unwrap();
     replica.step(Input::Propose(Proposal { id: 1, data: vec![1].into() })).unwrap();
     let appended = run(&mut replica).messages;

@@ -9,8 +9,8 @@ use std::{
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-/// A file of a data directory that holds nothing but room. It is given up when the log finds the disk full, and made
-/// again when there is room for it. Shared by the log, which gives it up, and by who looks after the disk.
+/// A file in a data directory that only occupies space. The log releases it when the disk is full, and the code that
+/// monitors the disk allocates it again when there is room; the two share this handle.
 #[derive(Clone, Debug)]
 pub struct Reserve(Arc<Inner>);
 
@@ -26,29 +26,29 @@ impl Reserve {
     /// The reserve of a directory, as an earlier process left it.
     pub(crate) fn of(directory: &Path, bytes: u64) -> Reserve {
         let file = directory.join("reserve");
-        // One that is shorter was being made when the process died.
+        // A shorter file was still being allocated when the process died.
         let held = fs::metadata(&file).is_ok_and(|metadata| metadata.len() == bytes);
         Reserve(Arc::new(Inner { file, bytes, held: Mutex::new(held) }))
     }
 
-    /// Its size when it is held.
+    /// The reserve's size when allocated, in bytes.
     pub fn bytes(&self) -> u64 {
         self.0.bytes
     }
 
-    /// Whether it is there to be given up.
+    /// Whether the reserve is allocated.
     pub fn is_held(&self) -> bool {
         *self.held()
     }
 
-    /// Bytes that are free on its disk, itself not counted.
+    /// Free bytes on the reserve's disk, not counting the reserve.
     pub fn free_bytes(&self) -> io::Result<u64> {
         let directory = self.0.file.parent().unwrap_or(Path::new("."));
         let disk = statvfs(directory)?;
         Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
     }
 
-    /// Makes it, if it isn't held. Its space is really taken: a sparse file would reserve nothing.
+    /// Allocates the reserve unless it is held. The blocks are really allocated: a sparse file would reserve nothing.
     ///
     /// # Errors
     /// What the system says: the disk is too full, or its file system can't do this.
@@ -60,7 +60,7 @@ impl Reserve {
         let file = OpenOptions::new().create(true).truncate(false).write(true).open(&self.0.file)?;
         let made = fallocate(&file, FallocateFlags::empty(), 0, self.0.bytes).map_err(io::Error::from);
         if let Err(error) = made.and_then(|()| file.set_len(self.0.bytes)) {
-            // What was taken before it failed goes back: a part is of no use.
+            // A partial reserve is of no use, so its space is freed.
             fs::remove_file(&self.0.file)?;
             return Err(error);
         }
@@ -68,7 +68,7 @@ impl Reserve {
         Ok(())
     }
 
-    /// Gives its space back; whether there was any.
+    /// Frees the reserve's space; returns whether any was freed.
     pub(super) fn release(&self) -> bool {
         let mut held = self.held();
         std::mem::take(&mut *held) && fs::remove_file(&self.0.file).is_ok()
@@ -79,7 +79,7 @@ impl Reserve {
     }
 }
 
-/// Whether there was no room.
+/// Whether the error means a full disk or an exceeded quota.
 pub(super) fn is_full(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
