@@ -1,5 +1,5 @@
-//! All coordinators that a client talks to are of one cluster: the first that answered, or the one it remembers. One that
-//! lost its disk and was made a grid of its own would otherwise get every third submit.
+//! Keeps a client on one cluster: the first that answered, or the one it remembers. Otherwise a coordinator that lost
+//! its disk and was bootstrapped as a separate grid would get every third submit.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -11,7 +11,7 @@ use tokio::time::timeout;
 
 use crate::{connections::Channel, error::Trouble, known::Known, settings::Settings};
 
-/// Time to say who one is, on a connection that was just made.
+/// Timeout of the `GetMember` call on a new connection.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The cluster of one client.
@@ -22,9 +22,9 @@ pub(crate) struct Belonging {
 
 struct Cluster {
     id: Option<String>,
-    /// For every endpoint, or there is no file for it.
+    /// True when the cluster id is on file for every endpoint, or no file is configured.
     remembered: bool,
-    /// Taken when it is called.
+    /// The callback for a version mismatch; cleared on first use.
     on_other_release: Option<fn(&str)>,
 }
 
@@ -35,13 +35,13 @@ impl Belonging {
         Self { cluster: Mutex::new(Cluster { id, remembered, on_other_release: settings.on_other_release }), known }
     }
 
-    /// Asks a coordinator who it is. False: it has no cluster yet, and is to be asked again.
+    /// Checks a coordinator's cluster id. Returns false if it has no cluster yet and must be checked again.
     pub(crate) async fn check(&self, channel: &Channel) -> Result<bool, Trouble> {
         let mut client = ClusterServiceClient::new(channel.clone());
         let member = match timeout(ANSWER_TIMEOUT, client.get_member(GetMemberRequest {})).await {
             Ok(Ok(answer)) => answer.into_inner(),
             Ok(Err(status)) => match Trouble::from_status(&status, "") {
-                // It doesn't know the question, or not from us: what is asked next will say.
+                // The coordinator lacks this call or denies it to us. The next call will report any real problem.
                 Trouble::Final(_) => return Ok(true),
                 trouble => return Err(trouble),
             },

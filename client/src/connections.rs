@@ -41,7 +41,7 @@ const SOCKET: &str = "unix:";
 /// A connection that generated clients can use.
 pub type Channel = InterceptedService<transport::Channel, Token>;
 
-/// What a task shows its worker with each call; nothing for everyone else.
+/// The token that a task sends to its worker with each call; `None` for other callers.
 #[derive(Clone)]
 pub struct Token(Option<AsciiMetadataValue>);
 
@@ -67,9 +67,9 @@ struct Slot {
     url: String,
     endpoint: Endpoint,
     token: Token,
-    /// Where a socket is: its path may be longer than a socket's address allows, so that it is named by this.
+    /// The socket's directory. The socket is addressed through this descriptor, as its full path may be too long.
     _folder: Option<File>,
-    /// With its generation, and the certificates that it was made with.
+    /// The open channel, its generation, and the certificates that it was made with.
     channel: Mutex<Option<(u64, Channel, Arc<Pems>)>>,
     generation: AtomicU64,
 }
@@ -95,7 +95,7 @@ impl Connections {
         let pems = credentials.current();
         let slots =
             settings.endpoints.iter().map(|url| Slot::new(url, settings, &pems)).collect::<Result<Vec<_>, _>>()?;
-        // Callers spread over the coordinators, any of which is a front.
+        // A random first endpoint spreads callers over the coordinators; each of them accepts every call.
         let mut random = [0u8; 8];
         getrandom::fill(&mut random).expect("the operating system has randomness once it has booted");
         let good = AtomicUsize::new(u64::from_le_bytes(random) as usize % slots.len());
@@ -133,7 +133,8 @@ impl Connections {
             Some(open) => open.clone(),
             None => {
                 let made = slot.connect(&pems).await?;
-                // A task's worker knows which grid it belongs to. Whoever has no certificate may ask for one, and nothing else.
+                // The cluster check is skipped for a task, whose worker knows its grid, and for a caller without a
+                // certificate, who may only request one.
                 let asks = !slot.url.starts_with(SOCKET) && !self.is_nobody;
                 let belongs = !asks || self.belonging.check(&made).await?;
                 let generation = slot.generation.fetch_add(1, Ordering::Relaxed);
@@ -197,7 +198,7 @@ impl Slot {
         Self { url: url.to_owned(), endpoint, token, _folder: folder, channel, generation }
     }
 
-    /// The worker of the task that calls.
+    /// An endpoint for the Unix socket of the calling task's worker.
     fn of_worker(url: &str, path: &Path, settings: &Settings) -> Result<Self, Error> {
         let failed = |problem: String| Error::Settings { field: "endpoints", problem };
         let (Some(folder), Some(name)) = (path.parent(), path.file_name().and_then(|name| name.to_str())) else {

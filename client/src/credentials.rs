@@ -18,7 +18,7 @@ use crate::{Settings, certificate_validity};
 /// The files are read at most once in this time.
 const LOOK: Duration = Duration::from_millis(250);
 
-/// The PEM files that show who a caller is, and whom it believes.
+/// The PEM files with a caller's identity and the authorities it trusts.
 #[derive(Debug, Clone)]
 pub struct CertificateFiles {
     /// The grid's authorities.
@@ -40,7 +40,7 @@ pub(crate) struct Pems {
 /// The newest content that could be used.
 pub(crate) struct Credentials {
     files: Option<CertificateFiles>,
-    /// With the time of the last look at the files.
+    /// When the files were last read, and their last valid content.
     known: Mutex<(Instant, Arc<Pems>)>,
 }
 

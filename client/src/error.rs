@@ -53,7 +53,7 @@ pub enum Error {
         endpoint: String,
         /// The id of its cluster.
         found: String,
-        /// That of the cluster that this client belongs to.
+        /// The id of the cluster that this client belongs to.
         expected: String,
     },
     /// The settings can't be used.
@@ -71,11 +71,11 @@ pub enum Error {
 pub struct Answer {
     /// The canonical code.
     pub code: Code,
-    /// The machine's word for it, from `google.rpc.ErrorInfo`; empty when the answer has none.
+    /// The machine-readable reason, from `google.rpc.ErrorInfo`; empty when the answer has none.
     pub reason: String,
     /// One sentence for people.
     pub message: String,
-    /// The way out; may be empty.
+    /// Advice on what to do; may be empty.
     pub hint: String,
     /// The field of the request that is at fault; may be empty.
     pub field: String,
@@ -120,7 +120,7 @@ impl Error {
         }
     }
 
-    /// The machine's word for the reason; never empty for what this crate found itself.
+    /// The machine-readable reason; never empty for errors that this crate detects itself.
     pub fn reason(&self) -> &str {
         match self {
             Self::Refused(answer) | Self::Unavailable { answer, .. } => &answer.reason,
@@ -132,7 +132,7 @@ impl Error {
         }
     }
 
-    /// The way out; may be empty.
+    /// Advice on what to do; may be empty.
     pub fn hint(&self) -> &str {
         match self {
             Self::Refused(answer) | Self::Unavailable { answer, .. } => &answer.hint,
@@ -172,7 +172,7 @@ fn seconds(duration: &Duration) -> String {
     if seconds < 10.0 && duration.subsec_millis() != 0 { format!("{seconds:.1} s") } else { format!("{seconds:.0} s") }
 }
 
-/// What one try came to, short of success.
+/// Why one try of a call failed.
 #[derive(Debug)]
 pub(crate) enum Trouble {
     /// The connection failed: nobody said anything.
@@ -183,13 +183,13 @@ pub(crate) enum Trouble {
     OtherCluster { found: String, expected: String },
     /// A coordinator was connected, and said nothing in time.
     Silence,
-    /// A coordinator answered that another time, or another coordinator, may do.
+    /// A transient refusal: a later try, or another coordinator, may succeed.
     Passing(Box<Answer>),
     /// A coordinator answered, and asking again would change nothing.
     Final(Box<Answer>),
 }
 
-/// Longest that a full grid may ask for before a caller is told instead.
+/// The longest retry delay of `RESOURCE_EXHAUSTED` that is retried; a longer delay fails the call.
 const PATIENCE_WHEN_FULL: Duration = Duration::from_secs(1);
 
 impl Trouble {

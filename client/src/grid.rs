@@ -17,7 +17,7 @@ use crate::{
 /// that safe.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who waits is told after so long that nobody answers.
+/// A warning is logged when no coordinator has answered for this long.
 const SILENCE_TO_TELL: Duration = Duration::from_secs(5);
 
 /// A grid, through whichever of its coordinators answers. Cheap to clone; clones share their connections.
@@ -28,7 +28,7 @@ pub struct Grid {
     deadline: Option<Instant>,
 }
 
-/// The most telling thing that is known when the time of a call runs out; later variants tell more.
+/// The most informative failure so far, reported when a call times out. Later variants take precedence.
 enum Best {
     /// Nobody was reached.
     Nobody(String),
@@ -181,7 +181,7 @@ impl Grid {
     {
         let started = Instant::now();
         let mut pauses = self.pauses();
-        // Endpoints that are another's, by their certificate or their cluster: when all are, waiting is of no use.
+        // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
         let mut strangers = BTreeSet::new();
         let (mut told, mut left_out) = (false, false);
         let mut best = Best::Nobody(format!("{}: not tried yet", self.connections.url(self.connections.good())));

@@ -1,4 +1,4 @@
-//! How one comes by a certificate: a token or another proof, for a key that never leaves this machine.
+//! Obtains a certificate, by a token or another proof, for a key that never leaves this machine.
 
 use std::fmt;
 
@@ -20,7 +20,7 @@ const PREFIX: &str = "mg1.";
 /// Longest text that is read.
 const TOKEN_BYTES: usize = 64 << 10;
 
-/// Lets its holder into a grid, and says where that is and whom to believe there. Its text is a secret.
+/// Admits its holder to a grid, and names the grid's endpoints and authorities. Its text is a secret.
 #[derive(Clone, PartialEq)]
 pub struct JoinToken(v1::JoinToken);
 
@@ -57,7 +57,7 @@ impl JoinToken {
         format!("{PREFIX}{}", BASE64.encode(self.0.encode_to_vec()))
     }
 
-    /// What the grid keeps of it.
+    /// The hash of the secret, which the grid stores in place of the secret.
     pub fn secret_hash(&self) -> Bytes {
         Bytes::copy_from_slice(blake3::hash(&self.0.secret).as_bytes())
     }
@@ -73,7 +73,7 @@ impl JoinToken {
         self.0.authorities.iter().map(pem).collect()
     }
 
-    /// What is shown for a certificate. A worker says what it would like to be called.
+    /// The proof for a certificate request. `name` is the name that a worker asks for.
     pub fn proof(&self, name: &str) -> Proof {
         Proof::Token(v1::issue_certificate_request::TokenProof { secret: self.0.secret.clone(), name: name.to_owned() })
     }
@@ -94,7 +94,7 @@ pub fn new_key() -> String {
     KeyPair::generate().expect("the operating system has randomness once it has booted").serialize_pem()
 }
 
-/// What a proof other than a token has to name, as a coordinator says it.
+/// Asks a coordinator for the parameters that a proof other than a token must name.
 ///
 /// # Errors
 /// As every call.
@@ -103,7 +103,7 @@ pub async fn door(settings: Settings) -> Result<v1::Door, Error> {
     Ok(issued.door.unwrap_or_default())
 }
 
-/// What such a proof is made for: one grid and one key, so that it is good for nothing else.
+/// The hash that binds a proof to one grid and one key, so that the proof is useless elsewhere.
 ///
 /// # Errors
 /// [`Error::Settings`] when the key can't be read.
@@ -117,8 +117,8 @@ fn public_key(key_pem: &str) -> Result<Vec<u8>, Error> {
     Ok(KeyPair::from_pem(key_pem).map_err(unreadable)?.subject_public_key_info())
 }
 
-/// Asks for a certificate. With settings without a certificate the caller is nobody yet, and `proof` says who they are; with one
-/// that is to be renewed it is the proof. The answer repeated is free: the same key counts once.
+/// Requests a certificate. A caller without one is identified by `proof`; for a renewal the current certificate is the
+/// proof. Repeating the request is safe: the same key counts as one use of a token.
 ///
 /// # Errors
 /// As every call; [`Error::Settings`] when the key can't be read.

@@ -17,14 +17,14 @@ use crate::settings::Settings;
 /// Says that a cluster is the right one behind these endpoints, whatever was remembered.
 ///
 /// # Errors
-/// What the disk says.
+/// When the file cannot be read or written.
 pub fn accept_cluster(settings: &Settings, cluster_id: &str) -> io::Result<()> {
     Known::of(settings).map_or(Ok(()), |known| known.remember(cluster_id))
 }
 
-/// Lines kept; the oldest go.
+/// The most lines that the file keeps; the oldest are dropped.
 const LINES: usize = 1_000;
-/// More than so many lines have. A longer file isn't ours.
+/// The most bytes that are read of the file; more than `LINES` lines need.
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The file, and what to look for in it.
@@ -36,7 +36,7 @@ pub(crate) struct Known {
 }
 
 impl Known {
-    /// Of these settings; none if they name no file.
+    /// The file that the settings name, if any.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let digest = Sha256::digest(&settings.ca_pem);
         let authority = digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
@@ -47,7 +47,7 @@ impl Known {
         Some(Self { path: settings.known_clusters.clone()?, authority, endpoints })
     }
 
-    /// How many there are.
+    /// The number of distinct endpoints.
     pub(crate) fn endpoints(&self) -> usize {
         self.endpoints.len()
     }
@@ -88,7 +88,7 @@ fn read(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// Whoever reads meanwhile sees the old text or the new one.
+/// Replaces the file atomically: a concurrent reader sees the old text or the new.
 fn replace(path: &Path, text: &str) -> io::Result<()> {
     let folder = path.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(folder)?;

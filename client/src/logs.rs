@@ -7,7 +7,7 @@ use tonic::Streaming;
 
 use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble};
 
-/// Who waits for a log is told after so long why it doesn't come.
+/// After this long without data, the reason for the delay is logged as a warning.
 const TROUBLE_TO_TELL: Duration = Duration::from_secs(3);
 
 /// Some bytes of a task's log.
@@ -17,11 +17,11 @@ pub struct Piece {
     pub stream: LogStream,
     /// Number of the attempt that wrote it.
     pub attempt: u32,
-    /// Of the first byte.
+    /// Offset of the first byte in the stream.
     pub offset: u64,
     /// May be empty, at an end or where bytes were lost.
     pub data: Bytes,
-    /// Bytes behind these that died with their worker.
+    /// Number of bytes after `data` that were lost with their worker.
     pub lost_bytes: u64,
     /// No more will come of this stream of this attempt.
     pub end: bool,
@@ -37,7 +37,7 @@ pub struct Logs {
     narrowed: bool,
     /// Whether the attempt that is read is not the first: its streams begin at 0, whatever the caller asked.
     later: bool,
-    /// Of the attempt that was read last.
+    /// Number of the attempt that was read last.
     attempt: u32,
     stdout: Position,
     stderr: Position,
@@ -46,7 +46,7 @@ pub struct Logs {
 /// How far a stream of the present attempt was read.
 #[derive(Clone, Copy, Default)]
 struct Position {
-    /// Of the next byte; none when nothing came yet.
+    /// Offset of the next byte; `None` until the first message.
     next: Option<u64>,
     ended: bool,
 }
@@ -62,7 +62,7 @@ impl Logs {
     /// ([`Grid::until`]), else for ever.
     pub async fn next(&mut self) -> Result<Option<Piece>, Error> {
         let started = Instant::now();
-        // What a coordinator gave as the reason to ask again: better than none, should time run out.
+        // The last transient refusal, reported as the cause if time runs out.
         let mut passing: Option<Box<Answer>> = None;
         let mut told = false;
         loop {
@@ -122,7 +122,7 @@ impl Logs {
         }
     }
 
-    /// The request that goes on where this one stands.
+    /// The request that resumes reading at the current offsets.
     fn resumed(&self) -> ReadLogsRequest {
         let from = |position: Position, asked: i64| match position.next {
             Some(next) => next as i64,
@@ -139,7 +139,7 @@ impl Logs {
         request
     }
 
-    /// Drops what was read before, and keeps account.
+    /// Drops bytes that were already delivered, and advances the stream's position.
     fn take(&mut self, message: ReadLogsResponse) -> Taken {
         if message.attempt < self.attempt {
             return Taken::Nothing;
@@ -177,16 +177,16 @@ impl Logs {
     }
 }
 
-/// What a message came to.
+/// The result of processing one message.
 enum Taken {
     Piece(Piece),
-    /// It was known before.
+    /// The message held nothing new.
     Nothing,
-    /// It begins behind bytes that are not known.
+    /// The message begins after a gap, so the stream must be reopened.
     Skipped,
 }
 
-/// The end of patience, with the reason if there was one.
+/// Turns a timeout into `Unavailable` if a coordinator gave a reason for the delay.
 fn late(error: Error, passing: Option<Box<Answer>>) -> Error {
     match (error, passing) {
         (Error::TimedOut { waited, .. }, Some(answer)) => Error::Unavailable { waited, answer },

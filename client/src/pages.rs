@@ -1,4 +1,4 @@
-//! Lists to their end.
+//! List calls that follow page tokens.
 
 use proto::v1;
 

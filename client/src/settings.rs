@@ -14,12 +14,12 @@ pub struct Settings {
     pub endpoints: Vec<String>,
     /// The grid's certificate authority, PEM.
     pub ca_pem: Vec<u8>,
-    /// The caller's certificate, PEM; its common name is the owner of the jobs it submits. Empty: the caller is nobody yet,
-    /// and can only ask for one.
+    /// The caller's certificate, PEM; its common name is the owner of the jobs it submits. Empty: the caller is
+    /// anonymous, and can only ask for one.
     pub cert_pem: Vec<u8>,
     /// The private key to it, PEM.
     pub key_pem: Vec<u8>,
-    /// Where these three were read. When the files change, the next call is made with what they hold; none by default.
+    /// The files of the three PEM fields, none by default. When they change, later calls use the new content.
     pub files: Option<CertificateFiles>,
     /// The secret of the task that calls, for which its worker is the only endpoint, `unix:PATH`; then there are no
     /// certificates. Empty for everyone else.
@@ -29,7 +29,7 @@ pub struct Settings {
     /// The file in which it is remembered which cluster is behind an endpoint, so that another one is refused also in
     /// the next process; none by default: within one client all endpoints are of one cluster anyway.
     pub known_clusters: Option<PathBuf>,
-    /// Called with the release of the first coordinator that answers with another one than this client's; once at most.
+    /// Called at most once, with the release of the first coordinator whose release differs from this client's.
     pub on_other_release: Option<fn(&str)>,
 }
 
@@ -49,7 +49,7 @@ impl Settings {
         }
     }
 
-    /// Settings of whoever has no certificate yet.
+    /// Settings for a caller that has no certificate yet.
     pub fn of_nobody(endpoints: Vec<String>, ca_pem: Vec<u8>) -> Self {
         Self::new(endpoints, ca_pem, Vec::new(), Vec::new())
     }

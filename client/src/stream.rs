@@ -43,7 +43,7 @@ pub struct JobStream {
     /// Jobs without an answer; the first has the number `answered` + 1.
     unanswered: VecDeque<JobSpec>,
     answered: u64,
-    /// How many of them were sent on the present connection.
+    /// How many of the unanswered jobs were sent on the current connection.
     sent: usize,
     decided: VecDeque<Decided>,
     open: Option<Open>,
@@ -96,7 +96,7 @@ impl JobStream {
         Ok(self.answered + self.unanswered.len() as u64)
     }
 
-    /// The next answer, in the order of the submits; `None` when every job has had its own.
+    /// The next answer, in the order of the submits; `None` when every job has been answered.
     ///
     /// # Errors
     /// As [`Self::submit`].
@@ -233,7 +233,7 @@ impl JobStream {
     }
 
     fn decide(&mut self, sequence: u64, job: Result<u64, Box<Answer>>) {
-        // What this stream has heard already, on another connection.
+        // Skips an answer that already arrived on an earlier connection.
         if sequence != self.answered + 1 || self.unanswered.pop_front().is_none() {
             return;
         }

@@ -29,7 +29,7 @@ impl Watch {
     /// The next message; waits through any outage until the grid's deadline ([`Grid::until`]), else for ever.
     ///
     /// # Errors
-    /// What the grid refuses for good, and the end of time.
+    /// A permanent refusal, or the deadline has passed.
     pub async fn next(&mut self) -> Result<WatchJobsResponse, Error> {
         let started = Instant::now();
         loop {

@@ -67,7 +67,7 @@ async fn a_dead_coordinator_costs_no_time() {
     let authority = Authority::new();
     let (mut one, two) = (Coordinator::start(&authority).await, Coordinator::start(&authority).await);
     let grid = Grid::connect(settings(&authority, &[&one, &two])).unwrap();
-    // Connections to both, whichever is first.
+    // The refusals make the client connect to both coordinators, whichever it tries first.
     one.say([Next::Unavailable]);
     two.say([Next::Unavailable]);
     grid.jobs().submit(submit()).await.unwrap();

@@ -32,9 +32,9 @@ pub use origin::Origin;
 const REDIRECTS: usize = 5;
 /// How often a body that breaks off is taken up again.
 const RESUMES: u32 = 4;
-/// For a connection to one of a host's addresses.
+/// Timeout for connecting to one of a host's addresses.
 const CONNECT: Duration = Duration::from_secs(10);
-/// For the head of a response, and between two pieces of its body.
+/// Timeout for a response's headers, and between two pieces of its body.
 const SILENCE: Duration = Duration::from_secs(60);
 /// Bytes a second below which, on average, a server is given up.
 const SLOWEST: u64 = 32 << 10;
@@ -42,31 +42,31 @@ const SLOWEST: u64 = 32 << 10;
 /// Why a file can't be had.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// The address, or one that it redirects to.
+    /// The URL, or a redirect's target, is not a valid HTTPS URL.
     #[error("it is, or redirects to, no address of the form https://HOST/PATH")]
     Address,
     /// The host has no public address.
     #[error("{0} is not on the public internet; copy the file to S3 and stage it from there")]
     NotPublic(String),
-    /// They may go round in a circle.
+    /// There are too many redirects, perhaps in a loop.
     #[error("more than {REDIRECTS} redirects")]
     Redirects,
-    /// Neither the file nor a redirect.
+    /// The response is neither the file nor a redirect.
     #[error("the server answers with status {0}")]
     Status(StatusCode),
     /// The server that was asked, not one that it redirects to, wants credentials.
     #[error("the server answers with status 401 Unauthorized")]
     Unauthorized {
-        /// Its `WWW-Authenticate`.
+        /// The response's `WWW-Authenticate` header.
         challenge: String,
     },
-    /// Past the caller's bound, in bytes.
+    /// The file exceeds the caller's limit, given in bytes.
     #[error("it has more than the {} MiB that there is room for; copy it to S3 and stage it from there", .0 >> 20)]
     Long(u64),
-    /// Silence, or a trickle.
+    /// The server is silent, or sends too slowly.
     #[error("the server is too slow")]
     Slow,
-    /// Of the name's lookup, the connection or TLS.
+    /// The name lookup, the connection or TLS failed.
     #[error("{0}")]
     Network(#[from] io::Error),
     /// The server broke off, or speaks no HTTP.
@@ -87,7 +87,8 @@ impl Failure {
     }
 }
 
-/// A file on its way. The caller checks its content: it may change on the server between a break and the resumption.
+/// A download in progress. The caller checks its content: it may change on the server between a break and the
+/// resumption.
 pub struct Download {
     way: Way,
     body: Incoming,
@@ -137,7 +138,7 @@ impl Download {
         Ok(Self { way, body, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
     }
 
-    /// Its bytes, if the server has announced them.
+    /// The file's size in bytes, if the server announced it.
     pub fn length(&self) -> Option<u64> {
         self.length
     }
@@ -169,7 +170,7 @@ impl Download {
 }
 
 impl Way {
-    /// The file from this byte on, behind all redirects.
+    /// Requests the file from byte `from` on, following redirects.
     async fn open(&self, from: u64) -> Result<Incoming, Failure> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
@@ -246,7 +247,7 @@ async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
 ) -> hyper::Result<SendRequest<Empty<Bytes>>> {
     let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the response's body.
+    // The connection's task ends with the response's body.
     tokio::spawn(connection);
     Ok(sender)
 }

@@ -1,7 +1,7 @@
-//! Small questions to services of others, over HTTP: to providers of identities, say.
+//! Small HTTP requests to external services, such as identity providers.
 //!
-//! *Invariant*: what a stranger answers costs a bounded time and a bounded number of bytes, and never sends us elsewhere:
-//! no redirect is followed. All goes over TLS, but for services on this very machine.
+//! *Invariant*: a response is bounded in time and size, and no redirect is followed. All requests use TLS, except those
+//! to services on this machine.
 //!
 //! Files that users name are another matter, with rules of their own: [`download`].
 
@@ -24,7 +24,7 @@ use hyper_util::{
 use rustls::{ClientConfig, RootCertStore, crypto::ring};
 use serde::de::DeserializeOwned;
 
-/// From the first byte sent to the last one received.
+/// The default timeout of a whole request, including the response's body.
 pub const DEADLINE: Duration = Duration::from_secs(5);
 
 const JSON: &str = "application/json";
@@ -32,20 +32,20 @@ const JSON: &str = "application/json";
 /// An answer has no more bytes than this.
 pub const MOST_BYTES: usize = 256 << 10;
 
-/// A service, with all its addresses.
+/// An HTTP client for one service.
 #[derive(Debug, Clone)]
 pub struct Service {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
-    /// On this machine, where nobody listens in and nobody has a certificate.
+    /// The service is reached over plain HTTP on loopback.
     local: bool,
 }
 
 /// What came back, whatever its status.
 #[derive(Debug, Clone)]
 pub struct Answer {
-    /// Of the response.
+    /// The response's status.
     pub status: StatusCode,
-    /// All of it.
+    /// The complete body.
     pub body: Bytes,
     host: String,
 }
@@ -53,51 +53,51 @@ pub struct Answer {
 /// Why there is no answer, or none that can be used.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// Not an address that may be asked.
+    /// The URL is malformed, or not allowed without TLS.
     #[error("`{0}` can't be asked: it has to be a URL that begins with https://")]
     Address(String),
-    /// Nobody can be trusted.
+    /// The system's root certificates can't be loaded.
     #[error("this machine knows no certificate authorities ({0}): install `ca-certificates`")]
     Authorities(io::Error),
     /// No connection, or one that ended early.
     #[error("{host} can't be reached: {why}")]
     Unreachable {
-        /// Who was asked.
+        /// The request's host.
         host: String,
-        /// As the network says it.
+        /// The underlying network error.
         why: String,
     },
-    /// Past the deadline.
+    /// The request timed out.
     #[error("{host} hasn't answered within {} s", .patience.as_secs_f32())]
     Slow {
-        /// Who was asked.
+        /// The request's host.
         host: String,
-        /// For how long it was waited.
+        /// The timeout that was exceeded.
         patience: Duration,
     },
-    /// Past the bound.
+    /// The response exceeds the size limit.
     #[error("{0} answers with more than {MOST_BYTES} bytes")]
     Long(String),
-    /// Another status than was hoped for.
+    /// The response's status is not 200.
     #[error("{host} answers with status {status}")]
     Status {
-        /// Who was asked.
+        /// The request's host.
         host: String,
-        /// Of the response.
+        /// The response's status.
         status: StatusCode,
     },
-    /// Not what was asked for.
+    /// The body is not the expected JSON.
     #[error("{host} answers with something else than was asked for: {why}")]
     Content {
-        /// Who was asked.
+        /// The request's host.
         host: String,
-        /// As the parser says it.
+        /// The parser's error.
         why: serde_json::Error,
     },
 }
 
 impl Service {
-    /// The service that `url` is an address of: of `https`, or of `http` on this machine.
+    /// A client for the service at `url`, which must be `https`, or `http` on this machine.
     pub fn at(url: &str) -> Result<Self, Failure> {
         let uri = parse(url)?;
         let local = uri.scheme_str() == Some("http");
@@ -114,20 +114,20 @@ impl Service {
         };
         let connector = HttpsConnectorBuilder::new().with_tls_config(config.with_no_client_auth());
         let connector = connector.https_or_http().enable_http1().build();
-        // Questions are minutes apart: by then a connection kept is a connection lost.
+        // Connections aren't pooled: requests may be minutes apart, and an idle connection would be dead by then.
         let client = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
         Ok(Self { client, local })
     }
 
-    /// Whether an address that the service names may be asked, too. One that is reached over TLS can't have us turn to
-    /// this machine, or to anybody in the clear.
+    /// Checks a URL that the service names. Plain HTTP is allowed only if both the service and the URL are on this
+    /// machine.
     pub fn admits(&self, url: &str) -> Result<Uri, Failure> {
         let uri = parse(url)?;
         let clear = uri.scheme_str() == Some("http");
         if clear && !(self.local && is_local(&uri)) { Err(Failure::Address(url.to_owned())) } else { Ok(uri) }
     }
 
-    /// Asks for what is there.
+    /// Sends a `GET` that accepts JSON.
     pub async fn get(&self, url: &str) -> Result<Answer, Failure> {
         self.ask(url, Request::get(self.admits(url)?).header(ACCEPT, JSON), Bytes::new(), DEADLINE).await
     }
@@ -199,7 +199,7 @@ impl Answer {
 
 fn parse(url: &str) -> Result<Uri, Failure> {
     let uri = url.parse::<Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("https" | "http")));
-    // A password in an address is a trick: what stands before the `@` looks like the host.
+    // User info is refused: the part before an `@` can be made to look like the host.
     let uri =
         uri.filter(|uri| uri.host().is_some() && !uri.authority().is_some_and(|place| place.as_str().contains('@')));
     uri.ok_or_else(|| Failure::Address(url.to_owned()))
@@ -210,7 +210,7 @@ fn is_local(uri: &Uri) -> bool {
     host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
 }
 
-/// What hyper says by itself is only that it went wrong.
+/// The root cause's message; hyper's own message says only that the request failed.
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
 }

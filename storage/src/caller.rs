@@ -14,7 +14,7 @@ use crate::client::{Access, load};
 
 /// The body of the request, which is a `POST` to `/`.
 pub const BODY: &str = "Action=GetCallerIdentity&Version=2011-06-15";
-/// Of the body.
+/// The content type of the body.
 pub const CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 /// The header that says for whom and for what the request was signed. AWS reads nothing in it.
 pub const BINDING: &str = "x-millgrid-binding";
@@ -29,7 +29,7 @@ const DOMAINS: [(&str, &str); 6] = [
     ("us-isof-", "csp.hci.ic.gov"),
 ];
 
-/// What of a signed request can't be known without its signer.
+/// The parts of a signed request that only its signer can supply.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CallerProof {
     /// `X-Amz-Date`: 20261220T120000Z. AWS takes the request for a few minutes from then on.
@@ -43,13 +43,13 @@ pub struct CallerProof {
 /// Why there is no proof.
 #[derive(Debug, thiserror::Error)]
 pub enum NotProven {
-    /// No host could be made of it.
+    /// The region's name can't be part of a host name.
     #[error("`{region}` isn't an AWS region; correct it in the configuration of the grid's coordinators")]
     Region {
-        /// As it was given.
+        /// The region as it was given.
         region: String,
     },
-    /// Nothing of what the AWS SDK looks at has any.
+    /// No source in the AWS SDK's chain has credentials.
     #[error(
         "no AWS credentials: {problem}; on EC2, give the machine an instance profile; elsewhere, set AWS_PROFILE, or \
          take over those of a login with `eval \"$(aws configure export-credentials --format env)\"`"
@@ -63,12 +63,12 @@ pub enum NotProven {
     Unsigned(#[from] SigningError),
 }
 
-/// Where AWS STS is in a region; nothing if no region can have this name.
+/// The host name of AWS STS in a region; `None` if the region's name is malformed.
 pub fn sts_host(region: &str) -> Option<String> {
     host_of("sts", region)
 }
 
-/// Where a service of AWS is in a region; nothing if no region can have this name.
+/// The host name of an AWS service in a region; `None` if the region's name is malformed.
 pub fn host_of(service: &str, region: &str) -> Option<String> {
     let letters = region.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
     if !letters || !(1..=32).contains(&region.len()) || region.starts_with('-') || region.ends_with('-') {
@@ -78,14 +78,14 @@ pub fn host_of(service: &str, region: &str) -> Option<String> {
     Some(format!("{service}.{region}.{}", domain.map_or("amazonaws.com", |(_, domain)| domain)))
 }
 
-/// Proves as whom this program speaks to AWS, to whoever knows what `binding` stands for. The credentials come from the
-/// first of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata.
+/// Makes a proof of this program's AWS identity that is valid only for `binding`. The credentials come from the first
+/// of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata.
 pub async fn prove_caller(region: &str, binding: &str) -> Result<CallerProof, NotProven> {
     let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
     sign_caller(credentials_of(&shared).await?, region, binding, SystemTime::now())
 }
 
-/// As whom this program speaks to AWS.
+/// Resolves this program's AWS credentials.
 pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, NotProven> {
     let Some(provider) = shared.credentials_provider() else {
         return Err(NotProven::Credentials { problem: "none are configured".to_owned() });
@@ -96,7 +96,7 @@ pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, No
     })
 }
 
-/// The same with credentials and time that are known.
+/// Like [`prove_caller`], with given credentials and time.
 pub fn sign_caller(
     credentials: Credentials,
     region: &str,
@@ -117,7 +117,7 @@ pub fn sign_caller(
     })
 }
 
-/// The headers that make a `POST` with these headers one that somebody signed, for a service in a region.
+/// The Signature Version 4 headers for a `POST` to a service in a region.
 pub(crate) fn signature(
     credentials: Credentials,
     (service, region): (&str, &str),

@@ -1,4 +1,4 @@
-//! Where S3 is, and as whom to speak to it.
+//! Builds S3 clients: endpoint, region and credentials.
 
 use std::{env, time::Duration};
 
@@ -14,7 +14,7 @@ use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
 
 use crate::trouble::Tell;
 
-/// Where nobody names a region: AWS's own first, which services of other kinds take for granted.
+/// The default region, which S3-compatible services also assume.
 const REGION: &str = "us-east-1";
 /// Variables that name a service other than AWS's.
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
@@ -24,15 +24,16 @@ const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 pub struct Access {
     /// URL of a service other than AWS's; buckets are then in the path.
     pub endpoint: Option<String>,
-    /// Of the buckets.
+    /// The region of the buckets.
     pub region: Option<String>,
     /// Key and secret.
     pub credentials: Option<(String, String)>,
     /// How often a request is tried in all; 0: as often as the SDK does.
     pub attempts: u32,
-    /// Until the head of a response, once for each try; absent: for ever.
+    /// Timeout of each try, until the response's headers arrive; `None` waits for ever.
     pub attempt_timeout: Option<Duration>,
-    /// Hears how each try of a request went: what was wrong, or nothing. Called where the request is waited for.
+    /// Called after each try with its transient error, or `None` on success. It runs in the task that awaits the
+    /// request.
     pub on_try: Option<fn(Option<String>)>,
 }
 
@@ -55,15 +56,15 @@ fn named() -> Option<String> {
     ENDPOINTS.iter().find_map(|name| env::var(name).ok())
 }
 
-/// By what clients of AWS's SDK reach the network: the SDK's own choice would bring a second set of ciphers along.
+/// The HTTP client for the AWS SDK. It uses `ring`; the SDK's default would link a second crypto library.
 pub fn network() -> SharedHttpClient {
     aws_smithy_http_client::Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_https()
 }
 
-/// What every client of AWS's SDK begins with: region, credentials, and the way to the network.
+/// The shared configuration of AWS SDK clients: region, credentials and HTTP client.
 pub async fn load(access: Access) -> SdkConfig {
-    // Every source of the chain speaks by way of this client: one that was made apart from it would have none, and
-    // never hear from the metadata service.
+    // The loader gives this HTTP client to every provider of its chains. A provider built separately would have none,
+    // and could not reach the metadata service.
     let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12()).http_client(network());
     if access.attempts > 0 {
         loader = loader.retry_config(RetryConfig::standard().with_max_attempts(access.attempts));
@@ -74,7 +75,7 @@ pub async fn load(access: Access) -> SdkConfig {
     if let Some(region) = access.region {
         loader = loader.region(Region::new(region));
     } else if access.endpoint.or_else(named).is_some_and(|url| !url.contains(".amazonaws.com")) {
-        // Elsewhere a region is a mere word: the metadata service, which may not be there, isn't waited for.
+        // Outside AWS the region hardly matters, so the metadata service, which may be absent, isn't asked.
         let written = RegionProviderChain::first_try(EnvironmentVariableRegionProvider::new())
             .or_else(ProfileFileRegionProvider::new());
         loader = loader.region(written.region().await.unwrap_or(Region::new(REGION)));

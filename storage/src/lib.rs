@@ -1,6 +1,5 @@
-//! Where AWS is, and as whom to speak to it: S3, found in one way by all of Millgrid's programs ([`connect`]), and a
-//! proof of who they are to AWS ([`prove_caller`]), with which they ask for secrets ([`ask_parameter`]) and other services
-//! ([`Service`]), too.
+//! Access to AWS for all of Millgrid's programs: S3 clients ([`connect`]), proofs of AWS identity ([`prove_caller`]),
+//! and signed requests for secrets ([`ask_parameter`]) and to other services ([`Service`]).
 
 #![deny(missing_docs)]
 

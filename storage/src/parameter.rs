@@ -9,8 +9,8 @@ use crate::{
 const OPERATION: &str = "AmazonSSM.GetParameter";
 const CONTENT_TYPE: &str = "application/x-amz-json-1.1";
 
-/// Asks for the decrypted value of a parameter, as whoever this program is to AWS. A name is made of letters, digits, `/`,
-/// `_`, `.` and `-` alone. Without a region it is that of the environment, the profile or the machine.
+/// Signs a request for a parameter's decrypted value with this program's credentials. A name is made of letters,
+/// digits, `/`, `_`, `.` and `-` alone. Without a region it is that of the environment, the profile or the machine.
 pub async fn ask_parameter(region: Option<String>, name: &str) -> Result<SignedRequest, NotProven> {
     let shared = load(Access { region, ..Access::default() }).await;
     let body = format!("{{\"Name\":\"{name}\",\"WithDecryption\":true}}");

@@ -1,4 +1,4 @@
-//! Services of AWS that are asked a question or two, without an SDK of their own.
+//! Signs requests to AWS services that are used too little to warrant an SDK crate.
 
 use std::{
     env,
@@ -14,7 +14,7 @@ use crate::caller::{NotProven, credentials_of, host_of, signature};
 /// Credentials are used again for so long, since the metadata service throttles frequent questions.
 const REUSE: Duration = Duration::from_secs(30);
 
-/// One of them, in one region.
+/// One AWS service in one region.
 #[derive(Debug, Clone)]
 pub struct Service {
     shared: SdkConfig,
@@ -28,16 +28,16 @@ pub struct Service {
 /// What is to be sent, as a `POST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedRequest {
-    /// To whom.
+    /// The request's URL.
     pub url: String,
-    /// Name and value.
+    /// The headers, as names and values.
     pub headers: Vec<(String, String)>,
-    /// As it was signed.
+    /// The body, exactly as it was signed.
     pub body: String,
 }
 
 impl Service {
-    /// The service that signatures call `name`. The environment's `variable` names one other than AWS's.
+    /// The service with the signing name `name`. The environment variable `variable` overrides its endpoint.
     pub fn new(shared: SdkConfig, name: &'static str, variable: &str) -> Result<Self, NotProven> {
         if let Ok(url) = env::var(variable) {
             return Ok(Self::at(shared, name, url));
@@ -47,13 +47,13 @@ impl Service {
         Ok(Self::at(shared, name, format!("https://{host}/")))
     }
 
-    /// The same at this address.
+    /// The service with the signing name `name`, at this URL.
     pub fn at(shared: SdkConfig, name: &'static str, url: String) -> Self {
         let region = shared.region().map(ToString::to_string).unwrap_or_default();
         Self { shared, name, region, url, fetched: Arc::default() }
     }
 
-    /// Signs a request to it, as whoever this program is to AWS.
+    /// Signs a request to the service with this program's credentials.
     pub async fn sign(&self, headers: &[(&str, &str)], body: String) -> Result<SignedRequest, NotProven> {
         let credentials = self.credentials().await?;
         let signed = signature(credentials, (self.name, &self.region), &self.url, headers, &body, SystemTime::now())?;

@@ -1,4 +1,4 @@
-//! What goes wrong with requests that are tried again: without this the SDK keeps it to itself.
+//! Reports the errors of retried requests, which the SDK would otherwise hide.
 
 use std::error::Error;
 
@@ -25,7 +25,7 @@ impl Intercept for Tell {
         let trouble = match context.output_or_error() {
             None | Some(Ok(_)) => None,
             Some(Err(error)) => Some(match context.response().map(|response| response.status().as_u16()) {
-                // What was asked for isn't there, or not allowed: an answer.
+                // A client error such as 403 or 404 is a definite answer, and is not reported.
                 Some(status) if status < 500 && status != 429 => return Ok(()),
                 Some(status) => format!("S3 answers with {status}"),
                 None if error.is_timeout_error() => "S3 doesn't answer".to_owned(),

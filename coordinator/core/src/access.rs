@@ -59,7 +59,7 @@ pub(crate) fn set_revocation(asker: &Asker, mut asked: v1::SetRevocationRequest)
     Command::SetRevocation(SetRevocation { request, subject: subject_of(&asked.subject), lifted: asked.lifted })
 }
 
-/// A serial number as certificates are looked up by it, however it was written: `0A:3F` is `a3f`.
+/// Normalizes a revocation's subject: the serial number `0A:3F` becomes `a3f`, the form used for lookups.
 fn subject_of(text: &str) -> String {
     let Some(number) = text.strip_prefix("serial:") else { return text.to_owned() };
     let digits = number.replace(':', "").to_ascii_lowercase();
@@ -82,7 +82,7 @@ pub(crate) fn admit(desk: &mut Desk, asker: &Asker, asked: AdmitRequest) -> Resu
         Some(Proof::Proven(caller))
             if caller.role() == Role::Client && Rights::of(desk.state(), &caller).roles().is_empty() =>
         {
-            // A provider may know the whole world.
+            // An identity provider may vouch for anybody, so a proven identity also needs a role.
             let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
             let message = format!("`{}` has no role here", caller.name);
             Err(refusal::refusal(Code::PermissionDenied, "NO_ROLE", message, &hint))
@@ -96,7 +96,7 @@ pub(crate) fn admit(desk: &mut Desk, asker: &Asker, asked: AdmitRequest) -> Resu
     }
 }
 
-/// Refuses whoever was put out, whatever they still show.
+/// Refuses a caller whose name or credential source was revoked, even with a valid certificate.
 pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refusal> {
     let revoked = state.revocations();
     let source = caller.grant.as_ref().map_or("", |grant| &grant.source);
@@ -107,7 +107,7 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
     Err(refusal::refusal(Code::PermissionDenied, "REVOKED", message, "ask an admin"))
 }
 
-/// A guess costs the log nothing: only a token that is good makes an entry.
+/// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
 fn use_token(desk: &mut Desk, asker: &Asker, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
     let owner = format!("{TOKEN}{}", token_id(&secret_hash));
     let id = key_hash.iter().map(|byte| format!("{byte:02x}")).collect();

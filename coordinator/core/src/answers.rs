@@ -1,9 +1,10 @@
-//! What short tasks wrote, told with their ends.
+//! Answers: short task output that is delivered together with the task's end.
 //!
-//! A worker sends it along with the end of an attempt. It doesn't go into the log: the leader keeps the newest of them in
-//! memory, for the watches that will tell of these ends. Who misses one reads it from the task's log.
+//! A worker sends the answer with the end of an attempt. Answers are not replicated: the leader keeps the newest in
+//! memory for watches. A client that misses an answer reads it from the task's log.
 //!
-//! It is kept when the end is accepted, and not before: what a worker says of a task that it never had is nobody's answer.
+//! An answer is stored only once its end is accepted, so that a worker can't supply an answer for a task that it never
+//! held.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -13,10 +14,10 @@ use scheduler::Verdict;
 
 use crate::limits;
 
-/// One that was taken out of a report, until that is decided.
+/// An answer taken out of a report, held until the report is applied.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// Of the item that brought it.
+    /// Sequence number of the report item that carried the answer.
     sequence: u64,
     attempt: AttemptKey,
     content: Bytes,
@@ -36,7 +37,7 @@ pub(crate) fn take(report: &mut Report) -> Vec<Answer> {
     answers
 }
 
-/// The newest, within [`limits::ANSWERS_BYTES`].
+/// The newest answers, within [`limits::ANSWERS_BYTES`].
 #[derive(Debug, Default)]
 pub(crate) struct Answers {
     held: BTreeMap<(u64, u64, u32), Bytes>,
@@ -45,8 +46,8 @@ pub(crate) struct Answers {
 }
 
 impl Answers {
-    /// Keeps those of a report whose ends were accepted, now or before. `verdicts` are of the items that were not simply
-    /// accepted, by sequence.
+    /// Stores the answers whose ends were accepted, now or earlier. `verdicts` lists the report items that were not
+    /// simply accepted, sorted by sequence number.
     pub(crate) fn accept(&mut self, answers: Vec<Answer>, verdicts: &[(u64, Verdict)]) {
         for Answer { sequence, attempt, content } in answers {
             let verdict = verdicts.binary_search_by_key(&sequence, |(sequence, _)| *sequence).map(|at| verdicts[at].1);
@@ -71,7 +72,7 @@ impl Answers {
         }
     }
 
-    /// Adds what is held to tasks of a job that have ended, `room` bytes at most; `ordinals` are theirs.
+    /// Attaches stored answers to the ended tasks, `room` bytes at most. Each task comes with its ordinal.
     pub(crate) fn tell(&self, tasks: &mut [(u32, Task)], mut room: usize) {
         for (ordinal, task) in tasks {
             let ended = task.end_time.is_some();
@@ -90,7 +91,7 @@ impl Answers {
     }
 }
 
-/// What an empty one takes counts too.
+/// The bytes that an answer is charged, with a fixed overhead so that empty answers count too.
 fn weight(answer: &Bytes) -> usize {
     answer.len() + 128
 }

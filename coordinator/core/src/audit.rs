@@ -1,33 +1,33 @@
-//! Who did what: read off the log, so that every member knows the same. Of what was refused before it came to the log, the
-//! leader puts a word into it.
+//! The audit trail, derived from the log so that it is the same on every member. For a call that is denied before it
+//! reaches the log, the leader proposes a note.
 
 use proto::internal::{Caller, Command, Entry, NoteRefusal, Refusal, Request, command::Command as Kind};
 use scheduler::{Outcome, Rejection, name_of, request_of};
 
 use crate::{core::desk::Desk, limits, proposals::Waiter};
 
-/// Something that somebody asked for. No secret is in it: no command line, environment, script or token.
+/// One audited request. It holds no secret: no command line, environment, script or token.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Audited {
-    /// Of the log.
+    /// Index of the log entry.
     pub index: u64,
     /// The leader's wall clock, milliseconds since the Unix epoch.
     pub wall_ms: i64,
-    /// Whose certificate it was.
+    /// The name in the caller's certificate.
     pub owner: String,
-    /// From which address; empty when it isn't known.
+    /// The caller's address; empty if unknown.
     pub from: String,
-    /// Empty: none.
+    /// The request id; empty if there was none.
     pub request_id: String,
     /// E.g. `CancelTasks`.
     pub action: String,
     /// What it was done to, e.g. `job 41`; may be empty.
     pub target: String,
-    /// Why it was refused, in a stable word; empty: it wasn't.
+    /// The stable reason code of the refusal; empty if the request was accepted.
     pub refused: String,
 }
 
-/// What an entry holds of people's doing.
+/// The audit records for the commands of an entry that callers requested.
 pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Rejection>]) -> Vec<Audited> {
     let asked = entry.commands.iter().zip(outcomes).filter_map(|(command, outcome)| {
         let command = command.command.as_ref()?;
@@ -82,7 +82,7 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
     }
 }
 
-/// Puts a refusal into the log. Whoever is refused all the time makes no more than a few entries a second.
+/// Records a refusal in the log. A rate limit over all callers allows only a few such notes a second.
 pub(crate) fn note_refusal(desk: &mut Desk, caller: &Caller, call: &str, jobs: &[u64], refused: &Refusal) {
     let due = desk.now_ms() >= desk.refusal_noted_ms() + limits::REFUSAL_PAUSE_MS;
     if !due || desk.state().rules_version() < scheduler::ACCESS_RULES {
@@ -93,7 +93,7 @@ pub(crate) fn note_refusal(desk: &mut Desk, caller: &Caller, call: &str, jobs: &
     let target = jobs.first().map(|job| format!("job {job}")).unwrap_or_default();
     let (call, reason) = (call.to_owned(), refused.reason.clone());
     let note = NoteRefusal { request: Some(request), call, target, reason };
-    // Full: work goes first.
+    // The note is dropped if the proposal queue is full.
     let _ = desk.propose(Kind::NoteRefusal(note), Waiter::Nobody);
 }
 

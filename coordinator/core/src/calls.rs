@@ -21,24 +21,24 @@ pub(crate) struct Asker {
     pub parent: Option<ParentTask>,
 }
 
-/// The open calls: what is not among them gets no message any more.
+/// The open calls. A call that is not in here gets no further message.
 #[derive(Debug, Default)]
 pub(crate) struct Calls {
     open: BTreeMap<CallId, Arc<str>>,
-    /// How many each caller has.
+    /// The number of open calls of each caller.
     callers: BTreeMap<Arc<str>, usize>,
-    /// Those of clients whose rights may change.
+    /// The calls of clients and tasks whose rights may change.
     bound: BTreeSet<CallId>,
 }
 
-/// How much of something one caller may have when `others` have so much of all there is: no more than is left free, so
-/// that whoever comes next finds room.
+/// One caller's limit on a resource of size `most`, of which other callers use `others`. A caller gets no more than it
+/// leaves free, so that the next caller finds room.
 pub fn share(most: usize, others: usize) -> usize {
     scheduler::share(most as u64, others as u64) as usize
 }
 
 impl Calls {
-    /// Opens a call, unless its caller has too many. A task's comes as its worker's.
+    /// Opens a call, unless its caller has too many. A task's call counts against its worker.
     pub(crate) fn add(&mut self, call: CallId, caller: &Caller, of_task: bool) -> Result<(), Refusal> {
         self.take(call, &caller.name)?;
         if of_task || (caller.grant.is_some() && caller.role() == Role::Client) {

@@ -66,12 +66,12 @@ pub struct Core {
     sent: Sent,
     snapshots: Snapshots,
     tick_flying: bool,
-    /// The last one was dropped: none before this local time.
+    /// After a dropped proposal, no tick is proposed before this local time.
     tick_not_before_ms: u64,
     figures: Figures,
 }
 
-/// What comes of callers.
+/// A new call, or a further message on an open stream.
 #[derive(Debug)]
 enum Arrived {
     Call(Caller, Request),
@@ -106,7 +106,7 @@ pub struct Figures {
     pub clock_jumps: u64,
 }
 
-/// What happens at the end of a batch, in this order. Calls that one turn ends are gone for the next.
+/// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::answer_ready,
     |core| core.sessions.tend(&mut core.desk),
@@ -156,7 +156,7 @@ impl Core {
         core
     }
 
-    /// Has somebody told of each piece of work before it is begun.
+    /// Registers a callback that runs before each piece of work begins.
     pub fn observe(&mut self, tell: impl Fn(Work) + Send + 'static) {
         self.desk.observer = Observer::telling(tell);
     }
@@ -280,7 +280,7 @@ impl Core {
         self.desk.wall.off_ms()
     }
 
-    /// A member that doesn't follow the rules of the grid stops, before it takes them for others.
+    /// Halts this member, and returns false, if the grid's rules version is newer than it supports.
     fn check_rules(&mut self) -> bool {
         let (rules, newest) = (self.desk.state.rules_version(), self.desk.settings.newest_rules);
         if rules > newest {
@@ -296,7 +296,7 @@ impl Core {
         self.desk.wall.read(self.desk.now_ms, wall_ms);
     }
 
-    /// Another member says how it stands.
+    /// Handles another member's status report.
     fn reported(&mut self, report: &MemberReport) {
         let Desk { settings, now_ms, wall, .. } = &mut self.desk;
         if report.cluster_id == settings.cluster_id && settings.members.contains(&report.from) {
@@ -367,7 +367,7 @@ impl Core {
             self.marks.landed();
             self.settle(entry.sequence, applied);
         }
-        // Behind the answer to whoever changed them.
+        // This comes after `settle`, so that the caller who changed the rights still gets an answer.
         if rights_changed {
             self.ask_rights_again();
         }
@@ -390,7 +390,7 @@ impl Core {
         }
     }
 
-    /// Ends the calls of everyone whose rights may be others now: whoever calls again is asked again.
+    /// Ends all calls whose callers may have lost rights. The rights are checked again when they retry.
     fn ask_rights_again(&mut self) {
         for call in self.desk.calls.bound() {
             self.desk.finish(call, Err(refusal::rights_changed()));
@@ -403,7 +403,7 @@ impl Core {
         }
     }
 
-    /// Answers those who waited for this entry, and those whose entry it passed over.
+    /// Answers the waiters of this entry, and fails the waiters of earlier proposals, which were lost.
     fn settle(&mut self, sequence: u64, applied: Applied) {
         let (waiters, lost) = self.desk.proposals.settle(sequence);
         for waiter in lost {
@@ -603,7 +603,7 @@ impl Core {
     }
 }
 
-/// Whether somebody may do less after this command.
+/// Whether this command can reduce a caller's rights.
 fn takes_rights(command: &proto::internal::Command) -> bool {
     match &command.command {
         Some(Command::SetRole(set)) => set.revoked,

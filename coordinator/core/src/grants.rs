@@ -32,7 +32,7 @@ impl Specs {
         if !self.jobs.contains_key(&job) {
             let spec = Spec::read(state, job)?;
             self.bytes += spec.bytes();
-            // The lowest number is the oldest job: the one that has had its grants.
+            // The oldest job is evicted first: it is the most likely to have had all its grants.
             while self.bytes > limits::CACHED_SPEC_BYTES
                 && let Some((_, oldest)) = self.jobs.pop_first()
             {
@@ -71,18 +71,18 @@ impl Spec {
         Some(Self { job, rows, reader: RowReader::default(), length })
     }
 
-    /// About how much it takes.
+    /// Approximate memory use, in bytes.
     fn bytes(&self) -> usize {
         let rows = if self.rows.is_some() { limits::CACHED_ROWS_BYTES } else { 0 };
         self.length + limits::CACHED_JOB_BYTES + rows
     }
 }
 
-/// The jobs whose specs a worker's connection has had, the newest ones.
+/// The newest jobs whose specs were sent on a worker's connection.
 #[derive(Debug, Default)]
 pub(crate) struct SentSpecs {
     sent: BTreeMap<u64, (Resources, u64)>,
-    /// With the lengths of their specs.
+    /// The jobs in the order sent, with the lengths of their specs.
     order: VecDeque<(u64, usize)>,
     bytes: usize,
 }
@@ -108,13 +108,13 @@ impl SentSpecs {
     }
 }
 
-/// Instructions of one entry, or of everything that stands, for one session.
+/// The instructions for one session: those of one entry, or all outstanding ones after a reconnect.
 #[derive(Debug, Default)]
 pub(crate) struct Sheet {
     grants: Vec<(AttemptKey, bool, Option<Resources>)>,
     kills: Vec<(AttemptKey, Cause)>,
     publications: Vec<(AttemptKey, Manifest)>,
-    /// Jobs of which it may hold attempts, and how long these may take now.
+    /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
     time_limits: BTreeMap<u64, u64>,
 }
 
@@ -146,7 +146,7 @@ pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Sheet> {
 }
 
 impl Sheet {
-    /// Everything that stands for a session that has just come back, less what it says it has.
+    /// All outstanding instructions for a resumed session, except those that its worker says it has.
     pub(crate) fn anew(state: &State, back: &Resume) -> Self {
         let mut sheet = Self::default();
         let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
@@ -174,7 +174,7 @@ impl Sheet {
 }
 
 impl Specs {
-    /// Sends a session what is on its sheet. `call` is its stream, and `sent` what that has had.
+    /// Sends a sheet to a session. `call` is the session's stream, and `sent` the specs already sent on it.
     pub(crate) fn instruct(
         &mut self,
         desk: &mut Desk,

@@ -18,26 +18,26 @@ use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 use self::held::Held;
 use crate::{CallId, Output, calls::Asker, core::desk::Desk, limits, proposals::Waiter, refusal};
 
-/// The number that no job has: under it is the state that a page of jobs is read from.
+/// A job id that is never assigned. It is the key in `moved` of the state that a page of jobs is read from.
 const PAGE: u64 = 0;
 
 /// What a member knows of segments, and the reads that wait for some.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// On this member's disk.
+    /// The segments on this member's disk.
     held: Held,
-    /// Cut here and not yet on the disk.
+    /// The segments that were cut here and are not on the disk yet.
     unstored: Held,
     /// The surroundings have been told which segments there are.
     kept: bool,
     last_ticket: u64,
     reads: BTreeMap<u64, Read>,
-    /// Jobs that have left, each alone in a state, for the calls that look at them.
+    /// Jobs loaded from the history, by call. Each job is in a separate state.
     moved: BTreeMap<CallId, BTreeMap<u64, State>>,
-    /// The leader's: a command of the upkeep is on its way.
+    /// Leader only: an upkeep command is in flight.
     flying: bool,
     not_before_ms: u64,
-    /// Since when something is due and waits for company.
+    /// Since when a cut has been due, local time. The cut is delayed to batch more jobs.
     due_since_ms: Option<u64>,
     /// What the others said: how far they have segments, and which rules they follow.
     others: BTreeMap<u64, Peer>,
@@ -58,7 +58,7 @@ struct Read {
     purpose: Purpose,
 }
 
-/// What goes on when the segments are there.
+/// The work to resume once the segments are read.
 #[derive(Debug)]
 pub(crate) enum Purpose {
     Query(Asker, Asked),
@@ -116,12 +116,12 @@ impl History {
         self.held.through()
     }
 
-    /// Another member said how it stands.
+    /// Records another member's reported segments and rules version.
     pub(crate) fn note(&mut self, member: u64, held: u32, newest_rules: u32) {
         self.others.insert(member, Peer { held, newest_rules });
     }
 
-    /// A job that has left, as it was brought for a call.
+    /// The state with a job that was loaded from the history for this call.
     pub(crate) fn moved(&self, call: CallId, job: u64) -> Option<&State> {
         self.moved.get(&call)?.get(&job)
     }
@@ -140,7 +140,7 @@ impl History {
         }
     }
 
-    /// These are on the disk now. Whether that is news for the others.
+    /// Records that these segments are on the disk. Returns whether the gapless prefix grew, which members report.
     pub(crate) fn segments_held(&mut self, first: u32, last: u32) -> bool {
         let before = self.held.through();
         self.held.insert(first, last);
@@ -155,7 +155,7 @@ impl History {
         }
     }
 
-    /// The leader's: raises the rules, cuts what is due, and settles what a majority has; one thing at a time.
+    /// Leader only: raises the rules version, settles segments or cuts a segment, one command at a time.
     pub(crate) fn tend(&mut self, desk: &mut Desk) {
         if self.flying || desk.now_ms() < self.not_before_ms {
             return;
@@ -214,7 +214,7 @@ impl History {
         settings.newest_rules >= version && self.others(desk, &settings.members).all(follows)
     }
 
-    /// The highest segment up to which a majority has all; of those that voted before, too, while members change.
+    /// The highest segment up to which a majority has all. During a membership change both voter sets count.
     fn held_by_majority(&self, desk: &Desk) -> u32 {
         let held = |members: &[u64]| {
             let others = self.others(desk, members).map(|other| other.map_or(0, |peer| peer.held));
@@ -240,9 +240,9 @@ impl History {
         jobs.into_iter().filter(is_away).collect()
     }
 
-    /// Gives back what can go on at once. The rest goes on when the jobs that it shows are there.
+    /// Returns `purpose` if it needs nothing from the history. Otherwise fetches its jobs and resumes it later.
     ///
-    /// `asked` are further jobs that it takes to know whether the caller may have it.
+    /// `asked` lists further jobs that the permission check needs.
     pub(crate) fn fetch_first(
         &mut self,
         desk: &mut Desk,
@@ -304,7 +304,7 @@ impl History {
         desk.output(Output::ReadHistory { ticket, segments });
     }
 
-    /// The segments of a read are there, or can't be had now: what goes on with them, of which call.
+    /// Handles the result of a segment read. Returns the call and its work to resume, or fails the call.
     pub(crate) fn fetched(
         &mut self,
         desk: &mut Desk,
@@ -325,7 +325,7 @@ impl History {
         }
     }
 
-    /// Puts what a read asked for at hand for its call.
+    /// Loads the jobs of a read from the archives and keeps them for its call.
     fn bring(&mut self, state: &State, read: &Read, archives: &[Arc<Archive>]) -> Result<(), Refusal> {
         let unreadable = |error: scheduler::Malformed| unavailable(&error.to_string());
         let moved = self.moved.entry(read.call).or_default();
@@ -346,7 +346,7 @@ impl History {
         self.state_for(desk, call, PAGE)
     }
 
-    /// A page of jobs has come to one that has left: the segments of the next ones are read, unless some were already.
+    /// Fetches segments for a page that reached a job in the history. Returns false if this call did so before.
     pub(crate) fn fetch_page(
         &mut self,
         desk: &mut Desk,

@@ -25,7 +25,7 @@ use crate::{
     sessions::Sessions,
 };
 
-/// Between two looks for tasks to which nobody writes, milliseconds.
+/// Interval between checks for tasks without a writer, in milliseconds.
 const LOOK_MS: u64 = 1_000;
 
 /// Pieces that wait for workers, and workers that wait for pieces; by job, which has one task.
@@ -34,7 +34,7 @@ pub(crate) struct Inputs {
     writers: BTreeMap<u64, Writer>,
     by_call: BTreeMap<CallId, u64>,
     wanted: BTreeMap<u64, Wanted>,
-    /// The calls of writers, in the order in which they have waited long enough.
+    /// The writers' calls with their deadlines, earliest first.
     due: VecDeque<(u64, CallId)>,
     /// The size of all pieces that wait.
     bytes: usize,
@@ -184,7 +184,7 @@ impl Inputs {
         self.pass(desk, sessions, job);
     }
 
-    /// Brings the two together, if both are there.
+    /// Forwards a job's piece of input if both a writer and a worker's request are present.
     fn pass(&mut self, desk: &mut Desk, sessions: &Sessions, job: u64) {
         let (Some(writer), Some(wanted)) = (self.writers.get(&job), self.wanted.get(&job)) else {
             return;
@@ -223,7 +223,7 @@ impl Inputs {
         }
     }
 
-    /// Answers those who have waited long: they ask again, and connections that died are found out.
+    /// Answers writers that have waited long, so that they call again, and cancels jobs whose writer is gone.
     pub(crate) fn tend(&mut self, desk: &mut Desk) {
         while let Some((call, job)) = self.next_late(desk.now_ms()) {
             let Some(offset) = self.writers.get(&job).map(|writer| writer.offset) else { continue };
@@ -232,7 +232,7 @@ impl Inputs {
         for job_id in self.next_forsaken(desk.now_ms()) {
             let reason = "whoever sent its standard input is gone".to_owned();
             let cancel = CancelTasks { job_id, reason, ..CancelTasks::default() };
-            // Too much waits: it is tried again after as long.
+            // If the proposal queue is full, the cancel is retried after another timeout.
             let _ = desk.propose(Command::CancelTasks(cancel), Waiter::Nobody);
         }
     }

@@ -67,8 +67,8 @@ fn store_parts(desk: &mut Desk, owner: &str, submit: &mut SubmitJobs) -> Result<
             (data, hash)
         })
         .collect();
-    // Nobody waits for the outcome of any of them: that a share hasn't room for all is told now. Those of the same
-    // submit, made again, are there.
+    // Nobody waits for the outcome of a part, so the owner's blob share is checked now. Parts that an earlier try of
+    // this submit stored are not counted.
     let missing = parts.iter().filter(|(_, hash)| desk.state().blob(hash.as_bytes()).is_none());
     let bytes = missing.map(|(data, _)| data.len() as u64).sum();
     desk.state().check_blobs(owner, bytes).map_err(|rejection| refusal::rejected(&rejection))?;
@@ -227,7 +227,7 @@ pub(crate) fn set_hold(asker: &Asker, request_id: String, job_id: u64, hold: boo
 
 pub(crate) fn remove(desk: &mut Desk, asker: &Asker, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
     let job_id = asked.job_id;
-    // Without a word of its own, the content would equal that of a cancel or a retry.
+    // Without this marker, the content would equal that of a cancel or a retry.
     let content = v1::RemoveJobRequest { request_id: "remove".to_owned(), job_id };
     let request = Some(stamp_as(asker, asked.request_id, &content));
     desk.propose(Command::RemoveJob(RemoveJob { request, job_id }), Waiter::Removal(asker.call))
@@ -248,7 +248,7 @@ pub(crate) fn select(
     })
 }
 
-/// Who asks, under which id, and for what, so that a repeat is known as one. The id is taken out of the request.
+/// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
 pub(crate) fn stamp<M: Message>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
     let id = std::mem::take(id(asked));
     Some(stamp_as(asker, id, asked))

@@ -80,8 +80,8 @@ pub enum Input {
     Role { term: u64, leading: bool },
     /// Who has a vote from here on; while one set of voters takes over from another, both count.
     Members { voters: Vec<u64>, leaving: Vec<u64> },
-    /// Whether somebody else leads, as this coordinator's replica knows it: until then reads of the state are taken
-    /// here too.
+    /// Whether the replica knows of another leader. While it does, this follower also serves reads of the replicated
+    /// state.
     Led(bool),
     /// All entries up to `index` were committed when the round of [`Output::Read`] with this context was confirmed.
     ReadReady { context: u64, index: u64 },
@@ -95,7 +95,7 @@ pub enum Input {
     Worker { call: CallId, message: WorkerMessage },
     /// A further message of a call that was opened with `StreamConnect`.
     Stream { call: CallId, message: StreamJobsRequest },
-    /// The caller took so many messages: of a watch or a log, which wait for room.
+    /// Flow control: the caller of a watch or log read has consumed `count` messages.
     Taken { call: CallId, count: u32 },
     /// The caller has gone. Nothing more is to be sent.
     Hangup { call: CallId },
@@ -115,7 +115,7 @@ pub enum Input {
     HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
     /// What [`Output::Fleet`] asked for was done, or couldn't be.
     Fleet(FleetDone),
-    /// Another member says how it stands; the surroundings have checked that it is the one.
+    /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
     /// Time has passed; at least every 50 ms.
     Tick,
@@ -145,9 +145,9 @@ pub enum Output {
     KeepSegments { segments: Segments },
     /// Read these segments, compare their checksums, and decode them; a damaged or missing one is fetched first.
     ReadHistory { ticket: u64, segments: Vec<(u32, Segment)> },
-    /// Tell every other member. One that arrives late, or not at all, is made up for by the next.
+    /// Send this report to every other member. The next report makes up for a late or lost one.
     Report(MemberReport),
-    /// Start or stop a machine of a pool. It may be asked for again, and then changes nothing.
+    /// Start or stop a machine of a pool. Orders may be repeated and must be idempotent.
     Fleet(FleetOrder),
     /// Write down who did what.
     Audit(Vec<Audited>),

@@ -8,12 +8,12 @@ pub use proto::limits::{
 /// Entries proposed and not yet applied. More would only make each smaller: what waits joins the next one.
 pub const FLYING_ENTRIES: usize = 8;
 
-/// The same while what waits would make a small entry: one is written and sent while another one is decided, and what
-/// comes meanwhile shares the next. An entry costs three disks a sync and three members a dozen messages, however
-/// little is in it: with eight on their way 64 callers had 2.6 submits in each, and half a millisecond of cpu for it.
+/// Entries in flight while the next entry would be small. However small, an entry costs three fsyncs and a dozen
+/// messages, so a low limit makes better batches. With eight in flight, 64 callers got only 2.6 submits into each
+/// entry, at half a millisecond of cpu.
 pub const FLYING_SMALL_ENTRIES: usize = 2;
 
-/// Bytes that wait from which on an entry isn't small.
+/// Bytes of waiting commands from which the next entry counts as large.
 pub const LARGE_ENTRY_BYTES: usize = 256 << 10;
 
 /// Bytes of commands in one entry, below [`proto::entry::MAX_BYTES`] by what the entry itself needs.
@@ -26,7 +26,7 @@ pub const WAITING_BYTES: usize = 64 << 20;
 /// behind it. What a client could send that is larger is refused with the field's name.
 pub const COMMAND_BYTES: usize = ENTRY_BYTES;
 
-/// Owners of whom it is said what they have in a queue.
+/// Owners whose usage is listed with a queue.
 pub const OWNERS_OF_A_QUEUE: usize = 100;
 
 /// Bytes of jobs that a stream puts into one command: several fit into an entry.
@@ -38,7 +38,7 @@ pub const STREAM_JOB_BYTES: usize = COMMAND_BYTES - (8 << 10);
 /// Bytes of what is said about a job of a stream that is refused; more is cut off.
 pub const REFUSAL_BYTES: usize = 1 << 10;
 
-/// Looks at a worker for one request that asks what would become of jobs.
+/// Checks of a job against a worker in one `PlanJobs` request.
 pub const PLAN_LOOKS: usize = 1_000_000;
 
 /// Bytes of all jobs of one submit; above [`PART_BYTES`] they go ahead of it in parts.
@@ -50,16 +50,16 @@ pub const PART_BYTES: usize = 240 << 10;
 /// Labels of one watch.
 pub const WATCHED_LABELS: usize = 16;
 
-/// How long news of a watch may wait for others, milliseconds.
+/// How long a watch may delay changes to batch them, in milliseconds.
 pub const WATCH_PATIENCE_MS: u64 = 10_000;
 
-/// Tasks that change at once, of which each is looked at for an end; of more it is taken for granted.
+/// Changed tasks that are checked one by one for an end; a larger change is assumed to include an end.
 pub const PATIENT_TASKS: usize = 64;
 
 /// Messages of one watch or log that its caller has not taken yet; then it waits, and later changes are joined.
 pub const UNTAKEN_MESSAGES: u32 = 16;
 
-/// Their bytes, beyond the first few messages: of so many the leader may not have been told that they were taken.
+/// Bytes of unconsumed messages. The limit spares the first few messages, whose acknowledgement may be pending.
 pub const UNTAKEN_BYTES: usize = 1 << 20;
 pub const UNTOLD_MESSAGES: usize = 4;
 
@@ -69,8 +69,8 @@ pub const UNREAD_MS: u64 = 60_000;
 /// Bytes of jobs in one message of a watch; the others are told with the next.
 pub const TOLD_JOBS_BYTES: usize = 1 << 20;
 
-/// Changed jobs, and runs of changed tasks, that one watch and all together remember for their readers. One that would
-/// have more is told to begin anew, which costs nothing to remember.
+/// Pending changes (jobs and runs of tasks) of one watch, and of all watches together. A watch above the limit starts
+/// over from the current state, which needs no such memory.
 pub const NOTES_OF_A_WATCH: usize = 100_000;
 pub const NOTES: usize = 1_000_000;
 
@@ -110,17 +110,17 @@ pub const INSTRUCTION_BYTES: usize = 1 << 20;
 /// Steps of one plan (see `scheduler::plan`).
 pub const PLAN_STEPS: usize = 20_000;
 
-/// Commands in an entry that brings jobs and their starts together, jobs that have not ended besides, and steps of its
-/// plan: an idle grid has nothing better to do, a busy one has.
+/// Limits for putting submits and their grants into one entry, which pays only on an idle grid: commands in the entry,
+/// unended jobs in the grid, and steps of the plan.
 pub const IDLE_COMMANDS: usize = 4;
 pub const IDLE_JOBS: u64 = 1_000;
 pub const IDLE_PLAN_STEPS: usize = 2_000;
 
-/// Bytes of all such pieces that wait for their workers.
+/// Bytes of all pieces of standard input that wait for their workers.
 pub const INPUTS_BYTES: usize = 32 << 20;
 
-/// How long one waits before its sender is to ask again, milliseconds; below the time after which clients take a
-/// coordinator that says nothing for dead.
+/// How long a piece of input waits before its sender must call again, in milliseconds. It is below the timeout after
+/// which clients give up on a silent coordinator.
 pub const INPUT_WAIT_MS: u64 = 5_000;
 
 /// A task that waits for input to which nobody wrote for so long is cancelled, milliseconds: submitters call all the time.
@@ -138,8 +138,8 @@ pub const DEFAULT_PAGE_SIZE: usize = 50;
 /// Milliseconds between two rounds that confirm leadership for renewals.
 pub const RENEWAL_ROUND_MS: u64 = 100;
 
-/// Milliseconds that the leader waits before it repeats what was dropped: while leadership is handed over everything
-/// is, at once.
+/// Milliseconds before the leader retries a dropped proposal or round. During a leadership transfer every retry would
+/// be dropped at once.
 pub const DROPPED_PAUSE_MS: u64 = 50;
 
 /// Milliseconds between two marks at which the digests of events are compared.
@@ -149,13 +149,13 @@ pub const MARK_MS: u64 = 1_000;
 /// member has begun anew.
 pub const WHOLE_MARK_MS: u64 = 10_000;
 
-/// So many times as long as the last computation of a whole state's digest took, the next one waits.
+/// The pause between whole-state digests, as a multiple of the time that the last digest took.
 pub const DIGEST_PAUSE: u64 = 20;
 
 /// Marks whose digests are kept and told.
 pub const COMPARED_MARKS: usize = 16;
 
-/// Milliseconds after which a member says again how it stands.
+/// Milliseconds between a member's periodic status reports.
 pub const REPORT_MS: u64 = 1_000;
 
 /// Reads of the history that one caller may have under way.
@@ -164,7 +164,7 @@ pub const HISTORY_READS: usize = 64;
 /// Milliseconds by which clocks of members may differ: a report is on its way for a while.
 pub const CLOCKS_AGREE_MS: u64 = 2_000;
 
-/// Milliseconds for which it counts what another member's clock has shown.
+/// Milliseconds for which another member's clock reading stays valid.
 pub const CLOCK_HEARD_MS: u64 = 10_000;
 
 /// Segments of the history that are read for one page of jobs.
@@ -179,11 +179,11 @@ pub const FOLLOWER_WAIT_MS: u64 = 200;
 /// Milliseconds until a round that was not confirmed is begun anew.
 pub const READ_ROUND_MS: u64 = 1_000;
 
-/// Attempts of which a worker may say at once what staging them waits for, and bytes of each of its words.
+/// Slow stagings that a worker may report at once, and bytes of each text in such a report.
 pub const STAGING_TOLD: usize = 16;
 /// See [`STAGING_TOLD`].
 pub const STAGING_BYTES: usize = 256;
-/// Of these, how many an explanation tells.
+/// Slow stagings that one explanation mentions.
 pub const STAGING_EXPLAINED: usize = 3;
-/// Between two refusals that are put into the log, milliseconds of local time.
+/// Least interval between refusals that are noted in the log, in milliseconds of local time.
 pub const REFUSAL_PAUSE_MS: u64 = 200;

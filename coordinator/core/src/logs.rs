@@ -15,7 +15,7 @@ use crate::{
     CallId, core::desk::Desk, history::History, limits, observer::Work, refusal, sessions::Sessions, untaken::Untaken,
 };
 
-/// Between two looks for reads that nobody reads, milliseconds.
+/// Interval between checks for abandoned reads, in milliseconds.
 const LOOK_MS: u64 = 1_000;
 
 /// All reads of logs that are under way.
@@ -27,7 +27,7 @@ pub(crate) struct Logs {
     last_request: u64,
     /// Reads that may be able to go on.
     stirred: BTreeSet<CallId>,
-    /// When it was last looked for reads that nobody reads.
+    /// Local time of the last check for abandoned reads.
     looked_ms: u64,
 }
 
@@ -35,7 +35,7 @@ pub(crate) struct Logs {
 struct Read {
     job: u64,
     ordinal: u32,
-    /// Asked for by number: no other attempt is of interest.
+    /// The only attempt to read, if the caller named one.
     only: Option<u32>,
     /// The attempt that is being read; 0: none yet.
     attempt: u32,
@@ -83,7 +83,7 @@ impl Logs {
         }
     }
 
-    /// What a read waited for is there.
+    /// Marks a read as ready to continue.
     pub(crate) fn stir(&mut self, call: CallId) {
         if self.reads.contains_key(&call) {
             self.stirred.insert(call);
@@ -279,7 +279,7 @@ impl Logs {
         }
     }
 
-    /// A session answers what it was asked; what others say of its logs is void.
+    /// Handles log data from a worker. Data from a session that was not asked for it is ignored.
     pub(crate) fn data(&mut self, desk: &mut Desk, history: &History, session: u64, mut data: LogData) {
         let Some((call, stream)) = self.requests.get(&data.request).copied() else { return };
         let Some(read) = self.reads.get_mut(&call) else { return };
@@ -299,9 +299,9 @@ impl Logs {
             let state = history.state_for(desk, call, job);
             match state.logs(job, ordinal, attempt).filter(|location| location.ended) {
                 Some(location) => self.refer_to_store(desk, call, location),
-                // It has left: what there is to know of it is fetched first.
+                // The job has left the state. The read's next step fetches it from the history, or fails.
                 None if desk.state().gone(job).is_some() || desk.state().was_removed(job) => {}
-                // Its end is on the way: the event of it stirs this read again.
+                // The attempt's end is not applied yet. Its event wakes this read again.
                 None => {
                     self.stirred.remove(&call);
                 }

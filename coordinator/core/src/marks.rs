@@ -37,7 +37,7 @@ pub(crate) struct Marks {
     others: BTreeMap<u64, Other>,
     /// The index whose whole digest is being computed.
     computing: Option<u64>,
-    /// The next one; a newer mark takes its place.
+    /// The next state to digest, with its index; a newer mark replaces it.
     waiting: Option<(u64, Box<State>)>,
     /// Index at which nobody had a majority: of the events, of whole states.
     split: [Option<u64>; 2],
@@ -46,11 +46,11 @@ pub(crate) struct Marks {
     /// There are digests that weren't compared yet.
     uncompared: bool,
     told_ms: u64,
-    /// The leader's: a mark is on its way into the log.
+    /// Leader only: a mark is in flight.
     flying: bool,
     proposed_ms: u64,
     whole_proposed_ms: u64,
-    /// A member has begun anew since.
+    /// A member restarted, or this member became leader, since the last whole-state mark.
     whole_wanted: bool,
     /// How long the last computation took here.
     took_ms: u64,
@@ -73,7 +73,7 @@ impl Marks {
         self.untold = true;
     }
 
-    /// The state was replaced: what waits is of one that is gone.
+    /// Drops the pending digest, because its state was replaced by a snapshot.
     pub(crate) fn restored(&mut self) {
         self.waiting = None;
     }
@@ -99,7 +99,7 @@ impl Marks {
         self.split.iter().any(Option::is_some)
     }
 
-    /// Refuses what would add to a log that somebody reads wrongly, or for which there is no room.
+    /// Refuses new work while the replicas have diverged or the disk is almost full.
     pub(crate) fn check_new_work(&self, desk: &Desk) -> Result<(), Refusal> {
         let Some(index) = self.split.iter().flatten().max() else { return desk.check_disk() };
         let message =
@@ -136,8 +136,8 @@ impl Marks {
         self.uncompared = true;
     }
 
-    /// Has what is marked computed, compares, and tells the others; beside it how far
-    /// this member has the segments of the history.
+    /// Starts the pending digest, compares digests, and reports them to the other members, together with how many
+    /// history segments this member holds.
     pub(crate) fn tend(&mut self, desk: &mut Desk, held_segments: u32) {
         if self.computing.is_none()
             && let Some((index, state)) = self.waiting.take()
@@ -173,7 +173,7 @@ impl Marks {
             marks: self.own.iter().map(said).collect(),
             held_segments,
             newest_rules: settings.newest_rules,
-            // The surroundings know them.
+            // The server fills these in.
             culprits: Vec::new(),
             wall_ms: desk.own_wall_ms(),
         }
@@ -209,7 +209,7 @@ impl Marks {
         }
     }
 
-    /// The leader's: proposes a mark when there is something to compare.
+    /// Leader only: proposes a mark when there is something to compare.
     pub(crate) fn propose(&mut self, desk: &mut Desk) {
         if desk.settings().members.len() < 2 || self.flying || desk.now_ms() < self.proposed_ms + limits::MARK_MS {
             return;

@@ -1,17 +1,17 @@
-//! What a core is at, for its surroundings: should it take long, they want to know over what.
+//! Tells the server what the core is working on, so that a stall can be attributed.
 
 use std::fmt;
 
 use crate::CallId;
 
-/// What a core is at.
+/// What a core is working on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// A call, or a message of one.
     Call(CallId),
     /// The entry of the log at this index.
     Entry(u64),
-    /// What nobody in particular asked for.
+    /// Background work that belongs to no call or entry.
     Upkeep,
 }
 

@@ -5,7 +5,7 @@ use scheduler::OUTBOX_RULES;
 
 use crate::{core::desk::Desk, proposals::Waiter};
 
-/// Between two proposals. A proposal that was lost is made again after it; a repeat changes nothing.
+/// Interval between proposals. A lost proposal is repeated after it; a repeat changes nothing.
 const PAUSE_MS: u64 = 250;
 
 /// How far this coordinator has sent the outbox.

@@ -9,19 +9,19 @@ use crate::{
     refusal::{self, Code},
 };
 
-/// Of one submit, in which what is left is counted.
+/// The cost of one submit: token buckets count in thousandths of a submit.
 const WHOLE: u64 = 1_000;
-/// Owners above which those are forgotten who have not submitted for a second.
+/// From this number of buckets on, those unused for a second are dropped.
 const REMEMBERED: usize = 1_000;
 
-/// What is left to those who submitted of late, by queue and owner. A leader alone knows it, and the next begins anew.
+/// Token buckets of recent submitters, by queue and owner. Only the leader uses them; they are not replicated.
 #[derive(Debug, Default)]
 pub(crate) struct Paces(BTreeMap<(String, String), Pace>);
 
 #[derive(Debug)]
 struct Pace {
     left: u64,
-    /// Local time up to which it has grown again.
+    /// Local time of the last refill.
     at_ms: u64,
 }
 
@@ -45,7 +45,7 @@ impl Paces {
         }
         let pace = self.0.entry((queue.to_owned(), owner.to_owned()));
         let pace = pace.or_insert(Pace { left: most * WHOLE, at_ms: now_ms });
-        // So many thousandths in a millisecond are so many in a second.
+        // A rate of `most` submits a second is `most` thousandths a millisecond.
         let grown = now_ms.saturating_sub(pace.at_ms).saturating_mul(most);
         pace.left = pace.left.saturating_add(grown).min(most * WHOLE);
         pace.at_ms = now_ms;

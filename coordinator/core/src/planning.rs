@@ -19,7 +19,7 @@ pub(crate) struct Planning {
     in_pass: bool,
     /// Something changed since that pass began: what lies before the cursor may be of interest again.
     changed_in_pass: bool,
-    /// A proposal was dropped: none before this local time.
+    /// After a dropped proposal, no plan is made before this local time.
     not_before_ms: u64,
     /// Tasks that were proposed to be granted since the start of the process.
     granted_tasks: u64,
@@ -59,7 +59,7 @@ impl Planning {
         self.state_changed();
     }
 
-    /// A command of the plan will never be applied. Whoever dropped it would drop the next one as fast as it comes.
+    /// Handles a dropped command of the plan. Planning pauses, since an immediate retry would be dropped too.
     pub(crate) fn dropped(&mut self, now_ms: u64) {
         self.settled();
         self.not_before_ms = now_ms + limits::DROPPED_PAUSE_MS;

@@ -1,7 +1,7 @@
 //! Pools that follow the queues: which machines the leader asks for, and which it lets go.
 //!
-//! What there is to be stands in the log (`scheduler`). A *fleet*, outside of the core, starts and stops machines by their
-//! names, each of which is used once; it may be told the same again. So the next leader goes on where this one stopped.
+//! The desired machines are in the replicated state (`scheduler`). A *fleet*, outside the core, starts and stops
+//! machines by unique names, and its orders are idempotent. So the next leader can continue where this one stopped.
 //!
 //! *Invariant*: a machine is stopped only after an entry has retired it, and none is retired that has something to do.
 
@@ -21,42 +21,42 @@ mod words;
 pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask};
 pub use metrics::PoolMetrics;
 
-/// Between two looks at all pools.
+/// Interval between evaluations of all pools.
 const LOOK_MS: u64 = 500;
-/// While a machine waits for a time, the log gets an entry at least so often.
+/// While a machine's timeout is running, the log gets an entry at least this often.
 const TICK_MS: u64 = 15_000;
 /// Decisions that are kept of a pool.
 const DECISIONS: usize = 20;
-/// A new leader waits so long for workers that it doesn't hear of yet before it asks for others.
+/// A new leader waits this long for existing workers to reconnect before it starts more machines.
 const HEARING_MS: u64 = 10_000;
 
 /// What only a leader knows of pools.
 #[derive(Debug, Default)]
 pub(crate) struct Pools {
     orders: fleet::Orders,
-    /// By machine: since when its worker has nothing, log time.
+    /// By machine: since when its worker has been idle, log time.
     idle_since_ms: BTreeMap<String, u64>,
     by_name: BTreeMap<String, Known>,
     looked_ms: u64,
     /// Log time of the last tick that was proposed here.
     ticked_ms: u64,
     round: need::Round,
-    /// Of the first look.
+    /// Local time of this leader's first evaluation.
     since_ms: Option<u64>,
 }
 
 #[derive(Debug, Default)]
 struct Known {
     decisions: VecDeque<PoolDecision>,
-    /// Machines that have something to do, or start.
+    /// Machines that are busy or starting.
     taken: u32,
-    /// By group: how many more the work could use.
+    /// By group: how many more machines the work could use.
     useful: BTreeMap<String, u32>,
-    /// By group: no machine is asked for until then, local time, since one couldn't be started, and why.
+    /// By group: the end of the back-off after a failed start (local time), and the failure's reason.
     rests: BTreeMap<String, (u64, String)>,
-    /// Since when it has had too few machines.
+    /// Since when the pool has had too few machines, local time.
     short_since_ms: Option<u64>,
-    /// The number of the first machine that was asked for last.
+    /// The first machine number of the latest start request.
     asked: u64,
     /// In metrics mode: the machines that AWS is asked to add.
     lacking: u32,
@@ -64,7 +64,7 @@ struct Known {
     publish_ms: u64,
 }
 
-/// A pool at one look.
+/// A pool's terms and machines at one evaluation.
 #[derive(Debug)]
 struct Look {
     name: String,
@@ -126,7 +126,7 @@ impl Pools {
 
     fn decide(&mut self, desk: &Desk, pool: &str, (from, to): (u32, u32), reason: String) {
         let decisions = &mut self.by_name.entry(pool.to_owned()).or_default().decisions;
-        // One that is repeated until it is in the log.
+        // A decision is repeated until it reaches the log, but is recorded only once.
         if decisions.back().is_some_and(|last| last.reason == reason && last.to == to) {
             return;
         }
@@ -159,7 +159,7 @@ impl Look {
         (self.terms.price.unwrap_or(u64::MAX), gpus.unwrap_or_default())
     }
 
-    /// Machines that have something to do, or start.
+    /// The number of machines that are busy or starting.
     fn taken(&self) -> u32 {
         self.kept().filter(|machine| !machine.idle).count() as u32
     }

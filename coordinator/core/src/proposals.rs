@@ -1,9 +1,9 @@
-//! Commands on their way into the log: all that wait become one entry, and each finds its asker again.
+//! Commands on their way into the log: waiting commands are batched into entries, and outcomes matched to waiters.
 //!
 //! What workers report and what keeps sessions alive goes before submits. An entry is found again by its proposer and
 //! sequence; the log keeps the order of one leader's entries, so that a sequence which is passed over was lost.
 //!
-//! *Invariant*: no command is larger than [`limits::COMMAND_BYTES`], whoever asks for it: it is looked at here alone.
+//! *Invariant*: no command is larger than [`limits::COMMAND_BYTES`], whoever proposes it. This module enforces that.
 
 mod size;
 
@@ -118,8 +118,8 @@ impl Proposals {
         std::mem::take(&mut self.refused)
     }
 
-    /// The commands of the next entry, if it would be the only one on its way, hold so many commands at most, and be
-    /// about jobs.
+    /// The commands of the next entry, if no entry is in flight and they are small, at most `most` in number, and
+    /// include a submit.
     pub(crate) fn lonely_submits(&self, most: usize) -> Option<Vec<Command>> {
         let count = self.urgent.len() + self.ordinary.len();
         if !self.flying.is_empty() || count > most || self.bytes >= limits::LARGE_ENTRY_BYTES {
@@ -131,7 +131,7 @@ impl Proposals {
         commands.iter().any(submits).then_some(commands)
     }
 
-    /// Puts a command behind all that wait, whatever they are.
+    /// Queues a command at the back, ignoring the queue's size limit.
     pub(crate) fn push_last(&mut self, command: command::Command, waiter: Waiter) {
         if let Some(waiting) = self.waiting(command, waiter) {
             self.ordinary.push_back(waiting);

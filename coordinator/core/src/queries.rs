@@ -65,7 +65,7 @@ pub(crate) fn get_worker(
     Ok(Response::Worker(with_certificate(sessions, worker)))
 }
 
-/// What only the leader knows of a worker.
+/// Adds the details of a worker's certificate, which only the leader knows.
 fn with_certificate(sessions: &Sessions, worker: v1::Worker) -> v1::Worker {
     let certificate = sessions.certificate(worker.session);
     v1::Worker {
@@ -92,7 +92,7 @@ pub(crate) fn get_job(
     let spec = state.spec(id).zip(state.submission(id));
     job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view));
     if let Some(spec) = job.spec.as_mut().filter(|_| !rights.may(Deed::Read, (&job.owner, &job.queue))) {
-        // What it runs on is its owner's alone; and whoever knows the hash of a file can have it staged.
+        // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
         let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());
         let rows = spec.array.iter_mut().filter_map(|array| array.rows.as_mut()?.blob.as_mut());
         files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
@@ -127,7 +127,7 @@ pub(crate) fn explain(
 }
 
 pub(crate) fn plan_jobs(desk: &Desk, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
-    // The look at a job itself counts as much as looks at 500 workers.
+    // The fixed cost of a job equals that of checking 500 workers.
     let most = (limits::PLAN_LOOKS / (desk.state().sessions().count() + 500)).max(1);
     if request.specs.len() > most {
         let message = format!("{} jobs in one request, {most} at most with so many workers", request.specs.len());
@@ -187,7 +187,7 @@ pub(crate) fn list_owners(desk: &Desk) -> Response {
     Response::ListOwners(v1::ListOwnersResponse { owners })
 }
 
-/// Where a page comes to jobs that have left, the segments of the next ones are read first.
+/// Lists jobs. If the page reaches jobs in the history, their segments are read first.
 pub(crate) fn list_jobs(
     desk: &mut Desk,
     history: &mut History,
@@ -202,7 +202,7 @@ pub(crate) fn list_jobs(
     Ok(())
 }
 
-/// A page of jobs, and the job in the history, not at hand, at which it ends before its time.
+/// A page of jobs, and the job that cut the page short because it is in the history and not loaded.
 fn page_of_jobs(
     state: &State,
     caller: &Caller,

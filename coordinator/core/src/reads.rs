@@ -25,9 +25,9 @@ pub(crate) struct Reads {
     last_context: u64,
     waiting: Vec<Reader>,
     round: Option<Round>,
-    /// The last round was lost: none before this local time.
+    /// After a lost round, no round begins before this local time.
     not_before_ms: u64,
-    /// Confirmed, and waiting for the state to reach the index.
+    /// Confirmed rounds that wait for the state to reach their index.
     confirmed: Vec<Confirmed>,
 }
 
@@ -92,7 +92,7 @@ impl Reads {
         self.take_confirmed(|confirmed| confirmed.index <= applied)
     }
 
-    /// Readers whose index was known by then and isn't applied yet.
+    /// Takes the readers that were confirmed before `since_ms` and still wait for their index.
     pub(crate) fn late(&mut self, since_ms: u64) -> Vec<Reader> {
         self.take_confirmed(|confirmed| confirmed.since_ms < since_ms)
     }
@@ -101,7 +101,7 @@ impl Reads {
         self.confirmed.extract_if(.., |confirmed| wanted(confirmed)).flat_map(|confirmed| confirmed.readers).collect()
     }
 
-    /// Leadership is gone: everyone who still waits.
+    /// Takes all pending readers, when leadership or the leader is lost.
     pub(crate) fn abandon(&mut self) -> Vec<Reader> {
         self.again();
         let confirmed = self.confirmed.drain(..).flat_map(|confirmed| confirmed.readers);

@@ -24,7 +24,7 @@ pub const LEADER_CHANGED: &str = "LEADER_CHANGED";
 pub const DISK_LOW: &str = "DISK_LOW";
 /// The replicas differ, and nobody knows which of them is right.
 pub const DIVERGED: &str = "DIVERGED";
-/// The caller has as much of something as one may have.
+/// The caller has used up its share of a resource.
 pub const OWNER_SHARE: &str = "OWNER_SHARE";
 /// The caller submits more often than a quota allows: in a moment they may again.
 pub const TOO_OFTEN: &str = "TOO_OFTEN";

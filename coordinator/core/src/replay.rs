@@ -1,4 +1,4 @@
-//! Entries of a log that nobody serves any more, applied to what is left of its state.
+//! Offline replay: applies the log entries of a stopped grid to its last saved state.
 
 use bytes::Bytes;
 use scheduler::{Event, State};

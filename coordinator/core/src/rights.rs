@@ -1,4 +1,4 @@
-//! What a caller may do: asked of every call before it is taken up, wherever it entered the grid.
+//! Authorization: checked for every call before it is handled, whichever coordinator received it.
 //!
 //! Whoever shows a certificate that the grid's own authority signed by hand is an admin. Everyone else may do what their name,
 //! their groups or their token allow, and nothing without any of these.
@@ -16,13 +16,13 @@ use crate::refusal::{self, Code};
 /// What is done to a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deed {
-    /// Its state is looked at.
+    /// Viewing the job's state.
     See,
-    /// Its environment, its logs or its outputs are.
+    /// Reading the job's environment, logs or outputs.
     Read,
-    /// Something of it is stopped, or its start put off.
+    /// Cancelling or holding the job or its tasks.
     Stop,
-    /// It is changed, or started again.
+    /// Changing or retrying the job.
     Change,
 }
 
@@ -33,20 +33,20 @@ pub(crate) enum Need {
     Nothing,
     /// Any role, in any queue.
     AnyRole,
-    /// What belongs to jobs is sent ahead of them: they may be submitted to some queue.
+    /// The right to submit to at least one queue, e.g. to upload a blob ahead of its job.
     SubmitSomewhere,
     /// Something is done to these jobs.
     Jobs(Deed, Vec<u64>),
-    /// Jobs are put into these queues, which wait for some jobs and read the outputs of others.
+    /// The rights to submit to `queues`, to see the `awaited` jobs, and to read the outputs of the `read` jobs.
     Submit { queues: Vec<String>, awaited: Vec<u64>, read: Vec<u64> },
-    /// This queue is changed; without a name, workers, licenses or the order of all queues.
+    /// The operator role for this queue; with an empty name, for the whole grid.
     Operate(String),
-    /// Everything may be done.
+    /// The admin role.
     Admin,
 }
 
 impl Need {
-    /// All queues, and whatever else the grid has.
+    /// The operator role for the whole grid.
     pub fn all() -> Self {
         Self::Operate(String::new())
     }
@@ -67,7 +67,7 @@ impl Need {
         Self::Jobs(Deed::Change, vec![job])
     }
 
-    /// What a submit of these needs.
+    /// The rights needed to submit these specs.
     pub fn submit<'s>(specs: impl IntoIterator<Item = &'s JobSpec>) -> Self {
         let (mut queues, mut awaited, mut read) = (Vec::new(), Vec::new(), Vec::new());
         for spec in specs {
@@ -91,7 +91,7 @@ impl Need {
     }
 }
 
-/// The job in `job:41/PATH` or `job:41.7/PATH`. Where a placeholder stands in its place, the worker is asked again.
+/// The job in `job:41/PATH` or `job:41.7/PATH`. A placeholder is checked later, when the worker resolves it.
 fn output_of(source: &str) -> Option<u64> {
     source.strip_prefix("job:")?.split(['.', '/']).next()?.parse().ok()
 }
@@ -100,14 +100,14 @@ fn output_of(source: &str) -> Option<u64> {
 #[derive(Debug)]
 pub(crate) struct Rights<'c> {
     name: &'c str,
-    /// Absent: everything.
+    /// The caller's roles; `None` allows everything.
     roles: Option<Vec<RoleBinding>>,
     /// A task calls, for its owner.
     task: bool,
 }
 
 impl<'c> Rights<'c> {
-    /// As the state has it now.
+    /// The caller's rights according to the current state.
     pub fn of(state: &State, caller: &'c Caller) -> Self {
         let roles = caller.grant.as_ref().map(|grant| {
             let bound = state.roles_of(&caller.name, &grant.groups);
@@ -127,17 +127,17 @@ impl<'c> Rights<'c> {
         self.roles.clone().unwrap_or_else(|| vec![admin()])
     }
 
-    /// Whether they have a role in a queue; without its name: in all of them.
+    /// Whether the caller has a role in a queue; with an empty name, in all queues.
     fn has(&self, wanted: UserRole, queue: &str) -> bool {
         let Some(roles) = &self.roles else { return true };
-        // A task submits and looks on: what else its owner may do she does herself.
+        // A task may submit and view, but never acts as operator or admin, even if its owner is one.
         if self.task && matches!(wanted, UserRole::Operator | UserRole::Admin) {
             return false;
         }
         roles.iter().any(|bound| includes(bound.role(), wanted) && (bound.queue.is_empty() || bound.queue == queue))
     }
 
-    /// Whether they may do this to a job of this owner in this queue.
+    /// Whether the caller may do this to a job of this owner in this queue.
     pub fn may(&self, deed: Deed, (owner, queue): (&str, &str)) -> bool {
         let is_own = owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
         match deed {
@@ -147,7 +147,7 @@ impl<'c> Rights<'c> {
         }
     }
 
-    /// The jobs to which they may do this, for lists; absent: all.
+    /// The filter for lists: the jobs on which the caller may do `deed`. `None` means all jobs.
     pub fn sight(&self, deed: Deed) -> Option<Sight> {
         let needed = if deed == Deed::See { UserRole::Viewer } else { UserRole::Operator };
         if self.has(needed, "") {
@@ -158,11 +158,11 @@ impl<'c> Rights<'c> {
         Some(Sight { owner: self.name.to_owned(), queues: queues.collect() })
     }
 
-    /// Refuses what they may not do. `whose` knows owner and queue of each job that there is.
+    /// Refuses a caller who doesn't meet `need`. `whose` returns the owner and queue of an existing job.
     pub fn check<'s>(&self, need: &Need, whose: impl Fn(u64) -> Option<(&'s str, &'s str)>) -> Result<(), Refusal> {
         let Some(roles) = &self.roles else { return Ok(()) };
         let job = |deed: Deed, jobs: &[u64]| -> Result<(), Refusal> {
-            // Of a job that isn't there, whoever answers the call says so.
+            // A missing job passes here; the call's handler reports it.
             let refused =
                 jobs.iter().find_map(|job| Some((*job, whose(*job).filter(|place| !self.may(deed, *place))?)));
             refused.map_or(Ok(()), |(job, place)| Err(self.refused_job(deed, job, place)))
@@ -229,7 +229,7 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     let (owner, queue) = (&caller.name, queue_of(spec));
     let mut sources = spec.secrets.values().chain(of_image);
     let refused = sources.find(|source| !state.may_have(source, owner, queue));
-    // An admin could grant it to herself.
+    // Admins are exempt, since they could grant themselves the secret.
     let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, "")) else { return Ok(()) };
     let message = format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
     let hint = format!("an admin can allow it: `millgrid secret grant {source} {owner}`");
@@ -240,7 +240,7 @@ fn queue_of(spec: &JobSpec) -> &str {
     if spec.queue.is_empty() { "default" } else { &spec.queue }
 }
 
-/// Whether who has one role may do what the other is for.
+/// Whether the role `has` includes the rights of the role `wanted`.
 fn includes(has: UserRole, wanted: UserRole) -> bool {
     match wanted {
         UserRole::Unspecified => false,
@@ -251,27 +251,27 @@ fn includes(has: UserRole, wanted: UserRole) -> bool {
     }
 }
 
-/// A `JobSpec` of which nothing else is of interest.
+/// Decodes only the `grant` field of a `JobSpec`.
 #[derive(Clone, PartialEq, Message)]
 struct Grounds {
     #[prost(bytes = "vec", tag = "190")]
     grant: Vec<u8>,
 }
 
-/// On what grounds a job is submitted, as its spec keeps them. Never empty but for a certificate that was made by hand.
+/// The submitter's grant, encoded for the job's spec. It is empty only for a hand-signed certificate.
 pub(crate) fn grounds_of(caller: &Caller) -> Bytes {
     let grant = caller.grant.as_ref().map(|grant| Grant { task: true, ..grant.clone() });
     grant.map(|grant| grant.encode_to_vec()).unwrap_or_default().into()
 }
 
-/// What the tasks of a job ask for is asked on its grounds.
+/// The grant that a job's tasks call with: the submitter's, as stored in the spec.
 pub(crate) fn grant_of_task(spec: &[u8]) -> Grant {
     let written = Grounds::decode(spec).map(|grounds| grounds.grant).unwrap_or_default();
     if written.is_empty() {
         let admin = RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
         return Grant { task: true, roles: vec![admin], ..Grant::default() };
     }
-    // What can't be read allows nothing.
+    // An undecodable grant carries no roles or groups.
     Grant { task: true, ..Grant::decode(&written[..]).unwrap_or_default() }
 }
 

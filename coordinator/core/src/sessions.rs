@@ -106,7 +106,7 @@ enum Stream {
     /// Opened; its first message is not here yet.
     New {
         worker: String,
-        /// That its certificate says; empty: the worker says it.
+        /// The pool in the worker's certificate; if empty, the worker names its pool itself.
         pool: String,
         /// The only queue that its certificate lets it serve.
         queue: Option<String>,
@@ -153,12 +153,12 @@ impl Sessions {
         &self.heard
     }
 
-    /// Whether there are some that could get none before, since the last time.
+    /// Whether any session became eligible for grants since the last call.
     pub(crate) fn take_newly_heard(&mut self) -> bool {
         std::mem::take(&mut self.newly_heard)
     }
 
-    /// Drops those that have not renewed for two periods.
+    /// Makes sessions that have not renewed for two intervals ineligible for grants.
     fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
         let since_ms = now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
         let standings = &self.standings;
@@ -172,7 +172,7 @@ impl Sessions {
         self.standings.insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
     }
 
-    /// The stream of a session and what it has had.
+    /// The stream of a session, and the specs already sent on it.
     pub(crate) fn attachment(&mut self, session: u64) -> Option<(CallId, &mut SentSpecs)> {
         let attached = self.standings.get_mut(&session)?.attached.as_mut()?;
         Some((attached.call, &mut attached.sent))
@@ -190,8 +190,7 @@ impl Sessions {
         }
     }
 
-    /// When the certificate of a session's worker ends, if it is connected and its coordinator said so; and whether it gets
-    /// another before.
+    /// The expiry of a connected worker's certificate, if known, and whether the certificate is renewed automatically.
     pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
         let Shown { expires_s: seconds, is_renewed } = *self.certificates.get(&self.stream_of(session)?)?;
         (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
@@ -318,8 +317,8 @@ impl Sessions {
         }
     }
 
-    /// Everything in front of a worker's return is decided: it goes on from here, unless its session is over. Returns what
-    /// it said that it holds.
+    /// Attaches a resuming worker once all earlier entries are applied, unless its session is over or has a newer
+    /// connection. Returns the worker's list of what it holds.
     pub(crate) fn resumed(&mut self, desk: &mut Desk, call: CallId) -> Option<v1::open_session::Resume> {
         let Some(Stream::Opening { worker, resume: Some(resume), .. }) = self.streams.get(&call) else {
             return None;
@@ -434,7 +433,7 @@ impl Sessions {
         }
         self.last_tended_ms = now_ms;
         self.forget_unheard(now_ms, desk.settings());
-        // Noted by an earlier leader, it has had no answer since: its time goes on through quick changes of leader.
+        // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
         let grace_ms = desk.settings().session_expiry_ms.saturating_sub(desk.settings().silent_after_ms);
         let notes = desk.state().rules_version() >= MACHINE_RULES;
         for (session, standing) in &mut self.standings {
@@ -518,7 +517,7 @@ pub(crate) fn report_decided(
     }
 }
 
-/// Takes proofs of logs and digests of images out of a report where the rules don't know them yet, and whatever is none.
+/// Clears log proofs and image digests that have the wrong length, or that the rules version doesn't know yet.
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
         if let Some(report_item::Item::Ended(ended)) = &mut item.item

@@ -5,7 +5,7 @@ use scheduler::Pool;
 /// The settings of one coordinator's core. Times are milliseconds.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Of the grid; part of resume tokens.
+    /// The grid's id; part of resume tokens.
     pub cluster_id: String,
     /// Drawn anew at each start of the process: marks this coordinator's own proposals in the log.
     pub proposer: u64,
@@ -34,7 +34,7 @@ pub struct Settings {
     /// The newest version of the rules that this member follows, 1 to [`scheduler::NEWEST_RULES`]. Below the newest, the
     /// grid's rules aren't raised, so that an older release can take over again.
     pub newest_rules: u32,
-    /// Ended jobs that are due wait so long for company before they move to the history together.
+    /// Ended jobs that are due for the history wait this long, so that they move in one batch.
     pub cut_pause_ms: u64,
     /// Whether the surroundings send the ends in the outbox; a leader without it closes the outbox.
     pub sends_ends: bool,
@@ -45,7 +45,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// What `design.md` 6 has.
+    /// The default settings, from `design.md` 6.
     pub fn new(cluster_id: String, proposer: u64) -> Self {
         Self {
             cluster_id,

@@ -2,11 +2,11 @@
 
 use crate::{Output, core::desk::Desk, history::History};
 
-/// What was applied since the last one, and what holds the next one up.
+/// How much was applied since the last snapshot, and what delays the next.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     running: bool,
-    /// Waits until segments up to this one, which it relies on, are on the disk.
+    /// A snapshot that waits until the segments up to this number are on the disk.
     waiting: Option<(u32, Output)>,
     wanted: bool,
     bytes: u64,
@@ -27,17 +27,17 @@ impl Snapshots {
         *self = Self { running: self.running && self.waiting.is_none(), ..Self::default() };
     }
 
-    /// A follower needs one that is newer than the last.
+    /// A follower needs a snapshot that is newer than the last.
     pub(crate) fn want(&mut self) {
         self.wanted = true;
     }
 
-    /// The one that was asked for is on the disk, or could not be written.
+    /// The requested snapshot is on the disk, or could not be written.
     pub(crate) fn ended(&mut self) {
         self.running = false;
     }
 
-    /// Asks for the next one when it is due, and its segments are on the disk: the log that cut them is dropped then.
+    /// Requests a snapshot when one is due. Its segments must be on the disk first, as compaction drops their entries.
     pub(crate) fn take(&mut self, desk: &mut Desk, history: &History) {
         let (state, settings) = (desk.state(), desk.settings());
         let due = self.bytes >= settings.snapshot_bytes || self.commands >= settings.snapshot_commands || self.wanted;

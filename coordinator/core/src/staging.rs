@@ -6,7 +6,7 @@ use scheduler::State;
 
 use crate::limits;
 
-/// What a worker said, within bounds.
+/// Truncates and sanitizes a worker's staging reports.
 pub(crate) fn heard(mut staging: Vec<Staging>) -> Vec<Staging> {
     staging.truncate(limits::STAGING_TOLD);
     for one in &mut staging {
@@ -16,7 +16,7 @@ pub(crate) fn heard(mut staging: Vec<Staging>) -> Vec<Staging> {
     staging
 }
 
-/// Somebody else's words as one short line without control characters.
+/// Untrusted text as one short line without control characters.
 pub(crate) fn line(text: &str) -> String {
     let text = &text[..text.floor_char_boundary(limits::STAGING_BYTES)];
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()

@@ -1,7 +1,7 @@
 //! Streams of submits: what a client says on one connection becomes commands, and their outcomes its answers.
 //!
-//! What decides is in the state: how far a stream has come. Here is only what one connection is in the middle of; when
-//! it breaks, the client sends again what it has no answer to, and the state knows what of it is a repeat.
+//! A stream's position is in the replicated state; this module tracks only the current connection. After a break the
+//! client resends its unanswered jobs, and the state recognizes the repeats.
 
 use std::collections::BTreeMap;
 
@@ -27,11 +27,11 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Streams(BTreeMap<CallId, Connection>);
 
-/// Entered by its call; left when the call is over.
+/// One connection of a stream. It lives as long as its call.
 #[derive(Debug)]
 struct Connection {
     asker: Asker,
-    /// Of the stream; empty until the first message.
+    /// The stream's id; empty until the first message.
     id: String,
     /// Number of the next job.
     next: u64,
@@ -114,7 +114,7 @@ impl Streams {
     }
 }
 
-/// A job that can't be one keeps its number: it is refused there, and nothing else is.
+/// Validates one job of a stream. An invalid job keeps its number and is refused without affecting the others.
 fn item(desk: &Desk, spec: JobSpec, asker: &Asker, effort: &mut Effort) -> stream_jobs::Item {
     match check_rights(desk, asker, &spec).and_then(|()| submission::admit(spec, desk, Some(asker), effort)) {
         Ok(job) => stream_jobs::Item { item: Some(stream_jobs::item::Item::Job(job)) },
@@ -149,7 +149,7 @@ pub(crate) fn decided(desk: &mut Desk, call: CallId, closing: bool, outcome: Res
         Ok(_) => return desk.finish(call, Err(refusal::leader_changed())),
         Err(rejection) => return desk.finish(call, Err(refusal::rejected(&rejection))),
     };
-    // A stream that is gone was closed before, by the same words.
+    // Closing is idempotent: a stream that is gone was closed by an earlier copy of this message.
     if closing && decided.is_empty() {
         return desk.finish(call, Ok(()));
     }
@@ -180,7 +180,7 @@ pub(crate) fn decided(desk: &mut Desk, call: CallId, closing: bool, outcome: Res
     }
 }
 
-/// A number whose job is refused. That stays in the state until the client has heard it, so that it is kept short.
+/// The item for a refused job. The message is truncated, as it stays in the state until the client acknowledges it.
 fn refused(mut why: Refusal) -> stream_jobs::Item {
     why.message.truncate(why.message.floor_char_boundary(limits::REFUSAL_BYTES));
     stream_jobs::Item { item: Some(stream_jobs::item::Item::Refusal(why)) }

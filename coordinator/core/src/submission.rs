@@ -1,4 +1,4 @@
-//! From what a submitter asks for to what the rules read, and back.
+//! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
 
 mod image;
 
@@ -57,15 +57,15 @@ pub(crate) fn check_feasible(
     })
 }
 
-/// Checks what can be checked without the state, and takes the spec apart. What lies below `grid_prefix` is no job's,
-/// and `effort` is for all jobs of a request.
+/// Checks what can be checked without the state, and takes the spec apart. No job may use objects below `grid_prefix`.
+/// `effort` is a budget that all jobs of a request share.
 pub(crate) fn read(
     mut spec: JobSpec,
     grid_prefix: &str,
     asker: Option<&Asker>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    // Whatever the submitter wrote there.
+    // These two fields are always overwritten, so that a submitter can't forge them.
     spec.parent = asker.and_then(|asker| asker.parent);
     spec.grant = asker.map(|asker| rights::grounds_of(&asker.caller)).unwrap_or_default();
     if spec.takes_input && spec.array.is_some() {
@@ -78,7 +78,7 @@ pub(crate) fn read(
     if spec.command.first().is_some_and(|program| program.is_empty() && spec.script.is_empty()) {
         return Err(invalid("command", "the command is an empty string", "name a program"));
     }
-    // Before its texts are read. Ranges and dependencies don't count, and are taken out later.
+    // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
     let apart = spec.array.as_ref().map_or(0, Message::encoded_len)
         + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
     let bytes = spec.encoded_len();
@@ -204,7 +204,7 @@ fn span(milliseconds: u64) -> prost_types::Duration {
     prost_types::Duration { seconds: (milliseconds / 1_000) as i64, nanos }
 }
 
-/// 0: none.
+/// A time limit in milliseconds; 0 means no limit.
 fn time_limit(limit: Option<&prost_types::Duration>, field: &str) -> Result<u64, Refusal> {
     match duration_ms(limit, field)? {
         Some(0) => Err(invalid(field, "the time limit is zero", "leave it out for none, or give e.g. `90s`")),
@@ -312,7 +312,7 @@ fn check_input(input: &Input) -> Result<(), Refusal> {
         source.strip_prefix("s3://").map(|rest| rest.split_once('/').is_some_and(|(bucket, _)| !bucket.is_empty()));
     let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
     let known = known.or_else(|| proto::web::is_source(source).then_some(true));
-    // What a row says is known to the worker, which refuses all else.
+    // A source that begins with a placeholder is checked by the worker, which knows the value.
     let first = proto::template::placeholders(source).into_iter().next();
     let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
     if known != Some(true) {
@@ -425,7 +425,7 @@ fn row_count(rows: &Rows) -> Result<u64, Refusal> {
         let message = format!("{chunks} chunks, but {} row counts", rows.rows_in_chunk.len());
         return Err(invalid("array.rows", message, "give the number of rows of each chunk"));
     }
-    // Each grant looks for its row among them.
+    // Chunks are limited because each grant searches them for its row.
     if chunks > limits::BLOBS_OF_A_JOB {
         let message = format!("{chunks} chunks, {} at most", limits::BLOBS_OF_A_JOB);
         return Err(invalid("array.rows", message, "fill each chunk, or split the table into several jobs"));
@@ -475,7 +475,7 @@ mod tests {
         check("s3://dev/.millgrid/logs/{index}/", "s3://dev/out/", Some("inputs"));
         check("s3://dev/x/../.millgrid/", "s3://dev/out/", Some("inputs"));
         check("s3://dev/in", "s3://dev/.millgrid/{job}-", Some("outputs"));
-        // What is around it, or may become anything: the worker sees what it is.
+        // A parent prefix or a placeholder passes here; the worker checks the actual keys.
         check("s3://dev/", "s3://dev/.mill", None);
         check("s3://dev/{index}/logs/", "s3://dev/.millgrid{index}/", None);
         check("job:41/.millgrid/x", "s3://dev/", None);

@@ -1,7 +1,7 @@
 //! Calls that tasks make. A task has no certificate: its worker hands on what it asks for and names the attempt, and it
 //! counts as asked by the owner of the task's job.
 //!
-//! *Invariant*: a worker speaks for nobody but the owners of what it holds at that moment.
+//! *Invariant*: a worker can act only for the owners of the attempts that it currently holds.
 
 use proto::internal::{Caller, Grant, Refusal, TaskCall, call_request::Request};
 use proto::v1::{AttemptKey, ParentTask, Role};
@@ -9,7 +9,7 @@ use scheduler::State;
 
 use crate::{CallId, access, calls::Asker, grants::Specs, refusal, rights};
 
-/// Who asks for what, if `worker` holds that attempt now.
+/// Unwraps a task's call into its caller and request. Refused unless `worker` currently holds the attempt.
 pub(crate) fn unfold(
     (state, specs): (&State, &mut Specs),
     call: CallId,
@@ -21,7 +21,7 @@ pub(crate) fn unfold(
     let index = state.index_of(key.job_id, key.ordinal);
     let submitter = submitter_of(state, worker, &key)?;
     let caller = match &request {
-        // Its inputs are read by the rights of whoever submitted it.
+        // A task's declared inputs are read with the full rights of the job's submitter.
         Request::ListOutputs(asked) if specs.reads_from(state, key.job_id, asked.job_id) => submitter,
         _ => Caller { grant: submitter.grant.map(|grant| Grant { task: true, ..grant }), ..submitter },
     };
@@ -29,8 +29,8 @@ pub(crate) fn unfold(
     Ok((Asker { call, caller, parent: Some(parent) }, request))
 }
 
-/// Whoever submitted the job of an attempt, with the rights that they have now, if `worker` holds that attempt. It may have
-/// been a task, too.
+/// The submitter of an attempt's job, which may itself be a task. Refused unless `worker` holds the attempt, or if the
+/// submitter was revoked.
 pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> Result<Caller, Refusal> {
     let over = || {
         let message = "the task that makes this call is over, or runs on another worker by now";

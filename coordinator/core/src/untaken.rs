@@ -1,4 +1,4 @@
-//! What a stream was sent and its caller has not taken: a bounded number of bytes, whoever forgets to read.
+//! Flow control: bounds the messages and bytes that a stream has sent and its caller has not consumed.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use crate::limits;
 pub(crate) struct Untaken {
     sizes: VecDeque<usize>,
     bytes: usize,
-    /// When it last took something, or was sent something while it had everything.
+    /// When the caller last consumed a message, or was sent one with none outstanding; local time.
     since_ms: u64,
 }
 
@@ -28,14 +28,14 @@ impl Untaken {
         self.since_ms = now_ms;
     }
 
-    /// Whether more may be sent. A caller's server doesn't tell of each message, so that a few say nothing yet.
+    /// Whether more may be sent. Acknowledgements come in batches, so the byte limit spares the first few messages.
     pub(crate) fn has_room(&self) -> bool {
         let count = self.sizes.len();
         count < limits::UNTAKEN_MESSAGES as usize
             && (count < limits::UNTOLD_MESSAGES || self.bytes < limits::UNTAKEN_BYTES)
     }
 
-    /// Whether its caller has left it unread for so long that it ends.
+    /// Whether the stream has been full and unread for so long that it is to be ended.
     pub(crate) fn is_forgotten(&self, now_ms: u64) -> bool {
         !self.has_room() && now_ms >= self.since_ms + limits::UNREAD_MS
     }

@@ -1,7 +1,7 @@
 //! The wall clock that entries are stamped with. It is for people alone: nothing that can't be undone hangs on it.
 //!
-//! Members tell each other what their clocks show, and the one in the middle is believed. So one that is wrong changes
-//! nothing, whoever leads; where a member knows nobody else's, its times are wrong while its clock is, and no longer.
+//! Members exchange their clock readings and use the median, so a single wrong clock has no effect, even the leader's.
+//! A member without other readings stamps wrong times only while its own clock is wrong.
 
 use std::collections::BTreeMap;
 
@@ -12,9 +12,9 @@ use crate::limits;
 #[derive(Debug, Default)]
 pub(crate) struct Wall {
     own_ms: i64,
-    /// Of the other members: when they said it, and what.
+    /// By member: the local time of its last report, and its clock's offset.
     others: BTreeMap<u64, (u64, i64)>,
-    /// The one that is believed; none before the first look.
+    /// The offset of the clock in use; `None` before the first reading.
     believed_ms: Option<i64>,
     jumps: u64,
 }
@@ -35,7 +35,7 @@ impl Wall {
 
     /// Another member says what its clock shows.
     pub(crate) fn heard(&mut self, member: u64, now_ms: u64, wall_ms: i64) {
-        // One of an older release says nothing.
+        // A member of an older release reports 0.
         if wall_ms != 0 {
             self.others.insert(member, (now_ms, wall_ms.saturating_sub(now_ms as i64)));
             self.settle(now_ms);
@@ -47,7 +47,7 @@ impl Wall {
         let mut clocks: Vec<i64> = self.others.values().map(|(_, clock)| *clock).chain([self.own_ms]).collect();
         clocks.sort_unstable();
         let (low, high) = (clocks[(clocks.len() - 1) / 2], clocks[clocks.len() / 2]);
-        // Of two that differ, the one that goes on as before.
+        // With two middle values, the one closer to the previous choice wins.
         let before = self.believed_ms.unwrap_or(self.own_ms);
         let middle = if low.abs_diff(before) <= high.abs_diff(before) { low } else { high };
         self.believed_ms = Some(if agree(middle, self.own_ms) { self.own_ms } else { middle });
@@ -107,7 +107,7 @@ mod tests {
         let mut wall = Wall::default();
         assert_eq!([0, DAYS, 3, -DAYS, 1].map(|ahead| read(&mut wall, 1_000, ahead)), [0, DAYS, 3, -DAYS, 1]);
         assert_eq!((wall.off_ms(), wall.jumps()), (0, 4));
-        // What was heard long ago says nothing of now.
+        // A stale reading of another member is ignored.
         wall.heard(2, 1_000, EPOCH + 1_000);
         assert_eq!(read(&mut wall, 2_000 + limits::CLOCK_HEARD_MS, DAYS), DAYS);
     }

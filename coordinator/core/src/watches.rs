@@ -1,4 +1,4 @@
-//! Watches: streams of what changed, that go on behind a token after any break.
+//! Watches: streams of changes that resume from a token after any break.
 //!
 //! Every replica keeps which jobs and tasks changed at the newest indexes, so that the next leader can go on where the
 //! last one stopped. A message shows each changed job and task as it stands at the message's index: what a slow reader
@@ -34,7 +34,7 @@ use crate::{
 /// About how many bytes a message has for each task, its answer not counted.
 const TASK_BYTES: usize = 200;
 
-/// Who watches by labels: under the first label of each.
+/// Watches by labels, indexed by the name and value of their first label.
 type ByLabel = BTreeMap<String, BTreeMap<String, BTreeSet<CallId>>>;
 
 /// The recent changes, and the watches that are fed from them.
@@ -54,7 +54,7 @@ pub(crate) struct Watches {
     by_caller: BTreeMap<Arc<str>, usize>,
 }
 
-/// Takes a call off a list, and the list away if it was the last.
+/// Removes a call from the set under `key`, and drops the set if it is then empty.
 fn leave<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<CallId>>, key: &K, call: CallId) {
     if let Some(calls) = lists.get_mut(key) {
         calls.remove(&call);
@@ -64,7 +64,7 @@ fn leave<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<CallId>>, key: &K, call: CallI
     }
 }
 
-/// To hear of tasks is to hear what they answer.
+/// Watching tasks needs the right to read, because their ends carry their output.
 fn deed(request: &WatchJobsRequest) -> Deed {
     if request.tasks { Deed::Read } else { Deed::See }
 }
@@ -109,7 +109,7 @@ fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
 }
 
 impl Watches {
-    /// Nothing is known of what happened up to `index`.
+    /// Starts with no record of the changes up to `index`.
     pub(crate) fn beginning(index: u64) -> Self {
         Self {
             recent: VecDeque::new(),
@@ -251,7 +251,7 @@ impl Watches {
         }
     }
 
-    /// Has those that remember most begin anew, until all together remember no more than they may.
+    /// Resets the watches with the most pending changes until all are within the limits.
     fn bound_notes(&mut self, now_ms: u64) {
         let notes = self.watchers.values().map(|watcher| watcher.notes);
         let (mut all, most) = notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
@@ -304,7 +304,7 @@ impl Watches {
         if index < self.complete_above {
             return None;
         }
-        // In the order of their indexes: most come back soon, and missed little.
+        // `recent` is sorted by index, so only the changes that the watch missed are scanned.
         let known = self.recent.partition_point(|(at, _)| *at <= index);
         let all = || self.recent.range(known..).map(|(_, change)| *change);
         // The labels of a job in the history aren't known.
@@ -377,7 +377,7 @@ impl Watches {
                 jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
             }
             watcher.count_notes();
-            // A token in the middle of an index would lose its rest.
+            // A partial message gets no token: resuming from it would skip the unsent changes.
             let whole = !watcher.has_news();
             if whole {
                 watcher.due_ms = None;
@@ -400,7 +400,7 @@ fn removed_untold(watcher: &Watcher, state: &State) -> Option<u64> {
     untold.iter().copied().find(|job| state.was_removed(*job))
 }
 
-/// Tells a watch that what it knew is void, and how its jobs stand; about how many bytes that takes.
+/// Sends a reset, with the current state of jobs watched by number. Returns its approximate size in bytes.
 fn send_reset(desk: &mut Desk, history: &History, call: CallId, wanted: &Wanted, index: u64) -> usize {
     let jobs: Vec<v1::Job> = match wanted {
         Wanted::Jobs(jobs) => jobs.iter().filter_map(|job| history.state_for(desk, call, *job).job(*job)).collect(),

@@ -1,10 +1,10 @@
 //! Id tokens of OpenID Connect, checked against the keys of their provider.
 //!
-//! Two kinds of tokens are believed. One of *people* was issued to this grid's own client, and its `nonce` names the key
-//! that a certificate is wanted for: whoever steals it has no use for it. One of *CI* has no nonce, since no CI system
-//! lets jobs choose one; it must have been made for this grid alone, and lets its holder in while it is good.
+//! Two kinds of tokens are accepted. A *person's* token is issued to this grid's client, and its `nonce` names the key
+//! to be certified, so a stolen token is useless. A *CI* token has no nonce, since CI systems don't let jobs choose
+//! one; it must have this grid's audience, and admits any holder until it expires.
 //!
-//! *Invariant*: a token that the provider made for somebody else is never believed, whoever it is about.
+//! *Invariant*: a token issued for another audience is never accepted, whatever its subject.
 
 use std::str::FromStr;
 
@@ -16,7 +16,7 @@ use crate::proven::{Proven, Refused};
 mod claims;
 mod signature;
 
-/// An id token that has more bytes isn't read. Those with many groups have some thousand.
+/// The largest id token that is read. Tokens with many groups have a few thousand bytes.
 pub const MOST_TOKEN_BYTES: usize = 16 << 10;
 
 /// Clocks may differ by this.
@@ -25,13 +25,13 @@ const SKEW_S: u64 = 60;
 /// What the coordinators know of the provider.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// A short name for it, in front of its people's names: lower case letters, digits and `-`.
+    /// The provider's short name, a prefix of its users' names: lower case letters, digits and `-`.
     pub alias: String,
-    /// Exactly as its tokens have it.
+    /// The issuer, exactly as in the `iss` claim.
     pub issuer: String,
-    /// As whom people's command lines ask it for tokens; empty: it has no people, but CI alone.
+    /// The OAuth client id that the command line logs in with; empty if only CI uses this provider.
     pub client_id: String,
-    /// Of tokens without a nonce, as CI has them; absent: those are refused.
+    /// The audience of CI tokens, which have no nonce; `None` refuses such tokens.
     pub audience: Option<String>,
     /// The claim that has the groups.
     pub groups_claim: String,
@@ -40,24 +40,24 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// Where people's groups are, unless it is said.
+    /// The default claim for groups.
     pub const GROUPS_CLAIM: &str = "groups";
-    /// What providers sign with, unless it is said.
+    /// The default signature algorithms.
     pub const ALGORITHMS: [Algorithm; 2] = [Algorithm::RS256, Algorithm::ES256];
 }
 
-/// Settings that can't be meant.
+/// Invalid settings.
 #[derive(Debug, thiserror::Error)]
 #[error("{problem}")]
 pub struct Unusable {
-    /// Of [`Settings`].
+    /// The field of [`Settings`] at fault.
     pub field: &'static str,
     /// What is wrong with it.
     pub problem: String,
 }
 
-/// Reads the name of an algorithm that a provider may sign with: `RS256`, `ES256` and others. Those with a shared secret
-/// are none of them: whoever can check such a signature can make it.
+/// Reads the name of an algorithm that a provider may sign with: `RS256`, `ES256` and others. Shared-secret algorithms
+/// are refused: whoever can check such a signature can make it.
 pub fn algorithm(name: &str) -> Option<Algorithm> {
     Algorithm::from_str(name).ok().filter(|&algorithm| signature::is_known(algorithm))
 }
@@ -101,7 +101,7 @@ impl Settings {
         let mut validation = Validation::new(self.read_header(id_token)?.alg);
         validation.leeway = SKEW_S;
         validation.validate_nbf = true;
-        // Which audience is right hangs on other claims.
+        // The audience is checked later, since the right value depends on other claims.
         validation.validate_aud = false;
         for key in keys {
             match decode::<claims::Claims>(id_token, key, &validation) {

@@ -8,30 +8,30 @@ use proto::{
 use scheduler::Revocations;
 use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name};
 
-/// In front of a serial number that was revoked.
+/// The prefix of a serial number in the list of revocations.
 const SERIAL: &str = "serial:";
 
 /// A role and a name, from a certificate that the grid's authority signed.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Identity {
-    /// From its organizational unit.
+    /// The role, from the certificate's organizational unit.
     pub role: Role,
     /// Its common name: owner, worker or member.
     pub name: String,
     /// When the certificate ends, in seconds since the Unix epoch.
     pub expires_s: i64,
-    /// On what grounds its holder is here; absent: the grid's own authority says so.
+    /// The grant of an issued certificate; `None` if the grid's own authority signed it directly.
     pub grant: Option<Grant>,
-    /// Of the certificate, hexadecimal, without zeros in front.
+    /// The certificate's serial number: hexadecimal, without leading zeros.
     pub serial: String,
-    /// From where its holder calls.
+    /// The address that the holder calls from.
     pub address: String,
     /// Its public key: an X.509 SubjectPublicKeyInfo, DER.
     pub public_key: Vec<u8>,
 }
 
 impl Identity {
-    /// As it is sent to the leader.
+    /// The identity in the form that is sent to the leader.
     pub fn caller(&self) -> Caller {
         Caller {
             role: self.role as i32,
@@ -41,7 +41,7 @@ impl Identity {
         }
     }
 
-    /// A coordinator itself, where nobody else asks.
+    /// The identity for calls that a coordinator makes in its own name.
     pub fn of_coordinator(name: String) -> Self {
         Self {
             role: Role::Coordinator,
@@ -54,12 +54,12 @@ impl Identity {
         }
     }
 
-    /// Whoever shows no certificate, and may only ask for one.
+    /// The identity of a caller without a certificate, who may only request one.
     pub fn of_nobody() -> Self {
         Self { role: Role::Unspecified, ..Self::of_coordinator(String::new()) }
     }
 
-    /// Whether its certificate isn't believed any more.
+    /// Whether the certificate's name, serial number or source was revoked.
     pub fn is_revoked(&self, revoked: &Revocations) -> bool {
         revoked.has(&self.name)
             || revoked.has(&format!("{SERIAL}{}", self.serial))
@@ -70,7 +70,7 @@ impl Identity {
 /// Why a certificate, though signed, names nobody.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unidentified {
-    /// The connection has none.
+    /// The connection has no client certificate.
     #[error("no client certificate")]
     None,
     /// Not X.509.
@@ -82,12 +82,12 @@ pub enum Unidentified {
     /// Another unit.
     #[error("the certificate's organizational unit is none of `coordinator`, `worker`, `client`")]
     Role,
-    /// An issuer signed it, and says not why.
+    /// An issuing authority signed the certificate, but it carries no valid grant.
     #[error(
         "the certificate is signed by no authority of the grid itself, and doesn't say on what grounds it was issued"
     )]
     Grounds,
-    /// Somebody put its holder out.
+    /// The certificate or its holder was revoked.
     #[error("this certificate was revoked")]
     Revoked,
     /// No name, or one that can't be used.
@@ -129,7 +129,7 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
     })
 }
 
-/// On what grounds a certificate was issued, if it says so.
+/// The grant in the certificate's alternative names, if it has one.
 fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, Unidentified> {
     let names = certificate.subject_alternative_name().map_err(|_| Unidentified::Malformed)?;
     let mut uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {

@@ -1,28 +1,28 @@
-//! What comes of a proof.
+//! The result of checking a proof of identity.
 
 use proto::v1::Role;
 
-/// Who has proved to be somebody, as the grid knows them.
+/// An identity that a proof has established.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proven {
-    /// What a certificate may say that they are.
+    /// The role that the certificate will carry.
     pub role: Role,
-    /// With its source in front, so that nobody takes another's by choosing it: `oidc:ALIAS/SUBJECT`.
+    /// The name, e.g. `oidc:ALIAS/SUBJECT`. The prefix of its source prevents taking a name of another source.
     pub name: String,
-    /// To which roles may be bound as well.
+    /// The caller's groups, to which roles may be bound as well.
     pub groups: Vec<String>,
-    /// Of a worker; empty for anybody else.
+    /// A worker's pool; empty for anybody else.
     pub pool: String,
 }
 
-/// Why a proof isn't believed.
+/// Why a proof is refused.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
     /// What is wrong, in lower case and without a full stop.
     pub message: String,
-    /// The way out; empty if there is none.
+    /// Advice on what to do; empty if there is none.
     pub hint: String,
-    /// It may be believed in a moment.
+    /// The failure is transient: a retry may succeed.
     pub passing: bool,
 }

@@ -6,11 +6,11 @@ use proto::v1::issue_certificate_request::AwsProof;
 
 use crate::proven::Refused;
 
-/// Between the caller's clock and this one, either way: as much as AWS allows.
+/// The allowed skew between the caller's clock and ours, in either direction: as much as AWS allows.
 const MOST_AGE: Duration = Duration::from_secs(5 * 60);
-/// Tokens have no greatest length by AWS's word; those of today have some 1,500 bytes.
+/// Bytes of a session token, at most. AWS names no limit; today's tokens have about 1,500 bytes.
 const MOST_TOKEN: usize = 8 << 10;
-/// Of a key's id (docs.aws.amazon.com/STS/latest/APIReference/API_Credentials.html).
+/// Longest access key id (docs.aws.amazon.com/STS/latest/APIReference/API_Credentials.html).
 const MOST_KEY: usize = 128;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
@@ -18,7 +18,7 @@ const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 pub struct Signed {
     /// `20261220T120000Z`.
     pub date: String,
-    /// Empty without one.
+    /// The session token; empty if there is none.
     pub token: String,
     /// 64 hexadecimal digits.
     pub signature: String,

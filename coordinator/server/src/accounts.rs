@@ -30,7 +30,7 @@ pub struct Accounts {
     all: Arc<AtomicUsize>,
 }
 
-/// What one caller has.
+/// The bytes that are charged to one caller.
 #[derive(Debug, Default)]
 pub struct Account {
     bytes: AtomicUsize,
@@ -63,7 +63,7 @@ impl Account {
         true
     }
 
-    /// They are kept no more.
+    /// Releases bytes that were charged by `take`.
     pub fn give(&self, bytes: usize) {
         self.bytes.fetch_sub(bytes, Ordering::Relaxed);
         self.all.fetch_sub(bytes, Ordering::Relaxed);
@@ -118,25 +118,25 @@ fn full() -> Status {
 pub struct Arriving {
     inner: body::Body,
     held: Held,
-    /// Of a stream, whose messages are read one by one; any other request is kept until all of it is here.
+    /// Set for a stream, whose messages are read one by one; any other request is buffered until it is complete.
     framing: Option<Framing>,
 }
 
-/// What of a stream of messages has arrived and can't be read yet.
+/// Tracks the incomplete gRPC message of a stream.
 #[derive(Debug, Default)]
 struct Framing {
     /// The flag and the length in front of each message, as far as they are here.
     prefix: Vec<u8>,
     /// Bytes of the present message that are still to come.
     left: usize,
-    /// And that are here.
+    /// Bytes of the present message that have arrived.
     here: usize,
 }
 
 impl Framing {
     const PREFIX: usize = 5;
 
-    /// How much is here of a message that isn't whole.
+    /// Consumes `data`, and returns the buffered bytes of the message that is still incomplete.
     fn take(&mut self, data: &Bytes) -> usize {
         let mut data = data.clone();
         while data.has_remaining() {

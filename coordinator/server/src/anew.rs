@@ -1,8 +1,7 @@
 //! A grid that begins with the state of another one: out of a backup, or of what is left on one disk.
 //!
-//! It is a grid of its own, under ids that were never used, with this coordinator as its first member; those that the old one
-//! had besides may join by their names. The old one's place on S3 becomes its own, which is how whatever is left of the old
-//! grid learns that it is over.
+//! The result is a new cluster with fresh ids and this coordinator as its first member; the other old members may join
+//! under their names. It takes over the claim on S3, which tells any survivors of the old cluster to stop.
 
 use std::{
     collections::BTreeMap,
@@ -36,10 +35,10 @@ const AT_ONCE: usize = 8;
 /// Why no grid began. Nothing has changed then, and it can be tried again.
 #[derive(Debug, thiserror::Error)]
 pub enum NotBegun {
-    /// Something that was said, or that isn't so.
+    /// An argument or a precondition is wrong.
     #[error("{0}")]
     Refused(String),
-    /// S3.
+    /// An S3 request failed.
     #[error("{place}: {trouble}")]
     Bucket {
         /// What was to be read or written.
@@ -47,16 +46,16 @@ pub enum NotBegun {
         /// What is wrong.
         trouble: Trouble,
     },
-    /// This disk.
+    /// The local disk failed.
     #[error(transparent)]
     Disk(#[from] Failure),
-    /// The configuration.
+    /// The configuration is invalid.
     #[error(transparent)]
     Configuration(#[from] Invalid),
 }
 
 impl NotBegun {
-    /// How it ends the process.
+    /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
             NotBegun::Disk(failure) => Exit::of(failure),
@@ -115,7 +114,7 @@ impl fmt::Display for Begun {
     }
 }
 
-/// Names as a sentence has them.
+/// Joins names as in "a, b and c".
 fn listed(names: &[String]) -> String {
     match names {
         [rest @ .., last] if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
@@ -209,7 +208,7 @@ pub async fn recover(config: &Config) -> Result<Begun, NotBegun> {
     begin(config, &tls, directory, state, founding, Begun { source, lost, ..Begun::default() }).await
 }
 
-/// A grid whose majority lives, with the disk that is at hand, needs no successor, and would end by one.
+/// Refuses if a majority of the old cluster is alive, counting the disk `own`: a successor would stop it needlessly.
 async fn refuse_living(
     cluster_id: &str,
     own: Option<u64>,
@@ -220,7 +219,7 @@ async fn refuse_living(
     let answers = join_all(asked).await.into_iter().flatten();
     let living: BTreeMap<String, usize> =
         answers.filter(|one| one.cluster_id == cluster_id).map(|one| (one.name, one.members.len())).collect();
-    // Who lives knows best how many there are.
+    // Live members know the current number of members best.
     let of = living.values().copied().max().unwrap_or(members.len());
     if living.len() + usize::from(own.is_some()) <= of / 2 {
         return Ok(());
@@ -256,10 +255,10 @@ async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), NotBegu
     let place = bucket.url("backups/");
     let failed = |trouble| NotBegun::Bucket { place: place.clone(), trouble };
     let all = backups::list(&bucket).await.map_err(failed)?;
-    // What is left of a grid that was replaced may have made one since.
+    // The claiming cluster's backups come first: a survivor of a replaced cluster may have made a later one.
     let living = Claim::read(&bucket).await.map_err(failed)?.map(|claim| claim.cluster_id);
     let one = all.iter().find(|one| living.as_ref().is_some_and(|living| *living == one.cluster_id)).or(all.first());
-    // Clocks may differ; the log knows better which is the newest.
+    // The log index decides which backup is the newest, since clocks may differ.
     let of_it = all.iter().filter(|other| one.is_some_and(|one| one.cluster_id == other.cluster_id));
     let newest = of_it.max_by_key(|backup| backup.index);
     let newest = newest.ok_or_else(|| NotBegun::Refused(format!("there is no backup below {place}")))?;
@@ -267,7 +266,7 @@ async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), NotBegu
     Ok((bucket, name))
 }
 
-/// Gets all segments that the state refers to; which are lost.
+/// Fetches all segments that the state refers to. Returns the numbers of the missing or damaged ones.
 async fn fetch_history(
     bucket: &Bucket,
     manifest: &Manifest,
@@ -305,7 +304,7 @@ fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> Found
     Founding { cluster_id: draw_cluster_id(), first, awaited, index, term }
 }
 
-/// Makes of the state another grid's, on this disk, and takes the old one's place on S3. What can fail, fails before that.
+/// Founds the new cluster on this disk and takes over the claim on S3. All checks come before the takeover.
 async fn begin(
     config: &Config,
     tls: &ClientTlsConfig,

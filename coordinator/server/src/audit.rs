@@ -1,4 +1,4 @@
-//! Who did what, as lines of JSON in files of this member's disk: the newest so many bytes of them.
+//! The audit trail: JSON lines in rotating files on this member's disk.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -13,15 +13,15 @@ use coordinator_core::Audited;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
-/// Below the data directory.
+/// The audit folder, below the data directory.
 const FOLDER: &str = "audit";
 /// Bytes of one file, about.
 const FILE_BYTES: u64 = 16 << 20;
 /// How many files are kept.
 const FILES: usize = 16;
-/// Entries that wait for a slow disk. What comes then is left out here; the other members have it.
+/// Entries queued for a slow disk. Further entries are dropped here; the other members still record them.
 const WAITING: usize = 4_096;
-/// No line is longer.
+/// Bytes that are read for one line, at most.
 const LINE_BYTES: usize = 16 << 10;
 
 /// A line, as people and programs read it.
@@ -29,11 +29,11 @@ const LINE_BYTES: usize = 16 << 10;
 pub struct Line {
     /// RFC 3339, UTC.
     pub time: String,
-    /// Of the log.
+    /// Index of the log entry.
     pub index: u64,
-    /// Whose certificate it was.
+    /// The name in the caller's certificate.
     pub owner: String,
-    /// From which address.
+    /// The caller's address.
     pub from: Option<String>,
     #[allow(missing_docs)]
     pub request_id: Option<String>,
@@ -43,7 +43,7 @@ pub struct Line {
     pub target: Option<String>,
     /// `accepted` or `refused`.
     pub outcome: String,
-    /// Why, in a stable word.
+    /// The stable reason code of a refusal.
     pub reason: Option<String>,
 }
 
@@ -69,7 +69,7 @@ impl From<Audited> for Line {
 pub struct Files(PathBuf);
 
 impl Files {
-    /// Those below a data directory.
+    /// The audit files of a data directory.
     pub fn of(data_dir: &Path) -> Self {
         Self(data_dir.join(FOLDER))
     }
@@ -84,8 +84,8 @@ impl Files {
         Ok(files)
     }
 
-    /// Hands on the lines behind an index, oldest first, until `take` wants no more. One that was cut short by a crash is passed
-    /// over.
+    /// Passes the lines after index `behind` to `take`, oldest first, until it returns false. A line that a crash cut
+    /// short is skipped.
     pub fn read(&self, behind: u64, mut take: impl FnMut(&str, &Line) -> bool) -> io::Result<()> {
         let files = self.list()?;
         let first = files.iter().rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1)).unwrap_or(0);
@@ -110,7 +110,7 @@ fn index_of(path: &Path) -> Option<u64> {
     path.file_stem()?.to_str()?.parse().ok()
 }
 
-/// Starts the thread that writes them. It ends when its sender is gone.
+/// Starts the thread that writes the audit files. It ends when its sender is gone.
 pub fn start(files: Files) -> io::Result<(SyncSender<Vec<Audited>>, JoinHandle<()>)> {
     let (sender, inbox) = sync_channel(WAITING);
     let handle = std::thread::Builder::new().name("audit".to_owned()).spawn(move || keep(&files, &inbox))?;
@@ -120,7 +120,7 @@ pub fn start(files: Files) -> io::Result<(SyncSender<Vec<Audited>>, JoinHandle<(
 fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
     let mut troubled = false;
     let mut open: Option<(File, u64)> = None;
-    // After a start the log is applied again from the last snapshot on: what is here of it is not written twice.
+    // A restart replays the log from the last snapshot; entries that are already on file are skipped.
     let mut written = 0;
     let newest = files.list().ok().and_then(|all| index_of(all.last()?)).unwrap_or(1);
     let known = files.read(newest.saturating_sub(1), |_, line| {

@@ -32,14 +32,14 @@ use crate::{
     member::Running,
 };
 
-/// What this release writes.
+/// The manifest format that this release writes.
 const FORMAT: u32 = 1;
 const FOLDER: &str = "backups/";
 /// Bytes of a piece.
 const PIECE: u64 = 16 << 20;
-/// A state that isn't stored by then won't be.
+/// How long a backup waits for its snapshot to be stored locally.
 const PATIENCE: Duration = Duration::from_secs(600);
-/// A piece that is there for longer is written again: it may be about to be removed.
+/// An existing piece older than this is uploaded again, since garbage collection may be about to remove it.
 const FRESH: Duration = Duration::from_secs(12 * 60 * 60);
 /// Requests to S3 at one time.
 const AT_ONCE: usize = 8;
@@ -47,49 +47,49 @@ const AT_ONCE: usize = 8;
 /// What a backup consists of.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
-    /// Newer ones can't be read.
+    /// The manifest's format version; newer formats can't be read.
     pub format: u32,
     /// The release that made it.
     pub release: String,
-    /// Whose state it is.
+    /// The cluster that was backed up.
     pub cluster_id: String,
-    /// Its members then.
+    /// The cluster's members at the time of the backup.
     pub members: Vec<Place>,
     /// When it was made, in seconds since the Unix epoch.
     pub time_s: i64,
-    /// The last entry in it.
+    /// Index of the last entry in the snapshot.
     pub index: u64,
-    /// Its term.
+    /// Term of that entry.
     pub term: u64,
-    /// Of the snapshot.
+    /// Size of the snapshot.
     pub state_bytes: u64,
     /// Hashes of its pieces, in order.
     pub state: Vec<String>,
     /// Segments of the history that the state refers to: the first so many.
     pub segments: u32,
-    /// Of these.
+    /// Total size of these segments' files.
     pub history_bytes: u64,
 }
 
 /// Why there is no backup now.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMade {
-    /// Nobody can say what was acknowledged.
+    /// Without a leader the commit index is unknown.
     #[error("no coordinator leads")]
     NoLeader,
-    /// The place for it.
+    /// The bucket is not configured, or copying to it failed.
     #[error(transparent)]
     Bucket(#[from] Trouble),
-    /// What is to be copied.
+    /// The local snapshot can't be read.
     #[error(transparent)]
     Disk(#[from] Failure),
-    /// This coordinator's disk takes no snapshot.
+    /// The snapshot was not stored locally in time.
     #[error("the state isn't stored here in time")]
     TooLate,
 }
 
 impl Manifest {
-    /// Where it lies.
+    /// The manifest's key in the bucket.
     pub fn key(&self) -> String {
         let time = UNIX_EPOCH + Duration::from_secs(self.time_s.max(0) as u64);
         let digits = humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "");
@@ -97,7 +97,7 @@ impl Manifest {
         format!("{FOLDER}{digits}-{}-{}", self.index, self.cluster_id.get(..8).unwrap_or(&self.cluster_id))
     }
 
-    /// Of all that it consists of.
+    /// The size of the snapshot and the history together.
     pub fn size_bytes(&self) -> u64 {
         self.state_bytes + self.history_bytes
     }
@@ -121,7 +121,7 @@ fn segment_key(cluster_id: &str, number: u32) -> String {
     format!("{FOLDER}{cluster_id}/history/{number:010}")
 }
 
-/// One of the names in the folder of backups, read.
+/// Reads the manifest of this name from the backups folder.
 pub async fn read(bucket: &Bucket, name: &str) -> Result<Manifest, Trouble> {
     let key = format!("{FOLDER}{name}");
     let object = bucket.get(&key).await?;
@@ -197,7 +197,7 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMad
     Ok(manifest)
 }
 
-/// Stores the pieces of a snapshot that aren't there; their hashes.
+/// Uploads the pieces of a snapshot that are missing or old. Returns the hashes of all pieces.
 async fn copy_state(bucket: &Bucket, cluster_id: &str, mut content: SnapshotContent) -> Result<Vec<String>, NotMade> {
     let (folder, mut hashes) = (pieces_of(cluster_id), Vec::new());
     loop {
@@ -218,7 +218,7 @@ async fn copy_state(bucket: &Bucket, cluster_id: &str, mut content: SnapshotCont
     }
 }
 
-/// Stores who did what between the last backup and this one, as far as this member has it.
+/// Stores the audit lines between the last backup and this one, as far as this member has it.
 async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through: u64) -> Result<(), NotMade> {
     loop {
         let files = running.audit();
@@ -246,7 +246,7 @@ async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through
     }
 }
 
-/// Stores the segments that no backup has yet; the bytes of all.
+/// Uploads the segments that no backup has yet. Returns the total size of all segments.
 async fn copy_history(
     running: &Running,
     bucket: &Bucket,
@@ -284,10 +284,10 @@ fn is_of(name: &str, cluster_id: &str) -> bool {
     name.rsplit_once('-').is_some_and(|(_, cluster)| cluster_id.starts_with(cluster))
 }
 
-/// Removes the pieces that none of a cluster's backups refers to any more. Nothing, if one of them can't be read.
+/// Removes old pieces that no backup of the cluster refers to. Removes nothing if a manifest can't be read.
 async fn remove_pieces(bucket: &Bucket, cluster_id: &str, older_than: Duration) -> Result<(), Trouble> {
     let is_old = |written: SystemTime| written.elapsed().is_ok_and(|age| age > older_than);
-    // Looked at first: what is written meanwhile is young.
+    // Pieces are listed before manifests; a piece written in between is too young to be removed.
     let folder = pieces_of(cluster_id);
     let pieces = bucket.list(&folder).await?;
     let mut used = BTreeSet::new();
@@ -299,7 +299,7 @@ async fn remove_pieces(bucket: &Bucket, cluster_id: &str, older_than: Duration) 
     }
     for (hash, _) in pieces.into_iter().filter(|(hash, written)| !used.contains(hash) && is_old(*written)) {
         let key = format!("{folder}{hash}");
-        // Somebody may have written it again, who is about to rely on it.
+        // The age is checked again: a backup in progress may have just rewritten the piece.
         if is_old(bucket.written(&key).await?) {
             bucket.delete(&key).await?;
         }

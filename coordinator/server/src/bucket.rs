@@ -9,7 +9,7 @@ use tokio::sync::OnceCell;
 
 use crate::config::Config;
 
-/// An object that is read is never larger, whoever wrote it.
+/// The largest object or range that is read, whoever wrote it.
 pub const MOST_BYTES: u64 = 64 << 20;
 /// Names in one folder that are read.
 const MOST_NAMES: usize = 200_000;
@@ -17,9 +17,9 @@ const MOST_NAMES: usize = 200_000;
 /// How long S3 is waited for.
 #[derive(Debug, Clone, Copy)]
 pub enum Patience {
-    /// Somebody waits for the answer, and asks again.
+    /// Short timeouts: a caller waits for the answer, and can retry.
     Caller,
-    /// Nobody does.
+    /// Long timeouts, for background work.
     Background,
 }
 
@@ -32,13 +32,13 @@ pub enum Trouble {
     /// The grid has no place on S3.
     #[error("`grid_prefix` is not set")]
     NoBucket,
-    /// It isn't any more what it was when it was looked at.
+    /// A conditional write failed because the object has changed.
     #[error("somebody else wrote it meanwhile")]
     Changed,
-    /// It is there, and not what the grid writes, or what a newer release does.
+    /// The object exists, but another program or a newer release wrote it.
     #[error("{0}")]
     Foreign(String),
-    /// S3 says no, or nothing.
+    /// S3 refused the request or didn't answer.
     #[error("{0}")]
     Refused(String),
 }
@@ -46,11 +46,11 @@ pub enum Trouble {
 /// On what condition an object is written.
 #[derive(Debug, Clone, Copy)]
 pub enum Only<'a> {
-    /// None.
+    /// Unconditionally.
     Always,
-    /// There is none of the name.
+    /// Only if no object has this key.
     IfAbsent,
-    /// It still has this tag.
+    /// Only if the object still has this ETag.
     IfTagged(&'a str),
 }
 
@@ -59,9 +59,9 @@ pub enum Only<'a> {
 pub struct Object {
     /// Its bytes, or those that were asked for.
     pub bytes: Bytes,
-    /// Of the whole object.
+    /// Size of the whole object, in bytes.
     pub size: u64,
-    /// Changes with each write.
+    /// The object's ETag.
     pub tag: String,
 }
 
@@ -74,12 +74,12 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Where `config` says that they are. Connects when first asked.
+    /// The bucket and prefix of `config.grid_prefix`. Connects on first use.
     pub fn new(config: &Config, patience: Patience) -> Self {
         Self::at(&config.grid_prefix, config, patience)
     }
 
-    /// Below another URL of the same service.
+    /// The bucket and prefix of `url`, at the S3 endpoint of `config`.
     pub fn at(url: &str, config: &Config, patience: Patience) -> Self {
         let location = url.strip_prefix("s3://").unwrap_or_default();
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
@@ -96,7 +96,7 @@ impl Bucket {
         Self { name: name.to_owned(), prefix: prefix.to_owned(), access, client: OnceCell::new() }
     }
 
-    /// Whether there is one.
+    /// Whether a bucket is configured.
     pub fn is_set(&self) -> bool {
         !self.name.is_empty()
     }

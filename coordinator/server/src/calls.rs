@@ -27,7 +27,7 @@ use crate::{
 /// core's limits); a worker that is so far behind is cut off, and gets all of it when it comes back.
 const WAITING_ANSWERS: usize = 1_024;
 const WAITING_BYTES: usize = 16 << 20;
-/// The same of a worker's instructions: it may be given hundreds of jobs at once, each with a long script.
+/// The byte limit for a worker's instructions, which may hold hundreds of jobs, each with a long script.
 const WORKER_BYTES: usize = 256 << 20;
 
 /// What a call is answered with. Boxed, because channels reserve room for many at once.
@@ -47,7 +47,7 @@ pub enum Sink {
     Relay { call: u64, calls: Arc<RelayedCalls>, down: Down },
 }
 
-/// The way to a caller who is connected here.
+/// The sending end for a caller that is connected to this process.
 pub struct Answers {
     sender: mpsc::Sender<(Delivery, usize)>,
     waiting: Arc<Waiting>,
@@ -57,7 +57,7 @@ pub struct Answers {
 struct Waiting {
     account: Arc<Account>,
     bytes: AtomicUsize,
-    /// There was no room for more.
+    /// An answer could not be queued, so the call was cut off.
     cut: AtomicBool,
 }
 
@@ -74,7 +74,7 @@ impl Answers {
 }
 
 impl Sink {
-    /// Hands an answer on; false when nobody takes it any more, or when it takes too little too slowly.
+    /// Delivers an answer. Returns false if the receiver is gone or too far behind.
     pub fn deliver(&self, delivery: Delivery) -> bool {
         match self {
             Sink::Caller(answers) => answers.deliver(delivery),
@@ -118,7 +118,7 @@ impl Drop for Waiting {
     }
 }
 
-/// The bytes of what may wait in numbers, and how many of its kind may; a call's only answer doesn't wait for long.
+/// The bytes that a message is charged, and the limit for its kind. Unary answers don't queue up and count as 0.
 fn weigh(delivery: &Delivery) -> (usize, usize) {
     let Delivery::Message(response) = delivery else { return (0, WAITING_BYTES) };
     match &**response {
@@ -130,7 +130,7 @@ fn weigh(delivery: &Delivery) -> (usize, usize) {
     }
 }
 
-/// The way to this process's own core.
+/// A handle on this process's own core.
 #[derive(Clone)]
 pub struct CoreHandle {
     inbox: Arc<Inbox>,
@@ -139,7 +139,7 @@ pub struct CoreHandle {
 }
 
 impl CoreHandle {
-    /// A handle on the thread that empties `inbox` and does its duty.
+    /// A handle on the core thread that drains `inbox` and shares `duty`.
     pub fn new(inbox: Arc<Inbox>, duty: Arc<Duty>) -> Self {
         Self { inbox, duty, next: Arc::new(AtomicU64::new(1)) }
     }
@@ -149,12 +149,12 @@ impl CoreHandle {
         &self.inbox
     }
 
-    /// The requests that are refused.
+    /// The requests that are refused because they stalled a core.
     pub fn culprits(&self) -> &Culprits {
         &self.duty.culprits
     }
 
-    /// Whether nobody should wait for the core now.
+    /// Whether the watchdog considers the core stalled.
     pub fn is_held_up(&self) -> bool {
         self.duty.board.is_held_up()
     }
@@ -191,7 +191,7 @@ impl CoreHandle {
     }
 }
 
-/// The core's answer to those for whom there is no room.
+/// The refusal for a call that finds its queue full.
 pub fn overloaded() -> Refusal {
     refusal::refusal(
         refusal::Code::ResourceExhausted,
@@ -211,12 +211,12 @@ pub fn leader_changed() -> Refusal {
     )
 }
 
-/// A call as its caller's end holds it. Dropped, it hangs up.
+/// The caller's end of a call. Dropping it hangs up.
 pub struct Call {
     answers: Unread,
     way: Way,
     ended: bool,
-    /// Messages that have left, and the leader has not been told.
+    /// Messages passed to the caller that are not yet acknowledged to the leader.
     taken: u32,
 }
 
@@ -228,13 +228,13 @@ pub struct Unread {
 
 #[cfg(test)]
 impl Unread {
-    /// Waits for the next one.
+    /// Blocks until the next delivery.
     pub fn wait(&mut self) -> Option<Delivery> {
         self.receiver.blocking_recv().map(|(delivery, _)| delivery)
     }
 }
 
-/// The leader is told of so many messages at once that have left: a fraction of those that it sends ahead.
+/// Messages that are acknowledged to the leader in one batch: a fraction of its flow control window.
 const TAKEN_AT_ONCE: u32 = 4;
 const _: () = assert!(TAKEN_AT_ONCE < coordinator_core::limits::UNTAKEN_MESSAGES / 2);
 
@@ -243,7 +243,7 @@ const _: () = assert!(TAKEN_AT_ONCE < coordinator_core::limits::UNTAKEN_MESSAGES
 pub enum Way {
     /// This process leads.
     Own { core: CoreHandle, call: CallId, lane: Lane },
-    /// Another one does.
+    /// Another coordinator leads, and the call is relayed to it.
     Relayed { link: Arc<Link>, call: u64 },
 }
 
@@ -298,7 +298,7 @@ impl Call {
         }
     }
 
-    /// How further messages go up.
+    /// A handle for sending further messages of this call to the leader.
     pub fn way(&self) -> Way {
         self.way.clone()
     }

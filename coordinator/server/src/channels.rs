@@ -16,10 +16,10 @@ use crate::roster::Roster;
 /// Bytes of one message between coordinators: a client's largest, or a batch of the log, and what is around it.
 pub const MESSAGE_BYTES: usize = 8 << 20;
 
-/// With which certificate a connection is made now, and a number that rises when it is another one.
+/// Returns the current TLS client configuration, and an edition number that rises when it changes.
 pub type Dials = Box<dyn Fn() -> (u64, ClientTlsConfig) + Send + Sync>;
 
-/// The ways to the other coordinators, wherever the roster says that they are.
+/// The connections to the other coordinators, at their addresses in the roster.
 pub struct Channels {
     me: u64,
     roster: Arc<Roster>,
@@ -29,14 +29,14 @@ pub struct Channels {
 
 struct Lines {
     address: String,
-    /// Of the certificate that is shown on them.
+    /// The edition of the TLS configuration that these connections use.
     edition: u64,
     endpoint: Endpoint,
     relay: Channel,
 }
 
 impl Channels {
-    /// To all coordinators that `roster` knows, now or later, but this one.
+    /// Channels to all other coordinators in `roster`, including those added later.
     pub fn new(roster: Arc<Roster>, me: u64, dials: Dials) -> Self {
         Self { me, roster, dials, lines: Mutex::default() }
     }
@@ -46,7 +46,7 @@ impl Channels {
         self.line(member, |lines| lines.relay.clone())
     }
 
-    /// A connection of its own.
+    /// A new connection that is not shared.
     pub fn own(&self, member: u64) -> Option<Channel> {
         self.line(member, |lines| lines.endpoint.connect_lazy())
     }
@@ -56,7 +56,7 @@ impl Channels {
         self.roster.members().iter().map(|member| member.id).filter(|id| *id != self.me).collect()
     }
 
-    /// Who takes part.
+    /// The roster of members.
     pub fn roster(&self) -> &Arc<Roster> {
         &self.roster
     }
@@ -77,14 +77,14 @@ impl Channels {
         };
         let new = Lines { address, edition, relay: endpoint.connect_lazy(), endpoint };
         let channel = take(&new);
-        // Those of coordinators that nobody knows any more go with the next one that comes.
+        // Connections to coordinators that left the roster are dropped whenever a new one is added.
         lines.retain(|id, _| self.roster.find(*id).is_some());
         lines.insert(member, new);
         Some(channel)
     }
 }
 
-/// The way to a coordinator's peer port.
+/// The endpoint for a coordinator's peer port.
 pub fn endpoint(address: &str, tls: &ClientTlsConfig) -> Result<Endpoint, tonic::transport::Error> {
     let endpoint = Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls.clone())?;
     Ok(endpoint

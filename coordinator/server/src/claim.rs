@@ -1,9 +1,8 @@
 //! Which cluster the grid's place on S3 belongs to, and where its coordinators are.
 //!
-//! The object `cluster` names the one that lives. It is written on a condition alone, so that of two that begin at once one
-//! does; and a cluster out of whose state another one began reads it there, and stops. As long as somebody leads, the object
-//! `leads` changes. Below `members/` each coordinator says where it is reached: so those find one another that all came back
-//! elsewhere.
+//! The object `cluster` names the live cluster. It is only written conditionally, so that one of two clusters starting
+//! at once wins; a superseded cluster reads it and stops. The object `leads` is the leader's heartbeat. Below
+//! `members/` each coordinator publishes its address, so that the members find each other even if all of them moved.
 
 use std::time::Duration;
 
@@ -19,23 +18,23 @@ use crate::{
 };
 
 const CLUSTER: &str = "cluster";
-/// Changes as long as somebody leads.
+/// The key of the leader's heartbeat object.
 pub const LEADS: &str = "leads";
 const MEMBERS: &str = "members/";
-/// Whoever is still passed over after so many writes of others gives up.
+/// Tries of a conditional write that keeps losing to other writers.
 const TRIES: u32 = 10;
 
-/// Who has the place.
+/// The record of which cluster owns the grid's prefix on S3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
     /// The cluster.
     pub cluster_id: String,
     /// Its first members.
     pub members: Vec<Place>,
-    /// Numbers that it began with, if it began with another one's state; whoever begins with the same goes beyond them.
+    /// The first job id of a restored cluster. Another restore of the same state starts above it.
     #[serde(default)]
     pub first_job: u64,
-    /// Likewise.
+    /// The first session id of a restored cluster, used in the same way.
     #[serde(default)]
     pub first_session: u64,
 }
@@ -43,7 +42,7 @@ pub struct Claim {
 /// A coordinator, and where it is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
-    /// Its disk.
+    /// The member id, which identifies its disk.
     pub id: u64,
     /// Its name.
     pub name: String,
@@ -68,24 +67,24 @@ impl From<Place> for Member {
 }
 
 impl Claim {
-    /// Of a cluster with these members.
+    /// A claim for a cluster with these members.
     pub fn new(cluster_id: &str, members: &[Member]) -> Self {
         let members = members.iter().map(Place::from).collect();
         Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0 }
     }
 
-    /// As its members are told of one another.
+    /// The bootstrap request for the claim's members.
     pub fn bootstrap(self) -> BootstrapRequest {
         let members: Vec<Member> = self.members.into_iter().map(Member::from).collect();
         BootstrapRequest { cluster_id: self.cluster_id, single: members.len() == 1, members }
     }
 
-    /// Who has the place now.
+    /// Reads the current claim, if there is one.
     pub async fn read(bucket: &Bucket) -> Result<Option<Self>, Trouble> {
         Ok(read(bucket, CLUSTER).await?.map(|(claim, _)| claim))
     }
 
-    /// Takes the place if nobody has it; whoever was first keeps it.
+    /// Writes this claim unless one exists; the first writer wins.
     pub async fn begin(&self, bucket: &Bucket) -> Result<(), Trouble> {
         match bucket.put(CLUSTER, encoded(self), Only::IfAbsent).await {
             Err(Trouble::Changed) => Ok(()),
@@ -93,7 +92,7 @@ impl Claim {
         }
     }
 
-    /// Takes the place from whoever has it.
+    /// Replaces another cluster's claim with this one.
     pub async fn take(&self, bucket: &Bucket) -> Result<(), Trouble> {
         for _ in 0..TRIES {
             let written = match read::<Self>(bucket, CLUSTER).await? {
@@ -110,7 +109,7 @@ impl Claim {
     }
 }
 
-/// Between two looks of a coordinator whether the place still belongs to its cluster, and two beats of a leader.
+/// Interval between a coordinator's checks of the claim, and between a leader's heartbeats on S3.
 pub fn look(config: &Config) -> Duration {
     match config.election {
         Election::Default => Duration::from_secs(10),
@@ -118,12 +117,12 @@ pub fn look(config: &Config) -> Duration {
     }
 }
 
-/// A leader says that its cluster lives.
+/// Writes the leader's heartbeat to S3.
 pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
     bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Only::Always).await
 }
 
-/// Whether somebody leads there, for all that can be seen within this time. No clock is asked.
+/// Whether the heartbeat object changes within this time. Contents are compared, so clock skew doesn't matter.
 pub async fn beats(bucket: &Bucket, within: Duration) -> Result<bool, Trouble> {
     let look = || async {
         match bucket.get(LEADS).await {
@@ -137,7 +136,7 @@ pub async fn beats(bucket: &Bucket, within: Duration) -> Result<bool, Trouble> {
 }
 
 impl Place {
-    /// Says where a coordinator is, if that isn't known.
+    /// Publishes this coordinator's address, unless S3 already has it.
     pub async fn write(&self, bucket: &Bucket) -> Result<(), Trouble> {
         let key = format!("{MEMBERS}{}", self.name);
         match read::<Self>(bucket, &key).await? {
@@ -146,7 +145,7 @@ impl Place {
         }
     }
 
-    /// All that said where they are.
+    /// Reads the published addresses of all coordinators.
     pub async fn read_all(bucket: &Bucket) -> Result<Vec<Self>, Trouble> {
         let mut places = Vec::new();
         for (name, _) in bucket.list(MEMBERS).await? {

@@ -1,7 +1,7 @@
-//! Requests that held a coordinator up: refused for a while, by every member.
+//! Requests that stalled a coordinator's core. Every member refuses them for a while.
 //!
-//! Whoever made such a request has lost its leader in the middle of it and asks again, so that the next leader would be
-//! held up as well. So the members tell one another which requests these were.
+//! The caller of such a request sees a change of leader and retries, which would stall the next leader too. So the
+//! members share these requests with each other.
 
 use std::{
     sync::{
@@ -19,29 +19,29 @@ use tokio::sync::watch;
 
 /// How long such a request is refused.
 const MEMORY: Duration = Duration::from_secs(600);
-/// With so little left, milliseconds, nobody learns of one any more: else members would remind one another for ever.
+/// Records with fewer milliseconds left are not adopted; otherwise members would refresh each other's for ever.
 const FORGOTTEN_MS: u64 = 10_000;
 /// Requests that are remembered; the oldest make room.
 const KNOWN: usize = 64;
-/// From so many different ones of one caller and method on, all of these are refused.
+/// With this many different culprits of one caller and method, all that caller's calls of the method are refused.
 const PATTERN: usize = 3;
-/// Of a longer request only so much is kept while it is open, and its hash.
+/// Bytes that are kept of an open request; of a longer request the hash is kept too.
 const KEPT_BYTES: usize = 512;
 
 /// What is kept of a request while it is open, to say what it was.
 #[derive(Debug)]
 pub struct Asked {
     caller: Caller,
-    /// Its encoding, or the beginning.
+    /// The encoded request, truncated to `KEPT_BYTES`.
     bytes: Vec<u8>,
-    /// Of the whole, where that is longer.
+    /// The hash of the whole request, if it was truncated.
     hash: Option<blake3::Hash>,
 }
 
 impl Asked {
     /// Keeps what is needed of a request.
     pub fn new(caller: &Caller, request: &call_request::Request) -> Self {
-        // What a task asks is its job's, whichever attempt asks and whichever worker hands it on.
+        // A task's request is attributed to its job, whichever attempt makes it and whichever worker forwards it.
         if let call_request::Request::TaskCall(call) = request
             && let TaskCall { attempt: Some(key), request: Some(asked) } = &**call
             && let Some(asked) = &asked.request
@@ -66,7 +66,7 @@ impl Asked {
 
     /// E.g. `ListTasks`.
     pub fn method(&self) -> String {
-        // The field's number alone, with nothing in it, is the same request of nothing.
+        // The field's key with a length of 0 decodes to an empty request of the same method.
         let mut rest = &self.bytes[..];
         let Ok(key) = prost::encoding::decode_varint(&mut rest) else { return String::new() };
         let mut empty = Vec::new();
@@ -86,7 +86,7 @@ impl Asked {
 #[derive(Default)]
 pub struct Culprits {
     known: Mutex<Vec<Known>>,
-    /// There are some: nearly always there are none, and nothing is to be compared.
+    /// Whether `known` has entries. It is nearly always empty, and checks then skip the lock.
     any: AtomicBool,
     news: watch::Sender<()>,
 }
@@ -98,9 +98,9 @@ struct Known {
 }
 
 impl Culprits {
-    /// From now on this request is refused. Coordinators trust one another.
+    /// Refuses this request from now on. Requests of coordinators are exempt.
     pub fn add(&self, asked: &Asked) {
-        // What opened a stream says nothing of the message that took so long: its next one is not refused for that.
+        // A stream's opening request says nothing about the slow message, so the caller may open another stream.
         let is_stream = matches!(asked.method().as_str(), "WorkerConnect" | "StreamConnect");
         if asked.caller.role() != Role::Coordinator && !is_stream {
             self.learn(vec![Culprit {
@@ -112,7 +112,7 @@ impl Culprits {
         }
     }
 
-    /// Another member says which ones it refuses.
+    /// Adds culprits, found here or reported by another member.
     pub fn learn(&self, culprits: Vec<Culprit>) {
         if culprits.is_empty() {
             return;
@@ -138,7 +138,7 @@ impl Culprits {
         }
     }
 
-    /// What the others are told.
+    /// The current culprits with their remaining times, for reports to the other members.
     pub fn told(&self) -> Vec<Culprit> {
         if !self.any.load(Ordering::Relaxed) {
             return Vec::new();
@@ -151,7 +151,7 @@ impl Culprits {
         known.iter().map(|one| Culprit { left_ms: left_ms(one), ..one.culprit.clone() }).collect()
     }
 
-    /// Whoever tells the others waits here for new ones.
+    /// A receiver that is notified of new culprits.
     pub fn news(&self) -> watch::Receiver<()> {
         self.news.subscribe()
     }
@@ -174,7 +174,7 @@ impl Culprits {
     }
 }
 
-/// What whoever made such a request is told.
+/// The refusal for a request that stalled a core.
 pub fn refusal() -> Refusal {
     refusal::refusal(
         refusal::Code::FailedPrecondition,

@@ -22,14 +22,14 @@ use tracing::{error, info, warn};
 
 use crate::{config::Election, inbox::Inbox, leadership::Leadership};
 
-/// How often it is looked at: at a gigabyte a second less than [`LOW`] is written meanwhile.
+/// Interval between checks: at a gigabyte a second less than [`LOW`] is written meanwhile.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// New jobs are refused while less than so many reserves are free. More than what may be on its way to the log already:
 /// 64 MiB that wait and 64 MiB that are not committed.
 const LOW: u64 = 4;
 
-/// And until so many are free, so that making the reserve again doesn't lead there.
+/// Jobs are accepted again once this many reserves are free. The margin prevents flapping.
 const ENOUGH: u64 = 6;
 
 /// Bytes kept back for a grid of this kind: enough for some hundred thousand ends. A grid for one person's tests has
@@ -55,7 +55,7 @@ impl Disk {
         self.free_bytes.load(Ordering::Relaxed)
     }
 
-    /// Whether new jobs are refused because of it.
+    /// Whether new jobs are refused because the disk is almost full.
     pub fn is_low(&self) -> bool {
         self.low.load(Ordering::Relaxed)
     }
@@ -96,7 +96,7 @@ struct Watcher {
     reserve: Reserve,
     disk: Arc<Disk>,
     core: Arc<Inbox>,
-    /// That it can't be looked at, or has no reserve, was told.
+    /// A failure to check the disk or to make the reserve was already logged.
     troubled: bool,
 }
 
@@ -152,7 +152,7 @@ mod tests {
     fn room_for_the_reserve_is_no_room_for_jobs() {
         assert!(is_low(true, false, 699, 100));
         assert!(!is_low(true, false, 700, 100));
-        // Made again, it leaves what was enough: nothing goes back and forth.
+        // Recreating the reserve leaves enough space, so the state doesn't flap.
         assert!(!is_low(false, true, 700 - 100, 100));
         assert!(is_low(false, false, 499, 100));
     }

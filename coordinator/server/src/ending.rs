@@ -8,9 +8,9 @@ use tracing::error;
 /// Why the process ends; its exit code is what a supervisor acts on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
-    /// It was asked to.
+    /// The process was asked to stop.
     Stopped,
-    /// The world broke in some other way.
+    /// A failure that has no exit code of its own.
     Failed,
     /// The configuration can't be used.
     Configuration,
@@ -51,7 +51,7 @@ impl Exit {
     }
 }
 
-/// Any thread may end the process; the first word counts.
+/// Any thread may end the process; the first exit status wins.
 #[derive(Clone)]
 pub struct Ending {
     exit: Arc<watch::Sender<Option<Exit>>>,

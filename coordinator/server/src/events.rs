@@ -17,7 +17,7 @@ use tracing::{info, warn};
 use self::{bridge::Bridge, ends::Reader, traces::Collector};
 use crate::member::{Member, Running};
 
-/// Between two looks at an empty outbox, and after a first failure.
+/// The pause after finding the outbox empty, and after a first failure.
 const PAUSE: Duration = Duration::from_millis(200);
 /// The pause doubles with each try that delivers nothing, up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);

@@ -1,14 +1,14 @@
 //! The fleet: starts and stops the machines of pools, by a command of the operator's.
 //!
-//! It is called as `COMMAND start POOL MACHINE` and `COMMAND stop POOL MACHINE`, and has done its part when it ends with 0.
-//! Both may come again: what is there already isn't started, and what is gone is stopped. What a machine has is in
-//! `MILLGRID_MACHINE_CPUS`, `_MEMORY_MIB`, `_GPUS` and `_SCRATCH_GIB`.
+//! It is called as `COMMAND start POOL MACHINE` and `COMMAND stop POOL MACHINE`, and has done its part when it ends
+//! with 0. Both must be idempotent: starting a running machine or stopping a missing one succeeds. The machine's
+//! capacity is in `MILLGRID_MACHINE_CPUS`, `_MEMORY_MIB`, `_GPUS` and `_SCRATCH_GIB`.
 //!
 //! `MILLGRID_CLUSTER_ID` tells one grid from another.
 //!
-//! For pools with Auto Scaling groups `MILLGRID_MACHINE_GROUP` names the one, and lines `worker NAME` on standard output are
-//! read: after `start` the name under which the machine's worker will join, which `stop` finds in `MILLGRID_MACHINE_WORKER`;
-//! after `list POOL` those of all machines that the group has.
+//! For pools with Auto Scaling groups `MILLGRID_MACHINE_GROUP` names the group, and lines `worker NAME` on standard
+//! output are read: after `start` the name under which the machine's worker will join, which `stop` finds in
+//! `MILLGRID_MACHINE_WORKER`; after `list POOL` those of all machines that the group has.
 //!
 //! For pools in metrics mode `publish POOL` finds the figures in `MILLGRID_POOL_NEEDED`, `_PRESENT` and `_QUEUED`.
 
@@ -34,23 +34,23 @@ use tracing::{info, warn};
 
 use crate::inbox::Inbox;
 
-/// Calls at one time.
+/// Commands that run concurrently.
 const AT_ONCE: usize = 8;
-/// Until a call has to have begun, and from then until it has to have ended.
+/// How long a command may wait to start, and then how long it may run.
 const PATIENCE: Duration = Duration::from_millis(FLEET_CALL_MS);
-/// What it printed is read for so long after its end.
+/// How long a command's output is still read after it exits.
 const LAST_WORDS: Duration = Duration::from_secs(1);
-/// Bytes of what is kept of its last words.
+/// Bytes that are kept of a failed command's last line on standard error.
 const WHY_BYTES: usize = 300;
-/// Bytes that are read of what it prints: enough for the names of 10,000 machines.
+/// Bytes that are read of a command's output: enough for the names of 10,000 machines.
 const MOST_BYTES: u64 = 1 << 20;
 
 /// The operator's command, and whose machines it starts.
 #[derive(Debug, Clone)]
 pub struct Fleet {
-    /// For a shell; absent: no machine can be started.
+    /// A shell command; without it no machine can be started.
     pub command: Option<String>,
-    /// Of this grid: names of machines are used once in it, and again in others.
+    /// The grid's id. Machine names are unique only within one grid.
     pub cluster_id: String,
 }
 
@@ -121,12 +121,12 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
     process
 }
 
-/// The workers that it names; or why not, in the last words of the command.
+/// Runs the command. Returns the workers that it printed or, on failure, its last line on standard error.
 async fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let mut process = command.spawn().map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
     let group = process.id().and_then(|id| Pid::from_raw(id as i32));
     let Ok(ended) = timeout(PATIENCE, hear_out(&mut process)).await else {
-        // What it has started, too: it must do nothing later.
+        // The whole process group is killed, so that no child acts after the deadline.
         let _ = group.map(|group| kill_process_group(group, Signal::KILL));
         return Err(format!("`fleet_command` hasn't ended within {} s", PATIENCE.as_secs()));
     };
@@ -140,7 +140,7 @@ async fn run(command: &mut Command) -> Result<Vec<String>, String> {
     Err(if last.is_empty() { format!("`fleet_command` ended with {status}") } else { last.to_owned() })
 }
 
-/// What it printed until it ended. Whatever it leaves running may keep its streams open, and isn't waited for.
+/// Waits for the exit and collects the output. Children that keep the pipes open are not waited for.
 async fn hear_out(process: &mut Child) -> std::io::Result<(ExitStatus, String, String)> {
     let (mut said, mut complained) = (Vec::new(), Vec::new());
     let status = {
@@ -158,7 +158,7 @@ async fn hear_out(process: &mut Child) -> std::io::Result<(ExitStatus, String, S
     Ok((status, text(&said), text(&complained)))
 }
 
-/// Keeps the beginning of what it prints, and reads the rest as well: it must not wait for somebody who reads it.
+/// Keeps the beginning of the output and discards the rest, so that the command never blocks on a full pipe.
 async fn read(stream: Option<impl AsyncRead + Unpin>, text: &mut Vec<u8>) {
     let Some(stream) = stream else { return };
     let mut beginning = stream.take(MOST_BYTES);
@@ -199,9 +199,9 @@ mod tests {
         let list = FleetOrder { task: FleetTask::List, machine: String::new(), ..order };
         let listed = run("f() { echo worker $1; echo worker $#; }; f", &list).await;
         assert_eq!(listed, Ok(vec![text("list"), text("2")]));
-        // What is too much to be kept is read all the same.
+        // Output beyond the limit is still drained.
         assert_eq!(run("yes | head -c 3000000; :", &list).await, Ok(vec![]));
-        // What it leaves behind keeps its streams.
+        // A background child keeps the pipes open.
         assert_eq!(run("echo worker a; sleep 50 & :", &list).await, Ok(vec![text("a")]));
     }
 }

@@ -34,9 +34,9 @@ pub use stored::Stored;
 
 /// Without a leader a worker's stream is held for so long, and then refused.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
-/// A client's call only so long: whoever has little time is told that there is no leader, and others ask again.
+/// How long a client's call waits for a leader. It is short, so that callers with tight deadlines learn the cause.
 const CALL_WAIT: Duration = Duration::from_millis(750);
-/// Bytes of an answer from which on it counts until it has left: smaller ones fit into what the connection keeps.
+/// Answers of at least this many bytes are charged until sent; smaller ones fit into the connection's buffers.
 const LARGE_ANSWER: usize = 16 << 10;
 
 /// The public services of one member.
@@ -47,7 +47,7 @@ pub struct Front {
     knocks: Knocks,
 }
 
-/// In the head of a stream: the address of the leader, where that is another coordinator.
+/// The response header of a stream that gives the leader's address, if another coordinator leads.
 const LEADER: &str = "millgrid-leader";
 
 /// Messages for a caller.
@@ -59,7 +59,7 @@ impl Front {
         Self { member, stored, knocks: Knocks::default() }
     }
 
-    /// Makes a call that has one answer. One that no leader had taken yet is made again until a leader does.
+    /// Makes a unary call. A call refused with `NOT_LEADER` is retried until `CALL_WAIT` is over.
     async fn unary(
         &self,
         extensions: &Extensions,
@@ -110,14 +110,14 @@ impl Front {
                 "",
             ));
         }
-        // A session's instructions are its worker's alone, and bounded by what may be granted to it.
+        // A session gets an account of its own: its instructions are bounded by what its worker may be granted.
         let is_session = matches!(request, call_request::Request::WorkerConnect(_));
         let account = if is_session { Arc::default() } else { account };
         route(&*self.member.running()?, &identity, &account, request, anywhere, deadline).await
     }
 
-    /// For calls that don't pass the core, which is who knows whether a worker has the attempt that it names, and whether
-    /// somebody has any role here.
+    /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
+    /// and whether a client has any role.
     async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
         if extensions.get::<AttemptKey>().is_some() || has_grounds(extensions)? {
             self.unary(extensions, call_request::Request::GetFairShare(GetFairShareRequest {})).await?;
@@ -125,7 +125,7 @@ impl Front {
         Ok(())
     }
 
-    /// Likewise for those that an admin alone may make.
+    /// Authorizes an admin-only call that bypasses the core.
     async fn check_admin(&self, extensions: &Extensions) -> Result<(), Status> {
         if has_grounds(extensions)? {
             self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest {})).await?;
@@ -138,7 +138,7 @@ impl Front {
     }
 }
 
-/// Tells whoever is in a hurry, and knows its address, that they can go to the leader itself.
+/// Adds the leader's address to a response, so that the caller can connect there and save the relay.
 fn name_leader<T>(running: &Running, response: &mut Response<T>) {
     if let Some(Ok(leader)) = running.other_leader().map(|leader| leader.address.parse()) {
         response.metadata_mut().insert(LEADER, leader);
@@ -150,18 +150,18 @@ fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
     extensions.get::<Arc<Identity>>().cloned().ok_or_else(|| Status::unauthenticated("unknown caller"))
 }
 
-/// Whether a client's certificate was issued on some grounds, and not made by hand, which is an admin's.
+/// Whether the caller is a client with a grant. A hand-signed client certificate has none and is an admin's.
 fn has_grounds(extensions: &Extensions) -> Result<bool, Status> {
     let identity = identity(extensions)?;
     Ok(identity.grant.is_some() && identity.role == Role::Client)
 }
 
-/// What the caller has under way here, as that layer knows it.
+/// The caller's byte account, as set by the permissions layer.
 fn account(extensions: &Extensions) -> Arc<Account> {
     extensions.get::<Arc<Account>>().cloned().unwrap_or_default()
 }
 
-/// Notes with an answer how many bytes wait for its caller: that layer counts them until they have left.
+/// Charges a large answer to its caller's account until it has been sent.
 fn weighed<T: Message>(extensions: &Extensions, answer: T) -> Result<Response<T>, Status> {
     let bytes = answer.encoded_len();
     let held = (bytes >= LARGE_ANSWER).then(|| Held::new(&account(extensions), bytes)).transpose()?;
@@ -172,7 +172,7 @@ fn weighed<T: Message>(extensions: &Extensions, answer: T) -> Result<Response<T>
     Ok(response)
 }
 
-/// What a worker hands on of a task's.
+/// Wraps a request that a worker forwards for one of its tasks.
 fn of_task(attempt: AttemptKey, request: call_request::Request) -> call_request::Request {
     let request = Some(Box::new(CallRequest { request: Some(request) }));
     call_request::Request::TaskCall(Box::new(TaskCall { attempt: Some(attempt), request }))

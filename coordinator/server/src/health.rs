@@ -1,5 +1,5 @@
-//! What a load balancer asks, over plain HTTP and without a certificate: whether this coordinator lives, and whether anybody
-//! should be sent here. Nothing else is said.
+//! Liveness and readiness checks for load balancers, over plain HTTP and without a certificate. They reveal nothing
+//! else.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -18,11 +18,11 @@ use crate::{
     places::Places,
 };
 
-/// Connections at one time; of one address no more than it leaves free.
+/// Concurrent connections. One address gets no more than it leaves free.
 const CONNECTIONS: usize = 256;
-/// A question that isn't asked by then isn't one.
+/// Timeout for reading a request's headers.
 const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// No connection lasts longer, so that none is held by somebody who reads nothing.
+/// The longest life of a connection, so that a peer that never reads can't hold a slot.
 const LIFE: Duration = Duration::from_secs(60);
 
 /// Serves for as long as the process lives.
@@ -51,7 +51,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
             });
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(8 << 10);
-            // Garbage, or gone in the middle: nobody else is touched.
+            // A malformed request or a disconnect affects only this connection.
             let _ = timeout(LIFE, builder.serve_connection(TokioIo::new(stream), service)).await;
             drop(place);
         });

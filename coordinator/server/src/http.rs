@@ -19,7 +19,7 @@ use crate::{listener::Connection, member::Member};
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// A member is ready while it is no further behind what it knows to be committed, in entries.
 const READY_LAG: u64 = 10_000;
-/// Said by a new coordinator, and by one whose disk is gone, until the others miss it.
+/// The `/readyz` answer of a new coordinator, or of one that lost its disk, until a former peer contacts it.
 const NO_MEMBERS: &str = "not told yet who the members are: a new grid is told once, all of its coordinators together, \
                           by `millgrid cluster bootstrap`; one that ran before has lost its data directory\n";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
@@ -40,7 +40,7 @@ pub async fn serve(member: Arc<Member>, mut connections: mpsc::Receiver<Connecti
             });
             let mut builder = http1::Builder::new();
             builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(16 << 10);
-            // Garbage, or gone in the middle: nobody else is touched.
+            // A malformed request or a disconnect affects only this connection.
             let _ = builder.serve_connection(TokioIo::new(connection), service).await;
         });
     }
@@ -88,7 +88,7 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
     if running.applied_index() + READY_LAG < status.commit_index {
         return Err("catching up\n".into());
     }
-    // As a way in it is as good as any.
+    // A member with a low disk stays ready, since it can still relay calls.
     let low = "ready, but the disk is almost full: new jobs are refused while this coordinator leads\n";
     Ok(if running.disk().is_low() { low } else { "ready\n" })
 }

@@ -66,12 +66,12 @@ impl Lane {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Full;
 
-/// What a look into the inbox gave.
+/// The result of draining the inbox.
 #[derive(Debug, Clone, Copy)]
 pub struct Taken {
     /// The core thread is to end.
     pub closed: bool,
-    /// Something of clients was among it.
+    /// The batch includes messages of clients.
     pub clients: bool,
 }
 
@@ -95,12 +95,12 @@ struct Lanes {
 /// What the core thread wakes up for.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum Asleep {
-    /// It is awake.
+    /// The thread is awake.
     #[default]
     No,
-    /// Whatever comes.
+    /// The thread wakes for messages of any lane.
     ForAll,
-    /// All but clients.
+    /// The thread wakes for any lane except the clients'.
     ButForClients,
 }
 
@@ -141,7 +141,7 @@ impl Bounded {
 }
 
 impl Inbox {
-    /// Adds what must never be lost: its senders bound themselves.
+    /// Adds an input that must never be dropped. The lane is unbounded, so senders must limit themselves.
     pub fn push(&self, input: Input) {
         let mut lanes = self.lanes();
         lanes.consensus.push_back(Message::Input(input));
@@ -178,7 +178,7 @@ impl Inbox {
         self.offer_or_return(lane, message, bytes).map_err(|_| Full)
     }
 
-    /// The same for who will offer it again.
+    /// Like `offer`, but returns the message if the lane is full, so that it can be offered again.
     #[allow(clippy::result_large_err)] // It is moved once, and only while there is too much to do.
     pub fn offer_or_return(&self, lane: Lane, message: Message, bytes: usize) -> Result<(), Message> {
         let mut lanes = self.lanes();
@@ -197,8 +197,8 @@ impl Inbox {
         Ok(())
     }
 
-    /// Adds what ends or unblocks a call, behind whatever the call said before. It is small, and there is at most a
-    /// few of it per open call.
+    /// Adds a hang-up or an acknowledgement behind the call's earlier messages, even to a full lane. Such inputs are
+    /// small, and there are only a few per open call.
     pub fn follow(&self, lane: Lane, input: Input) {
         let mut lanes = self.lanes();
         match lane {
@@ -250,14 +250,14 @@ impl Inbox {
             lanes.asleep = Asleep::No;
         }
         drop(lanes);
-        // Whether or not anybody waits, this is a system call.
+        // Notifying costs a system call even without a waiter, so it is done only when needed.
         if wakes {
             self.filled.notify_one();
         }
     }
 
     fn lanes(&self) -> MutexGuard<'_, Lanes> {
-        // Nothing in here can panic between two states that belong together.
+        // Poisoning is harmless: no code panics while the lanes are inconsistent.
         self.lanes.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

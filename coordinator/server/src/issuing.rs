@@ -1,4 +1,4 @@
-//! Certificates of hours, signed by this coordinator's own issuing authority for those who proved who they are.
+//! Short-lived certificates, signed by this coordinator's issuing authority for callers who proved their identity.
 
 pub mod aws;
 pub mod oidc;
@@ -28,10 +28,10 @@ use crate::{
 /// life if that is less. Holders count the two thirds after which they renew from that beginning.
 const BACKDATED_S: i64 = 300;
 
-/// What signs, and for how long.
+/// The issuing authority, and the lifetime of its certificates.
 pub struct Issuer {
     authority: rcgen::Issuer<'static, KeyPair>,
-    /// Its certificate, PEM: whoever shows one of its own shows this, too.
+    /// The authority's certificate, PEM; it is appended to every issued certificate as its chain.
     pem: String,
     life: Duration,
     expires_s: i64,
@@ -45,13 +45,13 @@ pub fn check_key(public_key: &[u8]) -> Result<(), NotIssued> {
 /// Why there is no certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum NotIssued {
-    /// Of no kind that is signed.
+    /// The public key is malformed or of an unsupported type.
     #[error("the public key can't be used: {0}")]
     Key(rcgen::Error),
-    /// The authority's own certificate has ended, or the grounds have.
+    /// The authority's certificate, or the caller's grant, has expired.
     #[error("{0}")]
     Over(&'static str),
-    /// A mistake of ours.
+    /// An internal error.
     #[error("the certificate can't be made: {0}")]
     Certificate(rcgen::Error),
 }

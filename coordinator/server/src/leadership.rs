@@ -7,7 +7,7 @@ pub struct Leadership {
     pub term: u64,
     /// The leader's id, as far as known.
     pub leader: Option<u64>,
-    /// Whether it is this member.
+    /// Whether this member is the leader.
     pub leading: bool,
 }
 

@@ -7,9 +7,10 @@
 //!  HTTP port: health, metrics                                snapshot thread <-----------'
 //! ```
 //!
-//! *Invariants*: nothing is decided here that a fault could make wrong: it carries. Every connection has shown a
-//! certificate, but for those that ask for one or for `health`, and every method stands in one table, [`permissions::roles`]. No
-//! thread that consensus hangs on waits for the network or for a caller, and every queue between them has a bound.
+//! *Invariants*: this crate moves data, and makes no decision that a fault could make wrong. Every connection has shown
+//! a certificate, but for those that ask for one or for `health`, and every method stands in one table,
+//! [`permissions::roles`]. No thread that consensus hangs on waits for the network or for a caller, and every queue
+//! between them has a bound.
 
 pub mod anew;
 pub mod backups;

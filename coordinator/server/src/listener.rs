@@ -1,8 +1,8 @@
-//! Accepting connections: TLS first, then a first word, each within a time, up to a number. Whatever else arrives on a
-//! port closes that connection and nothing else.
+//! Accepts connections, with limits on their number and timeouts for the TLS handshake and the first bytes. Invalid
+//! input closes only its own connection.
 //!
-//! Who has shown a certificate may have no more connections than are then left free, and no address more handshakes.
-//! Behind a load balancer the address is the one that the balancer names.
+//! Connections are limited per certificate name, and handshakes per address, to no more than each leaves free. Behind a
+//! load balancer the address is the one that the balancer names.
 
 use std::{
     convert::Infallible,
@@ -38,12 +38,12 @@ use crate::{
 
 /// A peer that hasn't finished its handshake by then is dropped.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
-/// Nor is one kept that says nothing then. Whoever has spoken once may be silent for as long as it answers pings.
+/// Timeout for the first bytes after the handshake. Later a peer may be idle for as long as it answers pings.
 const SILENCE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Whoever shows no certificate has so long to get one.
+/// The lifetime of a connection without a valid certificate: time enough to request one.
 const NOBODYS_TIME: Duration = Duration::from_secs(30);
 
-/// Of all connections one in so many may be of those who show no certificate: they take nobody's place who has one.
+/// Connections without a valid certificate have a separate pool, of the connection limit divided by this.
 const STRANGERS: usize = 16;
 
 /// A served connection. Its other end has shown a certificate that counts, or none: then it may only ask for one.
@@ -51,12 +51,12 @@ pub struct Connection {
     stream: TlsStream<TcpStream>,
     peer: Peer,
     silence: Option<Silence>,
-    /// Answered when the other end isn't to be believed any more.
+    /// Closed when the connection must end: its certificate expired or was revoked, or its time without one is over.
     over: oneshot::Receiver<Infallible>,
     _place: Place<String>,
 }
 
-/// Until the first bytes are here.
+/// The deadline for a connection's first bytes.
 struct Silence {
     left: usize,
     over: Pin<Box<Sleep>>,
@@ -76,17 +76,17 @@ impl Silence {
 /// What is accepted on a port.
 #[derive(Clone)]
 pub struct Terms {
-    /// Connections, and handshakes besides.
+    /// The limit of connections, and separately of handshakes.
     pub most: usize,
-    /// Bytes that must arrive before anything else is asked of a connection.
+    /// Bytes that must arrive within `SILENCE_TIMEOUT` of the handshake.
     pub first_bytes: usize,
-    /// What callers have here.
+    /// The callers' byte accounts.
     pub accounts: Accounts,
     /// Which port it is.
     pub port: Port,
     /// Where the load balancers in front of it are.
     pub balancers: Arc<[Subnet]>,
-    /// Certificates that aren't believed any more.
+    /// The current revocations.
     pub revoked: watch::Receiver<Revocations>,
 }
 
@@ -95,11 +95,11 @@ pub struct Terms {
 pub struct Peer {
     /// What its certificate says.
     pub identity: Result<Arc<Identity>, Unidentified>,
-    /// From where it came.
+    /// The caller's address.
     pub address: SocketAddr,
-    /// What it has under way here, over all of its connections; none for coordinators, who carry what others have.
+    /// The caller's byte account, shared by its connections; `None` for coordinators, which relay for others.
     pub account: Option<Arc<Account>>,
-    /// Likewise what a worker hands on for its tasks: what they leave unread must not stand in the way of its own calls.
+    /// A worker's separate account for its tasks' calls, so that their unread answers can't block its own calls.
     pub account_of_tasks: Option<Arc<Account>>,
 }
 
@@ -152,8 +152,8 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                         }
                     });
                     drop(shaking);
-                    // Whoever isn't anybody yet is told apart by where they come from. No certificate's name has a control
-                    // character.
+                    // Unidentified callers are keyed by network. The newline prevents a clash with a certificate's
+                    // name.
                     let name = match &identity {
                         Ok(identity) => identity.name.clone(),
                         Err(_) => format!("\n{}", network(address.ip())),
@@ -176,7 +176,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                     let (end, over) = oneshot::channel();
                     tokio::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
                     let peer = Peer { identity, address, account, account_of_tasks };
-                    // Closed: the process is ending.
+                    // The send fails only when the process is ending.
                     let _ = sender.send(Connection { stream, peer, silence: Some(silence), over, _place: place }).await;
                 }
                 Ok(Err(error)) => debug!(%address, %error, "handshake failed"),
@@ -194,7 +194,7 @@ fn begin_handshake(handshakes: &Places<IpAddr>, address: SocketAddr) -> Option<P
     place
 }
 
-/// What bounds per address count by: an IPv4 address, or the /64 of an IPv6 address, all of which one caller may have.
+/// The key for limits per address: an IPv4 address, or the /64 of an IPv6 address, which one caller may own whole.
 pub fn network(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(address) => IpAddr::V6(Ipv6Addr::from_bits(address.to_bits() >> 64 << 64)),
@@ -202,7 +202,8 @@ pub fn network(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Ends a connection, by letting go of `end`, once its certificate has expired or was revoked. Whoever shows none has a moment.
+/// Ends a connection, by dropping `end`, once its certificate expires or is revoked. A connection without an identity
+/// ends after `NOBODYS_TIME`.
 async fn guard(
     identity: Option<Arc<Identity>>,
     mut revoked: watch::Receiver<Revocations>,

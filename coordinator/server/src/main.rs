@@ -25,7 +25,7 @@ use tracing::{error, info, warn};
 
 /// A planned stop waits so long for another member to lead.
 const HANDOVER: Duration = Duration::from_secs(2);
-/// A disk that fails may hang too; the end waits no longer for it.
+/// Timeout for marking a disk as unusable: a failing disk may also hang.
 const MARK: Duration = Duration::from_secs(1);
 
 fn main() {
@@ -52,7 +52,7 @@ fn main() {
                     Task::Recover => report(&anew::recover(&config).await),
                 }
             });
-            // Nothing is worth waiting for any more, least of all a disk that hangs.
+            // Remaining tasks are not awaited: one of them may be stuck on the disk.
             runtime.shutdown_background();
             exit
         }
@@ -64,7 +64,7 @@ fn main() {
     std::process::exit(exit.code());
 }
 
-/// Says what became of a grid that was to begin anew.
+/// Prints the result of a restore or recovery, and returns the exit status.
 fn report(begun: &Result<Begun, NotBegun>) -> Exit {
     match begun {
         Ok(begun) => {
@@ -84,7 +84,7 @@ fn network_threads() -> usize {
     std::thread::available_parallelism().map_or(1, |cores| cores.get() - 1).max(1)
 }
 
-/// Serves until the end, and leaves word on the disk if nothing may be started from it again.
+/// Serves until the process ends, and marks the data directory if it must never be used again.
 async fn run(config: Config) -> Exit {
     info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
     let directory = config.data_dir.clone();
@@ -93,7 +93,7 @@ async fn run(config: Config) -> Exit {
         let marked = tokio::task::spawn_blocking(move || DataDirectory::condemn(&directory));
         match timeout(MARK, marked).await {
             Ok(Ok(Ok(()))) => {}
-            // It fails every sync, this one too.
+            // A disk that failed one sync may fail this one too.
             Ok(Ok(Err(failure))) => error!(%failure, "this disk was not marked for good; don't restart on it"),
             Ok(Err(_)) | Err(_) => error!("this disk was not marked: it doesn't answer; don't restart on it"),
         }
@@ -103,7 +103,7 @@ async fn run(config: Config) -> Exit {
 }
 
 async fn serve(config: Config) -> Exit {
-    // Heard and not heeded: a terminal that closes is no reason to end.
+    // SIGHUP is caught and ignored, so that a closing terminal doesn't end the process.
     let _hangup = signal(SignalKind::hangup());
     let tls = match tls::load(&config) {
         Ok(tls) => tls,
@@ -169,10 +169,10 @@ async fn notify_systemd() {
     }
 }
 
-/// First nobody is sent here any more, then another member leads. Told again, it ends at once.
+/// Stops gracefully: fails readiness, pauses, then hands over leadership. A second signal in the pause skips the rest.
 async fn leave(member: &Member, running: &Running) {
     member.leave();
-    // Whoever is alone has nobody to whom load balancers could turn.
+    // A single member doesn't pause: load balancers have nowhere else to turn.
     if running.members().len() > 1 && timeout(member.config().stop_pause, told_to_stop()).await.is_ok() {
         return;
     }
@@ -191,7 +191,7 @@ async fn told_to_stop() {
     }
 }
 
-/// Another member leads before this one ends, if one is there to do it.
+/// Hands leadership to another member before this one ends, if possible.
 async fn hand_over(running: &Running) {
     let mut leadership = running.leadership();
     if !leadership.borrow().leading {

@@ -39,7 +39,7 @@ pub struct Member {
     tls: Arc<Tls>,
     provider: Option<Provider>,
     sts: Option<Sts>,
-    /// Certificates that aren't believed any more, as far as this member knows.
+    /// The revocations, as far as this member has applied them.
     revoked: Arc<watch::Sender<Revocations>>,
     identity: replication::Identity,
     /// Held while a bootstrap is under way.
@@ -48,7 +48,7 @@ pub struct Member {
     metrics: Arc<Metrics>,
     /// The grid's own objects.
     bucket: Bucket,
-    /// Held by whoever makes a backup.
+    /// Held while a backup is being made.
     backups: Arc<Mutex<()>>,
     places: claiming::Places,
     lost: Lost,
@@ -89,12 +89,12 @@ impl Member {
         Ok(member)
     }
 
-    /// What runs once the members are known; until then the refusal that says how to tell them.
+    /// The running member, or a `NOT_BOOTSTRAPPED` refusal until the members are known.
     pub fn running(&self) -> Result<Arc<Running>, Status> {
         self.running.get().cloned().ok_or_else(status::not_bootstrapped)
     }
 
-    /// What a coordinator without members hears of a cluster that misses it.
+    /// Evidence that this coordinator was a member of a cluster and has lost its disk.
     pub fn lost(&self) -> &Lost {
         &self.lost
     }
@@ -111,12 +111,12 @@ impl Member {
         self.running.get().cloned()
     }
 
-    /// From now on nobody should be sent here: this coordinator is about to stop.
+    /// Marks this coordinator as about to stop, which fails its readiness checks.
     pub fn leave(&self) {
         self.leaves.send_replace(true);
     }
 
-    /// Whether it is about to stop, now and later.
+    /// A watch on whether this coordinator is about to stop.
     pub fn leaves(&self) -> watch::Receiver<bool> {
         self.leaves.subscribe()
     }
@@ -126,7 +126,7 @@ impl Member {
         &self.bucket
     }
 
-    /// Of those who make backups one at a time does.
+    /// The lock that allows one backup at a time.
     pub fn backups(&self) -> Arc<Mutex<()>> {
         Arc::clone(&self.backups)
     }
@@ -136,37 +136,38 @@ impl Member {
         &self.config
     }
 
-    /// Its counts.
+    /// The metrics of this process.
     pub fn metrics(&self) -> &Metrics {
         &self.metrics
     }
 
-    /// What signs certificates here, if anything does. Its files are read each time: another takes their place without a restart.
+    /// The issuing authority, if configured. Its files are read on each call, so that they can be replaced without a
+    /// restart.
     pub fn issuer(&self) -> Result<Option<Issuer>, Invalid> {
         Issuer::load(&self.config)
     }
 
-    /// The provider whose people come in, if any's do.
+    /// The OpenID Connect provider, if configured.
     pub fn provider(&self) -> Option<&Provider> {
         self.provider.as_ref()
     }
 
-    /// Who knows callers by AWS, if they come in by it.
+    /// The verifier of AWS identities, if configured.
     pub fn sts(&self) -> Option<&Sts> {
         self.sts.as_ref()
     }
 
-    /// Certificates that aren't believed any more.
+    /// The current revocations.
     pub fn revoked(&self) -> &watch::Sender<Revocations> {
         &self.revoked
     }
 
-    /// Its certificates.
+    /// This member's TLS configuration.
     pub fn tls(&self) -> &Arc<Tls> {
         &self.tls
     }
 
-    /// Its disk, its name, and where it is reached.
+    /// This member's id, name and addresses.
     pub fn record(&self) -> v1::Member {
         v1::Member {
             id: self.identity.member_id,
@@ -179,7 +180,7 @@ impl Member {
         }
     }
 
-    /// How it presents itself.
+    /// This member's answer to `GetMember`.
     pub fn describe(&self) -> v1::Member {
         let member = v1::Member { time: Some(SystemTime::now().into()), ..self.record() };
         match (self.running.get(), self.lost.cluster()) {
@@ -194,7 +195,7 @@ impl Member {
         }
     }
 
-    /// Somebody says who the first members are: a new grid begins, for good.
+    /// Bootstraps a new grid with the given first members. This can't be undone.
     pub async fn bootstrap(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
         if self.running.get().is_none() {
             if request.members.len() == 1 && !request.single {
@@ -231,13 +232,13 @@ impl Member {
     fn run(&self, directory: &DataDirectory) -> Result<(), NotStarted> {
         let Some(record) = directory.bootstrap_record().filter(|_| self.running.get().is_none()) else { return Ok(()) };
         info!(cluster_id = record.cluster_id, members = record.members.len(), "starting as a member");
-        // Empty: see above.
+        // The cell is empty, as checked above under the directory's lock.
         let _ = self.running.set(start::start(self, directory, record)?);
         self.started.send_replace(true);
         Ok(())
     }
 
-    /// What the record's own rules can't see: whether an address can be dialled at all.
+    /// Checks that each peer address can be dialled, which the bootstrap record's own validation doesn't.
     fn check_addresses(&self, request: &v1::BootstrapRequest) -> Result<(), Status> {
         let wrong = request.members.iter().find(|member| {
             member

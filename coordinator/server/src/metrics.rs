@@ -25,7 +25,7 @@ pub struct Metrics {
 
 type Value = fn(&Running) -> u64;
 
-/// A number that is read when somebody asks.
+/// A metric whose value is read at each scrape.
 enum Scraped {
     Gauge(Gauge<u64, AtomicU64>, Value),
     Counter(Counter<u64, AtomicU64>, Value),
@@ -91,7 +91,7 @@ const COUNTERS: &[(&str, &str, Value)] = &[
 impl Default for Metrics {
     fn default() -> Self {
         let mut registry = Registry::with_prefix("millgrid");
-        // From a good NVMe to a disk in trouble.
+        // The buckets range from a good NVMe drive to a failing disk.
         let log_sync =
             Histogram::new([0.000_1, 0.000_25, 0.000_5, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.5, 2.0]);
         registry.register_with_unit("log_sync", "Time of one fsync of the log", Unit::Seconds, log_sync.clone());

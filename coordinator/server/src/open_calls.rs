@@ -13,9 +13,9 @@ use crate::{
     culprits::Asked,
 };
 
-/// Shared by the core's thread and by whoever ends its calls when it is held up.
+/// The open calls, shared by the core's thread and the watchdog, which ends calls when the core is stalled.
 ///
-/// Nothing is handed on while this is locked: the other end has locks of its own, which it holds while it opens calls.
+/// No answer is delivered under this lock. That could deadlock with a relay, which opens calls under its own lock.
 #[derive(Default)]
 pub struct OpenCalls(Mutex<HashMap<CallId, Arc<Open>>>);
 
@@ -52,16 +52,16 @@ impl OpenCalls {
         drop(open);
     }
 
-    /// Ends a call in the core's place; `tell` hears what it asked for. False when it is over already.
+    /// Ends a call on the core's behalf, and passes its request to `tell`. Returns false if the call is already over.
     pub fn end(&self, call: CallId, refusal: Refusal, tell: impl FnOnce(&Asked)) -> bool {
         let Some(open) = self.lock().remove(&call) else { return false };
         tell(&open.asked);
-        // Closed: its caller has gone.
+        // Delivery may fail if the caller has gone.
         open.sink.deliver(Delivery::End(Some(Box::new(refusal))));
         true
     }
 
-    /// Ends all calls but the one that the core is at, in its place.
+    /// Ends all calls on the core's behalf, except the call that the core is working on.
     pub fn end_others(&self, work: Work, refusal: &Refusal) {
         let others: Vec<_> = self.lock().extract_if(|call, _| work != Work::Call(*call)).collect();
         for (_, open) in others {

@@ -33,14 +33,14 @@ use crate::{
 const WAITING_MESSAGES: usize = 4_096;
 const WAITING_BYTES: usize = 64 << 20;
 
-/// Which cluster, and who in it.
+/// The identity of this member and its cluster.
 #[derive(Debug, Clone)]
 pub struct Membership {
     /// The cluster.
     pub cluster_id: String,
     /// This member.
     pub me: u64,
-    /// As it presents itself to the others.
+    /// The record that this member sends to its peers.
     pub record: Member,
 }
 
@@ -58,7 +58,7 @@ struct Queue {
 }
 
 impl Peers {
-    /// The way to all coordinators that `channels` knows, now or later.
+    /// Sends to all coordinators that `channels` knows, including those added later.
     pub fn new(
         membership: Membership,
         channels: Arc<Channels>,
@@ -73,7 +73,7 @@ impl Peers {
 
     /// Puts a message on its way; false when it was dropped.
     pub fn send(&mut self, message: PeerMessage) -> bool {
-        // Its stream ended if nobody knew any more where it is.
+        // A peer's queue is closed if its stream ended for lack of an address.
         let is_fed = self.queues.get(&message.to).is_some_and(|queue| !queue.sender.is_closed());
         if !is_fed && !self.begin(message.to) {
             return false;
@@ -91,7 +91,7 @@ impl Peers {
         sent
     }
 
-    /// Begins to feed a coordinator; false if nobody knows where it is.
+    /// Starts the stream to a peer. Returns false if the peer's address is unknown.
     fn begin(&mut self, peer: u64) -> bool {
         let snapshot::Sender { membership, channels, replica, .. } = self.snapshots.clone();
         if channels.roster().find(peer).is_none() {
@@ -106,7 +106,7 @@ impl Peers {
         true
     }
 
-    /// The members are others now: who is none any more is fed no longer.
+    /// Drops the queues of peers that the roster no longer knows.
     pub fn forget_former(&mut self) {
         let roster = Arc::clone(self.snapshots.channels.roster());
         self.queues.retain(|peer, _| roster.find(*peer).is_some());
@@ -118,7 +118,7 @@ impl Peers {
     }
 }
 
-/// About so many bytes on the wire.
+/// A message's approximate size on the wire, in bytes.
 fn size(message: &PeerMessage) -> usize {
     message.entries.iter().map(|entry| entry.data.len() + 32).sum::<usize>() + 64
 }

@@ -29,17 +29,17 @@ const CLIENTS_AND_COORDINATORS: &[Role] = &[Role::Client, Role::Coordinator];
 const CLIENTS_AND_WORKERS: &[Role] = &[Role::Client, Role::Worker];
 const ALL: &[Role] = &[Role::Client, Role::Worker, Role::Coordinator];
 
-/// The one method that whoever shows no certificate may call, too.
+/// The only method that a caller without a certificate may call.
 const ISSUE_CERTIFICATE: &str = "/millgrid.v1.IdentityService/IssueCertificate";
 
-/// Which roles may call those methods that aren't calls of the same name to the core, whose own table has these. What is
-/// in neither is refused.
+/// The roles for methods that have no row of the same name in the core's routing table. A method that is in neither
+/// table is refused.
 pub const METHODS: &[(&str, &[Role])] = &[
     (ISSUE_CERTIFICATE, CLIENTS_AND_WORKERS),
     ("/millgrid.v1.JobService/StreamJobs", CLIENTS),
     ("/millgrid.v1.WorkerSessionService/Session", WORKERS),
     ("/millgrid.v1.ClusterService/GetClusterStatus", CLIENTS),
-    // A coordinator that begins asks whoever it finds who the others are.
+    // A starting coordinator calls this to discover the members.
     ("/millgrid.v1.ClusterService/GetMember", CLIENTS_AND_COORDINATORS),
     ("/millgrid.v1.ClusterService/Bootstrap", CLIENTS),
     ("/millgrid.v1.ClusterService/ChangeMembers", CLIENTS),
@@ -61,7 +61,7 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", ALL),
 ];
 
-/// Those to which clients and workers send many messages in one call.
+/// The client-streaming methods.
 const STREAMS: &[&str] = &[
     "/millgrid.v1.JobService/StreamJobs",
     "/millgrid.v1.WorkerSessionService/Session",
@@ -76,9 +76,9 @@ pub fn roles(path: &str) -> &'static [Role] {
     method.or_else(call).unwrap_or_default()
 }
 
-/// What clients may call, and tasks may not through their workers: they have no business with the grid's own members.
+/// Client methods that tasks may not call through their workers: certificates and the cluster's administration.
 const NOT_FOR_TASKS: [&str; 7] = [
-    // They would get one of their worker.
+    // A task would get a certificate in its worker's name.
     ISSUE_CERTIFICATE,
     "/millgrid.v1.ClusterService/TransferLeader",
     "/millgrid.v1.ClusterService/Bootstrap",
@@ -100,7 +100,7 @@ impl<S> Layer<S> for Authorization {
     }
 }
 
-/// A service behind the table.
+/// A service whose calls are authorized first.
 #[derive(Clone)]
 pub struct Authorized<S> {
     inner: S,
@@ -149,7 +149,7 @@ where
     }
 }
 
-/// A large answer that nobody reads is still its caller's.
+/// Keeps a large answer charged to its caller until its body has been sent or dropped.
 fn count_until_it_left(mut response: http::Response<Body>) -> http::Response<Body> {
     match response.extensions_mut().remove::<Arc<Held>>() {
         Some(held) => response.map(|body| Body::new(Leaving::new(body, held))),
@@ -157,7 +157,7 @@ fn count_until_it_left(mut response: http::Response<Body>) -> http::Response<Bod
     }
 }
 
-/// Who calls, and for which attempt if a worker hands a task's call on: who that speaks for is the leader's to say.
+/// Returns the caller and, for a task's call, the attempt. The core checks that the worker holds that attempt.
 fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<AttemptKey>), tonic::Status> {
     let unauthenticated = |why: &str| {
         status::refused(
@@ -199,7 +199,7 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
     ))
 }
 
-/// A request over the size limit is refused by the decoder with a code that says nothing of the way out.
+/// Replaces the decoder's `OUT_OF_RANGE` for an oversized request with a refusal that names the limit.
 fn name_the_size_limit(response: http::Response<Body>) -> http::Response<Body> {
     let too_large = response.headers().get("grpc-status").is_some_and(|code| code == "11");
     if !too_large {

@@ -1,4 +1,4 @@
-//! Places that many want: each may have no more of them than are then left free, so that whoever comes next finds one.
+//! A fair pool of slots: no holder gets more than it leaves free, so that the next one finds a slot.
 
 use std::{
     collections::HashMap,
@@ -8,7 +8,7 @@ use std::{
 
 use coordinator_core::share;
 
-/// A number of places, taken under the names of those who have them. Clones share them.
+/// A fixed number of slots, counted by holder. Clones share the slots.
 #[derive(Debug)]
 pub struct Places<K>(Arc<Shared<K>>);
 
@@ -39,7 +39,7 @@ impl<K> Clone for Places<K> {
 
 impl<K> Places<K> {
     fn lock(&self) -> MutexGuard<'_, Taken<K>> {
-        // Nothing in here can panic between two states that belong together.
+        // Poisoning is harmless: no code panics while the counts are inconsistent.
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
@@ -50,7 +50,7 @@ impl<K: Eq + Hash + Clone> Places<K> {
         Self(Arc::new(Shared { most, taken: Mutex::new(Taken { all: 0, by_name: HashMap::new() }) }))
     }
 
-    /// Takes a place; none when `name` has its share. Whoever has nothing gets the last one.
+    /// Takes a slot, unless `name` has its share. A name that holds none may take the last free slot.
     pub fn take(&self, name: &K) -> Option<Place<K>> {
         let mut taken = self.lock();
         let mine = taken.by_name.get(name).copied().unwrap_or_default();

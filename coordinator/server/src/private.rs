@@ -15,8 +15,8 @@ use rustix::{
 const DIRECTORY: u32 = 0o700;
 const FILE: u32 = 0o600;
 
-/// Makes the directory if need be, takes it and all of ours that is in it from everybody else, and has every file of this
-/// process begin like that. What belongs to another user (`lost+found`) is left alone.
+/// Creates the directory if needed, removes group and other permissions from it and its contents, and sets the umask to
+/// match. Entries of other users (`lost+found`) are left alone.
 ///
 /// # Errors
 ///

@@ -1,4 +1,4 @@
-//! The way of a front's calls to the leader: one stream for all of them, with each caller's identity.
+//! Relays a front's calls to the leader: one stream for all of them, with each caller's identity.
 
 mod service;
 mod waiting;
@@ -40,9 +40,9 @@ use crate::{
 const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
-/// One stream to one leader. Once broken it stays so; the next one has its own.
+/// One stream to one leader. A broken link is never repaired; a new link replaces it.
 pub struct Link {
-    /// Whose term it belongs to.
+    /// The term of the leader at the other end.
     pub term: u64,
     up: mpsc::UnboundedSender<(RelayUp, usize)>,
     waiting: Arc<Mutex<Waiting>>,
@@ -58,9 +58,9 @@ struct Open {
 
 /// Why a call could not be handed to a link.
 pub enum NotSent {
-    /// The stream is broken; there may be a better way by now, for what is given back.
+    /// The stream is broken. The call is returned, so that it can be routed again.
     Broken(Box<(Caller, call_request::Request)>),
-    /// Too much waits.
+    /// The link's queue is full.
     Full,
 }
 
@@ -107,7 +107,7 @@ impl Link {
         Ok(())
     }
 
-    /// So many messages left for the caller.
+    /// Tells the leader that the caller has consumed `count` messages.
     pub fn taken(&self, call: u64, count: u32) {
         self.send(call, relay_up::Frame::Taken(count));
     }
@@ -151,7 +151,7 @@ impl Link {
         let mut open = lock(&self.calls);
         open.broken = true;
         for (_, sink) in open.sinks.drain() {
-            // Full: its receiver is told that it has read too little, and comes again all the same.
+            // If the queue is full, the caller gets `NOT_READ` instead, and retries as well.
             sink.deliver(Delivery::End(Some(Box::new(leader_changed()))));
         }
     }
@@ -161,7 +161,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a link to whoever leads, until `leadership` ends. What it sends is `None` while there is no link.
+/// Keeps a link to whoever leads, until `leadership` ends. `links` holds `None` while there is no link.
 pub async fn keep_link(
     channels: Arc<Channels>,
     mut leadership: watch::Receiver<Leadership>,

@@ -1,4 +1,4 @@
-//! What the members tell one another of how they stand: the newest word counts, what is lost is said again.
+//! Status reports between members. Only the newest counts, and the next report makes up for a lost one.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -8,10 +8,10 @@ use tracing::debug;
 
 use crate::{channels::Channels, duty::Duty};
 
-/// A member that doesn't answer by then gets the next word.
+/// Timeout of one report; it is not retried.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// Tells every other member what `reports` says, and which requests are refused, until the sender of the first is gone.
+/// Sends each report, with the current culprits, to every other member, until the sender of `reports` is dropped.
 pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport>, duty: Arc<Duty>) {
     let mut changes = channels.roster().changes();
     let mut told: BTreeMap<u64, JoinHandle<()>> = BTreeMap::new();
@@ -41,7 +41,7 @@ pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport
 async fn tell_one(peer: u64, channels: Arc<Channels>, mut reports: watch::Receiver<MemberReport>, duty: Arc<Duty>) {
     let mut news = duty.culprits.news();
     loop {
-        // A core that is held up says nothing: that it is has to be told all the same.
+        // A stalled core makes no reports, so a new culprit triggers one too.
         tokio::select! {
             changed = reports.changed() => if changed.is_err() { return },
             Ok(()) = news.changed() => {}

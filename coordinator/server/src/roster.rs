@@ -1,7 +1,7 @@
 //! Who takes part in the grid, and where each coordinator is reached, as far as this one knows.
 //!
-//! Who the members are is replicated; where one is reached may have changed since: what a coordinator says of itself when it
-//! opens a stream counts from then on, without an entry.
+//! Membership is replicated, but addresses may change: the address that a coordinator announces when it opens a stream
+//! is used from then on, without a log entry.
 
 use std::{
     collections::BTreeMap,
@@ -12,9 +12,9 @@ use proto::v1::Member;
 use replication::Configuration;
 use tokio::sync::watch;
 
-/// Of coordinators that are no members (yet, or any more) so many are remembered.
+/// How many coordinators are remembered that are not members yet, or no longer.
 const STRANGERS: usize = 64;
-/// Changes of members that are remembered: a snapshot that is being written is no older.
+/// Past configurations that are kept, so that a snapshot being written finds the one of its index.
 const CHANGES: usize = 256;
 
 /// The coordinators that this one knows.
@@ -27,7 +27,7 @@ pub struct Roster {
 struct Known {
     /// Who the members are, from which index of the log on. Never empty.
     configurations: BTreeMap<u64, Configuration>,
-    /// What coordinators said of themselves, by id, and in which order they did.
+    /// The latest record that each coordinator announced, with its epoch, by id.
     said: BTreeMap<u64, (u64, Member)>,
 }
 
@@ -106,12 +106,12 @@ impl Roster {
         said.or_else(|| known.newest().members.iter().find(|member| member.id == id)).cloned()
     }
 
-    /// Whether a member said who it is: its release knows changes of members.
+    /// Whether a member has announced itself, which only releases with membership changes do.
     pub fn has_said(&self, id: u64) -> bool {
         self.read().said.contains_key(&id)
     }
 
-    /// Wakes whoever wants to know of changes.
+    /// A receiver that is notified when members or addresses change.
     pub fn changes(&self) -> watch::Receiver<()> {
         self.changed.subscribe()
     }

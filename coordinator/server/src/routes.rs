@@ -49,7 +49,7 @@ impl Service<http::Request<Body>> for Routes {
         let name = request.uri().path().split('/').nth(1).unwrap_or_default();
         match self.services.iter().find(|(service, _)| *service == name) {
             Some((_, service)) => Box::pin(service.clone().oneshot(request)),
-            // The table knows it, but it is served on another port.
+            // The method is in the permissions table, but is served on another port.
             None => {
                 let path = request.uri().path().to_owned();
                 Box::pin(

@@ -40,7 +40,7 @@ use crate::{
 /// it can't in the middle of a frame.
 const HTTP2_PREFACE: usize = 24;
 
-/// Whoever isn't known yet sends no more than a proof.
+/// Bytes of a request to the identity service. The limit is low because anonymous callers reach it.
 const IDENTITY_BYTES: usize = 64 << 10;
 
 /// Bound ports, before anything is served on them.
@@ -81,7 +81,7 @@ impl Listeners {
             http: bind("http_listen", config.http_listen).await?,
             health: match config.health_listen {
                 Some(address) => Some(bind("health_listen", address).await?),
-                // Nobody asked for it: a second coordinator on this machine goes without.
+                // The default port is optional: a second coordinator on this machine runs without it.
                 None => match bind("health_listen", HEALTH).await {
                     Ok(listener) => Some(listener),
                     Err(error) => {
@@ -118,7 +118,7 @@ impl Listeners {
         };
         let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
         let peer = listener::accept(self.peer, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
-        // What follows the first byte of a request has a time of its own.
+        // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
         run(server(1 << 20, 4 << 20), public(&member)?, grpc, ending.clone());
         run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());

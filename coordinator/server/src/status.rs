@@ -22,12 +22,12 @@ pub const REMOVED: &str = "REMOVED";
 /// This member has not been told who the members are.
 pub const NOT_BOOTSTRAPPED: &str = "NOT_BOOTSTRAPPED";
 
-/// When a client calls again by itself that was told that it calls too often.
+/// The retry delay that is sent with a `TOO_OFTEN` refusal.
 const SOON: Duration = Duration::from_millis(500);
 
 /// The refusal as a status, with `ErrorInfo{reason, domain, metadata{hint, field}}` in its details.
 pub fn from_refusal(refusal: &Refusal) -> Status {
-    // A message that says what doesn't exist has named it already.
+    // These not-found messages already name the missing thing, and need no field prefix.
     let missing = refusal.code == Code::NotFound as i32 && matches!(refusal.field.as_str(), "job_id" | "name");
     let message = if missing || refusal.field.is_empty() || refusal.message.contains(&refusal.field) {
         refusal.message.clone()
@@ -52,7 +52,7 @@ pub fn refused(code: Code, reason: &str, message: &str, hint: &str, field: &str)
     Status::with_error_details(code, message, details)
 }
 
-/// Why a coordinator said no, in a word.
+/// The machine-readable reason in a status, if it has one.
 pub fn reason(status: &Status) -> Option<String> {
     status.get_details_error_info().map(|info| info.reason)
 }
@@ -69,7 +69,7 @@ pub fn no_leader() -> Status {
     refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", "call again", "")
 }
 
-/// Not a member of anything yet.
+/// This coordinator is not a member of any cluster yet.
 pub fn not_bootstrapped() -> Status {
     refused(
         Code::Unavailable,
@@ -80,7 +80,7 @@ pub fn not_bootstrapped() -> Status {
     )
 }
 
-/// A unary call ended without an answer: a mistake of ours.
+/// An internal error of the coordinator.
 pub fn internal(message: &str) -> Status {
     refused(Code::Internal, "INTERNAL", message, "report it with the coordinator's log", "")
 }

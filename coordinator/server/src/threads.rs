@@ -13,7 +13,7 @@ pub mod watchdog;
 
 use std::thread::{Builder, JoinHandle};
 
-/// How much less than the others a thread counts that works in the background.
+/// The nice increment of background threads.
 const BACKGROUND: i32 = 10;
 
 /// Starts a thread under a name that debuggers show.
@@ -21,10 +21,10 @@ fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<Jo
     Builder::new().name(name.to_owned()).spawn(body)
 }
 
-/// The same for a thread that should have a processor when the others leave one.
+/// Starts a named thread with a lower scheduling priority.
 fn spawn_in_background(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
     spawn(name, || {
-        // Of this thread alone, as Linux has it; one that can't be put back works as the others do.
+        // On Linux `nice` affects only the calling thread. If it fails, the thread runs at normal priority.
         let _ = rustix::process::nice(BACKGROUND);
         body();
     })

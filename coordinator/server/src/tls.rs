@@ -27,14 +27,14 @@ use crate::{
     issuing::Issuer,
 };
 
-/// The end of a certificate is spoken of so long before.
+/// Warnings about a certificate's expiry begin this many seconds before it.
 const SOON_S: i64 = 14 * 86_400;
-/// It is spoken of once in so long.
+/// Interval between warnings about expiry.
 const DAY: Duration = Duration::from_secs(86_400);
-/// Between two looks whether its files have changed.
+/// Interval between checks for changed certificate files.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What this process shows to others and how it judges theirs. Both follow the files, from one connection to the next.
+/// This process's certificate and trusted authorities. Changes to their files apply to the next connection.
 #[derive(Clone)]
 pub struct Tls(Arc<RwLock<Arc<Loaded>>>);
 
@@ -76,7 +76,7 @@ impl Tls {
         Arc::clone(&self.0.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// For the next connection to a port.
+    /// The acceptor for the next connection to a port.
     pub fn acceptor(&self, port: Port) -> TlsAcceptor {
         match port {
             Port::Public => self.loaded().public.clone(),
@@ -85,7 +85,7 @@ impl Tls {
         }
     }
 
-    /// Whether one of the grid's own authorities signed this certificate itself, and no issuer in its name.
+    /// Whether a root authority of the grid signed this certificate directly, without an intermediate issuer.
     pub fn is_signed_by_root(&self, certificate: &CertificateDer<'_>) -> bool {
         self.loaded().roots.verify_client_cert(certificate, &[], UnixTime::now()).is_ok()
     }
@@ -95,7 +95,7 @@ impl Tls {
         self.loaded().dials.clone()
     }
 
-    /// The same for connections that are kept: with a number that rises when the files have changed.
+    /// A source of the current client configuration, with an edition number that rises when the files change.
     pub fn dials(&self) -> Dials {
         let tls = self.clone();
         Box::new(move || {
@@ -109,7 +109,7 @@ impl Tls {
         self.loaded().expires_s
     }
 
-    /// When the first of the grid's own authorities ends, likewise.
+    /// The earliest expiry of the grid's root authorities, in seconds since the Unix epoch.
     pub fn root_expires_s(&self) -> i64 {
         self.loaded().root_expires_s
     }
@@ -138,7 +138,7 @@ impl Tls {
                     info!(expires = self.expires_s(), "certificate and authorities were read again");
                 }
                 Ok(None) => refused.clear(),
-                // Half of it may be written.
+                // The files may be half written. Each new error is logged once.
                 Err(invalid) if refused != invalid.to_string() => {
                     warn!(%invalid, "the certificate of before stays in use");
                     refused = invalid.to_string();
@@ -203,7 +203,7 @@ impl Loaded {
     }
 }
 
-/// A certificate is renewed by hand, and forgotten easily.
+/// Logs a near or past expiry: these certificates are renewed by hand, and easily forgotten.
 fn warn_of_end(cert: &Path, expires_s: i64) {
     let left_s = expires_s.saturating_sub(clock::wall_ms() / 1000);
     let (cert, hint) = (cert.display(), "issue one with `millgrid cluster issue-cert`, and put it in its place");

@@ -10,7 +10,7 @@ pub struct Origin {
 }
 
 impl Origin {
-    /// Reads one; `None` if the text has another form.
+    /// Parses an origin; `None` if the text has another form.
     pub fn parse(text: &str) -> Option<Self> {
         let uri = crate::parse(text.strip_suffix(":*").unwrap_or(text)).ok()?;
         (uri.path() == "/" && uri.query().is_none()).then(|| Self { uri, any_port: text.ends_with(":*") })

@@ -35,7 +35,7 @@ pub struct Body {
     stream: String,
     offset: u64,
     length: u64,
-    /// Of its only chunk, in hexadecimal; empty from workers of older releases.
+    /// The hash of the stream's only chunk, in hexadecimal; empty from workers of older releases.
     #[serde(default)]
     hash: String,
 }
@@ -43,13 +43,13 @@ pub struct Body {
 /// The index, or where it is.
 #[derive(Debug)]
 pub enum Index {
-    /// It was in the bytes.
+    /// The index was within the bytes that were read.
     Here(Vec<Body>),
-    /// It begins before them.
+    /// The index begins before the bytes that were read.
     At {
-        /// From the bundle's first byte.
+        /// The index's offset from the start of the bundle.
         offset: u64,
-        /// In bytes.
+        /// The index's length in bytes.
         length: u64,
     },
 }
@@ -64,7 +64,7 @@ impl Bundle {
         self.bytes.extend_from_slice(body);
     }
 
-    /// The object.
+    /// Appends the index and returns the bundle's bytes.
     pub fn finish(self) -> Vec<u8> {
         let index = serde_json::to_vec(&Contents { v: VERSION, logs: self.logs }).expect("numbers and plain words");
         let mut bytes = self.bytes;
@@ -74,7 +74,7 @@ impl Bundle {
     }
 }
 
-/// Reads the end of a bundle of `size` bytes; `None`: it is none.
+/// Reads the end of a bundle of `size` bytes; `None` if it is malformed.
 pub fn index(tail: &[u8], size: u64) -> Option<Index> {
     let (rest, length) = tail.split_last_chunk::<8>()?;
     let length = u64::from_le_bytes(*length);
@@ -84,7 +84,7 @@ pub fn index(tail: &[u8], size: u64) -> Option<Index> {
     }
 }
 
-/// Reads the index itself; `None`: it is none.
+/// Parses the index; `None` if it is malformed or of another version.
 pub fn parse(json: &[u8]) -> Option<Vec<Body>> {
     let contents: Contents = serde_json::from_slice(json).ok()?;
     (contents.v == VERSION).then_some(contents.logs)
@@ -122,7 +122,7 @@ mod tests {
         bundle.finish()
     }
 
-    /// What lies on S3 is read by later releases.
+    /// Later releases must be able to read the bundles that are on S3.
     #[test]
     fn the_format_stays_as_it_is() {
         let (first, second) = (blake3::hash(b"hello world\n").to_hex(), blake3::hash(b"oh\n").to_hex());

@@ -1,7 +1,7 @@
 //! Copies of the logs of running attempts, for the case that their worker is lost.
 //!
 //! A stream is cut into chunks, each an object that is written again while it grows. Chunks may be missing, or short,
-//! where a task wrote faster than they were copied. Nothing proves them.
+//! where a task wrote faster than they were copied. Copies have no proof, and can't be verified.
 
 use proto::v1::{AttemptKey, LogStream};
 

@@ -1,5 +1,5 @@
-//! How the logs of ended tasks lie on S3: small ones in bundles ([`bundle`]), each stream of a long one in an object of its
-//! own. Workers write them and coordinators read them; neither takes what lies there at its word ([`proof`]).
+//! The layout of ended tasks' logs on S3: small logs in bundles ([`bundle`]), each stream of a long log in its own
+//! object. Workers write them; coordinators read and verify them ([`proof`]).
 
 #![deny(missing_docs)]
 
@@ -12,7 +12,7 @@ use proto::v1::{AttemptKey, LogStream};
 /// The folder of all logs, below the grid's prefix.
 const FOLDER: &str = "logs";
 
-/// The key of a bundle, below the grid's prefix. Numbers are of the worker's session.
+/// The key of a bundle, below the grid's prefix. Bundles are numbered within a worker's session.
 pub fn bundle_key(session: u64, number: u32) -> String {
     format!("{FOLDER}/{session}/{number}")
 }

@@ -1,4 +1,4 @@
-//! What a task's end says of its log, so that nobody has to believe what lies on S3.
+//! The proof that a task's end carries, against which its log on S3 is verified.
 //!
 //! Each stream is cut into chunks of [`CHUNK`] bytes, and each chunk has its BLAKE3. The end of the task carries one
 //! short hash of all of these, the [`proof`]; the hashes of the chunks lie on S3 beside the log. So a part of a long
@@ -23,7 +23,7 @@ pub struct Chunks {
 }
 
 impl Chunks {
-    /// Those of a stream that is at hand.
+    /// The chunk hashes of a stream that is in memory.
     pub fn of(stream: &[u8]) -> Vec<u8> {
         let mut chunks = Self::default();
         chunks.add(stream);

@@ -1,8 +1,8 @@
-//! What all parts of a core work with: the state as it is, the time, the open calls, and the ways out, for answers, for
-//! commands and for reads that wait for a round.
+//! The context that all parts of a core share: the state, the time, the open calls, and the queues for outputs,
+//! proposals and reads.
 //!
-//! A part gets the desk while it is at work, and keeps what is its own to itself. Only [`super::Core`] changes the
-//! state, and who leads.
+//! A part borrows the desk while it runs, and keeps its own state private. Only [`super::Core`] changes the replicated
+//! state and the leadership.
 
 use std::borrow::Cow;
 
@@ -53,7 +53,7 @@ pub(crate) struct Desk {
     pub(super) reads: Reads,
     pub(super) outputs: Vec<Output>,
     pub(super) observer: Observer,
-    /// No new work is taken while this coordinator leads.
+    /// The disk is almost full: no new work is accepted while this coordinator leads.
     pub(super) disk_is_low: bool,
     /// When a refusal was last put into the log, local time.
     refusal_noted_ms: u64,
@@ -139,7 +139,7 @@ impl Desk {
         &self.calls
     }
 
-    /// Tells the surroundings what the core is at from now on.
+    /// Tells the observer which piece of work the core begins.
     pub(crate) fn begin(&self, work: Work) {
         self.observer.tell(work);
     }
@@ -166,7 +166,7 @@ impl Desk {
         self.proposals.push_urgent(command, waiter);
     }
 
-    /// Proposes a command behind all that wait, however much that is.
+    /// Proposes a command at the back of the queue, ignoring the queue's size limit.
     pub(crate) fn propose_last(&mut self, command: Command, waiter: Waiter) {
         self.proposals.push_last(command, waiter);
     }
@@ -202,7 +202,7 @@ impl Desk {
         self.finish(call, Ok(()));
     }
 
-    /// Ends a call. What was kept for it goes as soon as whoever ended it is done.
+    /// Ends a call. The parts of the core drop their state for it after the current step.
     pub(crate) fn finish(&mut self, call: CallId, result: Result<(), Refusal>) {
         if self.calls.remove(call) {
             self.ended.push(call);

@@ -1,8 +1,8 @@
 //! Reads at a coordinator that follows: its replica asks the leader from which index on they may be answered, one
 //! question for all that wait, and they are answered from the state here, once it has got that far.
 //!
-//! Nothing here waits for long: whoever can't be answered is refused as if there were no leader, which their server
-//! takes for a reason to try again for a while.
+//! No read waits long here. A read that can't be answered is refused with `NOT_LEADER`, which makes the server retry it
+//! for a while.
 
 use proto::internal::{Caller, call_request::Request};
 
@@ -10,7 +10,7 @@ use super::{Core, answered_anywhere, desk::Leadership};
 use crate::{CallId, calls::Asker, limits, reads::Reader, refusal};
 
 impl Core {
-    /// Somebody else leads, as this coordinator's replica knows it, or nobody does.
+    /// Records whether the replica knows of another leader. A follower without a leader refuses its pending reads.
     pub(super) fn led(&mut self, led: bool) {
         self.led = led;
         if !led && matches!(self.desk.leadership, Leadership::Following) {
@@ -31,8 +31,8 @@ impl Core {
         }
     }
 
-    /// Asks the leader for those that wait, and gives up what has waited for too long: the leader answers, but its log
-    /// doesn't get through to here.
+    /// Requests a read index for the pending reads. Refuses reads whose index stays unapplied for too long, as when the
+    /// leader answers but its entries don't arrive.
     pub(super) fn tend_followers_reads(&mut self) {
         if self.led {
             self.begin_round();
@@ -41,7 +41,7 @@ impl Core {
         self.turn_away(late);
     }
 
-    /// A round will not be confirmed. A leader begins another one; whoever follows may have lost its leader.
+    /// Handles a read round that won't be confirmed. A leader retries; a follower refuses the round's reads.
     pub(super) fn read_lost(&mut self, context: u64) {
         if matches!(self.desk.leadership, Leadership::Following) {
             let readers = self.desk.reads.give_up(context);

@@ -39,7 +39,7 @@ impl Core {
             }
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
                 Ok(outcome) => self.answer_write(call, waiter, outcome),
-                // Its parts got lost with a change of leader: the client sends all of it again.
+                // The submit's parts were lost in a change of leader: the client sends the whole submit again.
                 Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
                     self.desk.finish(call, Err(refusal::leader_changed()));
                 }
@@ -93,7 +93,7 @@ impl Core {
                 Some(Response::Mark(MarkResponse { index: self.desk.applied }))
             }
             Outcome::History => Some(history::view(&self.desk.state)),
-            // One that was revoked has nothing but its id any more.
+            // Only the id remains of a revoked token.
             Outcome::Token(id) => {
                 Some(Response::Token(self.desk.state.token(&id).unwrap_or(v1::Token { id, ..v1::Token::default() })))
             }
@@ -115,7 +115,7 @@ impl Core {
         };
         match response {
             Some(response) => self.desk.reply(call, response),
-            // What was repeated long after is not in the state any more.
+            // A late repeat of a request may refer to something that has left the state.
             None => {
                 let refused = refusal::not_found(
                     "",

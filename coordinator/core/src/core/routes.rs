@@ -1,5 +1,5 @@
-//! The one table of calls: who may make each, when it is taken up, and by what it is answered. What has no row is no
-//! call: the build fails for want of one.
+//! The routing table: for each call, who may make it, when it is handled, and by which function. A call without a row
+//! is a compile error.
 
 use proto::internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command};
 use proto::v1::{self, Role};
@@ -27,15 +27,15 @@ const COORDINATORS: &[Role] = &[Role::Coordinator];
 /// When a call is taken up, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    /// It reads the replicated state alone: any coordinator answers, once it knows that its state is of now.
+    /// The call reads only replicated state: any coordinator answers, once it knows that its state is current.
     Read,
-    /// It reads what only a leader has, too: sessions' streams, watches, logs. Answered once leadership is confirmed.
+    /// The call also reads leader-only state (sessions, watches, logs). It is answered once leadership is confirmed.
     LeaderRead,
-    /// The leader takes it up at once: what comes of it, the log decides.
+    /// The leader handles the call at once, and the log decides the outcome.
     Write,
 }
 
-/// What a row of the table comes to, given to whoever asked.
+/// A handler's return value, which determines how the caller is answered.
 trait Answer {
     fn give(self, desk: &mut Desk, call: CallId) -> Result<(), Refusal>;
 }
@@ -55,7 +55,7 @@ impl Answer for Command {
     }
 }
 
-/// The part of the core that has the call now answers it.
+/// The handler has taken over the call and answers it itself.
 impl Answer for () {
     fn give(self, _: &mut Desk, _: CallId) -> Result<(), Refusal> {
         Ok(())
@@ -139,7 +139,7 @@ calls! {
         queries::list_tasks(history.state_for(desk, asker.call, asked.job_id), &asked);
     // A worker resolves `job:N/PATH` inputs by it, as a call of the task that has them.
     ListOutputs(asked)    CLIENTS Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
-    // What workers say of staging, the leader alone hears.
+    // Only the leader has the workers' staging reports.
     ExplainJob(asked)     CLIENTS LeaderRead Need::see(asked.job_id) => queries::explain(desk, history, (sessions, pools), &asker, &asked);
     WatchJobs(asked)      CLIENTS LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
     ReadLogs(asked)       CLIENTS LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
@@ -182,9 +182,9 @@ calls! {
     ListSecrets(_)        CLIENTS Read Need::Admin =>
         Response::ListSecrets(v1::ListSecretsResponse { secrets: desk.state().secrets() });
     SetSecret(asked)      CLIENTS Write Need::Admin => access::set_secret(&asker, asked);
-    // Of a front that is asked for a certificate.
+    // Sent by a front that is asked for a certificate.
     Admit(asked)          COORDINATORS Write Need::Nothing => access::admit(desk, &asker, asked);
-    // Of a front that answers by itself.
+    // Sent by a front to authorize a call that it answers itself.
     CheckAdmin(_)         CLIENTS Read Need::Admin => access::allowed();
 
     GetWorker(asked)      CLIENTS LeaderRead Need::AnyRole => queries::get_worker(desk, sessions, &asked);
@@ -201,12 +201,12 @@ calls! {
     WorkerConnect(asked)  WORKERS Write Need::Nothing => sessions.connected(asker, asked.certificate_expire_s);
     FetchBlob(asked)      WORKERS LeaderRead Need::Nothing => holdings::fetch_blob(desk, &asker, &asked);
     CheckSecrets(asked)   WORKERS LeaderRead Need::Nothing => holdings::check_secrets(desk, &asker, &asked);
-    // A task's, and taken for its owner's before it is looked up here.
+    // A task's call is unwrapped into a call of its owner before this table is consulted.
     TaskCall(_)           WORKERS Write Need::Nothing => not_here();
 
     // The front moves leadership, without the core.
     TransferLeader(_)     CLIENTS Write Need::Admin => not_here();
-    // Of a front, for the status that a client asked it for.
+    // Sent by a front that a client asked for the cluster's status.
     Mark(_)               COORDINATORS Write Need::Nothing =>
         desk.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
 }
@@ -244,7 +244,7 @@ impl Core {
     /// Takes up a call, once this coordinator leads.
     pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
         if self.desk.state().rules_version() < scheduler::ACCESS_RULES {
-            // An older member would stop at an entry that names it.
+            // An older member would halt at an entry that contains the caller's address.
             caller.address.clear();
         }
         if !self.is_allowed(call, &caller, &request) {
@@ -268,7 +268,7 @@ impl Core {
             return;
         }
         self.desk.begin(Work::Call(call));
-        // Where another coordinator leads, a task's call comes here as its worker said it.
+        // At a follower, a task's call arrives here still wrapped in its worker's call.
         match self.unfold(asker, request) {
             Ok((asker, request)) => {
                 let asked = if asker.caller.grant.is_some() { need_of(&request).jobs() } else { Vec::new() };
@@ -292,7 +292,7 @@ impl Core {
         }
     }
 
-    /// What a read waited for in the history is there.
+    /// Resumes a call whose history segments have been read.
     pub(super) fn go_on(&mut self, call: CallId, purpose: Purpose) {
         match purpose {
             Purpose::Query(asker, request) => self.answer(asker, request),
@@ -301,7 +301,7 @@ impl Core {
         }
     }
 
-    /// Refuses what the caller may not do, and leaves a word of it in the log.
+    /// Refuses what the caller may not do, and notes the refusal in the log.
     fn check_rights(&mut self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
         let caller = &asker.caller;
         if caller.grant.is_none() || caller.role() != Role::Client {

@@ -47,7 +47,7 @@ impl Held {
         }
     }
 
-    /// The highest up to which all from 1 are in it; 0: not even that one.
+    /// The highest `n` such that all of `1..=n` are in the set; 0 if 1 is missing.
     pub(crate) fn through(&self) -> u32 {
         self.0.get(&1).copied().unwrap_or(0)
     }

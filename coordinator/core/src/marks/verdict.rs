@@ -3,13 +3,13 @@
 /// What a comparison came to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Too few have said theirs, and those that have agree.
+    /// Too few members have reported a digest, and those agree with this member.
     Open,
     /// A majority of all members has this one's digest.
     Agreed,
     /// They differ, and nobody has a majority so far.
     Split,
-    /// A majority has another digest than this member, one and the same.
+    /// A majority agrees on a digest that differs from this member's.
     Alone,
 }
 

@@ -20,13 +20,13 @@ const UNANSWERED: usize = 16;
 const REST_MS: u64 = 30_000;
 /// A machine that couldn't be stopped is stopped again after so long.
 const AGAIN_MS: u64 = 5_000;
-/// How much longer than three times as long as it should a machine may take to start.
+/// A machine may take three times its boot time, plus this margin, to join.
 const LATE_MS: u64 = 30_000;
 /// Between two comparisons of the log with what a group really has.
 const COMPARE_MS: u64 = 10_000;
 /// A machine may be missing from its group's list for so long after it was asked for.
 const LISTED_MS: u64 = 60_000;
-/// Machines that nobody asked for and that are taken up at one time.
+/// Unknown instances of a group that are adopted in one comparison.
 const FOUND_AT_ONCE: usize = 500;
 
 /// What a fleet is asked to do.
@@ -34,26 +34,26 @@ const FOUND_AT_ONCE: usize = 500;
 pub struct FleetOrder {
     /// What is to be done.
     pub task: FleetTask,
-    /// Of which pool.
+    /// The pool's name.
     pub pool: String,
-    /// Of which Auto Scaling group; empty where there is none.
+    /// The Auto Scaling group's name; empty if there is none.
     pub group: String,
-    /// Used once, also when it is started or stopped again. Empty for a list and for metrics.
+    /// The machine's name, which no other machine ever gets. Empty for a list and for metrics.
     pub machine: String,
     /// Under which name its worker joins, if the fleet has said so; else empty.
     pub worker: String,
-    /// What it has, as far as that is known.
+    /// The machine's capacity, as far as it is known.
     pub capacity: Capacity,
 }
 
-/// The verbs of a fleet. All may come again.
+/// The operations of a fleet. Each may be repeated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FleetTask {
     /// Starts a machine. For one of a group the answer names its worker.
     Start,
     /// Stops a machine for good.
     Stop,
-    /// Names the workers of all machines that a group has, and of which it may not be known that they have begun.
+    /// Lists the worker names of a group's machines, including machines that the grid doesn't know yet.
     List,
     /// Hands the metrics of a pool to the scaling policy of its group.
     Publish(PoolMetrics),
@@ -62,13 +62,13 @@ pub enum FleetTask {
 /// What became of an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FleetDone {
-    /// Which.
+    /// The order that this result answers.
     pub order: FleetOrder,
     /// The names of workers, or why it wasn't carried out.
     pub result: Result<Vec<String>, String>,
 }
 
-/// What the fleet was told and hasn't done, or what the log doesn't know of yet.
+/// Orders that the fleet has not completed, or whose results are not in the log yet.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
     /// By machine.
@@ -98,7 +98,7 @@ enum OrderState {
 }
 
 impl Orders {
-    /// Forgets of machines that are no more.
+    /// Drops the records of machines that no longer exist.
     pub fn keep(&mut self, there: &BTreeSet<&str>) {
         self.by_machine.retain(|machine, _| there.contains(machine.as_str()));
         self.lost_since_ms.retain(|machine, _| there.contains(machine.as_str()));
@@ -151,7 +151,7 @@ impl Pools {
             return;
         }
         if starts && machine.joined {
-            // The network may have been gone, and all of them come back.
+            // The cause may be a network outage, so the worker gets one boot time to come back.
             let since_ms = *self.orders.lost_since_ms.entry(name.clone()).or_insert(desk.now_ms());
             if desk.now_ms() >= since_ms.saturating_add(boot_ms) {
                 self.replace(desk, (pool, count), name, "its worker is gone");
@@ -169,7 +169,7 @@ impl Pools {
         match self.orders.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
             Some(OrderState::Asked) => {}
             Some(OrderState::Done(worker)) if starts => {
-                // Again until it is in the log.
+                // The worker's name is proposed again until it is in the log.
                 if let Some(worker) = worker.clone().filter(|_| machine.worker.is_none()) {
                     name_machine(desk, look, &machine.group, name, worker);
                 }
@@ -230,12 +230,12 @@ impl Pools {
         }
     }
 
-    /// Takes up machines that a group has and nobody asked for: it replaces what it loses by itself. And doesn't wait for
-    /// those that it has no more.
+    /// Reconciles the state with a group's instances. Adopts those that the group started by itself, e.g. as
+    /// replacements, and retires machines whose instance is gone.
     fn compare(&mut self, desk: &mut Desk, look: &Look, group: &str, workers: &[String]) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
         let known: BTreeSet<&str> = look.machines.iter().filter_map(|machine| machine.worker.as_deref()).collect();
-        // One whose start isn't answered yet may be any of them.
+        // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
         let is_starting = look.machines.iter().any(|machine| self.orders.is_starting(&machine.name));
         for worker in there.difference(&known).take(if is_starting { 0 } else { FOUND_AT_ONCE }) {
             name_machine(desk, look, group, "", (*worker).to_owned());
@@ -265,7 +265,7 @@ pub(super) fn tell(desk: &mut Desk, look: &Look, task: FleetTask, group: &str, m
     }));
 }
 
-/// Without the name of a machine there is a new one.
+/// Proposes to link a machine to its worker. An empty `machine` adds a new machine.
 fn name_machine(desk: &mut Desk, look: &Look, group: &str, machine: &str, worker: String) {
     let (pool, group, machine) = (look.name.clone(), group.to_owned(), machine.to_owned());
     desk.propose_urgent(Command::NameMachine(NameMachine { pool, group, machine, worker }), Waiter::Nobody);

@@ -10,7 +10,7 @@ use crate::{core::desk::Desk, proposals::Waiter};
 
 /// The least that a machine's start is taken to cost.
 const LEAST_BOOT_MS: u64 = 1_000;
-/// However soon a machine may go, the logs of its last task are stored by then.
+/// The least idle time before a machine is retired, so that the logs of its last task get stored.
 const LEAST_IDLE_MS: u64 = 5_000;
 /// Machines that a pool asks for at one look: it is soon looked at again.
 const AT_ONCE: u32 = 500;
@@ -34,7 +34,7 @@ pub(super) struct Round {
 #[derive(Debug, Clone, Copy)]
 struct Lack {
     more: u32,
-    /// So many of them for tasks that wait.
+    /// How many of `more` are for queued tasks; the rest fill the pool's minimum.
     wanted: u32,
 }
 
@@ -70,7 +70,7 @@ impl Pools {
         let known = self.by_name.entry(name.clone()).or_default();
         known.taken = look.taken();
         known.rests.retain(|_, (until_ms, _)| now_ms < *until_ms);
-        // Those too that are still to be stopped take room.
+        // Retired machines that are not stopped yet also count against the maximum.
         let room = terms.max.saturating_sub(machines.len() as u32);
         let demand = match room == 0 || state.backlog().queued_tasks == 0 {
             true => Demand::default(),
@@ -99,11 +99,11 @@ impl Pools {
         (more > 0 && !known.rests.contains_key(group)).then_some(Lack { more, wanted })
     }
 
-    /// Asks for them.
+    /// Proposes to start the machines that a group lacks.
     fn grow(&mut self, desk: &mut Desk, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
-        // The same again if it was lost: then it counts once.
+        // A lost proposal is repeated with the same machine numbers, so it takes effect once.
         let is_new = std::mem::replace(&mut known.asked, terms.next) != terms.next;
         if is_new {
             let why = match wanted {
@@ -150,7 +150,7 @@ impl Pools {
         };
         self.decide(desk, &look.name, (count, count - idle.len() as u32), why.clone());
         for (_, machine) in idle {
-            // If it isn't retired after all, it has had something to do.
+            // The retirement fails if the machine got work meanwhile; its idle time must then start over.
             self.idle_since_ms.remove(machine);
             retire(desk, machine, &format!("pool `{}` lets it go: {why}", look.name));
         }

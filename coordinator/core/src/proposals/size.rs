@@ -35,7 +35,7 @@ fn largest_field(command: &Kind) -> (&'static str, &'static str) {
         Kind::DrainWorker(_) | Kind::SetCordon(_) => ("reason", "shorten it"),
         Kind::SetQuota(_) => ("owner", "shorten it"),
         Kind::CreateQueue(_) | Kind::SetQueue(_) | Kind::DeleteQueue(_) | Kind::SetLicense(_) => ("name", "shorten it"),
-        // Numbers, and what the leader itself bounds.
+        // Other commands hold only numbers, or data that the leader bounds.
         _ => ("", "ask for less at once"),
     }
 }

@@ -18,7 +18,7 @@ impl Sessions {
     pub(super) fn name_is_taken(&mut self, desk: &mut Desk, open: &OpenSession) -> Option<String> {
         let machine = open.machine.as_ref()?;
         let (session, holder) = desk.state().session_of(&open.worker)?;
-        // In the first moments of a grid the leader knows it, and the state doesn't yet.
+        // Until a new grid's rules are raised, the leader knows the session's machine but the state doesn't.
         let heard = self.standings.get(&session).and_then(|standing| standing.notes.machine.as_ref());
         if holder.is_none() && heard.is_some_and(|heard| heard.id != machine.id) {
             let reason = "has a session already, on another machine; this one joins when that session is over";
@@ -62,7 +62,7 @@ impl Sessions {
     }
 }
 
-/// A rejection with its way out, for a log.
+/// A rejection and its hint as one line, for a log.
 pub(super) fn sentence(rejection: &Rejection) -> String {
     format!("{}; {}", rejection.message, rejection.hint)
 }

@@ -1,5 +1,5 @@
-//! What is to be known of workers beside their standing, and above all what is amiss: heard by the leader, and noted in
-//! the state, where the planner and operators look, and later leaders.
+//! Notes about workers, mainly faults such as a full disk. The leader records them in the replicated state for the
+//! planner, operators and later leaders.
 
 use proto::{internal::NoteWorker, v1::Machine};
 use scheduler::SessionView;
@@ -8,19 +8,19 @@ use super::Sessions;
 
 /// Bytes of what a worker says of its disks; more is cut off.
 const DISK_BYTES: usize = 256;
-/// A machine that waits for a name asks more often than this; then it isn't there any more.
+/// A machine that waits for a worker's name counts as gone after this long without asking.
 const RIVAL_MS: u64 = 30_000;
-/// Between two notes about one worker.
+/// Least interval between two notes about one worker.
 const NOTE_MS: u64 = 1_000;
 
-/// Of one session, as this leader hears of it.
+/// What this leader has heard about one session's worker.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
     /// Which of its disks is full; empty: none.
     full_disk: String,
     /// Host name of another machine that asks for its name, and when it asked last: local time.
     rival: Option<(String, u64)>,
-    /// Where it runs, as the stream said that it holds.
+    /// The worker's machine, as reported on the attached stream.
     pub(super) machine: Option<Machine>,
     noted_ms: u64,
 }
@@ -36,17 +36,17 @@ impl Notes {
         }
     }
 
-    /// It can't run anything.
+    /// Whether the worker has a full disk, and so can't run tasks.
     pub(super) fn full_disk(&self) -> bool {
         !self.full_disk.is_empty()
     }
 
-    /// The note that makes the state say the same, if it doesn't.
+    /// The command that updates the state's notes, if they differ and an update is due.
     pub(super) fn news(&mut self, session: &SessionView, now_ms: u64) -> Option<NoteWorker> {
         self.rival.take_if(|(_, asked_ms)| now_ms >= *asked_ms + RIVAL_MS);
         let rival = self.rival.as_ref().map_or("", |(host, _)| host);
         let noted = [&session.full_disk, &session.rival].map(|noted| noted.as_deref().unwrap_or_default());
-        // One that was opened before the rules knew machines.
+        // A session opened before the rules knew machines gets its machine recorded now.
         let machine = self.machine.clone().filter(|_| !session.on_machine);
         let known = noted == [self.full_disk.as_str(), rival] && machine.is_none();
         if known || now_ms < self.noted_ms + NOTE_MS {
@@ -59,8 +59,8 @@ impl Notes {
 }
 
 impl Sessions {
-    /// A worker says which of its disks is full, or by nothing that none is. It gets nothing more from now on, whether
-    /// the rules of the grid have a note for it or not.
+    /// Records which disk of a worker is full; empty means none. A worker with a full disk gets no more grants, even
+    /// under a rules version without such notes.
     pub(super) fn says_of_its_disks(&mut self, session: u64, mut full_disk: String) {
         let Some(standing) = self.standings.get_mut(&session) else { return };
         full_disk.truncate(full_disk.floor_char_boundary(DISK_BYTES));

@@ -24,13 +24,13 @@ impl Change {
         }
     }
 
-    /// Whether it may be an end.
+    /// Whether the change may include the end of a job or task.
     fn may_end(self, state: &State) -> bool {
         match self {
             Self::Job(job) => state.job_has_ended(job),
             Self::Tasks(job, range) => {
                 let mut ordinals = range.first..range.first + range.count;
-                // Whoever waits for many has much to hear of anyway.
+                // A large range is not checked task by task; it is worth a message anyway.
                 range.count as usize > limits::PATIENT_TASKS
                     || ordinals.any(|ordinal| state.task_has_ended(job, ordinal))
             }
@@ -57,7 +57,7 @@ impl Wanted {
         }
     }
 
-    /// Whether it is about this job, as far as the state knows it.
+    /// Whether the watch covers this job, as far as the state knows it.
     pub fn includes(&self, job: u64, state: &State) -> bool {
         match self {
             Self::Jobs(jobs) => jobs.contains(&job),
@@ -76,18 +76,18 @@ impl Wanted {
 pub(super) struct Watcher {
     pub wanted: Wanted,
     pub tasks: bool,
-    /// Whose it is.
+    /// The name of the watch's caller.
     pub caller: Arc<str>,
     pub untaken: Untaken,
     pub changed_jobs: BTreeSet<u64>,
     pub changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
-    /// How many jobs and ranges these are.
+    /// The number of jobs in `changed_jobs` plus ranges in `changed_tasks`.
     pub notes: usize,
-    /// News that aren't an end may wait so long.
+    /// How long changes other than ends may be delayed for batching.
     pub patience_ms: u64,
-    /// When the oldest news has to be told.
+    /// When the pending changes must be sent, local time.
     pub due_ms: Option<u64>,
-    /// What it was told is void, since something got lost.
+    /// Changes were lost, so the next message is a reset.
     pub anew: bool,
 }
 
@@ -127,18 +127,18 @@ impl Watcher {
         !self.changed_jobs.is_empty() || !self.changed_tasks.is_empty()
     }
 
-    /// Counts its notes after some of them were told.
+    /// Recounts the pending changes after some were sent.
     pub fn count_notes(&mut self) {
         self.notes = self.changed_jobs.len() + self.changed_tasks.values().map(Vec::len).sum::<usize>();
     }
 
-    /// There is too much to remember: its caller is to ask for everything again, which nobody has to remember.
+    /// Drops the pending changes and schedules a reset.
     pub fn forget(&mut self, now_ms: u64) {
         (self.changed_jobs, self.changed_tasks, self.notes) = (BTreeSet::new(), BTreeMap::new(), 0);
         self.begin_anew(now_ms);
     }
 
-    /// Its caller is to ask for everything again.
+    /// Schedules a reset, which tells the caller to read the current state again.
     pub fn begin_anew(&mut self, now_ms: u64) {
         (self.anew, self.due_ms) = (true, Some(now_ms));
     }

@@ -1,4 +1,4 @@
-//! What a token says, once it is known who has signed it.
+//! Checks the claims of a token whose signature is verified.
 
 use proto::v1::Role;
 use serde::Deserialize;
@@ -7,10 +7,10 @@ use serde_json::{Map, Value};
 use super::{SKEW_S, Settings, refused};
 use crate::proven::{Proven, Refused};
 
-/// People's tokens are exchanged at once: one that is older has been lying about.
+/// The greatest age of a person's token. A login exchanges its token at once, so an older token is suspect.
 const OLDEST_S: u64 = 3_600;
 
-/// As many as a certificate has in a name.
+/// The limit of a certificate's common name.
 const MOST_NAME_BYTES: usize = 128;
 
 /// Further groups are left out, as are longer ones.
@@ -23,7 +23,7 @@ pub struct Claims {
     iss: String,
     sub: String,
     aud: Audience,
-    /// To whom it was issued.
+    /// The authorized party: the client that the token was issued to.
     azp: Option<String>,
     nonce: Option<String>,
     iat: f64,
@@ -71,7 +71,7 @@ pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) ->
     Ok(Proven { role: Role::Client, name, groups, pool: String::new() })
 }
 
-/// Of a token that was got by `millgrid login`.
+/// Checks a person's token, as obtained by `millgrid login`.
 fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_s: u64) -> Result<(), Refused> {
     let audience = claims.aud.as_slice();
     let issued_to_client = match &claims.azp {
@@ -98,8 +98,8 @@ fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_
     Ok(())
 }
 
-/// Of a token that says nothing of a key: whoever holds it comes in. So it must be made for this grid, and be none that
-/// people's programs are given, and hand on, for other reasons.
+/// Checks a CI token. It is bound to no key and admits any holder, so it must have this grid's audience and must not be
+/// issued to the client that people use, whose tokens may get passed around.
 fn machine(claims: &Claims, settings: &Settings) -> Result<(), Refused> {
     let Some(wanted) = &settings.audience else {
         return Err(refused(
@@ -120,7 +120,7 @@ fn machine(claims: &Claims, settings: &Settings) -> Result<(), Refused> {
     Ok(())
 }
 
-/// A list of names, or one. What can't be a group is left out, and with it whatever is bound to it.
+/// Reads the groups claim, a list or a single name. Invalid names are dropped, and so give no roles.
 fn groups(claim: Option<&Value>, name: &str) -> Vec<String> {
     let listed = match claim {
         Some(Value::Array(groups)) => groups.as_slice(),

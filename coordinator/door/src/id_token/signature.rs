@@ -1,4 +1,4 @@
-//! Signatures, checked by `ring`: what speaks TLS here checks id tokens, too.
+//! Verifies id token signatures with `ring`, the library that TLS uses here too.
 
 use jsonwebtoken::{
     Algorithm, DecodingKey, DecodingKeyKind,
@@ -8,16 +8,16 @@ use jsonwebtoken::{
 };
 use ring::signature::{self as by, RsaParameters, RsaPublicKeyComponents, UnparsedPublicKey, VerificationAlgorithm};
 
-/// Nothing is signed here, and no key is taken apart.
+/// A provider that only verifies: signing and key utilities are not implemented.
 static RING: CryptoProvider = CryptoProvider {
     signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
     verifier_factory: verifier,
     key_utils: KeyUtils::new_unimplemented(),
 };
 
-/// Has `jsonwebtoken` use it, in all of this process: there is one place for it, and nobody else sets it.
+/// Installs `RING` as the process-wide provider of `jsonwebtoken`. No other code sets that provider.
 pub fn install() {
-    // Said again, it is the same.
+    // A second install fails harmlessly.
     let _ = RING.install_default();
 }
 

@@ -1,4 +1,4 @@
-//! Backups by themselves: when one is due, who makes it, and which are kept.
+//! Automatic backups: when one is due, who makes it, and which are kept.
 
 use std::{
     collections::BTreeSet,
@@ -19,11 +19,11 @@ use crate::{
 const DAY: u64 = 24 * 60 * 60;
 /// and the newest of each day before, for so many days.
 const DAYS: u64 = 30;
-/// The newest are kept whatever the clocks say.
+/// This many of the newest backups are kept regardless of their age.
 const NEWEST: usize = 3;
-/// Between two looks for what may go.
+/// Least interval between removals of old backups.
 const TIDY: Duration = Duration::from_secs(60 * 60);
-/// Between two looks whether a backup is due, at most.
+/// Longest interval between checks whether a backup is due.
 const LOOK: Duration = Duration::from_secs(30);
 
 /// Makes a backup in each interval in which something changed, for as long as this coordinator runs.
@@ -59,7 +59,7 @@ impl Keeper {
     /// Makes a backup if one is due and it is this coordinator's turn.
     async fn tend(&mut self, running: &Running, bucket: &Bucket) -> Result<(), NotMade> {
         let Some(turn) = turn(running).filter(|_| running.applied_index() > self.done) else { return Ok(()) };
-        // Whoever comes next steps in when it isn't made in time.
+        // Each coordinator waits longer than the one before it, and so steps in only if that one fails.
         let due = self.interval + self.interval / 4 * turn;
         if let Some(newest) = newest_of(bucket, running.cluster_id()).await?
             && newest.index > self.done
@@ -97,7 +97,7 @@ async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
     remove_pieces(bucket, cluster_id, Duration::from_secs(DAY)).await
 }
 
-/// Those of `backups`, oldest first, that needn't be kept.
+/// The backups that need not be kept. `backups` is sorted oldest first.
 fn outdated(backups: &[(String, SystemTime)], now: SystemTime) -> Vec<&str> {
     let seconds = |time: &SystemTime| time.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
     let (now, mut days) = (seconds(&now), BTreeSet::new());

@@ -21,7 +21,7 @@ const MESSAGE_CHARS: usize = 500;
 const HEADERS: [(&str, &str); 2] =
     [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", "AWSEvents.PutEvents")];
 
-/// The way to one bus.
+/// A client for one event bus.
 pub struct Bridge {
     bus: EventBus,
     services: OnceCell<(storage::Service, fetch::Service)>,
@@ -72,7 +72,7 @@ impl Bridge {
                 let receipt = receipts.next().unwrap_or_default();
                 match receipt.error_code.as_deref() {
                     None if receipt.event_id.is_some() => {}
-                    // No repeat would be taken, and one job's labels would hold up the events of all.
+                    // A retry would fail too, and one job's labels would block all events.
                     Some("MalformedDetail") => error!(entry, "EventBridge can't read this event; it is left out"),
                     code => {
                         result = Err(refused(code.unwrap_or("no receipt"), &receipt.error_message.unwrap_or_default()));

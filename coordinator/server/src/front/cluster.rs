@@ -49,7 +49,7 @@ impl ClusterService for Front {
         let settled = running.roster().configuration();
         let mark = mark(&running).await;
         let own = running.own_status(mark.unwrap_or(0)).await?;
-        // Without a leader: the newest digest that this member knows, of all.
+        // Without a leader, all members are compared at this member's newest digest.
         let index = mark.unwrap_or(own.digest_index);
         let members = running.members();
         let members = members.iter().map(|member| member_status(&running, member, index, &own));
@@ -140,7 +140,7 @@ impl ClusterService for Front {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
             status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
         })?;
-        // It goes on when whoever asked gives up.
+        // The backup runs in its own task, so that it finishes even if the caller hangs up.
         let making = tokio::spawn(async move {
             let made = backups::make(&running, member.bucket()).await;
             drop(turn);
@@ -170,7 +170,7 @@ impl ClusterService for Front {
         let since = since.and_then(|time| u64::try_from(time.seconds).ok()).map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
-        // Read no faster than it is taken.
+        // The bounded channel makes reading keep pace with the caller.
         let (sender, receiver) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let mut lines = Vec::new();
@@ -182,7 +182,7 @@ impl ClusterService for Front {
                 let send = lines.len() >= AUDIT_LINES;
                 !send || sender.blocking_send(Ok(ReadAuditResponse { lines: std::mem::take(&mut lines) })).is_ok()
             });
-            // Closed: whoever asked has gone.
+            // The send fails only if the caller has gone.
             let _ = match read {
                 Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
                 Err(error) => sender.blocking_send(Err(status::internal(&format!("can't read who did what: {error}")))),
@@ -206,7 +206,7 @@ impl ClusterService for Front {
     }
 }
 
-/// What one asks after backups without a place for them, or with trouble there.
+/// The status for a failed call about backups.
 fn no_backup(trouble: &NotMade) -> Status {
     let (code, reason, hint) = match trouble {
         NotMade::Bucket(Trouble::NoBucket) => {
@@ -239,7 +239,7 @@ async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline
     }
 }
 
-/// An index of now, at which every member that is up to date notes its digest. `None` without a leader.
+/// Commits a mark, at which every member notes its digest, and returns its index. `None` without a leader.
 pub async fn mark(running: &Running) -> Option<u64> {
     let identity = Identity::of_coordinator(running.name_of(running.id()));
     let deadline = Instant::now() + MEMBER_TIMEOUT;
@@ -254,8 +254,8 @@ pub async fn mark(running: &Running) -> Option<u64> {
     tokio::time::timeout_at(deadline, asked).await.ok().flatten()
 }
 
-/// What a disk is among the members, in a word. `members` are those from before a mark was committed: that entry has put
-/// them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
+/// A member's state: voter, joining or removed. `members` are those from before a mark was committed: that entry has
+/// put them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
 fn state(members: &Configuration, id: u64) -> &'static str {
     let (votes, voted) = (members.voters.contains(&id), members.voters_outgoing.contains(&id));
     if votes && (voted || members.voters_outgoing.is_empty()) {
@@ -263,7 +263,7 @@ fn state(members: &Configuration, id: u64) -> &'static str {
     } else if voted || members.removed.contains(&id) {
         "removed"
     } else {
-        // It is awaited, gets the log, or the change that gives it a vote isn't over.
+        // The member is awaited, is catching up, or its promotion to voter isn't complete.
         "joining"
     }
 }

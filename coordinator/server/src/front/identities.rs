@@ -29,16 +29,16 @@ use crate::{
 
 /// Calls for a certificate that are under way at one time, over all addresses.
 const MOST_KNOCKS: usize = 256;
-/// Whoever proves nothing waits for the answer, and has one call less meanwhile.
+/// The delay before an invalid proof is refused. The call keeps its slot meanwhile, which slows guessing.
 const WRONG_PROOF: Duration = Duration::from_secs(1);
-/// Bytes of what a worker would like to be called.
+/// Bytes of the name that a worker asks for.
 const WISHED_NAME_BYTES: usize = 64;
-/// Hexadecimal digits of a worker's key in its name: as many as nobody finds another key for.
+/// Hexadecimal digits of the key's hash in a worker's name: enough that no second key can be found for a name.
 const KEY_DIGITS: usize = 20;
-/// Who came in by a token renews the certificate for so long; then they show the token again.
+/// How long a client can renew its certificate before it must prove its identity again.
 const PEOPLES_TIME_S: i64 = 7 * 86_400;
 
-/// Those who ask for a certificate, by address.
+/// Limits concurrent certificate requests, by address.
 #[derive(Clone)]
 pub struct Knocks(Places<IpAddr>);
 
@@ -126,7 +126,7 @@ impl Front {
             asked::Proof::Renewal(_) if public_key.is_empty() => shown.public_key.clone().into(),
             _ => public_key,
         };
-        // Before a token is spent on it.
+        // The key is checked first, so that a bad key doesn't consume a use of a token.
         issuing::check_key(&public_key).map_err(|not_issued| not_signed(&not_issued))?;
         let caller = match proof {
             asked::Proof::Renewal(_) => self.renew(&shown).await?,
@@ -149,7 +149,7 @@ impl Front {
         Ok(issued)
     }
 
-    /// Who shows a certificate that was issued, and is still welcome.
+    /// Admits the holder of an issued certificate for a renewal, unless revoked.
     async fn renew(&self, shown: &Identity) -> Result<Caller, Status> {
         if shown.grant.is_none() {
             let message = "only a certificate that this call issued can be renewed";
@@ -161,14 +161,14 @@ impl Front {
         Ok(caller)
     }
 
-    /// Who comes in by a token is named by it, so that nobody takes another's name; a worker by its key, too.
+    /// Admits a token's holder. A client is named after the token, a worker after its key, so names can't be stolen.
     async fn use_token(&self, address: &str, proof: &TokenProof, public_key: &Bytes) -> Result<Caller, Status> {
         let (key_hash, wished) = (blake3::hash(public_key), wished(&proof.name)?);
         let admitted = self.admit(address, Proof::Token(hashed(&proof.secret)), key_hash.as_bytes()).await?;
         let call_response::Response::Token(token) = admitted else {
             return Err(status::internal("an answer of another kind"));
         };
-        // It was revoked, and its holder asks again.
+        // The token was revoked, and its holder repeats an earlier request.
         if token.expire_time.is_none() {
             let message = "this token lets nobody in: it has expired, is used up, or was revoked";
             return Err(status::refused(
@@ -193,7 +193,7 @@ impl Front {
         Ok(Caller { role: Role::Client.into(), name: source, grant: Some(grant), ..Caller::default() })
     }
 
-    /// Who is known by the word of somebody whom the grid trusts, if they weren't put out.
+    /// Admits a caller whom AWS or the OIDC provider has identified, if the leader agrees.
     async fn welcome(&self, address: &str, proven: Proven) -> Result<Caller, Status> {
         let Proven { role, name, groups, pool } = proven;
         let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + PEOPLES_TIME_S };
@@ -203,7 +203,7 @@ impl Front {
         Ok(caller)
     }
 
-    /// Asks the leader, in this coordinator's own name, for whoever calls from an address.
+    /// Asks the leader, in this coordinator's name, whether the caller at `address` may have a certificate.
     async fn admit(&self, address: &str, proof: Proof, key_hash: &[u8]) -> Result<call_response::Response, Status> {
         let running = self.running()?;
         let own = Identity::of_coordinator(running.name_of(running.id()));
@@ -218,7 +218,7 @@ impl Front {
     }
 }
 
-/// What a proof is made for: this grid and this key, so that it is good for nothing else.
+/// The hash that binds a proof to this grid and this key, so that the proof is useless elsewhere.
 fn binding(cluster_id: &str, public_key: &[u8]) -> String {
     let hash = Sha256::digest(grant::bound_to(cluster_id, public_key));
     hash.iter().map(|byte| format!("{byte:02x}")).collect()
@@ -232,7 +232,7 @@ fn hashed(secret: &[u8]) -> Bytes {
     Bytes::copy_from_slice(blake3::hash(secret).as_bytes())
 }
 
-/// The beginning of a worker's name.
+/// Validates the name that a worker asks for, which becomes the prefix of its full name.
 fn wished(name: &str) -> Result<&str, Status> {
     let good = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.');
     match name {

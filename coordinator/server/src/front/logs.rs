@@ -9,7 +9,7 @@ use proto::v1::ReadLogsResponse;
 use super::{Answers, Stored};
 use crate::{calls::Call, status};
 
-/// The log as `call` finds it.
+/// Streams the log of `call`, reading from S3 where the leader refers to it.
 pub fn stream(call: Call, stored: Arc<Stored>) -> Answers<ReadLogsResponse> {
     let pieces = stream::unfold(Some((call, stored)), |state| async move {
         let (mut call, stored) = state?;

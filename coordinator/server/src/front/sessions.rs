@@ -52,7 +52,7 @@ async fn forward(mut messages: Streaming<WorkerMessage>, way: Way, mut closed: o
         tokio::select! {
             _ = &mut closed => return,
             message = messages.message() => match message {
-                // More than can wait: the worker comes back and says what it holds.
+                // The queue is full. The worker will reconnect and report what it holds.
                 Ok(Some(message)) => if !way.worker(message) {
                     return way.hang_up();
                 },

@@ -28,12 +28,12 @@ use crate::{
 
 /// Bytes of one piece.
 const PIECE: usize = 64 << 10;
-/// What is read to find a log, or to prove it, is never longer, whoever wrote it.
+/// The most bytes that are read of a bundle's index or of a log's hashes.
 const INDEX: u64 = 64 << 20;
-/// A bundle comes up to a second or so after the end it belongs to: it is waited for so often and so long.
+/// Tries, and the delay between them, for a missing object: a bundle arrives about a second after the task's end.
 const TRIES: u32 = 12;
 const RETRY_DELAY: Duration = Duration::from_millis(300);
-/// The grid's own objects.
+/// Reads stored logs from the grid's bucket.
 pub struct Stored {
     bucket: Bucket,
 }
@@ -44,13 +44,13 @@ enum Missing {
     /// Not there, or not yet.
     #[error("no such object")]
     Absent,
-    /// This grid stores none.
+    /// This grid stores no logs.
     #[error("this grid stores no logs of ended tasks")]
     NoStore,
-    /// It is not what the task wrote.
+    /// The object differs from what the task wrote.
     #[error("what lies on S3 at `{0}` is not what the task wrote")]
     Altered(String),
-    /// S3 says no, or nothing.
+    /// S3 refused the request or didn't answer.
     #[error("the log can't be read from S3: {0}")]
     Refused(String),
 }
@@ -61,11 +61,11 @@ struct Place {
     begin: u64,
     /// How many bytes of it there are.
     length: u64,
-    /// The hashes of its chunks, proven; none: nobody knows what it should be.
+    /// The verified hashes of the stream's chunks; `None` if the attempt's end carried no proof.
     hashes: Option<Bytes>,
 }
 
-/// What one stream of one attempt is.
+/// The requested part of one stream of one attempt.
 struct Piece {
     stream: LogStream,
     attempt: u32,
@@ -74,9 +74,9 @@ struct Piece {
 }
 
 impl Stored {
-    /// Where `config` says that they are. Connects when first asked.
+    /// Reads below `config.grid_prefix`. Connects on first use.
     pub fn new(config: &Config) -> Self {
-        // Whoever asked for a log is told when S3 is silent, and asks again: nobody should wait without knowing for what.
+        // Timeouts are short, so that a reader soon learns that S3 doesn't answer, and retries.
         Self { bucket: Bucket::new(config, Patience::Caller) }
     }
 
@@ -143,7 +143,7 @@ impl Stored {
         Ok(())
     }
 
-    /// Sends what there is of one stream; says up to where.
+    /// Sends the stored bytes of one stream, and returns the offset reached.
     async fn send_stream(
         &self,
         log: &StoredLog,
@@ -232,7 +232,7 @@ impl Stored {
         let mut tries = 1;
         loop {
             match self.get(key, range).await {
-                // S3's refusals and silences are tried again by its own client.
+                // Only a missing object is retried here; the S3 client retries other failures.
                 Err(Missing::Absent) if tries < TRIES => {
                     debug!(key, "a log isn't there yet");
                     tries += 1;
@@ -255,7 +255,7 @@ impl Stored {
     }
 }
 
-/// The hashes of one stream's chunks, out of those of both, if these are the ones that the task's end vouches for.
+/// Verifies the chunk hashes of both streams against the attempt's proof, and returns those of `stream`.
 fn proven(log: &StoredLog, stream: LogStream, hashes: Bytes, key: &str) -> Result<Bytes, Missing> {
     let (stdout, stderr) = (log.stdout_bytes, log.stderr_bytes);
     let whole = hashes_len(stdout) + hashes_len(stderr) == hashes.len() as u64;

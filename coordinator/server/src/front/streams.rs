@@ -13,7 +13,7 @@ use crate::{
     status,
 };
 
-/// While there is no room on the way to the leader. The client is held up meanwhile: nothing more is read from it.
+/// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
 const NO_ROOM: Duration = Duration::from_millis(2);
 
 /// Carries both directions of a stream.
@@ -30,8 +30,8 @@ pub fn serve(messages: Streaming<StreamJobsRequest>, call: Call) -> Answers<Stre
     }))
 }
 
-/// Carries the client's messages up, until it breaks off or the leader's end closes. A client that has said its last
-/// waits for its answers still.
+/// Carries the client's messages up, until it breaks off or the leader's end closes. A client that has half-closed
+/// still gets its answers.
 async fn forward(mut messages: Streaming<StreamJobsRequest>, way: Way, mut closed: oneshot::Receiver<()>) {
     loop {
         let message = tokio::select! {

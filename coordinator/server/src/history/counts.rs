@@ -15,7 +15,7 @@ impl Counts {
         self.segments.load(Ordering::Relaxed)
     }
 
-    /// Those that are on its disk.
+    /// Segments that are on this coordinator's disk.
     pub fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
     }

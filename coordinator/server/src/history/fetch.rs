@@ -21,10 +21,9 @@ use tracing::{debug, warn};
 use super::format::Expected;
 use crate::channels::{self, Channels};
 
-/// A member that has not given it by then doesn't.
+/// Timeout for fetching a segment from one member.
 const ANSWER: Duration = Duration::from_secs(10);
-/// The next member is asked when the one before was silent for so long: half a second is no load, and one that hangs
-/// keeps no reader waiting.
+/// The delay before the next member is asked too, so that a hanging member doesn't keep a reader waiting.
 const NEXT: Duration = Duration::from_millis(500);
 
 /// Asks the other members, one after the other.
@@ -33,12 +32,12 @@ pub struct Fetcher {
     runtime: Handle,
     cluster_id: String,
     channels: Arc<Channels>,
-    /// The one that gave the last segment, and is asked first.
+    /// The member that gave the last segment, and is asked first.
     first: Arc<AtomicU64>,
 }
 
 impl Fetcher {
-    /// Over connections of its own, so that neither heartbeats nor calls wait behind a segment.
+    /// The fetcher uses separate connections, so that neither heartbeats nor calls wait behind a segment.
     pub fn new(channels: Arc<Channels>, cluster_id: String, runtime: Handle) -> Self {
         Self { runtime, cluster_id, channels, first: Arc::default() }
     }

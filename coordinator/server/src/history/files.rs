@@ -31,7 +31,7 @@ pub enum Unreadable {
         /// What is wrong with it.
         reason: &'static str,
     },
-    /// The disk doesn't give it.
+    /// Reading the file failed.
     #[error("can't read {}: {source}", path.display())]
     Io {
         /// The file.
@@ -42,7 +42,7 @@ pub enum Unreadable {
 }
 
 impl Unreadable {
-    /// Whether it is worth a word: a file that isn't there is what a new member has.
+    /// Whether this is worth logging. A missing file is normal on a new member.
     pub fn is_damage(&self) -> bool {
         !matches!(self, Unreadable::Missing { .. })
     }
@@ -53,7 +53,7 @@ impl Unreadable {
 pub struct Files {
     path: PathBuf,
     directory: File,
-    /// So much is left free for the log.
+    /// Segments are written only while the size of this reserve stays free for the log.
     spare: Option<Reserve>,
 }
 
@@ -94,7 +94,7 @@ impl Files {
         let unfinished = self.path.join(format!("{}{UNFINISHED}", name(number)));
         let written = self.write(&unfinished, &file);
         if let Err(failure) = written {
-            // What failed to be written may well fail to be removed; the next try writes over it.
+            // The removal may fail too; the next try overwrites the file.
             let _ = fs::remove_file(&unfinished);
             return Err(failure);
         }
@@ -162,7 +162,7 @@ impl Files {
     /// Stores the file of a segment that comes from elsewhere, if it is the expected one.
     ///
     /// # Errors
-    /// Why it isn't; or what the disk says.
+    /// The outer error is a disk failure; the inner one says why the file is not the expected segment.
     pub fn store_copy(
         &self,
         number: u32,

@@ -18,9 +18,9 @@ const MOST_BYTES: u32 = 64 << 20;
 /// What a segment has to be, as the replicated state has it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected {
-    /// Uncompressed.
+    /// The uncompressed size.
     pub bytes: u32,
-    /// BLAKE3.
+    /// The BLAKE3 hash of the uncompressed bytes.
     pub checksum: [u8; 32],
 }
 
@@ -31,9 +31,9 @@ impl From<&Segment> for Expected {
 }
 
 impl Expected {
-    /// What describes `data` alone.
+    /// The size and checksum of `data`.
     pub fn of(data: &[u8]) -> Self {
-        // One that is longer than its number says fits nothing.
+        // A length beyond `u32` saturates, and then matches no segment.
         Self { bytes: u32::try_from(data.len()).unwrap_or(u32::MAX), checksum: *blake3::hash(data).as_bytes() }
     }
 }
@@ -88,7 +88,7 @@ pub(super) fn encode(number: u32, data: &[u8]) -> Vec<u8> {
     file
 }
 
-/// What a file says it is, verified down to the last byte.
+/// Decodes a file and verifies its content against its header.
 pub(super) fn decode(file: &[u8]) -> Result<(Header, Bytes), &'static str> {
     let header = Header::decode(file)?;
     let compressed = &file[Header::BYTES..];
@@ -106,7 +106,7 @@ pub(super) fn decode(file: &[u8]) -> Result<(Header, Bytes), &'static str> {
     Ok((header, data.into()))
 }
 
-/// A header alone, for tests that lie in it.
+/// Encodes only a header, for tests that forge one.
 #[cfg(test)]
 pub(super) fn encode_header(number: u32, is: Expected, compressed: u32) -> Vec<u8> {
     Header { number, is, compressed }.encode()

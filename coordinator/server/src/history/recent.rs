@@ -7,7 +7,7 @@ use scheduler::Archive;
 /// The most bytes that are kept.
 const BYTES: usize = 64 << 20;
 
-/// Archives by their number; those that were not asked for longest go first.
+/// An LRU cache of archives, by segment number.
 #[derive(Debug)]
 pub struct Recent<T = Archive> {
     kept: BTreeMap<u32, Kept<T>>,
@@ -43,7 +43,7 @@ impl<T> Recent<T> {
         Some(Arc::clone(&kept.archive))
     }
 
-    /// Keeps an archive of so many bytes, in place of older ones. One that is larger than all room isn't kept.
+    /// Caches an archive, evicting the least recently used. An archive larger than the whole cache isn't kept.
     pub fn put(&mut self, number: u32, archive: Arc<T>, bytes: usize) {
         if bytes > self.most_bytes {
             return;

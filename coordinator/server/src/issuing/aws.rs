@@ -21,17 +21,17 @@ use proto::v1::issue_certificate_request::AwsProof;
 use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused};
 
-/// Until AWS STS has answered, its host found and a connection made.
+/// Timeout of a request to AWS STS, including name lookup and connecting.
 const PATIENCE: Duration = Duration::from_secs(5);
 
 /// Whom the grid lets in by AWS.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
-    /// Whose STS is asked. Callers sign for it.
+    /// The region of the STS endpoint. Callers sign for this region.
     pub region: String,
     /// URL in place of AWS's, for tests and VPC endpoints.
     pub endpoint: Option<String>,
-    /// Whose instances are workers.
+    /// The IAM roles whose instances are admitted as workers.
     pub roles: Vec<WorkerRole>,
     /// Accounts whose other roles and users are clients, 12 digits each.
     pub accounts: Vec<String>,
@@ -43,33 +43,33 @@ pub struct WorkerRole {
     /// As in `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow `ec2.amazonaws.com` alone to
     /// assume it: anyone else would choose the session's name, which is the worker's.
     pub arn: String,
-    /// Of the workers.
+    /// The pool that these workers join.
     pub pool: String,
 }
 
 /// What is wrong with [`Settings`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
-    /// There can't be one of this name.
+    /// The region's name is malformed.
     #[error("`{0}` isn't an AWS region; write one like `eu-central-1`")]
     Region(String),
-    /// Whoever is between could say that anybody is anyone.
+    /// The endpoint has a path or is insecure; without TLS an attacker on the network could forge any identity.
     #[error("`{0}` can't be asked who callers are; write a URL that begins with `https://` and has no path")]
     Endpoint(String),
-    /// Not a role's.
+    /// The ARN is not that of a role.
     #[error("`{0}` isn't the ARN of a role; write one like `arn:aws:iam::123456789012:role/worker`")]
     Role(String),
     /// AWS STS leaves the path out when it names a caller's role. Nothing is lost: an account has one role of a name,
     /// whatever its path and case (docs.aws.amazon.com/IAM/latest/APIReference/API_CreateRole.html, `RoleName`).
     #[error("`{0}` is the role of another pool, too, or differs from its role in path or case alone; leave one out")]
     SameRole(String),
-    /// Not 12 digits.
+    /// The account id is not 12 digits.
     #[error("`{0}` isn't an AWS account; write its 12 digits")]
     Account(String),
 }
 
 impl Settings {
-    /// Whether [`Sts::new`] takes them.
+    /// Checks that [`Sts::new`] accepts these settings.
     pub fn check(&self) -> Result<(), Unusable> {
         self.place()?;
         Callers::new(self).map(drop)
@@ -86,7 +86,7 @@ impl Settings {
     }
 }
 
-/// Whether nobody else can answer in its place.
+/// Whether the endpoint is safe from impersonation: HTTPS, or HTTP on loopback.
 fn is_safe(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     let is_loopback = |address: IpAddr| address.is_loopback();
@@ -98,7 +98,7 @@ fn is_safe(uri: &Uri) -> bool {
     }
 }
 
-/// AWS STS, as the one who knows callers.
+/// Verifies callers' identities with AWS STS.
 pub struct Sts {
     region: String,
     callers: Callers,
@@ -107,7 +107,7 @@ pub struct Sts {
 }
 
 impl Sts {
-    /// Connects only when somebody has to be known.
+    /// Creates the verifier. It connects only when a proof is checked.
     ///
     /// # Panics
     ///
@@ -122,7 +122,7 @@ impl Sts {
     pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, Refused> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
         let proven = self.callers.find(&self.service.who_signed(&signed, binding).await?)?;
-        // AWS has seen to it, since the binding is signed; a service in its place may look less closely.
+        // AWS already enforces this, since the binding is signed; a substitute endpoint may be less strict.
         if !self.used.claim(&signed.signature, binding, SystemTime::now()) {
             return Err(Refused {
                 passing: false,

@@ -14,7 +14,7 @@ pub struct Provider {
 }
 
 impl Provider {
-    /// Looks at the settings; the provider itself is asked with the first token.
+    /// Validates the settings. The provider is not contacted until the first token arrives.
     pub fn new(settings: Settings) -> Result<Self, Unusable> {
         settings.check()?;
         let keys = keys::Keys::of(&settings.issuer)

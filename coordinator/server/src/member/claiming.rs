@@ -1,5 +1,5 @@
-//! A coordinator and the grid's place on S3: whose it is, and how coordinators that know only each other's names begin a grid
-//! by it.
+//! Maintains the cluster's claim on its S3 prefix, and bootstraps a grid through S3 when coordinators know only each
+//! other's names.
 
 use std::{
     sync::Arc,
@@ -21,11 +21,11 @@ use crate::{
     status,
 };
 
-/// Between two steps of a beginning without a person.
+/// Pause between two steps of an automatic bootstrap.
 const AGAIN: Duration = Duration::from_millis(500);
-/// Somebody waits who makes a grid by hand: where S3 is silent for longer, it is left for later.
+/// Timeout for S3 requests. After it a manual bootstrap goes on, and the claim is checked later.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Where the others are is read again after so long.
+/// How long the addresses read from S3 are cached.
 const HOLDS: Duration = Duration::from_secs(5);
 
 /// Where coordinators said on S3 that they are, and when that was read.
@@ -33,8 +33,8 @@ const HOLDS: Duration = Duration::from_secs(5);
 pub(super) struct Places(tokio::sync::Mutex<Option<(Instant, Vec<Place>)>>);
 
 impl Member {
-    /// Sees to it, for as long as this coordinator runs, that its cluster is the one that lives: a cluster out of whose state
-    /// another one began ends.
+    /// Keeps checking the claim on S3, and ends the process if another cluster has taken it. The leader also writes the
+    /// heartbeat.
     pub async fn keep_claim(self: Arc<Self>) {
         let Some(running) = self.wait_until_running().await.filter(|_| self.bucket.is_set()) else { return };
         let (mut leadership, mut troubled) = (running.leadership(), false);
@@ -66,7 +66,7 @@ impl Member {
         }
     }
 
-    /// Takes the place for a cluster that somebody makes by hand. Whoever has it keeps it, if it lives or could be restored.
+    /// Claims the S3 prefix for a manual bootstrap. Refused if its present owner is alive or has backups.
     pub(super) async fn take_place(&self, request: &BootstrapRequest) -> Result<(), Status> {
         if !self.bucket.is_set() {
             return Ok(());
@@ -78,7 +78,7 @@ impl Member {
             Ok::<_, Trouble>(Some((present, is_backed_up)))
         });
         let later = |trouble: &dyn std::fmt::Display| {
-            // It is looked at again as soon as the grid runs.
+            // The claim is checked again as soon as the grid runs.
             warn!(%trouble, "whose place on S3 it is can't be seen");
             Ok(())
         };
@@ -118,8 +118,8 @@ impl Member {
         answers.filter(|member| member.cluster_id == claim.cluster_id).map(|member| member.name).next()
     }
 
-    /// Begins a grid with the coordinators that `bootstrap` names, once; or finds the one that they began. Nobody is needed
-    /// for it.
+    /// Bootstraps a grid automatically with the coordinators that `bootstrap` names, or finds the grid that they have
+    /// bootstrapped.
     pub async fn keep_founding(self: Arc<Self>) {
         let mut said = String::new();
         while !self.config.bootstrap.is_empty() && self.running().is_err() {
@@ -134,7 +134,7 @@ impl Member {
         }
     }
 
-    /// One step. Each may be the last of a coordinator that dies: what is on S3 says how far all are.
+    /// One step of the automatic bootstrap. A crash at any step is safe, since the progress is recorded on S3.
     async fn found_together(&self) -> Result<(), Trouble> {
         let mine = Place::from(&self.record());
         if let Some(claim) = Claim::read(&self.bucket).await? {
@@ -155,7 +155,7 @@ impl Member {
             debug!("not all coordinators of `bootstrap` are there yet");
             return Ok(());
         };
-        // What lies there may be of a disk that is gone.
+        // Each coordinator is asked directly: its record on S3 may describe a disk that is gone.
         let tls = self.tls.client();
         let answers = join_all(places.iter().map(|place| ask_who(&place.address, &tls))).await;
         let is_there = |(place, answer): (&&Place, &Option<v1::Member>)| {
@@ -170,7 +170,7 @@ impl Member {
         Ok(())
     }
 
-    /// Where coordinators said on S3 that they serve; of the last seconds.
+    /// The other coordinators' addresses as published on S3, cached for a few seconds.
     pub(super) async fn addresses_on_bucket(&self) -> Vec<String> {
         if !self.bucket.is_set() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! A coordinator with an empty disk takes part in the grid that misses it.
+//! A coordinator with an empty disk joins an existing grid.
 //!
 //! It asks whoever leads, again and again: first to get the log, which begins with a snapshot; and once it has all that the
 //! others have, for a vote. Whether it may is the leader's to say (`replication::Replica::join`). A crash in between loses
@@ -21,17 +21,17 @@ use tracing::{error, info, warn};
 use super::{Member, Running};
 use crate::{channels, clock, ending::Exit, peers::snapshot, status};
 
-/// Between two questions.
+/// Pause between two join requests.
 const AGAIN: Duration = Duration::from_millis(200);
 /// A coordinator that doesn't answer by then is asked again later.
 const ANSWER: Duration = Duration::from_secs(2);
-/// Without a leader for so long, it looks where the others are.
+/// After this long without a leader, a member looks up the others' addresses.
 const ALONE: Duration = Duration::from_secs(3);
-/// It is as far as the others with so many entries less.
+/// A member counts as caught up when it is at most this many entries behind the commit index.
 const CLOSE: u64 = 1_000;
 
 impl Member {
-    /// Asks to take part for as long as this coordinator has no vote in a grid that there is.
+    /// Keeps asking to join for as long as this coordinator is not a voter.
     pub async fn keep_joining(self: Arc<Self>) {
         let (mut said, mut leader) = (String::new(), None);
         loop {
@@ -40,7 +40,7 @@ impl Member {
             {
                 info!("this coordinator votes");
                 let mut changes = running.roster().changes();
-                // It has a vote until another disk takes its place, and then it ends.
+                // A member stays a voter until it is removed or replaced, which ends its process.
                 while running.votes() {
                     if changes.changed().await.is_err() {
                         return;
@@ -63,7 +63,7 @@ impl Member {
         }
     }
 
-    /// Asks once, where the last answer said that the leader is, or whoever else is known.
+    /// Sends one join request, to the last known leader or else to any known member.
     async fn ask(&self, leader: &mut Option<String>) -> Result<(), Status> {
         let running = self.running().ok();
         let known = leader.take().or_else(|| match &running {
@@ -84,7 +84,7 @@ impl Member {
             ready: running.as_ref().is_some_and(|running| running.has_all()),
         };
         let asked = timeout(ANSWER, client.clone().join(request)).await;
-        // One that isn't there now is no news.
+        // An unreachable member is not worth a warning; the request is repeated.
         let answer = match asked {
             Ok(Err(status)) if status.code() == Code::Unavailable => return Ok(()),
             Ok(answer) => answer?.into_inner(),
@@ -94,7 +94,7 @@ impl Member {
         if answer.learner && running.is_none() { self.begin(&answer, client).await } else { Ok(()) }
     }
 
-    /// The members of the grid as those know them who answer at the endpoints of `join`, or where S3 says that coordinators are.
+    /// Discovers the grid's members by asking the endpoints of `join`, or else the addresses that are published on S3.
     async fn look_around(&self) -> Vec<v1::Member> {
         let found = self.ask_at(&self.config.join).await;
         if found.is_empty() { self.ask_at(&self.addresses_on_bucket().await).await } else { found }
@@ -103,7 +103,7 @@ impl Member {
     async fn ask_at(&self, urls: &[String]) -> Vec<v1::Member> {
         let mut found = Vec::new();
         for url in urls {
-            // One that isn't told who the members are can't say who leads.
+            // A coordinator that isn't bootstrapped knows no members.
             if let Some(mut member) = ask_who(url, &self.tls.client()).await
                 && !member.cluster_id.is_empty()
                 && member.id != self.id()
@@ -115,8 +115,8 @@ impl Member {
         found
     }
 
-    /// Finds the others again when all of them have come back elsewhere: as long as nobody leads, whoever answers at
-    /// the endpoints of `join`, or where S3 says that coordinators are, tells where it knows the rest.
+    /// Rediscovers the other members after all of them have changed address. While there is no leader, the endpoints of
+    /// `join` or the addresses on S3 are asked for the members' addresses.
     pub async fn keep_in_touch(self: Arc<Self>) {
         let Some(running) = self.wait_until_running().await else { return };
         let mut leadership = running.leadership();
@@ -136,7 +136,7 @@ impl Member {
         }
     }
 
-    /// Becomes a member behind a snapshot of the leader's.
+    /// Fetches a snapshot from the leader and starts as a member from it.
     async fn begin(&self, joined: &JoinResponse, mut client: PeerServiceClient<Channel>) -> Result<(), Status> {
         let cluster_id = joined.cluster_id.clone();
         let request = FetchSnapshotRequest { cluster_id: cluster_id.clone(), member_id: self.id() };
@@ -159,7 +159,7 @@ impl Member {
         let files = Arc::new(Mutex::new(directory.snapshots().map_err(failed)?));
         match snapshot::store(Arc::clone(&files), metadata.clone(), first, chunks).await? {
             Ok(()) => {}
-            // What arrived isn't what was announced: it is asked for again.
+            // A recoverable failure, such as a damaged transfer: the snapshot is requested again.
             Err(failure) if failure.exit_code() == 1 => return Err(Status::aborted(failure.to_string())),
             Err(failure) => return Err(failed(failure)),
         }

@@ -1,5 +1,5 @@
-//! What a coordinator without members hears of a cluster that counts it as one of its own: it was a member with another
-//! disk, and that disk is gone. To bootstrap it would make a second grid beside the first, for the same clients.
+//! Detects a lost disk: this coordinator isn't bootstrapped, yet a cluster sends it messages for its former disk.
+//! Bootstrapping it would create a second grid beside the first, for the same clients.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -16,7 +16,7 @@ use crate::status;
 /// for a leader. What was heard longer ago doesn't hold any more.
 const HOLDS: Duration = Duration::from_secs(15);
 
-/// Who missed this coordinator last.
+/// The cluster that last addressed this coordinator's former disk.
 #[derive(Default)]
 pub struct Lost {
     last: Mutex<Option<(Instant, Cluster)>>,
@@ -25,16 +25,16 @@ pub struct Lost {
 /// A cluster whose members count a coordinator as theirs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its id.
+    /// The cluster's id.
     pub id: String,
-    /// The member that said so.
+    /// The name of the member that sent the message.
     pub member: String,
     /// Where its peer port is; empty if its release doesn't say.
     pub peer_address: String,
 }
 
 impl Lost {
-    /// A member of a cluster sent something. It counts if it was meant for another disk than the present one.
+    /// Notes a peer's batch as evidence of a lost disk if it is addressed to another id than `own_id`.
     pub fn heard(&self, sender: &str, batch: &PeerBatch, own_id: u64) {
         // In a bootstrap that is under way, some members know of it before others.
         if batch.to == own_id {
@@ -49,7 +49,7 @@ impl Lost {
         *last = Some((Instant::now(), cluster));
     }
 
-    /// The cluster that misses this coordinator now.
+    /// The cluster that recently addressed this coordinator's former disk, if any.
     pub fn cluster(&self) -> Option<Cluster> {
         let last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         last.as_ref().filter(|(heard, _)| heard.elapsed() < HOLDS).map(|(_, cluster)| cluster.clone())

@@ -1,4 +1,4 @@
-//! A member that knows who the members are: what its services use.
+//! A bootstrapped, running member: the handles that its services use.
 
 use std::{
     path::PathBuf,
@@ -63,7 +63,7 @@ pub(super) struct Parts {
     pub threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
-/// A member that knows who the members are.
+/// A bootstrapped member whose threads run.
 pub struct Running {
     parts: Parts,
 }
@@ -103,17 +103,17 @@ impl Running {
         &self.parts.replica
     }
 
-    /// Who leads, now and later.
+    /// A watch on who leads.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.parts.leadership.clone()
     }
 
-    /// The stream to whoever leads, now and later.
+    /// A watch on the relay stream to the leader.
     pub fn links(&self) -> watch::Receiver<Option<Arc<Link>>> {
         self.parts.links.clone()
     }
 
-    /// Who did what, as far as it is on this disk.
+    /// The audit files on this disk.
     pub fn audit(&self) -> audit::Files {
         audit::Files::of(&self.parts.data_dir)
     }
@@ -128,7 +128,7 @@ impl Running {
         &self.parts.snapshots
     }
 
-    /// The newest snapshot that is stored here, now and later.
+    /// A watch on the newest snapshot that is stored here.
     pub fn newest_snapshot(&self) -> watch::Receiver<Option<Newest>> {
         self.parts.newest_snapshot.clone()
     }
@@ -143,12 +143,12 @@ impl Running {
         &self.parts.history
     }
 
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub fn ending(&self) -> &Ending {
         &self.parts.ending
     }
 
-    /// How the replica stands, as of the last 50 ms.
+    /// The replica's status, as of the last 50 ms.
     pub fn replica_status(&self) -> Status {
         self.parts.status.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -170,7 +170,7 @@ impl Running {
 
     /// Waits until the core has applied the log so far.
     pub async fn wait_until_applied(&self, index: u64) {
-        // Closed: the process is ending.
+        // The wait fails only when the process is ending.
         let _ = self.parts.published.applied.subscribe().wait_for(|applied| *applied >= index).await;
     }
 
@@ -184,12 +184,12 @@ impl Running {
         self.roster().find(leader)
     }
 
-    /// A member's name; its number for one that isn't known.
+    /// A member's name, or `unknown`.
     pub fn name_of(&self, id: u64) -> String {
         self.roster().find(id).map_or_else(|| "unknown".to_owned(), |member| member.name)
     }
 
-    /// The id of the member with this name that votes; of one that is about to, if none does.
+    /// The id of the member with this name. A voter is preferred to a learner of the same name.
     pub fn member_named(&self, name: &str) -> Result<u64, Refusal> {
         let Configuration { voters, members, .. } = self.roster().configuration();
         let named = members.iter().filter(|member| member.name == name).map(|member| member.id);
@@ -210,8 +210,8 @@ impl Running {
         identity.filter(|identity| self.is_other(identity)).ok_or_else(not_a_member)
     }
 
-    /// Makes sure that this disk is one of the other member's whose certificate a request came with. A disk that this member
-    /// doesn't know may have joined in entries that are still to come.
+    /// Checks that the member id `id` belongs to the peer with this certificate and was not removed. An unknown id
+    /// passes: it may have joined in entries that haven't arrived here yet.
     pub fn check_disk(&self, identity: &Identity, id: u64) -> Result<(), tonic::Status> {
         if self.roster().configuration().removed.contains(&id) {
             let message = format!("the disk with id {id} was removed from the grid");
@@ -232,7 +232,7 @@ impl Running {
         self.members().iter().any(|member| member.name == identity.name && member.id != self.id())
     }
 
-    /// Changes the members by hand; returns when whoever was to go is gone. Only the leader can.
+    /// Changes the members at an operator's request; leader only. A removal returns once it is committed.
     pub async fn change_members(
         &self,
         request: v1::ChangeMembersRequest,
@@ -293,7 +293,7 @@ impl Running {
         ask: impl FnOnce(&mut Replica) -> T + Send + 'static,
     ) -> Result<T, tonic::Status> {
         let (answer, answered) = oneshot::channel();
-        // Closed: the asker has given up.
+        // The send fails only if the caller has timed out.
         let ask = replica::Message::Ask(Box::new(move |replica| _ = answer.send(ask(replica))));
         self.replica().try_send(ask).map_err(|_| tonic::Status::resource_exhausted("the replica is busy"))?;
         match timeout(REPLICA_WAIT, answered).await {
@@ -321,7 +321,7 @@ impl Running {
             role: role.to_owned(),
             reachable: true,
             term: status.term,
-            // Read at different moments: what is applied was committed.
+            // The two indexes are read at different moments, and an applied entry is always committed.
             commit_index: status.commit_index.max(applied_index),
             applied_index,
             certificate_expire_time: Some(Timestamp { seconds: self.parts.tls.expires_s(), nanos: 0 }),

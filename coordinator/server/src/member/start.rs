@@ -35,19 +35,19 @@ pub const HISTORY: &str = "history";
 /// Why a member can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum NotStarted {
-    /// Its disk.
+    /// The disk failed.
     #[error(transparent)]
     Disk(#[from] Failure),
-    /// A snapshot on it.
+    /// The stored snapshot can't be loaded.
     #[error(transparent)]
     Snapshot(#[from] snapshots::Unloadable),
-    /// The system gives no thread.
+    /// A thread can't be spawned.
     #[error("can't start a thread: {0}")]
     Thread(#[from] std::io::Error),
 }
 
 impl NotStarted {
-    /// How it ends the process.
+    /// The exit status for this error.
     pub fn exit(&self) -> Exit {
         match self {
             NotStarted::Disk(failure) | NotStarted::Snapshot(snapshots::Unloadable::Failure(failure)) => {
@@ -256,7 +256,7 @@ pub fn draw_cluster_id() -> String {
     format!("{:016x}{:016x}", random(), random())
 }
 
-/// From the operating system.
+/// A random number from the operating system.
 pub fn random() -> u64 {
     let mut bytes = [0; 8];
     rustls::crypto::ring::default_provider()
@@ -267,9 +267,9 @@ pub fn random() -> u64 {
 }
 
 impl Running {
-    /// Ends all threads and waits for them; for those that go on living in the same process.
+    /// Stops all threads and joins them, for callers whose process goes on, such as tests.
     pub fn stop(&self) {
-        // Gone: it has ended by itself.
+        // The send fails only if the thread has ended already.
         let _ = self.replica().send(replica::Message::Stop);
         self.core().inbox().close();
         let threads = std::mem::take(&mut *self.threads().lock().unwrap_or_else(PoisonError::into_inner));

@@ -1,4 +1,4 @@
-//! The grid's end of joining: who may take part, and with what a newcomer begins.
+//! The server side of joining: admits new members and sends them their first snapshot.
 
 use std::{pin::Pin, sync::Arc, sync::PoisonError};
 
@@ -37,13 +37,13 @@ pub(super) async fn join(running: &Running, identity: &Identity, request: JoinRe
     let ready = request.ready;
     match running.ask_replica(move |replica| replica.join(&member, ready)).await? {
         Ok(place) => Ok(JoinResponse { learner: place == Place::Learner, voter: place == Place::Voter, ..answer }),
-        // Another leads by now, or this change comes after the one that is under way.
+        // Leadership has moved, or another change is in progress. The newcomer will ask again.
         Err(Unchanged::NotLeading | Unchanged::Busy) => Ok(answer),
         Err(unchanged) => Err(refused(&unchanged)),
     }
 }
 
-/// Every member that is there must know what a change of members is: one that doesn't couldn't follow any more.
+/// Refuses if an active member runs a release without membership changes, since it could no longer follow the log.
 fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
     let status = running.replica_status();
     let active = |id: u64| status.followers.iter().any(|follower| follower.id == id && follower.active);
@@ -57,7 +57,7 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
     }
 }
 
-/// Why members don't change, as callers read it.
+/// The status for a refused change of members.
 pub fn refused(unchanged: &Unchanged) -> Status {
     let (code, reason, hint) = match unchanged {
         Unchanged::NotLeading => (Code::Unavailable, refusal::NOT_LEADER, "call again"),

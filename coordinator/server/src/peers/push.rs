@@ -42,12 +42,12 @@ pub(super) struct Stream {
 
 impl Stream {
     pub async fn run(mut self) {
-        // By the clock, so that it rises over restarts too.
+        // The epoch is taken from the wall clock, so that it rises across restarts too.
         let mut epoch = 0;
         loop {
             // Nothing is dialled before there is something to say.
             let Some(first) = self.next().await else { return };
-            // It may be somewhere else than before.
+            // The address is looked up each time, since the peer may have moved.
             let Some(channel) = self.channels.own(self.peer) else { return };
             let client = PeerServiceClient::new(channel).max_encoding_message_size(crate::channels::MESSAGE_BYTES);
             epoch = clock::wall_ns().max(epoch + 1);
@@ -59,7 +59,7 @@ impl Stream {
                 return;
             }
             debug!(peer = self.peer, %status, "the stream to a peer broke");
-            // After a step back of the clock or a restart elsewhere, the receiver knows better.
+            // After a step back of the clock or a restart elsewhere, the receiver may know a higher epoch.
             epoch = epoch.max(service::known_epoch(&status).unwrap_or(0));
             self.drop_waiting();
             self.unreachable();
@@ -128,7 +128,7 @@ impl Stream {
     }
 
     fn unreachable(&self) {
-        // A full inbox: the next break says it again.
+        // If the inbox is full, the next break of the stream reports the peer again.
         let _ = self.replica.try_send(replica::Message::Step(Input::Unreachable { to: self.peer }));
     }
 }

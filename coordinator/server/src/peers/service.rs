@@ -23,7 +23,7 @@ use crate::{
 };
 
 const EPOCH: &str = "millgrid-epoch";
-/// A stream is opened to say something.
+/// How long a coordinator that isn't bootstrapped waits for a stream's first batch.
 const FIRST_BATCH: Duration = Duration::from_secs(1);
 
 /// Takes what the other members' replicas send.
@@ -44,7 +44,7 @@ impl PeerListener {
         Self { member, epochs: Mutex::default() }
     }
 
-    /// Without members: what the first batch says of a cluster that takes this coordinator for one of its own.
+    /// Before bootstrap: checks the stream's first batch for a sign that this coordinator has lost its disk.
     async fn hear_of_cluster(&self, request: Request<Streaming<PeerBatch>>) {
         let Some(sender) = request.extensions().get::<Arc<Identity>>().cloned() else { return };
         if let Ok(Ok(Some(batch))) = timeout(FIRST_BATCH, request.into_inner().message()).await {
@@ -94,7 +94,7 @@ impl PeerService for PeerListener {
                 running.roster().note(batch.epoch, record);
             }
             for message in batch.messages {
-                // A full inbox drops it, as a network does.
+                // A full inbox drops the message, as a network does.
                 let _ = running.replica().try_send(replica::Message::Step(Input::Message(message)));
             }
         }

@@ -37,7 +37,7 @@ pub(super) struct Sender {
 }
 
 impl Sender {
-    /// Sends one and reports what came of it, whatever that is.
+    /// Sends a snapshot and always reports the outcome to the replica.
     pub async fn send(self, message: PeerMessage) {
         let to = message.to;
         let index = message.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
@@ -48,7 +48,7 @@ impl Sender {
         }
         let report = replica::Message::Step(Input::SnapshotReport { to, delivered: result.is_ok() });
         let replica = self.replica.clone();
-        // It must not be lost, and the inbox may be full: wait for room where waiting is allowed. Gone means ending.
+        // The report must not be lost, so a blocking thread waits for room. The send fails only at shutdown.
         let _ = spawn_blocking(move || {
             let _ = replica.send(report);
         })
@@ -140,7 +140,7 @@ pub async fn store(
     first: SnapshotChunk,
     mut chunks: Streaming<SnapshotChunk>,
 ) -> Result<Result<(), Failure>, Status> {
-    // One writer for the whole file, off the network's threads; dropped without `finish`, the next start removes it.
+    // One writer for the whole file, off the network's threads; the next start removes an unfinished file.
     let (writer, mut pieces) = mpsc::channel::<SnapshotChunk>(4);
     let writing = spawn_blocking(move || -> Result<(), Failure> {
         let lock = || files.lock().unwrap_or_else(PoisonError::into_inner);

@@ -30,7 +30,7 @@ use crate::{
     status,
 };
 
-/// Answers that may wait for one front, and their bytes. One that is further behind is cut off.
+/// Answers that may wait for one front, and their bytes. A front that is further behind is cut off.
 const WAITING_ANSWERS: usize = 65_536;
 const WAITING_BYTES: usize = 512 << 20;
 
@@ -39,7 +39,7 @@ const WAITING_BYTES: usize = 512 << 20;
 pub struct Down {
     frames: mpsc::Sender<(Result<RelayDown, Status>, usize)>,
     waiting: Arc<AtomicUsize>,
-    /// Told when there is no room: its calls would wait for ever for what is missing.
+    /// Notified when a frame is dropped. The stream must then end, or calls would wait for that frame for ever.
     broken: Arc<Notify>,
 }
 
@@ -180,8 +180,7 @@ impl Front {
                 changed = leadership.changed() => {
                     let present = *leadership.borrow_and_update();
                     if changed.is_err() || !present.leading || present.term != term {
-                        // What the core still has to say about these calls is said to nobody: the front fails them
-                        // all alike.
+                        // Further answers of the core are dropped: the front fails all calls of this stream.
                         let _ = self.down.frames.try_send((Err(status::from_refusal(&not_leading())), 0));
                         break;
                     }
@@ -224,7 +223,7 @@ impl Front {
                 "upgrade it",
             ));
         };
-        // The front has asked the same of the certificate; the leader takes nobody's word for the method.
+        // The front has checked the role already; the leader checks it again.
         let role = caller.role();
         let own = role != Role::Coordinator || caller.name == self.identity.name;
         if !own || !allows(&request).contains(&role) {
@@ -238,7 +237,7 @@ impl Front {
         if let call_request::Request::TransferLeader(request) = request {
             return self.running.begin_transfer(&request.member);
         }
-        // Locked over both, so that an answer that comes at once finds what it removes.
+        // The lock spans the open and the insert, so that an immediate answer finds the entry that it removes.
         let mut calls = self.calls.lock();
         let opened = self.running.core().open(caller, request, self.sink(number))?;
         calls.insert(number, opened);
@@ -247,7 +246,7 @@ impl Front {
 
     fn worker(&self, number: u64, call: CallId, message: WorkerMessage) {
         if self.running.core().worker(call, message).is_err() {
-            // Its place in the numbered stream is lost: the worker must come back and say what it holds.
+            // A message was dropped: the worker must reconnect and report what it holds.
             self.hang_up(number);
             self.sink(number).deliver(Delivery::End(Some(Box::new(overloaded()))));
         }

@@ -27,15 +27,15 @@ use crate::{
 
 /// The core is told of time at least so often.
 const TICK: Duration = Duration::from_millis(50);
-/// Under load clients are listened to only so often for each call that waits, so that more of them share a round: each
-/// that goes to the log or asks for leadership wakes threads of all three members, which costs far more than the calls
-/// themselves. What consensus and workers say is heard at once.
+/// Under load, the pause between reads of the clients' lane: so long per waiting call, up to a maximum. It batches
+/// calls, since each proposal or read round wakes threads on all three members, which costs far more than the calls
+/// themselves. Messages of consensus and workers are not delayed.
 const PACE_A_CALL: Duration = Duration::from_micros(60);
 const PACE_AT_MOST: Duration = Duration::from_micros(2_500);
-/// Calls that wait for an answer from which on there is load. Whoever calls alone waits for nobody.
+/// The number of waiting calls from which clients are paced. A lone caller is never delayed.
 const LOAD: usize = 8;
-/// By what part the highest number of late loses with each round: answers go out together, and a moment later nobody
-/// seems to wait.
+/// The load estimate decays by one part in this many each round. The current count alone would mislead, as it drops to
+/// zero whenever a batch is answered.
 const FORGET: usize = 8;
 
 /// What others may know of the core without asking it.
@@ -44,7 +44,7 @@ pub struct Published {
     pub figures: RwLock<Figures>,
     /// Highest applied index.
     pub applied: watch::Sender<u64>,
-    /// Certificates that aren't believed any more.
+    /// The current revocations.
     pub revoked: Arc<watch::Sender<Revocations>>,
 }
 
@@ -52,11 +52,11 @@ pub struct Published {
 pub struct Parts {
     /// The core itself.
     pub core: Core,
-    /// Whatever waits for it.
+    /// The core thread's inbox.
     pub inbox: Arc<Inbox>,
-    /// What others see of what it does.
+    /// The core's current work and open calls, shared with other threads.
     pub duty: Arc<Duty>,
-    /// Dropped with the thread, which is all that it says.
+    /// Never used to send. It is dropped with the thread, which ends the watchdog.
     #[allow(dead_code)]
     pub lives: std::sync::mpsc::Sender<Infallible>,
     /// The replica thread.
@@ -65,17 +65,17 @@ pub struct Parts {
     pub snapshots: std::sync::mpsc::Sender<snapshots::Message>,
     /// The digest thread.
     pub digests: std::sync::mpsc::Sender<digests::Message>,
-    /// The thread that writes down who did what.
+    /// The audit thread.
     pub audit: SyncSender<Vec<Audited>>,
-    /// Who starts and stops machines.
+    /// The task that starts and stops machines.
     pub fleet: UnboundedSender<FleetOrder>,
     /// The threads of the history.
     pub history: History,
     /// What the other members are told.
     pub reports: watch::Sender<MemberReport>,
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub ending: Ending,
-    /// What is published of it.
+    /// The values that the core publishes to other threads.
     pub published: Arc<Published>,
     /// Where pauses are noted.
     pub metrics: Arc<Metrics>,
@@ -94,7 +94,7 @@ pub fn start(mut parts: Parts) -> std::io::Result<JoinHandle<()>> {
 
 struct Thread {
     parts: Parts,
-    /// Those who wait for the digest after an index.
+    /// Status requests that wait for the digest at an index.
     statuses: Vec<(u64, oneshot::Sender<MemberStatus>)>,
     /// Calls whose callers turned out to be gone while they were answered.
     gone: Vec<CallId>,
@@ -150,7 +150,7 @@ impl Thread {
         }
     }
 
-    /// Tells people of a clock that is wrong, or was set: what it says is shown to them.
+    /// Logs when the wall clock jumps, or starts or stops differing from the other members'.
     fn look_at_clock(&mut self, jumps: u64) {
         let off_ms = self.parts.core.clock_off_ms();
         let clock = (off_ms != 0, jumps);
@@ -195,7 +195,7 @@ impl Thread {
                     core.step(input, now, wall);
                 }
             }
-            // Else it was ended in the meantime, because others held this thread up.
+            // The watchdog may have ended the call while this thread was stalled.
             Message::Open { call, caller, request } if self.parts.duty.calls.has(call) => {
                 core.step(Input::Open { call, caller, request }, now, wall);
             }
@@ -208,9 +208,9 @@ impl Thread {
         }
     }
 
-    /// False when this replica can't go on.
+    /// Flushes the core and carries out its outputs. Returns false when this replica must halt.
     fn carry_out(&mut self, now: u64, wall: i64) -> bool {
-        // The replica looks there, before it hears of a snapshot at this index.
+        // The applied index is published first: the replica must see it before a snapshot at this index.
         let index = self.parts.core.applied_index();
         self.parts.published.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
         for output in self.parts.core.flush(now, wall) {
@@ -221,7 +221,7 @@ impl Thread {
                 Output::Finish { call, result } => {
                     self.deliver(call, Delivery::End(result.err().map(Box::new)));
                 }
-                // It is published, and woke the replica for nothing.
+                // The index is published above; a message would wake the replica needlessly.
                 Output::Applied { .. } => {}
                 Output::Snapshot { index, term, state } => {
                     self.pauses.snapshot_begun();
@@ -229,7 +229,7 @@ impl Thread {
                     let _ = self.parts.snapshots.send(snapshots::Message::Store { index, term, state });
                 }
                 Output::Digest { index, state } => {
-                    // It outlives this one too.
+                    // The digest thread outlives this thread too.
                     let _ = self.parts.digests.send(digests::Message { index, state });
                 }
                 Output::Report(report) => {
@@ -239,7 +239,7 @@ impl Thread {
                 Output::KeepSegments { segments } => self.parts.history.keep(segments),
                 Output::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
                 Output::Fleet(order) => drop(self.parts.fleet.send(order)),
-                // A slow disk: the other members have it.
+                // The records are dropped if the disk is too slow; the other members have them.
                 Output::Audit(audited) => drop(self.parts.audit.try_send(audited)),
                 Output::Split { index: Some(index) } => error!(
                     index,
@@ -289,7 +289,7 @@ impl Thread {
                 None => self.statuses.push((wanted, answer)),
                 Some((digest_index, digest)) => {
                     let digest = if digest_index == 0 { String::new() } else { hexadecimal(&digest) };
-                    // Closed: the asker's second is over.
+                    // The send below fails harmlessly if the requester has timed out.
                     let whole = core.newest_whole_digest();
                     let status = MemberStatus {
                         applied_index: index,

@@ -15,10 +15,10 @@ use tracing::info;
 
 use crate::inbox::Inbox;
 
-/// A computation that takes longer is worth a word.
+/// A computation that takes longer is logged.
 const SLOW: Duration = Duration::from_secs(1);
 
-/// A state, and the index after which it is.
+/// A state to digest, and its applied index.
 pub struct Message {
     /// The index.
     pub index: u64,

@@ -28,13 +28,13 @@ pub struct Parts {
     pub fetcher: Fetcher,
     /// The core thread's inbox.
     pub core: Arc<Inbox>,
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub ending: Ending,
     /// What the metrics say.
     pub counts: Arc<Counts>,
 }
 
-/// The way to the threads. They end with it.
+/// A handle on both threads. Dropping it stops them.
 pub struct History {
     keeper: Sender<keeping::Message>,
     reader: Sender<reading::Message>,
@@ -48,7 +48,7 @@ pub fn start(parts: Parts) -> std::io::Result<(History, [JoinHandle<()>; 2])> {
 }
 
 impl History {
-    /// The way to nobody.
+    /// A handle without threads, for tests.
     #[cfg(test)]
     pub fn nowhere() -> Self {
         Self { keeper: std::sync::mpsc::channel().0, reader: std::sync::mpsc::channel().0 }
@@ -56,7 +56,7 @@ impl History {
 
     /// Makes a segment durable that this coordinator has just cut.
     pub fn store(&self, number: u32, data: Bytes) {
-        // Gone: it ended with a failure, which ends the process. The same below.
+        // Here and below, a send fails only after a failure of the thread, which ends the process.
         let _ = self.keeper.send(keeping::Message::Store { number, data });
     }
 
@@ -70,7 +70,7 @@ impl History {
         let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Core(ticket), segments });
     }
 
-    /// The same for another part of the process than the core.
+    /// Like `read`, but answers on a channel instead of to the core.
     pub fn read_for(&self, answer: oneshot::Sender<Archives>, segments: Vec<(u32, Segment)>) {
         let _ = self.reader.send(reading::Message::Read { asker: reading::Asker::Other(answer), segments });
     }
@@ -78,7 +78,7 @@ impl History {
 
 impl Drop for History {
     fn drop(&mut self) {
-        // Each also has a way to itself, for what is fetched, and would wait for ever.
+        // Each thread holds a sender to its own inbox, so the channel never closes by itself.
         let _ = self.keeper.send(keeping::Message::Stop);
         let _ = self.reader.send(reading::Message::Stop);
     }

@@ -15,16 +15,16 @@ use super::{
 };
 use crate::{ending::Ending, metrics::Metrics};
 
-/// After so long without a write the log leaves its mark.
+/// After this long without a write, `FileLog::idle` is called.
 const IDLE: Duration = Duration::from_millis(100);
-/// A sync that takes longer is worth a word.
+/// A sync that takes longer is logged as a warning.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 
 /// One thing for the log thread to do.
 pub enum Message {
     /// Make this durable.
     Write(Write),
-    /// Forget this.
+    /// Drop the entries that this compaction covers.
     Compact(Compaction),
 }
 
@@ -61,7 +61,7 @@ impl Thread {
                 Ok(message) => Some(message),
                 Err(RecvTimeoutError::Timeout) => {
                     self.log.idle()?;
-                    // Nothing is left to say, until something comes.
+                    // One call of `idle` is enough, so the thread now blocks until the next message.
                     inbox.recv(None).ok()
                 }
                 Err(RecvTimeoutError::Disconnected) => None,
@@ -71,7 +71,7 @@ impl Thread {
             }
             let (mut number, mut must_sync) = (None, false);
             let mut compaction = None;
-            // A compaction keeps its place: what was written before it is durable before it, and nothing behind it.
+            // A compaction ends the batch, so that it runs after all earlier writes and before all later ones.
             while compaction.is_none()
                 && let Some(message) = next
             {
@@ -94,7 +94,7 @@ impl Thread {
                 }
             }
             if let Some(number) = number {
-                // The replica thread never waits for this one, so this can't be for ever; gone means ending.
+                // This can't deadlock, as the replica thread never waits for the log. It fails only at shutdown.
                 let _ = self.replica.send(replica::Message::Step(Input::Persisted { number }));
             }
             if let Some(compaction) = compaction {

@@ -12,9 +12,9 @@ use crate::clock;
 pub struct Pauses {
     /// The thread's processor time when the round began.
     begun: Duration,
-    /// Of this round, spent on applying.
+    /// Processor time that this round spent applying entries.
     applied: Duration,
-    /// The longest round less what it applied, of those since the snapshot began that is being taken.
+    /// The longest round, not counting apply, since the current snapshot began; `None` without a snapshot.
     longest: Option<Duration>,
 }
 
@@ -24,7 +24,7 @@ impl Pauses {
         (self.begun, self.applied) = (clock::thread_time(), Duration::ZERO);
     }
 
-    /// It is over.
+    /// A round ends.
     pub fn end_round(&mut self) {
         if let Some(longest) = &mut self.longest {
             let paused = (clock::thread_time() - self.begun).saturating_sub(self.applied);
@@ -32,7 +32,7 @@ impl Pauses {
         }
     }
 
-    /// What `apply` takes is no pause.
+    /// Runs `apply`, and excludes its time from the pause.
     pub fn applying(&mut self, apply: impl FnOnce()) {
         if self.longest.is_none() {
             return apply();
@@ -47,7 +47,7 @@ impl Pauses {
         self.longest = Some(Duration::ZERO);
     }
 
-    /// It has ended; the longest pause, if one had begun.
+    /// Ends the measurement. Returns the longest pause, if a snapshot had begun.
     pub fn snapshot_ended(&mut self) -> Option<Duration> {
         self.longest.take()
     }

@@ -1,6 +1,6 @@
-//! The way to a thread that sleeps between two messages. The standard library's channels wake it up while they still
-//! hold what it needs next, so that on a busy processor each message costs several switches; this one wakes it once, and
-//! only if it sleeps.
+//! A channel to a thread that sleeps between messages. The standard library's channels wake the receiver while still
+//! holding a lock that it needs, so on a busy processor each message costs several context switches. This channel wakes
+//! the receiver once, and only if it sleeps.
 
 use std::{
     collections::VecDeque,
@@ -8,7 +8,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-/// Nobody takes messages any more.
+/// The receiver was dropped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone;
 
@@ -17,22 +17,22 @@ pub struct Gone;
 pub enum NotSent {
     /// There is no room.
     Full,
-    /// Nobody takes messages any more.
+    /// The receiver was dropped.
     Gone,
 }
 
-/// The end into which messages go; cheap to clone.
+/// The sending end; cheap to clone.
 pub struct Sender<T>(Arc<Shared<T>>);
 
-/// The end from which they come. Dropped, it takes what waits along.
+/// The receiving end. Dropping it drops the queued messages.
 pub struct Receiver<T>(Arc<Shared<T>>);
 
 struct Shared<T> {
     state: Mutex<State<T>>,
     limit: usize,
-    /// Something came, or the last sender went.
+    /// Signalled when a message arrives or the last sender is dropped.
     filled: Condvar,
-    /// There is room again, or the receiver went.
+    /// Signalled when there is room again or the receiver is dropped.
     emptied: Condvar,
 }
 
@@ -61,7 +61,7 @@ pub fn unbounded<T>() -> (Sender<T>, Receiver<T>) {
 
 impl<T> Shared<T> {
     fn lock(&self) -> MutexGuard<'_, State<T>> {
-        // Nothing in here can panic between two states that belong together.
+        // Poisoning is harmless: no code panics while the state is inconsistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -74,7 +74,7 @@ impl<T> Shared<T> {
     fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
         let asleep = std::mem::take(&mut state.asleep);
         drop(state);
-        // Whether or not anybody waits, this is a system call.
+        // Notifying costs a system call even without a waiter, so it is done only when needed.
         if asleep {
             self.filled.notify_one();
         }
@@ -180,7 +180,7 @@ impl<T> Drop for Receiver<T> {
         let messages = std::mem::take(&mut state.messages);
         drop(state);
         self.0.emptied.notify_all();
-        // They may hold senders of this very queue.
+        // Messages are dropped outside the lock: they may hold senders of this queue, whose drop takes it.
         drop(messages);
     }
 }

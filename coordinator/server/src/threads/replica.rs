@@ -29,7 +29,7 @@ use crate::{
     roster::Roster,
 };
 
-/// Of the replica's clock. Ticks missed in a stall are not made up for: they would depose a leader that is well.
+/// The replica's tick interval. Ticks missed in a stall are skipped: a burst of them would depose a healthy leader.
 const TICK: Duration = Duration::from_millis(replication::TICK_MS);
 /// Inputs that may wait; what the network brings beyond is dropped, as a network does.
 const WAITING: usize = 65_536;
@@ -60,19 +60,19 @@ pub struct Parts {
     pub snapshots: Sender<snapshots::Message>,
     /// The other members.
     pub peers: Peers,
-    /// Who they are.
+    /// The roster of members.
     pub roster: Arc<Roster>,
     /// Who leads, for everyone else.
     pub leadership: watch::Sender<Leadership>,
-    /// How far the core got.
+    /// The core's applied index.
     pub applied: watch::Receiver<u64>,
-    /// How the replica stands, as of the last tick.
+    /// The replica's status, as of the last tick.
     pub status: Arc<RwLock<Status>>,
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub ending: Ending,
 }
 
-/// The way to the thread, made before it because others need it to be made themselves.
+/// Creates the thread's inbox. It exists before the thread, whose parts need its sender.
 pub fn channel() -> (queue::Sender<Message>, Receiver<Message>) {
     queue::bounded(WAITING)
 }
@@ -90,7 +90,7 @@ struct Thread {
     loading: usize,
     held: Vec<Committed>,
     unreachable: VecDeque<u64>,
-    /// The disk holds less than this member promised: it says nothing more to anybody.
+    /// The disk has lost data that this member acknowledged, so the member must send nothing more.
     lost: bool,
 }
 
@@ -127,7 +127,7 @@ impl Thread {
         }
     }
 
-    /// Nobody is woken up for it: it matters with what comes next.
+    /// Passes the core's applied index to the replica. Polling suffices: the index matters only with the next input.
     fn look_at_applied(&mut self) {
         if self.parts.applied.has_changed().unwrap_or(false) {
             let index = *self.parts.applied.borrow_and_update();
@@ -135,7 +135,7 @@ impl Thread {
         }
     }
 
-    /// False at the end.
+    /// Handles one message. Returns false on `Stop`.
     fn take(&mut self, message: Message) -> bool {
         match message {
             Message::Step(input) => self.step(input),
@@ -183,7 +183,7 @@ impl Thread {
         if let Some(role) = outputs.role {
             info!(term = role.term, leader = role.leader, leading = role.leading, "role");
             self.publish_status();
-            // The core first: whoever learns of it from the others may call at once.
+            // The core is told first: a task that sees the new leadership may call the core at once.
             self.parts.core.push(CoreInput::Role { term: role.term, leading: role.leading });
             self.parts.core.push(CoreInput::Led(role.leader.is_some() && !role.leading));
             self.parts.leadership.send_replace(Leadership {
@@ -240,7 +240,7 @@ impl Thread {
         }
     }
 
-    /// Everybody here learns who the members are before the state gets as far.
+    /// Tells the roster, the peers' queues and the core of new members, before the state reaches `index`.
     fn members_changed(&mut self, index: u64, members: Configuration) {
         let me = self.parts.replica.status().id;
         info!(index, voters = ?members.voters, leaving = ?members.voters_outgoing, learners = ?members.learners, "members");
@@ -262,7 +262,7 @@ impl Thread {
 
     fn tell_log(&self, message: log::Message) {
         if self.parts.log.send(message).is_err() {
-            // It ended because of a failure, and has said so; nothing is acknowledged any more.
+            // The log thread has failed and reported why; no further write will be acknowledged.
             self.parts.ending.end(Exit::Failed);
         }
     }

@@ -35,14 +35,14 @@ pub enum Message {
 /// The newest snapshot that is whole and durable here.
 #[derive(Debug, Clone)]
 pub struct Newest {
-    /// Its file.
+    /// The snapshot's metadata.
     pub metadata: SnapshotMetadata,
     /// The segments of the history that it refers to: the first so many.
     pub segments: u32,
 }
 
 impl Newest {
-    /// What a snapshot of this state is.
+    /// Describes a stored snapshot of `state`.
     pub fn of(metadata: SnapshotMetadata, state: &State) -> Self {
         Self { metadata, segments: state.segments().len() as u32 }
     }
@@ -50,7 +50,7 @@ impl Newest {
 
 /// What the snapshot thread needs.
 pub struct Parts {
-    /// Who wants to know of each that is stored.
+    /// Publishes the newest stored snapshot.
     pub newest: watch::Sender<Option<Newest>>,
     /// The files.
     pub files: Arc<Mutex<SnapshotFiles>>,
@@ -60,7 +60,7 @@ pub struct Parts {
     pub core: Arc<Inbox>,
     /// The replica thread.
     pub replica: queue::Sender<replica::Message>,
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub ending: Ending,
     /// Where durations are noted.
     pub metrics: Arc<Metrics>,
@@ -86,7 +86,7 @@ pub enum Unloadable {
     /// The file is damaged.
     #[error(transparent)]
     Failure(#[from] Failure),
-    /// It is whole, but isn't what this release writes.
+    /// The file is intact, but this release can't decode it.
     #[error("snapshot {index} can't be read: {reason}")]
     Malformed { index: u64, reason: String },
 }
@@ -97,7 +97,7 @@ pub fn load(files: &Mutex<SnapshotFiles>, metadata: &SnapshotMetadata) -> Result
     decode(&content.into()).map_err(|reason| Unloadable::Malformed { index: metadata.index, reason })
 }
 
-/// The state that a snapshot's content is.
+/// Decodes a snapshot's content into a state.
 pub fn decode(content: &Bytes) -> Result<State, String> {
     State::decode(expand(content)?).map_err(|error| error.to_string())
 }
@@ -120,7 +120,7 @@ impl Parts {
             Ok(metadata) => {
                 self.metrics.snapshot_stored(begun.elapsed());
                 info!(index, bytes = metadata.size, seconds = begun.elapsed().as_secs_f64(), "snapshot stored");
-                // Gone: the process is ending.
+                // The send fails only when the process is ending.
                 let _ = self.replica.send(replica::Message::Step(Input::SnapshotStored { metadata }));
             }
             Err(failure) if failure.exit_code() == 1 => warn!(index, %failure, "can't store a snapshot; the log grows"),
@@ -129,7 +129,7 @@ impl Parts {
         self.core.push(CoreInput::SnapshotEnded { index, stored });
     }
 
-    /// The files are locked for one piece at a time, so that a follower can be sent another one meanwhile.
+    /// The files are locked for one piece at a time, so that a follower can be sent another snapshot meanwhile.
     fn write(&self, index: u64, term: u64, state: &State) -> Result<SnapshotMetadata, Failure> {
         let files = || self.files.lock().unwrap_or_else(PoisonError::into_inner);
         let mut incoming = files().begin(index, term, &self.roster.configuration_at(index))?;
@@ -137,7 +137,7 @@ impl Parts {
             let begun = Instant::now();
             let compressed = compress(&piece);
             if let Err(failure) = files().write(&mut incoming, &compressed) {
-                // What failed to be written may well fail to be removed; the next start does it.
+                // The removal may fail too; the next start then removes the file.
                 let _ = files().abandon(incoming);
                 return Err(failure);
             }

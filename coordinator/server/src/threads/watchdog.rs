@@ -1,9 +1,9 @@
-//! Looks after the core's thread. A leader whose core is busy for seconds would go on leading, since its replica is well:
-//! nobody would be served, and nobody would take over.
+//! Detects a stalled core thread. Without this a leader with a stalled core but a healthy replica would go on leading:
+//! no caller would be served, and no member would take over.
 //!
-//! After [`PATIENCE`] looks at one and the same round of the core, its log says what it is busy with; if that is one
-//! call, every member refuses the same request for a while. Then leadership is handed on, and the calls that wait here
-//! are ended, so that their callers ask the next leader. A core that doesn't come back at all ends the process.
+//! When [`PATIENCE`] checks find the core in the same round, the watchdog logs what the core is working on; if that is
+//! one call, every member refuses the same request for a while. Then leadership is handed on, and the calls that wait
+//! here are ended, so that their callers ask the next leader. A core that doesn't come back at all ends the process.
 
 use std::{
     convert::Infallible,
@@ -32,18 +32,18 @@ use crate::{
     leadership::Leadership,
 };
 
-/// Between two looks. They are counted, not the seconds: a machine that stood still has not looked either.
+/// Interval between checks. Checks are counted instead of seconds, so that a paused machine doesn't count as a stall.
 pub const LOOK: Duration = Duration::from_millis(250);
-/// Looks at one round of the core after which it counts as held up: 5 seconds.
+/// Checks within one round after which the core counts as stalled: 5 seconds.
 const PATIENCE: u32 = 20;
-/// Looks after that at which leadership is handed on, again while it comes back: the others have heard of the request.
+/// Checks between tries to hand over leadership. The first try waits one check, so that members learn the culprit.
 const AGAIN: u32 = 4;
-/// Looks after that at which the calls that wait here are ended.
+/// Checks after a stall is detected until the calls that wait here are ended.
 const END_CALLS: u32 = 4;
-/// Looks at one round after which the process ends if a single call holds it up: a minute.
+/// Checks within one round after which the process ends if a single call causes the stall: a minute.
 const LAST: u32 = 240;
 
-/// What the core's thread is at, written by it and read by its watchdog.
+/// The core thread's current work, written by that thread and read by the watchdog.
 #[derive(Default)]
 pub struct Board {
     /// Rises when a round begins and when it ends: odd while there is something to do.
@@ -58,7 +58,7 @@ pub struct Board {
 }
 
 impl Board {
-    /// The calling thread is the core's.
+    /// Registers the calling thread as the core's, so that its processor time can be read.
     pub fn enter(&self) {
         if let Ok(entry) = File::open("/proc/thread-self/stat") {
             self.thread.get_or_init(|| entry);
@@ -84,7 +84,7 @@ impl Board {
         }
     }
 
-    /// Whether nobody should wait for this core now.
+    /// Whether the core is stalled.
     pub fn is_held_up(&self) -> bool {
         self.held_up.load(Ordering::Relaxed)
     }
@@ -110,7 +110,7 @@ impl Board {
 
 /// What the watchdog needs.
 pub struct Parts {
-    /// Between two looks.
+    /// Interval between checks.
     pub look: Duration,
     /// What the core does.
     pub duty: Arc<Duty>,
@@ -118,7 +118,7 @@ pub struct Parts {
     pub replica: queue::Sender<replica::Message>,
     /// Who leads.
     pub leadership: watch::Receiver<Leadership>,
-    /// Who can end the process.
+    /// The handle that ends the process.
     pub ending: Ending,
 }
 
@@ -138,10 +138,10 @@ struct Case {
     round: u64,
     looks: u32,
     work: Option<Work>,
-    /// Looks at the same work, and the processor time when it was first seen.
+    /// Consecutive checks that saw the same work, and the processor time when it was first seen.
     alike: u32,
     processor_time: Option<u64>,
-    /// The call that was accused last.
+    /// The call that was last blamed for the stall.
     accused: Option<CallId>,
 }
 
@@ -188,7 +188,7 @@ impl Parts {
         }
         if more % AGAIN == 1 && self.leadership.borrow().leading {
             warn!("leadership is handed on");
-            // Full or gone: the next look does it again, or there is nothing left to do.
+            // If the inbox is full, a later check tries again.
             let _ = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to: None }));
         }
         if more >= END_CALLS {
@@ -200,12 +200,12 @@ impl Parts {
         }
     }
 
-    /// Whether it was this work that took the time, and not a machine that had none for it.
+    /// Whether this work itself caused the stall, rather than a lack of processor time.
     fn is_guilty(&self, case: &Case) -> bool {
         let hundredths = u64::from(case.alike) * self.look.as_millis() as u64 / 10;
         let now = self.duty.board.processor_time();
         let busy = case.processor_time.zip(now).map(|(before, now)| now.saturating_sub(before));
-        // Others may want the processors too.
+        // An eighth of a processor counts as busy, since other threads may compete for it.
         case.alike >= PATIENCE / 2 && busy.is_none_or(|busy| busy >= hundredths / 8)
     }
 

@@ -1,4 +1,4 @@
-//! From whom AWS names to whom the grid knows.
+//! Maps AWS identities to identities of the grid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -30,7 +30,7 @@ impl Callers {
         Ok(Self { workers, accounts: settings.accounts.iter().cloned().collect() })
     }
 
-    /// Whom the grid takes `caller` for.
+    /// The grid's identity for `caller`, if its role or account is admitted.
     pub fn find(&self, caller: &Caller) -> Result<Proven, Refused> {
         let account = &caller.account;
         let somebody = parse(caller).ok_or_else(|| Refused {

@@ -10,19 +10,19 @@ use tokio::{sync::Semaphore, time::timeout};
 
 use super::{Refused, Signed};
 
-/// Asked at a time. Anybody may have the coordinator ask, even without a certificate.
+/// Concurrent requests to STS. They need a limit because callers without a certificate can cause them.
 const MOST_QUESTIONS: usize = 64;
 
-/// Where callers are known.
+/// A client for one STS endpoint.
 pub struct Service {
-    /// That callers signed for, whatever the URL.
+    /// The `Host` header that callers sign, which may differ from the host of `url`.
     host: String,
     url: String,
     patience: Duration,
     places: Semaphore,
 }
 
-/// Whom AWS names.
+/// The identity that `GetCallerIdentity` returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
     /// Their account.
@@ -32,7 +32,7 @@ pub struct Caller {
 }
 
 impl Service {
-    /// The one at `uri`, which knows itself as `host`. Nothing is sent yet.
+    /// A client for the endpoint at `uri`, addressed as `host`. Nothing is sent yet.
     pub fn new(host: String, uri: Uri, patience: Duration) -> Self {
         Self { host, url: uri.to_string(), patience, places: Semaphore::new(MOST_QUESTIONS) }
     }

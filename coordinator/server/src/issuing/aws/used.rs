@@ -1,4 +1,4 @@
-//! The signatures of late, each with what it was used for.
+//! Replay protection: recent signatures, each with the binding that it was used for.
 
 use std::{
     collections::{HashMap, VecDeque},
@@ -8,7 +8,7 @@ use std::{
 
 /// As long as a signature can be good: from five minutes before its date, by this clock, until five after.
 const KEPT: Duration = Duration::from_secs(10 * 60);
-/// Some megabytes. Past it the oldest are forgotten: nobody is kept out because many come in.
+/// Signatures kept, a few megabytes. Beyond this the oldest are dropped, so that a rush locks nobody out.
 const MOST: usize = 20_000;
 
 /// Remembers each signature for as long as it could be used again.
@@ -18,16 +18,16 @@ pub struct Used(Mutex<Signatures>);
 #[derive(Default)]
 struct Signatures {
     bindings: HashMap<String, String>,
-    /// When each came, the oldest first.
+    /// The signatures with their arrival times, oldest first.
     order: VecDeque<(SystemTime, String)>,
 }
 
 impl Used {
-    /// Whether `signature` is new, or was used for the same `binding`: whoever didn't hear the answer may ask again.
+    /// Whether `signature` is new, or was used for the same `binding`: a caller that lost the answer may retry.
     pub fn claim(&self, signature: &str, binding: &str, now: SystemTime) -> bool {
         let mut signatures = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let Signatures { bindings, order } = &mut *signatures;
-        // A clock that was set back makes them stay longer, no more than `MOST` in any case.
+        // A clock that was set back keeps signatures longer, no more than `MOST` in any case.
         let over = |time: SystemTime| now.duration_since(time).is_ok_and(|age| age > KEPT);
         while order.len() >= MOST || order.front().is_some_and(|(time, _)| over(*time)) {
             let (_, oldest) = order.pop_front().expect("it isn't empty");

@@ -1,7 +1,7 @@
 //! The provider's public keys: read when they are needed, and kept.
 //!
-//! A token may name any key, and whoever has none sends it for free. So the provider is asked at most once a minute,
-//! whatever comes; and whoever hangs up in the middle doesn't end the question, which others wait for.
+//! Anyone can send a token that names an unknown key, so fetches are rate-limited. A fetch runs in its own task: a
+//! caller who hangs up doesn't cancel it for the others who wait.
 
 use std::{
     sync::Arc,
@@ -19,19 +19,19 @@ use tokio::sync::watch;
 
 use crate::issuing::proven::Refused;
 
-/// A provider has two or three at a time; more than this aren't looked at.
+/// Keys that are read, at most. A provider usually has two or three.
 const MOST_KEYS: usize = 32;
 
-/// Keys are read again after this, so that one that the provider has withdrawn isn't believed any longer.
+/// Keys are fetched again after this long, so that a withdrawn key stops being accepted.
 const GOOD: Duration = Duration::from_secs(3_600);
 
-/// From one question to the next.
+/// Least interval between two fetches.
 const REST: Duration = Duration::from_secs(60);
 
-/// The same while there is no key at all, and nobody can come in.
+/// Least interval between two fetches while no key is known, and so nobody can log in.
 const SHORT_REST: Duration = Duration::from_secs(5);
 
-/// Where it says what it has: OpenID Connect Discovery 1.0, section 4.
+/// The path of the provider's metadata: OpenID Connect Discovery 1.0, section 4.
 const DISCOVERY: &str = "/.well-known/openid-configuration";
 
 /// The keys of one provider.
@@ -50,13 +50,13 @@ struct Source {
 #[derive(Debug, Default)]
 struct Kept {
     keys: Vec<Jwk>,
-    /// When they were read.
+    /// When the keys were last fetched successfully.
     read: Option<Instant>,
     /// When the provider was last asked, whatever came of it.
     asked: Option<Instant>,
-    /// It is being asked.
+    /// A fetch is in progress.
     asking: bool,
-    /// What came of it, if not keys.
+    /// The error of the last fetch; empty if it succeeded.
     problem: String,
 }
 
@@ -66,21 +66,21 @@ struct Metadata {
     jwks_uri: String,
 }
 
-/// Each key by itself: one that can't be read must not cost the others.
+/// The published key set. Keys are parsed one by one, so that an unreadable key doesn't invalidate the others.
 #[derive(Deserialize)]
 struct Published {
     keys: Vec<serde_json::Value>,
 }
 
 impl Keys {
-    /// Nothing is asked yet.
+    /// An empty key cache for this issuer. Nothing is fetched yet.
     pub fn of(issuer: &str) -> Result<Self, Failure> {
         let source = Source { service: Service::at(issuer)?, issuer: issuer.to_owned() };
         Ok(Self { source: Arc::new(source), kept: watch::Sender::new(Kept::default()) })
     }
 
-    /// The keys that a token with this header may be signed with: one, if it names one. The provider is asked if there is
-    /// none, or if they are old; while it doesn't answer, old ones count.
+    /// The keys that match a token's key id and algorithm. Keys are fetched if none matches or the cache is stale;
+    /// stale keys stay valid while the provider doesn't answer.
     pub async fn find(&self, id: Option<&str>, algorithm: Algorithm) -> Result<Vec<DecodingKey>, Refused> {
         let begins = self.kept.send_if_modified(|kept| kept.begin(id, algorithm));
         if begins {
@@ -127,7 +127,7 @@ impl Kept {
         self.read.is_none_or(|read| read.elapsed() >= GOOD) || self.fitting(id, algorithm).is_empty()
     }
 
-    /// Whether to ask now; if so, nobody else does.
+    /// Whether a fetch should start now. If so, marks it as started, so that only one runs.
     fn begin(&mut self, id: Option<&str>, algorithm: Algorithm) -> bool {
         let rest = if self.keys.is_empty() { SHORT_REST } else { REST };
         let begins =
@@ -170,7 +170,7 @@ impl Source {
 
 #[cfg(test)]
 impl Keys {
-    /// As if all had been longer ago.
+    /// Moves the cache's timestamps into the past.
     pub fn grow_older(&self, by: Duration) {
         self.kept.send_modify(|kept| {
             kept.read = kept.read.map(|read| read - by);

@@ -16,11 +16,11 @@ use tracing::{info, warn};
 use super::Parts;
 use crate::history::Expected;
 
-/// After a segment could not be stored, or nobody gave it.
+/// The retry pause after a segment could not be stored or fetched.
 const PAUSE: Duration = Duration::from_secs(1);
-/// Between two that are fetched: at half a mebibyte each the disk and the network stay with the log.
+/// Pause between fetches. At half a mebibyte a segment, it leaves most of disk and network to the log.
 const FETCH_PACE: Duration = Duration::from_millis(10);
-/// Between two that are verified after a start.
+/// Pause between the verifications of two segments after a start.
 const VERIFY_PACE: Duration = Duration::from_millis(50);
 /// Bytes of segments that wait for room on the disk. What is beyond is fetched from the others later.
 const WAITING_BYTES: usize = 64 << 20;
@@ -29,11 +29,11 @@ const WAITING_BYTES: usize = 64 << 20;
 pub enum Message {
     /// This segment was cut here.
     Store { number: u32, data: Bytes },
-    /// These are all there are.
+    /// The complete list of segments that this member must have.
     Keep { segments: Segments },
-    /// A reader found the file missing or damaged, and got it.
+    /// A reader found the file missing or damaged, and fetched the segment from another member.
     Mend { number: u32, data: Bytes },
-    /// What came of fetching a missing one.
+    /// The result of fetching a missing segment.
     Fetched { number: u32, expected: Expected, data: Option<Bytes> },
     /// End the thread.
     Stop,
@@ -54,22 +54,22 @@ pub fn start(parts: Parts) -> std::io::Result<(Sender<Message>, JoinHandle<()>)>
 
 struct Thread {
     parts: Parts,
-    /// The way to itself.
+    /// A sender to this thread's own inbox, for the results of fetches.
     myself: Sender<Message>,
     /// How many segments there are, as far as is known here.
     segments: u32,
-    /// Those that the disk didn't take, oldest first.
+    /// Segments whose write failed and will be retried, oldest first.
     waiting: VecDeque<(u32, Bytes)>,
     waiting_bytes: usize,
     store_at: Instant,
-    /// That the disk takes nothing was told.
+    /// The current write failure was already logged.
     troubled: bool,
     missing: BTreeMap<u32, Expected>,
-    /// The next one that is fetched is the first missing one from here on: one that nobody has holds up no other.
+    /// Fetching continues from this number, so that a segment that nobody has doesn't block the others.
     cursor: u32,
     fetching: bool,
     fetch_at: Instant,
-    /// Those of which the content was not read since the start.
+    /// Segments whose content has not been verified since the start.
     unverified: BTreeMap<u32, Expected>,
     verify_at: Instant,
 }
@@ -110,7 +110,7 @@ impl Thread {
         }
     }
 
-    /// When there is something to do without being told.
+    /// When the next store, fetch or verification is due.
     fn due_at(&self) -> Option<Instant> {
         let store = (!self.waiting.is_empty()).then_some(self.store_at);
         let fetch = (!self.missing.is_empty() && !self.fetching).then_some(self.fetch_at);
@@ -170,7 +170,7 @@ impl Thread {
         }
     }
 
-    /// Stores one that was cut here, now or when there is room. A log that is replayed cuts again what is here.
+    /// Stores a segment that was cut here, now or when there is room. After a log replay it may be stored already.
     fn store(&mut self, number: u32, data: Bytes) -> Result<(), Failure> {
         let expected = Expected::of(&data);
         let here = self.parts.files.has(number, &expected) && self.parts.files.read(number, Some(&expected)).is_ok();
@@ -197,12 +197,12 @@ impl Thread {
             return;
         }
         self.waiting_bytes += data.len();
-        // One that is tried again comes from the front.
+        // Sorting by number returns a retried segment to the front.
         let place = self.waiting.partition_point(|(other, _)| *other < number);
         self.waiting.insert(place, (number, data));
     }
 
-    /// Stores one that another member gave. Without room it is fetched again later.
+    /// Stores a segment fetched from another member. Without room it is fetched again later.
     fn store_fetched(&mut self, number: u32, data: &Bytes) -> Result<(), Failure> {
         match self.parts.files.store(number, data) {
             Ok(()) => {
@@ -230,7 +230,7 @@ impl Thread {
         self.held(number, number);
     }
 
-    /// Says once that the disk takes nothing: it is tried every second.
+    /// Logs only the first of a series of write failures, since the write is retried every second.
     fn in_trouble(&mut self, number: u32, failure: &Failure) {
         if !std::mem::replace(&mut self.troubled, true) {
             warn!(number, %failure, "can't store a segment of the history; it is tried again");
@@ -269,7 +269,7 @@ impl Thread {
     }
 
     fn held(&self, first: u32, last: u32) {
-        // Before it is told: whoever hears of it may look at once.
+        // The counts are updated first, so that they are current when the message arrives.
         self.count();
         self.parts.core.push(Input::SegmentsHeld { first, last });
     }
@@ -286,7 +286,7 @@ impl Thread {
         self.fetching = true;
         let myself = self.myself.clone();
         self.parts.fetcher.fetch(vec![(number, expected)], move |mut fetched| {
-            // Gone: the process is ending.
+            // The send fails only when the process is ending.
             let _ = myself.send(Message::Fetched { number, expected, data: fetched.pop().flatten() });
         });
     }

@@ -24,7 +24,7 @@ use crate::{
 pub enum Message {
     /// Read these and answer.
     Read { asker: Asker, segments: Vec<(u32, Segment)> },
-    /// What the other members gave of what was not here, in the order in which it is missing.
+    /// The results of fetching a read's missing segments, in their order.
     Fetched { reading: Reading, fetched: Vec<Option<Bytes>> },
     /// End the thread.
     Stop,
@@ -38,7 +38,7 @@ pub enum Asker {
     Other(oneshot::Sender<Archives>),
 }
 
-/// One question.
+/// One read in progress.
 pub struct Reading {
     asker: Asker,
     segments: Vec<(u32, Expected)>,
@@ -65,7 +65,7 @@ pub fn start(parts: Parts, keeper: Sender<keeping::Message>) -> std::io::Result<
 struct Thread {
     parts: Parts,
     keeper: Sender<keeping::Message>,
-    /// The way to itself.
+    /// A sender to this thread's own inbox, for the results of fetches.
     myself: Sender<Message>,
     recent: Recent,
 }
@@ -81,7 +81,7 @@ impl Thread {
         }
         let myself = self.myself.clone();
         self.parts.fetcher.fetch(missing, move |fetched| {
-            // Gone: the process is ending.
+            // The send fails only when the process is ending.
             let _ = myself.send(Message::Fetched { reading, fetched });
         });
     }
@@ -108,13 +108,13 @@ impl Thread {
             for (place, _) in reading.segments.iter().enumerate().filter(|(_, (other, _))| *other == number) {
                 reading.found[place].clone_from(&archive);
             }
-            // Gone: the process is ending.
+            // The send fails only when the process is ending.
             let _ = self.keeper.send(keeping::Message::Mend { number, data });
         }
         self.answer(reading);
     }
 
-    /// `data` is what was cut: its checksum is right.
+    /// Decodes and caches a segment whose checksum is already verified.
     fn decode(&mut self, number: u32, data: &Bytes) -> Option<Arc<Archive>> {
         match Archive::read(number, data) {
             Ok(archive) => {
