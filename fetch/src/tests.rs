@@ -15,7 +15,7 @@ async fn answer_of(bytes: Vec<u8>, stays: bool) -> Result<Answer, Failure> {
         let (mut stream, _) = listener.accept().await.unwrap();
         let mut request = vec![0; 4096];
         let length = stream.read(&mut request).await.unwrap();
-        // It stops reading in the middle of what is too long.
+        // The client stops reading an oversized response, so this write may fail.
         let _ = stream.write_all(&bytes).await;
         if stays {
             std::future::pending::<()>().await;

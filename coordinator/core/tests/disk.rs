@@ -8,7 +8,7 @@ use scheduler::State;
 
 use coordinator_core::{CallId, Core, Input, Output, Settings, refusal};
 
-/// The first entry of its term is applied.
+/// A leader that has applied the first entry of its term.
 fn leader() -> Core {
     let settings = Settings { disk: "/data of `c1`".to_owned(), ..Settings::new("grid".to_owned(), 7) };
     let mut core = Core::new(settings, 0, State::new());
@@ -70,7 +70,7 @@ fn it_takes_them_again_when_there_is_room_and_whoever_leads() {
     let mut core = leader();
     let submit = || Request::SubmitJob(v1::SubmitJobRequest { request_id: "a".to_owned(), spec: Some(job()) });
     core.step(Input::DiskLow(true), 0, 0);
-    // The disk is this coordinator's, in whatever term it leads.
+    // The low-disk flag survives changes of leadership.
     core.step(Input::Role { term: 2, leading: false }, 0, 0);
     core.step(Input::Role { term: 3, leading: true }, 0, 0);
     core.step(Input::Committed { index: 2, term: 3, data: Bytes::new() }, 0, 0);

@@ -17,7 +17,7 @@ fn leader() -> (Core, MarkDigests) {
     (core, digest)
 }
 
-/// Applies a mark and has its digests computed: what this member says of it.
+/// Applies a mark, computes its digests, and returns them as this member reports them.
 fn mark(core: &mut Core, index: u64) -> MarkDigests {
     let commands = vec![Command { command: Some(command::Command::Mark(Mark { whole: true })) }];
     let data = proto::entry::encode(&Entry { proposer: 7, sequence: index, time_ms: 0, wall_ms: 0, commands });
@@ -35,7 +35,7 @@ fn mark(core: &mut Core, index: u64) -> MarkDigests {
     told.expect("what was computed is told")
 }
 
-/// What the core does when another member says this; whether it stops.
+/// Delivers another member's digests. Returns whether the core halts.
 fn hear(core: &mut Core, from: u64, said: &MarkDigests) -> bool {
     let report = MemberReport {
         cluster_id: "c".to_owned(),

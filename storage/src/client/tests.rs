@@ -65,8 +65,8 @@ fn found(variables: &[(&str, &str)]) -> String {
     said.unwrap_or_else(|| panic!("{text}{}", String::from_utf8_lossy(&output.stderr))).to_owned()
 }
 
-/// What is configured goes before everything else. In a process that another test has started it is what that one asks
-/// for, and says what is found.
+/// Explicit configuration takes precedence. When `found` runs this test as a child process, it prints the region and
+/// key that it resolves instead.
 #[tokio::test]
 async fn what_is_configured_goes_first() {
     let asked = env::var_os("ASKED").is_some();
@@ -88,7 +88,7 @@ fn on_ec2_region_and_role_are_the_machines() {
     let url = metadata_service();
     let machine = ("AWS_EC2_METADATA_SERVICE_ENDPOINT", url.as_str());
     assert_eq!(found(&[machine]), "eu-central-1 of-the-role");
-    // What is nearer goes before.
+    // Configuration, environment and profile take precedence over the metadata service.
     let keys = [("AWS_ACCESS_KEY_ID", "own"), ("AWS_SECRET_ACCESS_KEY", "secret")];
     assert_eq!(found(&[machine, keys[0], keys[1]]), "eu-central-1 own");
     assert_eq!(found(&[machine, ("AWS_REGION", "eu-west-1")]), "eu-west-1 of-the-role");

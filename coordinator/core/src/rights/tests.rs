@@ -4,7 +4,7 @@ use proto::internal::{Command, Entry, SetRole, command};
 
 use super::*;
 
-/// Queue `default` and nobody else's jobs but those that `whose` has.
+/// A state with the queues `gpu` and `cpu` and these role bindings. It has no jobs; `whose` supplies them.
 pub(super) fn state(bindings: &[(&str, UserRole, &str)]) -> State {
     let mut state = State::new();
     let raise = (2..=scheduler::ACCESS_RULES)
@@ -31,7 +31,7 @@ pub(super) fn whose(job: u64) -> Option<(&'static str, &'static str)> {
     [("bob", "gpu"), ("ann", "gpu"), ("ann", "cpu")].get(job as usize - 1).copied()
 }
 
-/// For each deed the jobs that may be dealt with so.
+/// A summary of the caller's rights: for each deed, the jobs on which it is allowed.
 fn table(state: &State, caller: &Caller) -> String {
     let rights = Rights::of(state, caller);
     let jobs = |deed: Deed| -> String {
@@ -80,7 +80,7 @@ fn a_certificate_made_by_hand_is_an_admins_and_its_tasks_submit_and_look_on() {
     assert_eq!(table(&state, &bob(None)), all);
     let of_task = "see 123 read 1 stop 1 change 1 submit gc operate no admin no";
     assert_eq!(table(&state, &bob(Some(grant_of_task(b"")))), of_task);
-    // One whose submitter may do nothing any more may do nothing either.
+    // A task whose submitter has lost all roles has no rights either.
     let spec = JobSpec { grant: grounds_of(&bob(Some(Grant::default()))), ..JobSpec::default() };
     let granted = grant_of_task(&spec.encode_to_vec());
     assert_eq!(table(&state, &bob(Some(granted))), "see  read  stop  change  submit  operate no admin no");

@@ -161,7 +161,7 @@ impl Grid {
         self.answers(call).swap_remove(0)
     }
 
-    /// A job that has ended.
+    /// Submits and cancels a job; returns its id.
     pub fn ended_job(&mut self, request_id: &str) -> u64 {
         let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
         let submit = SubmitJobRequest { spec, request_id: request_id.to_owned() };

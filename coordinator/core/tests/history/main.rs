@@ -57,7 +57,7 @@ fn what_has_moved_is_read_as_before() {
         assert_eq!(grid.ask(request.clone()), before, "{request:?}");
     }
     assert_eq!(grid.reads, 5);
-    // What can't be read now is said to be so, and not to be missing.
+    // An unreadable job is reported as unavailable, not as missing.
     grid.readable = false;
     let refused = grid.ask(get(job)).unwrap_err();
     assert_eq!((refused.code, refused.reason.as_str()), (14, "HISTORY_UNAVAILABLE"));
@@ -81,7 +81,7 @@ fn a_watch_and_a_log_of_what_has_moved_end_as_before() {
     assert_eq!((shown.reset, shown.jobs[0].state()), (true, v1::JobState::Cancelled));
     let read = ReadLogsRequest { job_id: job, follow: true, ..ReadLogsRequest::default() };
     let call = grid.open(Request::ReadLogs(read));
-    // It never ran: there is nothing to say, and nothing to wait for.
+    // The job never ran, so its log is empty.
     assert_eq!(grid.answers(call), []);
     let call = grid.open(Request::ReadLogs(ReadLogsRequest { index: 3, ..read }));
     assert_eq!(grid.answers(call)[0].as_ref().unwrap_err().code, 5);
@@ -189,7 +189,7 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     let digests = &grid.digests;
     assert!(digests[0] == digests[1] && digests[1] == digests[2]);
 
-    // The older one, if it came back, reads on up to the entry that raises the rules, and stops there.
+    // The older release, if it came back, reads on up to the entry that raises the rules, and stops there.
     let mut old = old;
     let mut reason = None;
     for (index, data) in grid.log.iter().skip(applied as usize) {

@@ -41,7 +41,7 @@ fn submitted(newest_rules: u32, ranges: Vec<IndexRange>) -> Office {
 }
 
 impl Office {
-    /// Makes a call that ends at once; the field by which it is refused.
+    /// Makes a call that ends at once. Returns the field at fault if the call is refused.
     fn field(&mut self, request: Request) -> Option<String> {
         let call = 1_000 + self.finished.len() as u64;
         let role = coordinator_core::allows(&request)[0];
@@ -111,7 +111,7 @@ fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
         let refused = office.field(request);
         assert_eq!(refused.as_deref(), Some(field), "{text}");
     }
-    // What comes behind is served.
+    // A later call is still served.
     assert_eq!(office.field(Request::HoldJob(HoldJobRequest { job_id: 1, ..Default::default() })), None);
 }
 
@@ -175,7 +175,7 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
         let field = office.field(request);
         let took = begun.elapsed();
         println!("{what}: {took:?}, {field:?}");
-        // Far above what it takes on any machine, and far below what it took.
+        // The limit is far above the normal time on any machine, and far below that of the bug.
         assert!(took < Duration::from_secs(2), "{what}: {took:?}");
         field
     };

@@ -1,4 +1,4 @@
-//! A coordinator that comes into office: what arrived before it could serve anybody is served then.
+//! A newly elected leader: calls that arrive before it can serve are answered once it can.
 #![allow(clippy::unwrap_used)]
 
 mod bounds;

@@ -18,7 +18,7 @@ pub struct Office {
     pub now_ms: u64,
     pub answers: Vec<(CallId, call_response::Response)>,
     pub finished: Vec<CallId>,
-    /// Those of them that were refused.
+    /// The finished calls that were refused.
     pub refused: Vec<(CallId, Refusal)>,
     /// Machines that were to be started or stopped.
     pub fleet: Vec<FleetOrder>,
@@ -32,7 +32,7 @@ impl Office {
         Self::with(scheduler::NEWEST_RULES)
     }
 
-    /// Of a release that follows no newer rules than these.
+    /// A coordinator that supports rules up to this version.
     pub fn with(newest_rules: u32) -> Self {
         let settings = Settings { newest_rules, ..Settings::new("c".to_owned(), 7) };
         let core = Core::new(settings, 0, State::new());
@@ -96,7 +96,7 @@ impl Office {
         self.step(Input::Role { term: TERM, leading: true });
     }
 
-    /// The first entry of the term, which a leader waits for.
+    /// Commits the first entry of the term, which a new leader waits for.
     pub fn take_office(&mut self) {
         self.commit(Bytes::new());
         self.step(Input::Tick);

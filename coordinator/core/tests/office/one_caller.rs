@@ -1,4 +1,4 @@
-//! What one caller can cost, who never reads or asks for a lot.
+//! Bounds on the cost of one caller that never reads, or asks for a lot.
 
 use coordinator_core::{CallId, Input, limits, refusal};
 use proto::internal::{call_request::Request, call_response::Response};
@@ -45,7 +45,7 @@ fn a_watch_that_nobody_reads_ends_with_a_reason_and_another_goes_on() {
     office.step(Input::Tick);
     let [(call, refused)] = &office.refused[..] else { panic!("{:?}", office.refused) };
     assert_eq!((call, refused.reason.as_str(), refused.code), (&CallId(WATCH), refusal::NOT_READ, 14));
-    // It goes on from the last message that it did read, and misses nothing.
+    // A new watch resumes from the last message that was read, and misses nothing.
     let resume_token = office.told(WATCH)[3].resume_token.clone();
     let request = WatchJobsRequest { labels: labelled().labels, resume_token, ..WatchJobsRequest::default() };
     office.ask(WATCH + 2, Request::WatchJobs(request));
@@ -63,7 +63,7 @@ fn a_log_that_waits_for_its_task_is_not_one_that_nobody_reads() {
     assert_eq!(office.refused, []);
 }
 
-/// Each has to pass a relay, and an agent that reads no more than so much at once.
+/// Each message must fit the size limits of the relay and of the agent.
 #[test]
 fn many_long_scripts_come_to_a_worker_in_several_messages() {
     const JOBS: u64 = 90;

@@ -12,7 +12,7 @@ use crate::office::Office;
 
 const MACHINE: Capacity = Capacity { cpu_milli: 1_000, memory_mib: 0, gpus: 0, scratch_gib: 0 };
 
-/// With a pool of up to three machines, that start in 5 s and go when they were idle for 10 s.
+/// A leader with a pool of up to three machines, which start in 5 s and are stopped after 10 s of idling.
 fn office() -> Office {
     office_with(PoolSettings { machine: Some(MACHINE), ..PoolSettings::default() })
 }
@@ -95,7 +95,7 @@ fn as_many_come_as_start_something_and_go_when_they_were_idle() {
     assert_eq!(pass(&mut office, 4_000), (vec![], vec![]), "they start, and are enough");
     join(&mut office, 11, "cpu-1");
     join(&mut office, 12, "cpu-2");
-    // One has ended its task, the other has not.
+    // One worker has ended its task, the other has not.
     let attempt = |ordinal| AttemptKey { job_id: 1, ordinal, attempt: 1 };
     let first = if office.core.state().holds(1, &attempt(0)) { 0 } else { 1 };
     let ended = Ended { cause: Cause::ExitCode.into(), ..Ended::default() };
@@ -154,7 +154,7 @@ fn machines_of_groups_are_known_by_the_names_that_the_fleet_gives_them() {
     let groups = strings(&["cheap", "dear"]);
     let mut office = office_with(PoolSettings { groups, ..PoolSettings::default() });
     submit(&mut office, 2);
-    // One is enough to see what they have. The other group waits for the first.
+    // One machine starts, which reveals its group's capacity. The first group is tried first.
     let started = orders(&mut office, 1_000).into_iter().find(|order| order.task == FleetTask::Start);
     let order = started.expect("one starts");
     assert_eq!((&*order.machine, &*order.group), ("cpu-1", "cheap"));
@@ -167,7 +167,7 @@ fn machines_of_groups_are_known_by_the_names_that_the_fleet_gives_them() {
     orders(&mut office, 1_000);
     join(&mut office, 11, "i-2");
     assert_eq!(machines(&office), [("cpu-2".to_owned(), Some("i-2".to_owned()), true)]);
-    // What the first has is known now: the other task needs another.
+    // The first machine's capacity is now known: the second task needs another machine.
     let then = orders(&mut office, 11_000);
     assert!(then.iter().any(|order| order.task == FleetTask::Start && order.group == "dear"), "{then:?}");
 }

@@ -59,7 +59,7 @@ fn a_task_submits_in_the_name_of_its_jobs_owner() {
     let job = answer(&mut office, HOLDER, inside(1, get(2))).unwrap();
     assert_eq!(job.parent, Some(ParentTask { job_id: 1, index: 0, attempt: 1 }));
     assert_eq!(job.spec.unwrap().parent, None);
-    // From outside it has none, whatever is written there.
+    // A job submitted by a client has no parent, whatever its spec claims.
     office.ask(50, submit(forged));
     assert_eq!(answer(&mut office, ("ann", Role::Client), get(3)).unwrap().parent, None);
 }

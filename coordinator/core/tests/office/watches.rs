@@ -1,4 +1,4 @@
-//! Watches by label, and news that wait for company.
+//! Watches by label, and the batching of changes.
 
 use coordinator_core::{CallId, Input};
 use proto::internal::call_request::Request;
@@ -61,7 +61,7 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
         "it is one of them all the same"
     );
 
-    // One that comes back hears what it missed, and what comes then.
+    // A resumed watch gets the changes that it missed, and later ones.
     office.step(Input::Hangup { call: CallId(WATCH) });
     submit(&mut office, 6, &[("of", "me"), ("run", "7")]);
     submit(&mut office, 7, &[]);
@@ -88,7 +88,7 @@ fn news_wait_for_company_and_ends_do_not() {
     office.report_end(1, key, ended);
     let told = office.told(WATCH);
     assert_eq!((told.len(), told[1].tasks[0].state()), (2, TaskState::Succeeded), "its start was never told alone");
-    // What is no end is told in the end.
+    // Changes other than ends are sent once the delay is over.
     submit(&mut office, 3, &[("of", "me"), ("run", "7")]);
     let job_id = 2;
     office.ask(4, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));

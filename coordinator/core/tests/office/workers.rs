@@ -1,4 +1,4 @@
-//! What a worker says and asks counts for what its session holds; and which machine it is that says it.
+//! A worker's reports and requests count only for what its session holds, and a session belongs to one machine.
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
@@ -56,7 +56,7 @@ fn an_answer_is_of_who_had_the_task() {
         ..Ended::default()
     };
     office.report_end_by(2, 1, FIRST, ended(b"forged"));
-    // Ahead of its turn: nothing of it is accepted, not even from whoever has the task.
+    // A report out of sequence is not accepted, even from the worker that holds the task.
     office.report_end_by(1, 7, FIRST, ended(b"early"));
     office.report_end_by(1, 1, FIRST, Ended { answer: None, ..ended(b"") });
     office.report_end_by(2, 2, FIRST, ended(b"late"));
@@ -90,7 +90,7 @@ fn a_log_is_read_from_who_was_asked() {
     assert_eq!(read(&mut office), b"");
     say(&mut office, 1, Up::LogData(data(b"written")));
     assert_eq!(read(&mut office), b"written");
-    // It was asked once.
+    // A second answer to the same request is ignored.
     say(&mut office, 1, Up::LogData(data(b"again")));
     assert_eq!(read(&mut office), b"");
 }
@@ -142,7 +142,7 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
     office.take_office();
     let told = join(&mut office, 1, "a", "1");
     assert!(opens(&told), "{told:?}");
-    // Every 3 s, as it is told to; the log hears of it once.
+    // The second machine retries every 3 s, as told; the log notes it once.
     for call in 2..6 {
         let told = join(&mut office, call, "b", "7");
         assert!(waits(&told), "{told:?}");
@@ -151,11 +151,11 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
     }
     let shown = office.core.state().worker("w").unwrap();
     assert!(shown.reason.contains("`host-b`") && shown.session == 1, "{shown:?}");
-    // A copy of the directory, while the session is renewed; and the machine itself, when it isn't any more.
+    // A new boot id counts as a copied directory while the session is renewed, and as a reboot afterwards.
     assert!(!opens(&join(&mut office, 6, "a", "2")));
     office.now_ms += 7_000;
     assert!(opens(&join(&mut office, 7, "a", "2")));
-    // An agent that was restarted there.
+    // An agent that restarts on the same machine takes over at once.
     assert!(opens(&join(&mut office, 8, "a", "2")));
     assert!(waits(&join(&mut office, 9, "b", "7")));
     office.now_ms += 36_000;
@@ -217,7 +217,7 @@ fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
     let had =
         heard(&mut office, 1).into_iter().any(|message| matches!(message, Down::Input(input) if input.data == "text"));
     assert!(had && office.finished.last() == Some(&CallId(11)));
-    // Whoever else writes later has the task.
+    // A later call of another writer displaces the waiting call.
     office.ask(13, write(7, 3, b""));
     office.ask(14, write(8, 1, b""));
     assert_eq!(office.finished.last(), Some(&CallId(13)));

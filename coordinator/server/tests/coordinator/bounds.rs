@@ -10,7 +10,7 @@ use tokio_rustls::client::TlsStream;
 
 use crate::support::{Authority, Node, connector};
 
-/// Long for a busy machine, and short of for ever.
+/// A timeout that is long enough for a busy machine.
 const SOON: Duration = Duration::from_secs(60);
 
 /// A connection of `alice` on which nothing is said.
@@ -38,7 +38,7 @@ async fn who_says_nothing_is_closed_and_who_is_idle_stays() {
         all.push(closed(silent(&authority, address.port()).await));
     }
     assert_eq!(join_all(all).await, [true; 3]);
-    // It has been idle for as long, and answered pings.
+    // This connection has been idle for as long, and answered pings.
     idle.get_member(GetMemberRequest {}).await.unwrap();
     node.stop();
 }

@@ -226,7 +226,7 @@ async fn work_survives_the_leader_and_one_that_was_away_gets_a_snapshot() {
     assert!(returned.snapshots() > 0, "it caught up without a snapshot");
     assert_eq!(submitted(&authority, returned, "before").await, before);
 
-    // All three from their disks.
+    // All three members restart from their disks.
     let disks: Vec<_> = nodes.into_iter().map(Node::stop).collect();
     let nodes: Vec<Node> = disks.into_iter().map(Node::start).collect();
     agreed(&authority, &nodes).await;

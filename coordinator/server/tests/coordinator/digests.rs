@@ -81,7 +81,7 @@ async fn a_replica_whose_record_differs_stops_with_72_and_the_others_go_on() {
     let stopped = nodes.remove(differing).stop();
     change_a_record(&stopped.data_dir);
 
-    // Twice: what a supervisor starts again is found again, on a grid where nothing happens.
+    // The divergence is detected again after a restart, even on an idle grid.
     for _ in 0..2 {
         let mut child = process(&stopped, authority.folder.path());
         assert_eq!(exit_code(&mut child).await, 72);

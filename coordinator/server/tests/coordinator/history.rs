@@ -63,7 +63,7 @@ async fn a_member_without_its_history_fetches_it_and_one_that_reads_first_does_t
     assert!(nodes.iter().all(|node| fs::read(segment(node, 1)).unwrap() == whole), "all have the same");
     assert_eq!(history.settled_segments, history.segments);
 
-    // Lost while it was down: what its snapshot has no log for any more comes from the others.
+    // Segments lost while the member was down are fetched from the others; its log no longer covers them.
     let position = (leader(&nodes).await + 1) % 3;
     let config = nodes.remove(position).stop();
     fs::remove_dir_all(config.data_dir.join("history")).unwrap();
@@ -72,7 +72,7 @@ async fn a_member_without_its_history_fetches_it_and_one_that_reads_first_does_t
     assert_eq!(fs::read(segment(&node, 1)).unwrap(), whole);
     nodes.push(node);
 
-    // Lost while it runs: noticed by whoever reads.
+    // A segment lost while the member runs is noticed by the next read.
     let leading = leader(&nodes).await;
     fs::remove_file(segment(&nodes[leading], 1)).unwrap();
     let mut damaged = whole.clone();
@@ -111,7 +111,7 @@ async fn segments_are_given_to_the_other_members_of_the_cluster_alone() {
         let refused = fetch(name, cluster, number).await.unwrap_err();
         assert_eq!((refused.code(), reason(&refused).as_str()), (code, why), "{name} {cluster} {number}");
     }
-    // One that is damaged is none.
+    // A damaged segment is reported as not found.
     fs::write(segment(&nodes[0], 1), b"nonsense").unwrap();
     assert_eq!(fetch("c2", "test", 1).await.unwrap_err().code(), Code::NotFound);
     nodes.into_iter().for_each(|node| drop(node.stop()));

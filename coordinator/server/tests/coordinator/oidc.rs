@@ -37,21 +37,21 @@ async fn who_signs_in_at_a_certified_provider_is_known() {
     assert_eq!((ada.name.as_str(), ada.groups), ("oidc:corp/ada", vec!["staff".to_owned()]));
     let refused = provider.verify(&token, "5f2e").await.unwrap_err();
     assert!(refused.message.contains("nonce"), "{refused}");
-    // Cut, it is signed no longer.
+    // A truncated token has no valid signature.
     assert!(provider.verify(&token[..token.len() - 4], "5f2d").await.is_err());
     let other = Provider::new(Settings { client_id: "other".to_owned(), ..settings }).unwrap();
     let refused = other.verify(&token, "5f2d").await.unwrap_err();
     assert!(refused.message.contains("another program"), "{refused}");
 }
 
-/// It ends with its input.
+/// The provider's process, which exits when its standard input is closed.
 struct Certified {
     process: Child,
     issuer: String,
 }
 
 impl Certified {
-    /// Nothing where it can't run, which is said.
+    /// Starts the provider. Prints a notice and returns `None` if it can't run here.
     fn start() -> Option<Self> {
         // What npm installs is kept beside what cargo builds: this is `release/deps/oidc-...`.
         let program = env::current_exe().unwrap();

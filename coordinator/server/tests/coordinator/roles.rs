@@ -11,7 +11,7 @@ use tonic_prost::ProstCodec;
 
 use crate::support::{Authority, Issued, Node, reason};
 
-/// Service, method: what follows the package and the service's name.
+/// The parts of a `FileDescriptorSet` that name packages, services and methods.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Files {
     #[prost(message, repeated, tag = "1")]
@@ -75,7 +75,7 @@ fn every_method_has_roles_and_every_entry_a_method() {
     assert!(roles("/millgrid.v1.JobService/DropEverything").is_empty());
 }
 
-/// Calls with an empty message; what comes first.
+/// Calls a method with an empty message, and returns the initial status.
 async fn call(channel: &Channel, path: &str) -> Result<(), Status> {
     let mut grpc = Grpc::new(channel.clone());
     grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
@@ -125,7 +125,7 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
     let node = Node::new(&authority, "c1");
     let stranger = Authority::new().issue("millgrid", "client", "alice");
     let (public, peers) = (node.addresses.grpc.port(), node.addresses.peer.port());
-    // Without any the one call is answered by which one gets a certificate.
+    // Without a certificate, only `IssueCertificate` gets past authentication.
     let nobody = authority.connect(public, None).await.unwrap();
     for path in &methods() {
         let status = call(&nobody, path).await.expect_err(path);
@@ -137,7 +137,7 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
             // The handshake is refused; when that is noticed hangs on TLS 1.3's order of messages.
             if let Ok(channel) = authority.connect(port, issued).await {
                 for path in &methods() {
-                    // The transport's own words, of which there are many; never those of a handler or of the table.
+                    // The error varies, but always comes from the transport, never from a handler or the table.
                     let status = call(&channel, path).await.expect_err(path);
                     let answered = [Code::PermissionDenied, Code::Unimplemented, Code::InvalidArgument];
                     assert!(reason(&status).is_empty() && !answered.contains(&status.code()), "{path}: {status}");
@@ -155,7 +155,7 @@ async fn whoever_has_no_certificate_of_the_grid_reaches_no_method() {
     node.stop();
 }
 
-/// Signed by the authority, but naming nobody.
+/// Checks that every method refuses a certificate that is validly signed but has no valid identity.
 async fn refuses_the_unidentified(authority: &Authority, port: u16, issued: &Issued) {
     let channel = authority.connect(port, Some(issued)).await.unwrap();
     for path in &methods() {

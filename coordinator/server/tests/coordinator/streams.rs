@@ -14,7 +14,7 @@ use crate::support::{Authority, Node, eventually, leader, reason, three};
 /// A client as the protocol has it: what has no answer is sent again.
 #[derive(Default)]
 struct Client {
-    /// By number.
+    /// Job ids, by sequence number in the stream.
     jobs: BTreeMap<u64, u64>,
 }
 

@@ -67,7 +67,7 @@ impl Authority {
         Issued { certificate, key: key.serialize_pem() }
     }
 
-    /// A connection as whoever `issued` names; as nobody without.
+    /// Connects with the certificate `issued`, or anonymously without one.
     pub async fn connect(&self, port: u16, issued: Option<&Issued>) -> Result<Channel, tonic::transport::Error> {
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.pem));
         if let Some(issued) = issued {
@@ -108,7 +108,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Starts a new one on free ports.
+    /// Starts a new coordinator on free ports.
     pub fn new(authority: &Authority, name: &str) -> Node {
         authority.write(name);
         let line = format!(
@@ -123,7 +123,7 @@ impl Node {
         Node::start(config::load(line.split(' ')).unwrap())
     }
 
-    /// Starts one on its disk and ports.
+    /// Starts a coordinator on the data directory and ports of `config`.
     pub fn start(mut config: Config) -> Node {
         let runtime = Runtime::new().unwrap();
         let ending = Ending::default();
@@ -149,7 +149,7 @@ impl Node {
         Node { config, addresses, member, ending, runtime }
     }
 
-    /// Ends it and gives its disk and ports back.
+    /// Stops the coordinator, and returns its configuration for a restart.
     pub fn stop(self) -> Config {
         let Node { config, member, runtime, ending, .. } = self;
         assert_eq!(ending.decided(), None, "{} has failed", config.name);
@@ -165,7 +165,7 @@ impl Node {
         config
     }
 
-    /// Waits until it ends by itself, and gives its disk and ports back.
+    /// Waits until the coordinator ends by itself; returns its exit status and configuration.
     pub async fn ended(self) -> (Exit, Config) {
         let exit = self.ending.wait().await;
         let Node { config, member, runtime, .. } = self;
@@ -204,7 +204,7 @@ pub async fn three(authority: &Authority) -> Vec<Node> {
     nodes
 }
 
-/// What tells `nodes` that they are the members.
+/// The bootstrap request that makes `nodes` the members.
 pub async fn record(authority: &Authority, nodes: &[Node]) -> BootstrapRequest {
     let mut members = Vec::new();
     for node in nodes {
@@ -214,7 +214,7 @@ pub async fn record(authority: &Authority, nodes: &[Node]) -> BootstrapRequest {
     BootstrapRequest { cluster_id: "test".to_owned(), members, single: nodes.len() == 1 }
 }
 
-/// The position of the one that leads.
+/// Waits for a leader, and returns its position in `nodes`.
 pub async fn leader(nodes: &[Node]) -> usize {
     eventually("somebody leads", || async { nodes.iter().position(Node::leads) }).await
 }
@@ -244,7 +244,7 @@ pub fn submit(request_id: &str) -> v1::SubmitJobRequest {
     }
 }
 
-/// Whoever dials TLS by hand, as a client.
+/// A raw TLS connector with the client certificate of `alice`.
 pub fn connector(authority: &Authority) -> TlsConnector {
     let issued = authority.issue("millgrid", "client", "alice");
     let mut roots = RootCertStore::empty();

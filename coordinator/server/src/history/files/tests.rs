@@ -95,7 +95,7 @@ fn a_file_torn_at_any_byte_is_damaged() {
 #[test]
 fn a_flipped_bit_never_gives_other_bytes() {
     let (_folder, files, _) = three();
-    // Random bytes are stored as they are: of what repeats itself, a wrong reference may lead to the right bytes.
+    // The data is random: in repetitive data, a corrupt back-reference could still yield the right bytes.
     let mut data = vec![0; 4_000];
     blake3::Hasher::new().finalize_xof().fill(&mut data);
     files.store(2, &data).unwrap();
@@ -115,7 +115,7 @@ fn a_flipped_bit_never_gives_other_bytes() {
             Err(_) => refused(&files, &expected, if at < Header::BYTES { "its header" } else { "its content" }),
         }
     }
-    // The last block of the compression has a length of which it reads nothing.
+    // One flip may go unnoticed: LZ4 ignores the match length of its last sequence.
     assert!(unnoticed <= 1, "{unnoticed}");
 }
 

@@ -15,7 +15,7 @@ mod cheats;
 mod fake;
 
 const BINDING: &str = "00112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
-/// Of another key, or another grid.
+/// The binding of another key, or of another grid.
 const OTHER: &str = "ff112233445566778899aabbccddeeff00112233445566778899aabbccddeeff";
 const WORKER: &str = "arn:aws:sts::123456789012:assumed-role/worker/i-0123456789abcdef0";
 
@@ -53,7 +53,7 @@ async fn stranger(answer: Option<String>) -> String {
             let asked = |request: &[u8]| request.ends_with(storage::caller::BODY.as_bytes());
             while !asked(&request) && stream.read_buf(&mut request).await.unwrap() > 0 {}
             match &answer {
-                // It may stop reading before the end.
+                // The client may stop reading before the end.
                 Some(answer) => drop(stream.write_all(answer.as_bytes()).await),
                 None => std::future::pending().await,
             }
@@ -91,7 +91,7 @@ async fn the_grid_knows_callers_by_what_aws_says() {
         let arn = format!("arn:aws:sts::123456789012:assumed-role/{role}/i-0123456789abcdef0");
         check(&arn, &format!("client aws:123456789012/{role}")).await;
     }
-    // What an instance isn't called.
+    // Session names that are not instance ids.
     let sessions = [
         "alice",
         "i-",

@@ -40,7 +40,7 @@ fn person(issuer: &str, changes: Value) -> Value {
     changed(claims, changes)
 }
 
-/// One of CI.
+/// A good CI token, with some claims changed.
 fn machine(issuer: &str, changes: Value) -> Value {
     changed(
         json!({ "iss": issuer, "sub": "repo:a/b:ref:main", "aud": "grid-7", "iat": now(), "exp": now() + 600 }),

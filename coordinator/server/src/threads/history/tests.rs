@@ -104,7 +104,7 @@ fn what_is_stored_is_held_and_is_there_after_a_restart() {
     let alone = Alone::start(alone.stop());
     alone.history.keep(segments(3));
     assert_eq!(alone.held(3), [1, 2, 3]);
-    // A replay of the log cuts it again.
+    // A replay of the log cuts the same segment again.
     alone.history.store(3, data(3));
     assert_eq!(alone.held(1), [3]);
     alone.stop();
@@ -120,7 +120,7 @@ fn only_what_is_there_and_right_is_held() {
     let alone = Alone::start(alone.stop());
     alone.history.keep(segments(6));
     assert_eq!(alone.held(3), [1, 3, 5]);
-    // It can't be said sooner than after the list was gone through.
+    // The thread answers this store only after it has processed the whole list.
     alone.history.store(6, data(6));
     assert_eq!(alone.held(1), [6]);
     assert_eq!((alone.parts.counts.segments(), alone.parts.counts.held()), (6, 4));

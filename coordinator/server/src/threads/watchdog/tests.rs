@@ -103,7 +103,7 @@ fn eventually(what: &str, is_so: impl Fn() -> bool) {
 #[test]
 fn a_call_that_holds_the_core_up_is_refused_from_then_on_and_another_member_is_to_lead() {
     let led = Led::start();
-    // The first call that comes.
+    // The core gets stuck on the first call.
     led.duty.board.stuck.store(1, Ordering::Relaxed);
     let mut guilty = led.ask("eve").unwrap();
     eventually("the core is at it", || led.duty.board.work() == Work::Call(CallId(1)));

@@ -1,4 +1,4 @@
-//! Proofs as no client of the grid makes them.
+//! Forged and malformed proofs.
 
 use super::{fake::Request, *};
 
@@ -6,14 +6,14 @@ use super::{fake::Request, *};
 struct Forgery {
     key: Key,
     request: Request,
-    /// Headers.
+    /// The names of the signed headers.
     signed: &'static str,
     region: &'static str,
     service: &'static str,
 }
 
 impl Forgery {
-    /// Such as the grid's clients sign.
+    /// A request as the grid's clients sign it.
     fn honest() -> Self {
         let key = key(WORKER);
         let host = format!("sts.{REGION}.amazonaws.com");
@@ -64,7 +64,7 @@ fn signing(signed: &'static str) -> AwsProof {
     Forgery { signed, ..Forgery::honest() }.proof()
 }
 
-/// What AWS finds out, since the request is the coordinator's own.
+/// The refusal for forgeries that AWS detects, since the coordinator builds the request itself.
 const BY_AWS: &str = "AWS STS doesn't accept the signature (SignatureDoesNotMatch)";
 const HEADERS: &str = "the AWS proof can't be used: the headers signed aren't `content-type;host;x-amz-date;";
 const SCOPE: &str = "the AWS proof can't be used: it isn't signed for `20";
@@ -74,7 +74,7 @@ const SIGNATURE: &str = "the AWS proof can't be used: its signature isn't 64 hex
 #[tokio::test]
 async fn every_way_to_cheat_is_refused() {
     let sts = Sts::new(settings(fake::start(key(WORKER)).await));
-    // What follows is refused for what is wrong with it, and for nothing else.
+    // The honest proof passes, so each refusal below is due to its own defect.
     sts.verify(&Forgery::honest().proof(), BINDING).await.unwrap();
     let check = async |what: &str, proof: AwsProof, expected: &str| {
         let refused = sts.verify(&proof, BINDING).await.expect_err(what);
@@ -130,7 +130,7 @@ async fn every_way_to_cheat_is_refused() {
 #[tokio::test]
 async fn no_field_reaches_beyond_its_header() {
     let sts = Sts::new(settings(stranger(response("200 OK", &fake::identity("123456789012", WORKER))).await));
-    // This one would take anything.
+    // This stand-in for STS accepts any signature.
     sts.verify(&Forgery::honest().proof(), BINDING).await.unwrap();
     let check = async |proof: AwsProof, expected: &str| {
         let message = sts.verify(&proof, BINDING).await.unwrap_err().message;

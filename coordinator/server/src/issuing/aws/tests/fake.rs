@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 
-/// Where it is.
+/// The region of the fake STS.
 pub const REGION: &str = "eu-central-1";
 
 /// Temporary credentials, and whose they are.
@@ -34,7 +34,7 @@ pub struct Request {
     pub method: String,
     pub path: String,
     pub query: String,
-    /// In lower case.
+    /// The headers, with names in lower case.
     pub headers: Vec<(String, String)>,
     pub body: Vec<u8>,
 }
@@ -71,7 +71,7 @@ pub fn date(time: SystemTime) -> String {
     humantime::format_rfc3339_seconds(time).to_string().replace(['-', ':'], "")
 }
 
-/// Starts one that knows this key alone; its URL.
+/// Starts a fake STS that knows only this key, and returns its URL.
 pub async fn start(key: Key) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());

@@ -58,7 +58,7 @@ pub struct Stand {
 
 #[derive(Default)]
 struct Says {
-    /// Nothing: it has broken down.
+    /// The discovery document; `Null` makes the provider answer 503.
     metadata: Value,
     keys: Value,
     /// How often its metadata were asked for.
@@ -85,7 +85,7 @@ impl Stand {
         stand
     }
 
-    /// From now on it has these keys, and some that nobody can use.
+    /// Publishes these keys, along with some unusable ones.
     pub fn publish(&self, keys: &[&Key]) {
         let mut published: Vec<Value> = vec![json!({ "kty": "new" }), json!(7), json!({ "kty": "RSA", "kid": "k1" })];
         published.extend(keys.iter().map(|key| key.published()));
