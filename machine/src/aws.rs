@@ -1,4 +1,4 @@
-//! As whom, and in which region, this machine speaks to AWS.
+//! The credentials and the region with which this machine calls AWS.
 
 use std::time::Duration;
 
@@ -6,15 +6,15 @@ use aws_config::SdkConfig;
 use aws_sdk_autoscaling::error::{ProvideErrorMetadata, SdkError};
 use storage::Access;
 
-/// For one try of a call.
+/// The timeout of one try of a call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What clients of AWS begin with: on EC2 it is the region that the machine is in, and its role.
+/// The SDK's configuration: on EC2, the machine's region and role.
 pub async fn config() -> SdkConfig {
     patient_config(PATIENCE).await
 }
 
-/// The same for calls that may take so long.
+/// Like [`config()`], with this timeout for each try.
 pub async fn patient_config(patience: Duration) -> SdkConfig {
     storage::load(Access { attempt_timeout: Some(patience), ..Access::default() }).await
 }

@@ -12,33 +12,33 @@ use tokio::time::{Instant, sleep};
 
 use crate::host::{Call, Failed, Host};
 
-/// What drivers of NVMe say of instance stores.
+/// The NVMe model name of instance stores.
 const INSTANCE_STORE: &str = "Amazon EC2 NVMe Instance Storage";
-/// A volume that EC2 calls attached is a device by then.
+/// How long to wait for the device of a volume that EC2 reports as attached.
 const APPEARS: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
-/// Looked at at both ends of a device that `blkid` knows nothing of.
+/// Bytes that are checked for zeros at each end of a device that `blkid` doesn't recognize.
 const EDGE_BYTES: u64 = 1 << 20;
-/// Exit code of `blkid` where there is nothing.
+/// The exit code of `blkid` when it recognizes nothing.
 const NOTHING: i32 = 2;
 
 /// A block device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Disk {
-    /// The system's name for it.
+    /// The kernel's name, e.g. `nvme1n1`.
     pub name: String,
-    /// The array that it is a part of.
+    /// The RAID array of which the device is a member.
     pub array: Option<String>,
 }
 
 /// What is on a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// Nothing that anybody could miss.
+    /// No data: the device may be formatted.
     Blank,
     /// A file system, of this type.
     FileSystem(String),
-    /// It is a part of an array.
+    /// A member of a RAID array.
     ArrayMember,
     /// Anything else.
     Other(String),
@@ -58,30 +58,30 @@ impl fmt::Display for Content {
 /// What is wrong with a device.
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
-    /// EC2 has it, and the system hasn't.
+    /// EC2 reports the volume as attached, but the kernel has no device for it.
     #[error("{volume} is attached, and no device has it as its serial after {} s; use an instance type of the Nitro system", APPEARS.as_secs())]
     Absent {
         /// The volume.
         volume: String,
     },
-    /// The instance stores are still apart.
+    /// The RAID array of the instance stores has not appeared.
     #[error("`mdadm` has joined the instance stores, and the system shows no array of them; its kernel needs `raid0`")]
     NotJoined,
-    /// The device or what is known of it.
+    /// A device or its sysfs folder can't be read.
     #[error("can't read {path}: {error}")]
     Unreadable {
-        /// Which.
+        /// The unreadable path.
         path: PathBuf,
-        /// As the system says it.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// `blkid`.
+    /// `blkid` could not be run.
     #[error(transparent)]
     Failed(#[from] Failed),
 }
 
 impl Disk {
-    /// Its file.
+    /// The path of the device node.
     pub fn path(&self, host: &Host) -> PathBuf {
         host.at(format!("/dev/{}", self.name))
     }
@@ -101,7 +101,7 @@ pub async fn of_volume(host: &Host, volume: &str) -> Result<Disk, Trouble> {
     }
 }
 
-/// The same if it is there by now.
+/// The device of a volume, if it has appeared; doesn't wait.
 pub fn attached(host: &Host, volume: &str) -> Result<Option<Disk>, Trouble> {
     let serial = volume.replace('-', "");
     Ok(all(host, "device/serial", &serial)?.into_iter().next())
@@ -112,7 +112,7 @@ pub fn instance_stores(host: &Host) -> Result<Vec<Disk>, Trouble> {
     all(host, "device/model", INSTANCE_STORE)
 }
 
-/// Devices of which the driver says this.
+/// The devices whose sysfs attribute `fact` has this value, sorted by name.
 fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
     let folder = host.at("/sys/block");
     let entries = match fs::read_dir(&folder) {
@@ -134,7 +134,7 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
     Ok(disks)
 }
 
-/// What is on a device. Blank is only one that `blkid` knows nothing of and that has nothing but zeros at both ends.
+/// Probes a device. It is blank only if `blkid` recognizes nothing and both of its ends hold only zeros.
 pub async fn content(path: PathBuf) -> Result<Content, Trouble> {
     let said = Call::new("blkid", ["-p", "-o", "export"]).with([&path]).ask().await?;
     if said.code != Some(NOTHING) {

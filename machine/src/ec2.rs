@@ -14,10 +14,10 @@ use storage::NotProven;
 
 use crate::query::{self, Form};
 
-/// Of the API.
+/// The version of the EC2 API.
 const VERSION: &str = "2016-11-15";
 const PATIENCE: Duration = Duration::from_secs(20);
-/// Codes of refusals that are none a moment later: too many calls, or something that EC2 hasn't heard of itself yet.
+/// Transient error codes: throttling, server errors, and EC2's eventual consistency.
 const PASSING: [&str; 9] = [
     "RequestLimitExceeded",
     "Throttling",
@@ -30,7 +30,7 @@ const PASSING: [&str; 9] = [
     "InvalidVolume.NotFound",
 ];
 
-/// EC2, as whoever this machine is to AWS.
+/// An EC2 client with this machine's credentials.
 #[derive(Debug, Clone)]
 pub struct Ec2 {
     service: storage::Service,
@@ -41,9 +41,9 @@ pub struct Ec2 {
 pub struct Volume {
     /// Its id, `vol-...`.
     pub id: String,
-    /// How far it has come.
+    /// Its life cycle state.
     pub state: VolumeState,
-    /// Whose it is.
+    /// Its attachment to an instance, if any.
     pub attachment: Option<Attachment>,
     /// Its tags.
     pub tags: BTreeMap<String, String>,
@@ -52,12 +52,12 @@ pub struct Volume {
 /// EBS's states, as far as they make a difference.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum VolumeState {
-    /// It will be there.
+    /// The volume is being created.
     Creating,
-    /// No machine has it.
+    /// The volume is not attached.
     #[default]
     Available,
-    /// A machine has it.
+    /// The volume is attached.
     InUse,
     /// It is deleted, or its hardware failed and what was on it can't be had any more.
     Gone,
@@ -66,11 +66,11 @@ pub enum VolumeState {
 /// What ties a volume to an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attachment {
-    /// Whose it is.
+    /// The instance's id.
     pub instance: String,
-    /// EC2's name for it there, which isn't the system's.
+    /// EC2's device name, which differs from the kernel's.
     pub device: String,
-    /// Whether it is there by now, and not on its way there or back.
+    /// Whether the status is `attached`, rather than attaching or detaching.
     pub settled: bool,
     /// Whether it is deleted with the instance.
     pub ends_with_it: bool,
@@ -92,45 +92,45 @@ pub struct NewVolume {
     pub zone: String,
     /// Its size.
     pub size_gib: u32,
-    /// EBS's name of its kind.
+    /// The EBS volume type, e.g. `gp3`.
     pub kind: String,
-    /// Operations per second; EBS's own figure if absent.
+    /// Provisioned I/O operations per second; EBS's default if absent.
     pub iops: Option<u32>,
-    /// MiB per second, likewise.
+    /// Provisioned MiB per second; EBS's default if absent.
     pub throughput: Option<u32>,
-    /// The account's own for EBS if absent.
+    /// The KMS key for encryption; the account's default for EBS if absent.
     pub kms_key: Option<String>,
-    /// By which it is found again.
+    /// The tags by which the volume is found again.
     pub tags: Vec<(String, String)>,
-    /// The same again makes no second volume.
+    /// The idempotency token: repeating it creates no second volume.
     pub token: String,
 }
 
-/// Why a call came to nothing.
+/// Why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
-    /// This machine is nobody to AWS.
+    /// The request can't be signed, e.g. for lack of credentials.
     #[error(transparent)]
     NotProven(#[from] NotProven),
     /// No answer.
     #[error("AWS EC2 can't be asked: {0}; the machine needs a way to it, over NAT or a VPC endpoint")]
     Unreachable(#[from] fetch::Failure),
-    /// An answer in other words than its documentation has.
+    /// The response doesn't have the documented form.
     #[error("AWS EC2 answers {call} with something else than was asked for: {why}")]
     Unreadable {
         /// The call.
         call: &'static str,
-        /// As the parser says it.
+        /// The parser's error.
         why: XmlDecodeError,
     },
-    /// EC2 says no.
+    /// EC2 rejected the call.
     #[error("AWS EC2 refuses {call}: {message} ({code}){}", way_out(.code, .call))]
     Refused {
         /// The call.
         call: &'static str,
-        /// One word.
+        /// EC2's error code.
         code: String,
-        /// A sentence.
+        /// EC2's error message.
         message: String,
     },
 }
@@ -158,7 +158,7 @@ impl Ec2 {
         Ok(Self { service: storage::Service::new(shared, "ec2", "AWS_ENDPOINT_URL_EC2")? })
     }
 
-    /// A service of tests.
+    /// A client of a fake EC2, for tests.
     #[cfg(test)]
     pub async fn at(url: &str) -> Self {
         let credentials = Some(("of-the-role".to_owned(), "secret".to_owned()));
@@ -195,7 +195,7 @@ impl Ec2 {
         self.ask(form, answers::instances).await
     }
 
-    /// Makes a volume, and says which.
+    /// Creates a volume and returns its id.
     pub async fn create_volume(&self, new: &NewVolume) -> Result<String, Failure> {
         let mut form = Form::new(VERSION, "CreateVolume");
         form.add("AvailabilityZone", &new.zone).add("Size", new.size_gib).add("VolumeType", &new.kind);
@@ -215,14 +215,14 @@ impl Ec2 {
         self.ask(form, answers::volume_id).await
     }
 
-    /// Gives a volume to an instance.
+    /// Attaches a volume to an instance.
     pub async fn attach_volume(&self, volume: &str, instance: &str, device: &str) -> Result<(), Failure> {
         let mut form = Form::new(VERSION, "AttachVolume");
         form.add("VolumeId", volume).add("InstanceId", instance).add("Device", device);
         self.ask(form, answers::nothing).await
     }
 
-    /// Takes a volume from an instance, if that lets it go: never by force.
+    /// Detaches a volume from an instance, never by force.
     pub async fn detach_volume(&self, volume: &str, instance: &str) -> Result<(), Failure> {
         let mut form = Form::new(VERSION, "DetachVolume");
         form.add("VolumeId", volume).add("InstanceId", instance);
@@ -252,7 +252,7 @@ impl Ec2 {
         }
         match answers::refusal(&answer.body) {
             Ok((code, message)) if !answer.status.is_server_error() => Err(Failure::Refused { call, code, message }),
-            // A gateway before it speaks for itself.
+            // A server error, or a gateway's response that isn't EC2's XML, counts as unreachable.
             Ok(_) | Err(_) => Err(answer.succeeded().expect_err("it isn't 200").into()),
         }
     }

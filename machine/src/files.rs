@@ -1,4 +1,4 @@
-//! Files below `/etc/millgrid`: each is there whole or not at all, and is left alone if it is right already.
+//! Files below `/etc/millgrid`: each is written atomically, and only if it has to change.
 
 use std::{
     fs::{self, File, OpenOptions},
@@ -12,9 +12,9 @@ use crate::host::Host;
 const FOLDER: &str = "/etc/millgrid";
 const ACCOUNTS: &str = "/etc/passwd";
 
-/// For everybody to read.
+/// The mode of a world-readable file.
 pub const PUBLIC: u32 = 0o644;
-/// For its owner alone.
+/// The mode of a file that only its owner can read.
 pub const SECRET: u32 = 0o600;
 
 /// A user of the system.
@@ -52,7 +52,7 @@ impl Account {
     }
 }
 
-/// Has a file with this content and mode; whether anything had to change. `name` is below `/etc/millgrid`.
+/// Ensures that a file below `/etc/millgrid` has this content, mode and owner; returns whether it was written.
 pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Account>) -> Result<bool, NotWritten> {
     let path = host.at(FOLDER).join(name);
     let right = |file: &fs::Metadata| {
@@ -88,7 +88,7 @@ fn write(path: &Path, content: &str, mode: u32, owner: Option<Account>) -> io::R
     let mut new = path.as_os_str().to_owned();
     new.push(".new");
     let new = PathBuf::from(new);
-    // What a machine left that died meanwhile may have another mode.
+    // A temporary file left by a crash may have another mode.
     if let Err(error) = fs::remove_file(&new)
         && error.kind() != io::ErrorKind::NotFound
     {

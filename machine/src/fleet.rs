@@ -17,13 +17,13 @@ use sha2::{Digest, Sha256};
 
 use crate::{aws, metrics};
 
-/// The coordinators end a call after a minute; by then it has to say why.
+/// The overall timeout. Coordinators kill the command after a minute, so it must report its error before that.
 const PATIENCE: Duration = Duration::from_secs(50);
-/// For one try of a call: a launch is answered when EC2 has found a place for it.
+/// The timeout of one try of a call; a launch returns only once EC2 has placed the instance.
 const LAUNCH: Duration = Duration::from_secs(30);
-/// Between two questions about a launch that is under way.
+/// The polling interval for a launch that is under way.
 const AGAIN: Duration = Duration::from_secs(2);
-/// Letters of a token by which AWS knows a launch again; it takes 64.
+/// The length of a launch's idempotency token; AWS allows 64 characters.
 const TOKEN: usize = 40;
 
 /// Arguments of fleet.
@@ -58,7 +58,8 @@ pub async fn run(args: Options) -> anyhow::Result<()> {
             Verb::Publish => metrics::publish(config, &group).await.map(|()| Vec::new()),
             Verb::Stop => match said("MACHINE_WORKER") {
                 Some(instance) => stop(&client, &instance).await.map(|()| Vec::new()),
-                // It was never heard that it began. If it did, it is in the group's list, and is stopped by that name.
+                // No instance id was recorded. If an instance was launched, `list` shows it and it is stopped by its
+                // id.
                 None => Ok(Vec::new()),
             },
             Verb::Start => {
@@ -90,7 +91,7 @@ async fn list(client: &Client, group: &str) -> anyhow::Result<Vec<String>> {
     Ok(there.filter_map(|instance| instance.instance_id).collect())
 }
 
-/// Launches one instance, in the first zone that has one.
+/// Launches one instance, in the first zone that has capacity.
 async fn start(client: &Client, group: &str, machine: &str) -> anyhow::Result<String> {
     let mut zones = describe(client, group).await?.availability_zones.unwrap_or_default();
     zones.sort();
@@ -99,7 +100,7 @@ async fn start(client: &Client, group: &str, machine: &str) -> anyhow::Result<St
         let launch = client.launch_instances().auto_scaling_group_name(group).requested_capacity(1);
         let launch = launch.client_token(token(machine, zone)).availability_zones(zone);
         let launch = launch.retry_strategy(RetryStrategy::None);
-        // The same launch may still be under way for the leader before this one: its answer is ours.
+        // A previous leader's launch with the same token may be under way; its result is awaited and used.
         let send = || launch.clone().send();
         let answer = send.retry(ConstantBuilder::default().with_delay(AGAIN).with_max_times(usize::MAX));
         let is_under_way = |error: &SdkError<_>| error.code() == Some("IdempotentCallInProgress");
@@ -127,7 +128,7 @@ async fn stop(client: &Client, instance: &str) -> anyhow::Result<()> {
     }
 }
 
-/// AWS has one code for all that is wrong with a request; the text is all that tells an instance that no group has (any more).
+/// Whether the instance is in no group. Only the message tells: AWS has one code for all invalid requests.
 fn is_gone(code: Option<&str>, message: Option<&str>) -> bool {
     code == Some("ValidationError") && message.is_some_and(|message| message.to_lowercase().contains("not found"))
 }

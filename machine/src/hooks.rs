@@ -12,28 +12,28 @@ use tokio::time::Instant;
 use crate::aws;
 
 const GO_ON: &str = "CONTINUE";
-/// Of the time that a hook waits for a heartbeat, in which one is sent.
+/// How many heartbeats are sent per heartbeat timeout.
 const SHARE: u32 = 3;
-/// For so long a hook waits that doesn't say.
+/// The heartbeat timeout of a hook that specifies none.
 const USUAL: Duration = Duration::from_secs(3600);
 
-/// Where a group holds its machines.
+/// A life cycle transition at which a hook can hold a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Passage {
-    /// Before they are in service.
+    /// Launching: before the machine is in service.
     In,
-    /// Before they are terminated.
+    /// Terminating: before the machine is terminated.
     Out,
 }
 
-/// How far a machine has come through it.
+/// Where a machine is relative to a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// Not there yet.
+    /// The machine has not reached the hook.
     Before,
     /// Held by a hook.
     Held,
-    /// Through, or in no group.
+    /// The machine is past the hook, or in no group.
     Behind,
 }
 
@@ -46,7 +46,7 @@ pub struct Hooks {
     beat_at: Option<Instant>,
 }
 
-/// AWS Auto Scaling doesn't do what it is asked for.
+/// A call to AWS Auto Scaling failed.
 #[derive(Debug, thiserror::Error)]
 #[error("AWS Auto Scaling: {call} failed: {why}")]
 pub struct Failure {
@@ -79,12 +79,12 @@ impl Passage {
 }
 
 impl Hooks {
-    /// Those of this instance. Nothing is asked yet.
+    /// A client for this instance's hooks; makes no call to Auto Scaling yet.
     pub async fn new(instance: String) -> Self {
         Self { client: Client::new(&aws::config().await), instance, beat_at: None }
     }
 
-    /// Lets the machine through, if a hook holds it there; where it was found.
+    /// Completes the life cycle actions if a hook holds the machine; returns where the machine was before.
     pub async fn release(&self, passage: Passage) -> Result<Place, Failure> {
         let (group, place) = self.look(passage).await?;
         if place == Place::Held {
@@ -99,7 +99,7 @@ impl Hooks {
         Ok(place)
     }
 
-    /// Keeps the machine where a hook holds it. Called as often as one likes: it speaks when it is time to.
+    /// Sends heartbeats while a hook holds the machine. May be called often: it sends only when one is due.
     pub async fn hold(&mut self, passage: Passage) -> Result<(), Failure> {
         if self.beat_at.is_some_and(|at| Instant::now() < at) {
             return Ok(());

@@ -9,7 +9,7 @@ use std::{
 
 use tokio::{process::Command, time::timeout};
 
-/// A mount that hangs, or a large volume that is formatted, takes no longer.
+/// The timeout of a program: enough to format a large volume, and a bound on a hung mount.
 const PATIENCE: Duration = Duration::from_secs(180);
 
 /// The system below a folder, which is `/` but for tests.
@@ -28,23 +28,23 @@ pub struct Call {
 /// Why a program didn't do what it was called for.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
-    /// It isn't installed, most likely.
+    /// The program can't be started; most likely it isn't installed.
     #[error("can't start `{program}`: {error}; the machine's image has to have it")]
     NotStarted {
         /// Its name.
         program: &'static str,
-        /// As the system says it.
+        /// The operating system's error.
         error: io::Error,
     },
-    /// It says no.
+    /// The program did not exit with code 0.
     #[error("`{call}` failed: {message}")]
     Refused {
         /// What was called.
         call: Call,
-        /// Its last words.
+        /// The last line of its output.
         message: String,
     },
-    /// It was killed.
+    /// The program timed out and was killed.
     #[error("`{}` wasn't through after {} s", .0, PATIENCE.as_secs())]
     Slow(Call),
 }
@@ -78,13 +78,13 @@ impl Call {
         Self { program, arguments: arguments.map(str::to_owned).to_vec() }
     }
 
-    /// The same with more arguments.
+    /// Appends arguments.
     pub fn with(mut self, more: impl IntoIterator<Item = impl AsRef<Path>>) -> Self {
         self.arguments.extend(more.into_iter().map(|argument| argument.as_ref().display().to_string()));
         self
     }
 
-    /// Calls it; an exit code other than 0 is a failure.
+    /// Runs the program; an exit code other than 0 is a failure.
     pub async fn run(&self) -> Result<(), Failed> {
         tracing::info!("{self}");
         let said = self.ask().await?;
@@ -95,10 +95,10 @@ impl Call {
         Err(Failed::Refused { call: self.clone(), message: lines.last().copied().unwrap_or("no reason").to_owned() })
     }
 
-    /// Calls it for what it says, whatever its exit code.
+    /// Runs the program and returns its output, whatever its exit code.
     pub async fn ask(&self) -> Result<Said, Failed> {
         let mut command = Command::new(self.program);
-        // Those of administrators aren't on everybody's path.
+        // The `sbin` folders aren't on every user's PATH.
         let path = format!("{}:/usr/sbin:/sbin", env::var("PATH").unwrap_or_default());
         command.args(&self.arguments).env("PATH", path).env("LC_ALL", "C").stdin(Stdio::null()).kill_on_drop(true);
         let ended = timeout(PATIENCE, command.output()).await.map_err(|_| Failed::Slow(self.clone()))?;

@@ -34,11 +34,11 @@ use tracing_subscriber::EnvFilter;
 
 use crate::prepare::NotReady;
 
-/// Something around it failed: it may be started again.
+/// The exit code for a failure that a restart may fix.
 const FAILED: u8 = 1;
-/// What the user data says can't be followed: starting again doesn't mend it.
+/// The exit code for invalid user data, which no restart fixes.
 const WRONG: u8 = 2;
-/// What is logged, e.g. `debug`.
+/// The environment variable with the log filter, e.g. `debug`.
 const LOG: &str = "MILLGRID_MACHINE_LOG";
 
 #[derive(Parser)]
@@ -70,7 +70,7 @@ async fn main() -> ExitCode {
         }),
         Command::Watch(options) => watch::run(options).await.map_err(|error| (FAILED, error.to_string())),
         Command::Fleet(options) => {
-            // What it says last is what `explain` tells.
+            // The last line on standard error is what `explain` shows.
             return match fleet::run(options).await {
                 Ok(()) => ExitCode::SUCCESS,
                 Err(error) => {

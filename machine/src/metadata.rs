@@ -1,8 +1,8 @@
 //! What EC2 says to a machine about itself, by the instance metadata service, version 2
 //! (docs.aws.amazon.com/AWSEC2/latest/UserGuide/instancedata-data-categories.html).
 //!
-//! Where it is, `AWS_EC2_METADATA_SERVICE_ENDPOINT` says, if it isn't where EC2 has it. The client is AWS's own: it gets a
-//! token first, and waits 10 s for an answer, with four tries.
+//! `AWS_EC2_METADATA_SERVICE_ENDPOINT` overrides the service's address. The client is AWS's own: it gets a token first,
+//! and waits 10 s for an answer, with four tries.
 
 use aws_config::{
     imds::client::{Client, error::ImdsError},
@@ -19,7 +19,7 @@ pub struct Metadata {
     client: Client,
 }
 
-/// Who a machine is.
+/// The identity and the placement of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
     /// Its id, `i-...`.
@@ -28,15 +28,15 @@ pub struct Facts {
     pub instance_type: String,
     /// Its availability zone.
     pub zone: String,
-    /// The region of that.
+    /// Its region.
     pub region: String,
     /// `spot` or `on-demand`.
     pub lifecycle: String,
-    /// Its address in its own network.
+    /// Its private IPv4 address.
     pub address: String,
 }
 
-/// The service doesn't say it.
+/// Why an item of metadata is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum NoMetadata {
     /// No answer, or a refusal.
@@ -47,10 +47,10 @@ pub enum NoMetadata {
     Failed {
         /// What was asked for.
         path: String,
-        /// As the client has it.
+        /// The client's error.
         why: String,
     },
-    /// Something that every instance has.
+    /// An item that every instance has is missing.
     #[error("the instance metadata service has no `{path}`; it has to be that of EC2")]
     Missing {
         /// What was asked for.
@@ -65,7 +65,7 @@ impl Metadata {
         Self { client: Client::builder().configure(&config).build() }
     }
 
-    /// Who this machine is.
+    /// Reads this instance's identity and placement.
     pub async fn facts(&self) -> Result<Facts, NoMetadata> {
         Ok(Facts {
             instance: self.get("instance-id").await?,
@@ -77,7 +77,7 @@ impl Metadata {
         })
     }
 
-    /// What the launch template says to its machines; empty if it says nothing.
+    /// The instance's user data; empty if there is none.
     pub async fn user_data(&self) -> Result<String, NoMetadata> {
         Ok(self.ask(USER_DATA).await?.unwrap_or_default())
     }

@@ -8,11 +8,11 @@ use aws_config::SdkConfig;
 
 use crate::query::{self, Form};
 
-/// Of the API.
+/// The version of the CloudWatch API.
 const VERSION: &str = "2010-08-01";
 /// `terraform/modules/pool` and `terraform/modules/iam` name it too.
 const NAMESPACE: &str = "Millgrid/Pools";
-/// The next values are due by then.
+/// The timeout of the request; by then the next values are due.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Publishes the figures that a coordinator has put into the environment.

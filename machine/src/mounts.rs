@@ -1,4 +1,4 @@
-//! File systems in their places.
+//! Formatting and mounting file systems.
 //!
 //! *Invariant*: only a blank device is formatted.
 
@@ -21,19 +21,19 @@ const NFS: &str = "nfsvers=4.1,rsize=1048576,wsize=1048576,hard,timeo=600,retran
 /// How a blank device is formatted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// For what has to last.
+    /// For durable data.
     Ext4,
-    /// For what tasks work with: their inputs can share blocks with the cache.
+    /// For scratch space: reflinks let inputs share blocks with the cache.
     Xfs,
 }
 
 /// Why something isn't mounted.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMounted {
-    /// The place is taken.
+    /// Another device is mounted at the mount point.
     #[error("something else is mounted at {0}; unmount it, or give another path")]
     Taken(PathBuf),
-    /// It might be missed.
+    /// The device holds data that formatting would destroy.
     #[error(
         "{device} isn't blank and has no file system: {content}; it is left alone. If nobody needs that, wipe the device"
     )]
@@ -43,18 +43,18 @@ pub enum NotMounted {
         /// What is there.
         content: String,
     },
-    /// A device.
+    /// A device can't be found or probed.
     #[error(transparent)]
     Trouble(#[from] Trouble),
-    /// `mkfs` or `mount`.
+    /// `mkfs` or `mount` failed.
     #[error(transparent)]
     Failed(#[from] Failed),
-    /// The place.
+    /// The mount point, the device or the mount table can't be accessed.
     #[error("can't mount at {path}: {error}")]
     NoPlace {
-        /// Where.
+        /// The path that failed.
         path: PathBuf,
-        /// As the system says it.
+        /// The operating system's error.
         error: io::Error,
     },
 }
@@ -74,7 +74,7 @@ pub async fn device(host: &Host, device: &Path, format: Format, mount: &Path) ->
     Ok(())
 }
 
-/// What is to be called to have a device with this content mounted.
+/// The commands that mount a device with this content.
 fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Result<Vec<Call>, NotMounted> {
     let make = match format {
         // No room is kept for root: coordinators have a reserve of their own.
@@ -103,7 +103,7 @@ pub async fn efs(host: &Host, efs: &Efs, region: &str) -> Result<(), NotMounted>
 fn efs_call(efs: &Efs, region: &str, place: &Path) -> Call {
     let id = &efs.file_system;
     match &efs.access_point {
-        // Access points are for callers that AWS knows, which the kernel can't be: `amazon-efs-utils` speaks for it.
+        // Access points need TLS and IAM, which the kernel's NFS client lacks; `amazon-efs-utils` provides them.
         Some(point) => {
             let options = format!("tls,iam,accesspoint={point}");
             Call::new("mount", ["-t", "efs", "-o", &options, &format!("{id}:/")]).with([place])
@@ -115,7 +115,7 @@ fn efs_call(efs: &Efs, region: &str, place: &Path) -> Call {
     }
 }
 
-/// Makes the folder; its name as the system has it.
+/// Creates the mount point and returns its canonical path.
 fn prepare(host: &Host, mount: &Path) -> Result<PathBuf, NotMounted> {
     let path = host.at(mount);
     let made = fs::create_dir_all(&path).and_then(|()| fs::canonicalize(&path));
@@ -126,7 +126,7 @@ fn table() -> Result<String, NotMounted> {
     fs::read_to_string(TABLE).map_err(|error| NotMounted::NoPlace { path: TABLE.into(), error })
 }
 
-/// The device that is mounted at a place, by its numbers, in the system's table (proc_pid_mountinfo(5)). The newest is on top.
+/// The `MAJOR:MINOR` of the device mounted at a path, from proc_pid_mountinfo(5). The latest mount wins.
 fn find<'a>(table: &'a str, place: &Path) -> Option<&'a str> {
     let place = place.display().to_string().replace('\\', "\\134").replace(' ', "\\040");
     table.lines().rev().find_map(|line| {

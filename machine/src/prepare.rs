@@ -1,7 +1,6 @@
 //! `millgrid-machine prepare`: from what the launch template says to a machine on which its program can start.
 //!
-//! Each part looks at what there is before it does anything, so that it can be run again after a reboot, or after it
-//! failed half way.
+//! Each step is idempotent, so that the command can run again after a reboot or a partial failure.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -20,7 +19,7 @@ use crate::{
     volumes::{self, NoVolume, Patience, Purpose, SCRATCH, SLOT},
 };
 
-/// As whom coordinators run, where there is such a user.
+/// The user that coordinators run as, if it exists.
 const USER: &str = "millgrid";
 const PERIOD_MS: u64 = 2_000;
 /// A new id for each start of the system.
@@ -47,18 +46,18 @@ pub struct Options {
 /// Why the machine isn't ready.
 #[derive(Debug, thiserror::Error)]
 pub enum NotReady {
-    /// The user data can't be followed.
+    /// The user data is invalid.
     #[error(transparent)]
     Wrong(#[from] Wrong),
-    /// The file in its place can't be read.
+    /// The file of `--user-data` can't be read.
     #[error("can't read {path}: {error}")]
     NoUserData {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// As the system says it.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// The machine doesn't know who it is.
+    /// The instance metadata can't be read.
     #[error(transparent)]
     NoMetadata(#[from] NoMetadata),
     /// EC2 can't be asked.
@@ -67,10 +66,10 @@ pub enum NotReady {
     /// There is no volume.
     #[error(transparent)]
     NoVolume(#[from] NoVolume),
-    /// There is no device for it.
+    /// The volume's device can't be found.
     #[error(transparent)]
     Trouble(#[from] disks::Trouble),
-    /// It can't be mounted.
+    /// A file system can't be mounted.
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
     /// A secret can't be read.
@@ -95,7 +94,7 @@ pub async fn run(options: Options) -> Result<(), NotReady> {
     let machine = Preparation { host: Host::new(options.root), facts, told, patience };
     let own = machine.told.role.config_file();
     if let Err(error) = machine.mount().await {
-        // Without its disk the program would begin with an empty folder: where there is no configuration, it isn't started.
+        // Without its disk the program would start on an empty folder; removing its configuration prevents the start.
         files::remove(&machine.host, own)?;
         return Err(error);
     }
@@ -152,8 +151,8 @@ impl Preparation {
         Ok(())
     }
 
-    /// The device of a volume. One that was found once and is still here is used without asking EC2: a machine starts
-    /// again while AWS's control plane is away.
+    /// The device of a volume. A volume that was found before and is still attached is used without asking EC2, so that
+    /// a machine can reboot while AWS's control plane is down.
     async fn volume(&self, purpose: &Purpose, new: NewVolume) -> Result<PathBuf, NotReady> {
         let note = format!("{}.volume", purpose.tag.replace(':', "-"));
         if let Some(text) = files::read(&self.host, &note)
@@ -164,7 +163,7 @@ impl Preparation {
             return Ok(disk.path(&self.host));
         }
         let ec2 = Ec2::new(aws::config().await)?;
-        // Of this boot: whoever is started again in it means the same volume.
+        // The token is fixed for one boot, so that a rerun creates no second volume.
         let boot = std::fs::read_to_string(BOOT).unwrap_or_default();
         let token = format!("{}-{}", self.facts.instance, boot.split('-').next().unwrap_or_default());
         let new = NewVolume { zone: self.facts.zone.clone(), token, ..new };
@@ -190,13 +189,13 @@ impl Preparation {
         for role in Role::ALL.into_iter().filter(|role| *role != told.role) {
             files::remove(host, role.config_file())?;
         }
-        // Last: with it, the program may be started.
+        // The configuration comes last, since its presence lets the program start.
         let config = config::complete(told, &self.facts);
         files::put(host, told.role.config_file(), &config.to_string(), PUBLIC, None)?;
         Ok(())
     }
 
-    /// Whose the files of the program are, if not root's: workers run as root, to give tasks users of their own.
+    /// The owner of the program's files, if not root. Workers run as root, to give tasks users of their own.
     fn owner(&self) -> Option<Account> {
         match self.told.role {
             Role::Coordinator => Account::find(&self.host, USER),

@@ -17,19 +17,19 @@ const ARRAY: &str = "/dev/md/millgrid";
 /// What is to be done with the instance stores.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
-    /// There are none.
+    /// The machine has no instance stores.
     Nothing,
-    /// This device has it all.
+    /// Use this device: the only store, or the array of all.
     Use(String),
-    /// To be called before one looks again.
+    /// Run this `mdadm` command, then check again.
     Join(Call),
-    /// Something is on this one.
+    /// The store at this index holds data.
     Occupied(usize),
 }
 
 /// The device that all instance stores are on; nothing if there are none.
 pub async fn instance_store(host: &Host) -> Result<Option<PathBuf>, NotMounted> {
-    // Once to join them, once to find what became of that.
+    // The first pass may build the array; the second finds it.
     for _ in 0..2 {
         let disks = disks::instance_stores(host)?;
         let paths: Vec<PathBuf> = disks.iter().map(|disk| disk.path(host)).collect();

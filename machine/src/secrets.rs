@@ -6,12 +6,12 @@ use serde::Deserialize;
 use storage::NotProven;
 use tokio::time::{Instant, sleep};
 
-/// Until one answer is there.
+/// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Machines that start together are asked to wait by AWS; by then it has answered all of them.
+/// How long to retry in all; AWS throttles machines that start together.
 const IN_ALL: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_secs(2);
-/// What passes, though AWS says it with status 400.
+/// A transient error, although AWS sends it with status 400.
 const THROTTLED: &str = "ThrottlingException";
 
 /// Why a secret isn't there.
@@ -22,7 +22,7 @@ pub struct NoSecret {
     problem: String,
 }
 
-/// What AWS answers, of which one is there.
+/// The response of `GetParameter`: either the parameter or an error type.
 #[derive(Deserialize)]
 struct Answer {
     #[serde(rename = "Parameter")]

@@ -15,7 +15,7 @@ const MOST_BYTES: usize = 16 << 10;
 /// Where a secret's value is: a parameter of AWS Systems Manager.
 const PARAMETER: &str = "ssm:";
 
-/// All of it, checked.
+/// The validated user data.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserData {
@@ -28,10 +28,10 @@ pub struct UserData {
     /// File systems that machines share.
     #[serde(default)]
     pub efs: Vec<Efs>,
-    /// Files for everybody, by their names below `/etc/millgrid`.
+    /// The contents of world-readable files, by their names below `/etc/millgrid`.
     #[serde(default)]
     pub files: BTreeMap<String, String>,
-    /// Files for the program alone, likewise, each with where its content is.
+    /// The sources (`ssm:NAME`) of files that only the program may read, by their names below `/etc/millgrid`.
     #[serde(default)]
     pub secrets: BTreeMap<String, String>,
     /// The program's configuration.
@@ -45,7 +45,7 @@ pub struct UserData {
 pub enum Role {
     /// Runs tasks.
     Worker,
-    /// One of the three.
+    /// Runs a coordinator.
     Coordinator,
 }
 
@@ -57,16 +57,16 @@ pub struct SlotVolume {
     pub slot: String,
     /// Where it is mounted.
     pub mount: PathBuf,
-    /// Of one that is made.
+    /// The size of the volume, if one has to be created.
     pub size_gib: u32,
-    /// EBS's name of its kind.
+    /// The EBS volume type, e.g. `gp3`.
     #[serde(rename = "type", default = "gp3")]
     pub kind: String,
-    /// Operations per second that are paid for; EBS's own figure if absent.
+    /// Provisioned I/O operations per second; EBS's default if absent.
     pub iops: Option<u32>,
-    /// MiB per second, likewise.
+    /// Provisioned MiB per second; EBS's default if absent.
     pub throughput: Option<u32>,
-    /// By which it is encrypted; the account's own for EBS if absent.
+    /// The KMS key for encryption; the account's default for EBS if absent.
     pub kms_key: Option<String>,
 }
 
@@ -76,7 +76,7 @@ pub struct SlotVolume {
 pub struct Scratch {
     /// Where it is mounted.
     pub mount: PathBuf,
-    /// Of the volume that is made where the machine has no instance stores; 0: the root disk serves.
+    /// The size of the volume that is created if the machine has no instance stores; 0: use the root disk.
     #[serde(default)]
     pub size_gib: u32,
 }
@@ -87,13 +87,13 @@ pub struct Scratch {
 pub struct Efs {
     /// Its id.
     pub file_system: String,
-    /// By which a part of it is seen, as one user.
+    /// The id of an access point, which exposes one folder as one user.
     pub access_point: Option<String>,
     /// Where it is mounted.
     pub mount: PathBuf,
 }
 
-/// Why it can't be followed.
+/// Why the user data is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Wrong {
     /// A launch template can't hold so much.
@@ -102,14 +102,14 @@ pub enum Wrong {
     /// No TOML, an unknown key, or a value of another kind.
     #[error("the user data can't be read: {0}")]
     Unreadable(#[from] toml::de::Error),
-    /// A value that can't be.
+    /// An invalid value.
     #[error("the user data: {key} is `{value}`; {way_out}")]
     Value {
-        /// Where it stands.
+        /// The value's key.
         key: String,
-        /// As it was given.
+        /// The value as it was given.
         value: String,
-        /// What would be right.
+        /// How to correct it.
         way_out: &'static str,
     },
 }
@@ -119,7 +119,7 @@ fn gp3() -> String {
 }
 
 impl UserData {
-    /// Reads and checks it.
+    /// Parses and validates user data.
     pub fn parse(text: &str) -> Result<Self, Wrong> {
         if text.len() > MOST_BYTES {
             return Err(Wrong::Long(text.len()));
@@ -138,7 +138,7 @@ impl UserData {
         }
         mounts.extend(told.scratch.iter().map(|scratch| ("scratch.mount".to_owned(), &*scratch.mount)));
         for (index, efs) in told.efs.iter().enumerate() {
-            // They become words of a command line.
+            // These ids become arguments of `mount`.
             if !is_id(&efs.file_system, "fs-") {
                 return wrong(format!("efs[{index}].file_system"), &efs.file_system, "give an id such as fs-0123abcd");
             }
@@ -178,7 +178,7 @@ impl UserData {
 }
 
 impl Role {
-    /// Every one.
+    /// All roles.
     pub const ALL: [Self; 2] = [Self::Worker, Self::Coordinator];
 
     /// The name of its configuration, below `/etc/millgrid`.

@@ -19,9 +19,9 @@ use crate::ec2::{Ec2, Failure, NewVolume, Volume, VolumeState};
 pub const SLOT: &str = "millgrid:slot";
 /// The tag by which a worker's own volume is found; its value is the instance.
 pub const SCRATCH: &str = "millgrid:scratch";
-/// Names for people, in AWS's console.
+/// The tag that AWS's console shows as the name.
 const NAME: &str = "Name";
-/// Volumes that are made in place of failed ones, at one start.
+/// The most volumes that one search creates before it gives up.
 const MOST_MADE: usize = 3;
 /// EC2 may not list yet what it has just made; what it hasn't listed after so long was deleted.
 const UNLISTED: Duration = Duration::from_secs(60);
@@ -31,9 +31,9 @@ const DEVICES: std::ops::RangeInclusive<char> = 'f'..='p';
 /// What a volume is for.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purpose {
-    /// Its tag.
+    /// The key of the volume's tag.
     pub tag: &'static str,
-    /// The value of that.
+    /// The value of that tag.
     pub value: String,
     /// Whether it is deleted with the machine.
     pub ends_with_machine: bool,
@@ -42,19 +42,19 @@ pub struct Purpose {
 /// How long to wait.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
-    /// In all, for a former machine above all.
+    /// The total timeout, mostly spent waiting for a previous machine to release the volume.
     pub limit: Duration,
-    /// Between two looks.
+    /// The polling interval.
     pub pause: Duration,
 }
 
 /// Why there is no volume.
 #[derive(Debug, thiserror::Error)]
 pub enum NoVolume {
-    /// EC2 said no.
+    /// A call to EC2 failed.
     #[error(transparent)]
     Failed(#[from] Failure),
-    /// Only a person knows which one is right.
+    /// Several volumes may hold the data; an operator has to choose.
     #[error(
         "the volumes {} are both tagged {tag}={value} and both were in use; look which one has the newest files, and \
          delete the tag {tag} of the other", .volumes.join(" and ")
@@ -64,32 +64,32 @@ pub enum NoVolume {
         tag: &'static str,
         /// Its value.
         value: String,
-        /// Which.
+        /// The volumes' ids.
         volumes: Vec<String>,
     },
-    /// It takes too long.
+    /// The wait timed out.
     #[error("no volume for {tag}={value} after {} s: {reason}", .limit.as_secs())]
     Late {
         /// The tag of what was waited for.
         tag: &'static str,
         /// Its value.
         value: String,
-        /// For how long.
+        /// The timeout.
         limit: Duration,
-        /// What it was waited for last.
+        /// The last reason for waiting.
         reason: String,
     },
-    /// Each one fails.
+    /// Every newly created volume has failed.
     #[error(
         "{MOST_MADE} new volumes have failed, the last one is {0}; if `kms_key` is set, allow the machine's role to use it"
     )]
     Failing(String),
-    /// All names are taken.
+    /// All device names are taken.
     #[error("this machine has no place for another volume: /dev/sdf to /dev/sdp are taken; detach one")]
     Full,
 }
 
-/// Brings the volume of this purpose to the instance `me`, and says which one it is. `new` is made where there is none.
+/// Attaches the volume of this purpose to the instance `me`, creating `new` if there is none; returns its id.
 pub async fn settle(
     ec2: &Ec2,
     me: &str,
@@ -125,19 +125,19 @@ struct Search<'a> {
     new: &'a NewVolume,
     /// Volumes that were made here and when, the newest last.
     made: Vec<(String, Instant)>,
-    /// A name that EC2 takes for free may be taken all the same: the next time another one is tried.
+    /// Rotates the device names between tries, since a name that EC2 lists as free may be in use.
     devices_tried: usize,
 }
 
 enum Progress {
-    /// It is attached here.
+    /// The volume is attached to this instance.
     Found(String),
     /// Something was done, or is waited for.
     Waits(String),
 }
 
 impl Search<'_> {
-    /// Looks, and does the next step.
+    /// Reads the state from EC2 and takes the next step.
     async fn advance(&mut self) -> Result<Progress, NoVolume> {
         let (ec2, me, purpose) = (self.ec2, self.me, self.purpose);
         let mut volumes = ec2.volumes(&self.new.zone, purpose.tag, &purpose.value).await?;
@@ -160,8 +160,8 @@ impl Search<'_> {
                 if let Some((last, _)) = self.made.get(MOST_MADE - 1) {
                     return Err(NoVolume::Failing(last.clone()));
                 }
-                // The same token for the same try, even of a program that was started again: an answer that was lost costs
-                // no second volume.
+                // The token is the same for the same try, even after a restart, so that a lost response creates no
+                // second volume.
                 let token = format!("{}-{}", self.new.token, self.made.len());
                 let id = ec2.create_volume(&NewVolume { token, tags: self.tags(), ..self.new.clone() }).await?;
                 self.made.push((id.clone(), Instant::now()));

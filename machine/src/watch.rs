@@ -1,4 +1,5 @@
-//! `millgrid-machine watch`: hears from EC2 when this machine is to go, and has its worker or coordinator out of it before.
+//! `millgrid-machine watch`: polls EC2 for this machine's termination, and drains its worker or stops its coordinator
+//! beforehand.
 
 mod worker;
 
@@ -18,9 +19,9 @@ use crate::{
     user_data::Role,
 };
 
-/// As AWS recommends for spot notices, of two minutes.
+/// The polling interval that AWS recommends for the two-minute Spot notice.
 const PERIOD_MS: u64 = 5_000;
-/// The state to which a group that wants to be rid of a machine brings it.
+/// The target life cycle state of a machine that its group is terminating.
 const TERMINATED: &str = "Terminated";
 const UNIT: &str = "millgrid-coordinator.service";
 
@@ -38,13 +39,13 @@ pub struct Options {
     period: u64,
 }
 
-/// Why it can't watch.
+/// Why the watch can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum NotWatching {
-    /// The machine doesn't know who it is.
+    /// The instance metadata can't be read.
     #[error(transparent)]
     NoMetadata(#[from] NoMetadata),
-    /// Nobody is here to be told.
+    /// Neither a worker nor a coordinator is configured.
     #[error("there is neither worker.toml nor coordinator.toml in /etc/millgrid; run `millgrid-machine prepare` first")]
     NotPrepared,
     /// The worker's configuration is of no use.
@@ -61,7 +62,7 @@ struct InstanceAction {
 /// What is known of the machine's end.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Nothing.
+    /// No end is announced.
     Unknown,
     /// EC2 takes the machine back at this time, whatever is in it: seconds since the Unix epoch.
     At(i64),
@@ -85,12 +86,12 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
         let round = async {
             let end = read(&metadata).await?;
             if !is_in && end == End::Unknown {
-                // Prepared, or this program wouldn't run: what is here may be in service.
+                // This program runs only after `prepare`, so the machine may enter service.
                 is_in = hooks.release(Passage::In).await? == Place::Behind;
             }
             if end == End::Unknown && !is_at_risk && metadata.find("events/recommendations/rebalance").await?.is_some()
             {
-                // Most machines live on for hours after this: nothing is taken from them.
+                // Most machines live on for hours after a rebalance recommendation, so it is only logged.
                 is_at_risk = true;
                 tracing::info!("EC2 says that this machine is more likely than others to be taken back");
             }
@@ -128,20 +129,20 @@ fn end(action: Option<&str>, target: Option<&str>) -> Result<End, serde_json::Er
     Ok(if target == Some(TERMINATED) { End::Wanted } else { End::Unknown })
 }
 
-/// What has to be out of the machine.
+/// The program that has to finish before the machine ends.
 enum Occupant {
     Worker(Worker),
     Coordinator { stopped: bool },
 }
 
 impl Occupant {
-    /// Has it go; whether nothing is left of it.
+    /// Asks the program to finish; returns whether it has.
     async fn is_gone(&mut self, end: End) -> anyhow::Result<bool> {
         match self {
             Self::Worker(worker) => Ok(worker.is_gone(end)?),
             Self::Coordinator { stopped } => {
                 if !*stopped {
-                    // It hands leadership on before it ends.
+                    // The coordinator transfers leadership before it exits.
                     Call::new("systemctl", ["stop", UNIT]).run().await?;
                     *stopped = true;
                 }

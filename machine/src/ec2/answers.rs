@@ -8,7 +8,7 @@ use super::{Attachment, Instance, Volume, VolumeState};
 
 type Read<T> = Result<T, XmlDecodeError>;
 
-/// Of `DescribeVolumes`.
+/// Parses the response of `DescribeVolumes`.
 pub fn volumes(body: &[u8]) -> Read<Vec<Volume>> {
     let mut volumes = Vec::new();
     items(&mut Document::try_from(body)?.root_element()?, "volumeSet", |item| {
@@ -18,7 +18,7 @@ pub fn volumes(body: &[u8]) -> Read<Vec<Volume>> {
     Ok(volumes)
 }
 
-/// Of `DescribeInstances`.
+/// Parses the response of `DescribeInstances`.
 pub fn instances(body: &[u8]) -> Read<BTreeMap<String, Instance>> {
     let mut instances = BTreeMap::new();
     items(&mut Document::try_from(body)?.root_element()?, "reservationSet", |reservation| {
@@ -31,7 +31,7 @@ pub fn instances(body: &[u8]) -> Read<BTreeMap<String, Instance>> {
     Ok(instances)
 }
 
-/// Of `CreateVolume`.
+/// Parses the response of `CreateVolume`.
 pub fn volume_id(body: &[u8]) -> Read<String> {
     let mut id = None;
     each(&mut Document::try_from(body)?.root_element()?, |name, element| {
@@ -43,7 +43,7 @@ pub fn volume_id(body: &[u8]) -> Read<String> {
     id.ok_or_else(|| XmlDecodeError::custom("no volumeId"))
 }
 
-/// Of calls that are only to be carried out.
+/// Ignores the response of a call whose result isn't needed.
 pub fn nothing(_: &[u8]) -> Read<()> {
     Ok(())
 }

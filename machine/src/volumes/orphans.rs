@@ -1,4 +1,4 @@
-//! Scratch volumes whose machine ended after it had made them and before it had tied them to its own end.
+//! Deletes scratch volumes whose instance ended between creating them and setting `DeleteOnTermination`.
 
 use std::time::Duration;
 

@@ -4,38 +4,37 @@ use std::collections::BTreeMap;
 
 use crate::ec2::{Instance, Volume, VolumeState};
 
-/// The tag of a volume that was given to a machine once. It is there before anything can be on the volume, so that of two
-/// the one without it is known to be blank.
+/// The tag that is set before a volume is first attached. A volume without it is therefore known to be blank.
 pub const USED: &str = "millgrid:used";
 
-/// One step, after which one looks again.
+/// One step, after which the state is read again.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Step {
-    /// It is here.
+    /// The volume is attached to this instance and ready.
     Use(String),
-    /// Others have something to do first; what.
+    /// Wait, for this reason.
     Wait(String),
-    /// There is none.
+    /// Create a volume, since there is none.
     Create,
-    /// Says that it may hold something from now on.
+    /// Tag the volume as [`USED`].
     Mark(String),
-    /// Its machine is stopped and can't write any more.
+    /// Detach the volume from a stopped instance, which can't write any more.
     Detach {
-        /// Which.
+        /// The volume's id.
         volume: String,
-        /// From where.
+        /// The stopped instance.
         instance: String,
     },
-    /// It is free.
+    /// Attach this free volume.
     Attach(String),
-    /// It is here, and would outlive this machine.
+    /// Set `DeleteOnTermination` on the attached volume.
     EndWithMachine {
-        /// Which.
+        /// The volume's id.
         volume: String,
-        /// EC2's name for it here.
+        /// EC2's device name on this instance.
         device: String,
     },
-    /// More than one may hold what is wanted.
+    /// More than one volume may hold the data.
     Ambiguous(Vec<String>),
 }
 
@@ -73,7 +72,7 @@ pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str
     }
 }
 
-/// The right one of these volumes: what is here already, else what was in use before.
+/// Chooses the volume that is attached here, else the one that was used before; fails if several were used.
 fn choose<'a>(volumes: &'a [Volume], me: &str) -> Result<Option<&'a Volume>, Vec<String>> {
     let alive: Vec<&Volume> = volumes.iter().filter(|volume| volume.state != VolumeState::Gone).collect();
     let is_here = |volume: &&&Volume| volume.attachment.as_ref().is_some_and(|attachment| attachment.instance == me);
@@ -82,7 +81,7 @@ fn choose<'a>(volumes: &'a [Volume], me: &str) -> Result<Option<&'a Volume>, Vec
     }
     let used: Vec<&Volume> = alive.iter().copied().filter(|volume| volume.tags.contains_key(USED)).collect();
     match used.as_slice() {
-        // All are blank. Whoever looks at the same time takes the same one.
+        // All are blank. Taking the lowest id makes concurrent machines agree.
         [] => Ok(alive.into_iter().min_by(|one, other| one.id.cmp(&other.id))),
         [one] => Ok(Some(one)),
         more => Err(more.iter().map(|volume| volume.id.clone()).collect()),

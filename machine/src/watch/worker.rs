@@ -1,4 +1,4 @@
-//! A worker that has to be gone: told by its notice file (`docs/grid.md`), and asked whether it has anything left.
+//! Drains a worker through its notice file (`docs/grid.md`), and checks whether it has finished.
 
 use std::{
     fs::{self, OpenOptions},
@@ -17,7 +17,7 @@ use crate::{files, host::Host, user_data::Role};
 
 const NOTICE: &str = "spot-notice.json";
 const NEW: &str = "spot-notice.json.new";
-/// There while a worker that heard a notice has nothing left.
+/// The file that a worker writes once it has nothing left to do after a notice.
 const EMPTY: &str = "spot-notice.done";
 /// Held by the agent while it runs, and by the keeper while it or any task does.
 const LOCKS: [&str; 2] = ["agent.lock", "keeper.lock"];
@@ -27,35 +27,35 @@ const LOCKS: [&str; 2] = ["agent.lock", "keeper.lock"];
 pub struct Worker {
     state_dir: PathBuf,
     drain: Duration,
-    /// The end that it knows of, in seconds since the Unix epoch.
+    /// The termination time in the last notice, in seconds since the Unix epoch.
     told: Option<i64>,
 }
 
 /// The worker can't be told.
 #[derive(Debug, thiserror::Error)]
 pub enum NotTold {
-    /// Its configuration.
+    /// The worker's configuration names no state directory.
     #[error("worker.toml doesn't say `state_dir`; run `millgrid-machine prepare` again")]
     NoStateDir,
-    /// Its notice file.
+    /// The notice file can't be written.
     #[error("can't write {path}: {error}")]
     NotWritten {
         /// The file.
         path: PathBuf,
-        /// As the system says it.
+        /// The operating system's error.
         error: io::Error,
     },
 }
 
 impl Worker {
-    /// The one that is configured here. `drain`: how long its tasks may go on when nobody is in a hurry.
+    /// The worker configured on this machine. `drain`: how long its tasks may go on when its group ends the machine.
     pub fn open(host: &Host, drain: Duration) -> Result<Self, NotTold> {
         let config = files::read(host, Role::Worker.config_file()).and_then(|text| text.parse::<Table>().ok());
         let state_dir = config.as_ref().and_then(|config| config.get("state_dir")?.as_str());
         Ok(Self { state_dir: host.at(state_dir.ok_or(NotTold::NoStateDir)?), drain, told: None })
     }
 
-    /// Tells it to go, if it doesn't know; whether nothing is left of it.
+    /// Writes the notice if the end is new or earlier; returns whether the worker has finished.
     pub fn is_gone(&mut self, end: End) -> Result<bool, NotTold> {
         let now = DateTime::from(SystemTime::now()).secs();
         let at = match end {
@@ -92,7 +92,7 @@ fn write(path: &Path, text: &str) -> io::Result<()> {
     OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
 }
 
-/// Whether nobody holds a lock. It is taken for a moment, which those who wait for it don't notice.
+/// Whether a lock is free. The probe holds it for a moment, which is harmless since agent and keeper retry.
 fn is_free(path: &Path) -> bool {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let file = rustix::fs::open(path, flags, Mode::empty());

@@ -15,7 +15,7 @@ use crate::{connection::Coordinators, files, prepare};
 
 /// Bytes of blobs kept in memory: an array's tasks all want the same ones.
 const KEPT_BYTES: usize = 32 << 20;
-/// Of a file that is small.
+/// Files up to this size are written on the calling thread.
 const SMALL_BYTES: usize = 64 << 10;
 
 /// Fetches blobs, and keeps the newest.
@@ -38,7 +38,7 @@ impl Blobs {
         Self { grid, kept: Arc::default() }
     }
 
-    /// Writes a file that travels along into a task's directory.
+    /// Writes a local file that was submitted with the job into a task's directory.
     pub async fn place(&self, work: &Path, file: &LocalFile) -> Result<(), Failure> {
         let Some(parts) = outputs::parts(&file.path) else {
             let detail = format!("the path `{}` of a local file leaves the task's directory", file.path);
@@ -55,7 +55,7 @@ impl Blobs {
             }
             files::write(&path, &content, mode)
         };
-        // What is small is written sooner than another thread wakes up.
+        // Writing a small file is faster than waking another thread.
         let written = match small {
             true => write(),
             false => tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|written| written),

@@ -1,11 +1,11 @@
-//! What this worker's certificate says: whose it is, and when it ends. The latter is told at the start, since nobody accepts
-//! it afterwards.
+//! The name and expiry of this worker's certificate. A near expiry is logged at startup, since no coordinator accepts
+//! an expired certificate.
 
 use x509_parser::pem::Pem;
 
 use crate::machine;
 
-/// It is spoken of so long before.
+/// How many seconds before the expiry the warning begins.
 const SOON_S: i64 = 14 * 86_400;
 
 /// What a certificate says.
@@ -29,7 +29,7 @@ impl Certificate {
     }
 }
 
-/// Logs that the certificate has ended, or will soon; of one that is renewed by itself there is nothing to say.
+/// Logs that the certificate has expired or soon will, unless it is renewed automatically.
 pub fn look_at(pem: &str) {
     if client::is_renewable(pem.as_bytes()) {
         return;

@@ -16,7 +16,7 @@ use crate::{config::Config, files, joining::Files};
 
 /// Time to connect, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// A silent connection is asked for a sign of life this often, and given up when none comes in as much time again.
+/// The interval of keep-alive pings on a silent connection, and the timeout for their answers.
 const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// A call beside the session's stream is given up and made again after this long.
@@ -42,7 +42,7 @@ pub enum Failure {
     },
 }
 
-/// The coordinators as they are dialled with the certificate of this moment.
+/// The coordinators' endpoints, configured with the current certificate.
 #[derive(Debug)]
 struct Endpoints {
     /// When the files of authorities, certificate and key were written.
@@ -54,14 +54,14 @@ struct Endpoints {
 #[derive(Debug)]
 pub struct Coordinators {
     urls: Vec<String>,
-    /// Bytes under way of one call, and of all.
+    /// The HTTP/2 flow-control windows of one call and of the connection, in bytes.
     windows: Option<(u32, u32)>,
     files: Files,
     endpoints: Mutex<Endpoints>,
     next: AtomicUsize,
-    /// For the session's stream, with its URL.
+    /// The connection for the session's stream, with its URL.
     session: Mutex<Option<(Channel, String)>>,
-    /// For calls beside it.
+    /// The connection for all other calls.
     calls: Mutex<Option<Channel>>,
 }
 
@@ -76,16 +76,16 @@ impl Coordinators {
         Ok(Self { urls, windows: None, files, endpoints, next, session: Mutex::new(None), calls: Mutex::new(None) })
     }
 
-    /// The same coordinators, where one call may have `stream` bytes under way and all of a connection `connection`, so
-    /// that one whose answer isn't read holds up no other.
+    /// Sets the flow-control windows, in bytes per call and per connection, so that a call whose answer isn't read
+    /// blocks no other.
     pub fn with_window(mut self, stream: u32, connection: u32) -> Self {
         self.windows = Some((stream, connection));
-        // Made anew, with these.
+        // This forces the endpoints to be rebuilt with the new windows.
         self.endpoints.get_mut().expect("nothing panics under this lock").written = [None; 3];
         self
     }
 
-    /// All of them, with another certificate once there is one. One that can't be used yet may be half written.
+    /// The endpoints, rebuilt when the certificate files change. Unusable files may be half written and are ignored.
     fn endpoints(&self) -> Vec<Endpoint> {
         let mut known = self.endpoints.lock().expect("nothing panics under this lock");
         let written = written(&self.files);
@@ -128,7 +128,7 @@ impl Coordinators {
         }
     }
 
-    /// A connection to the coordinator at `url`, if that is one of ours and not where we are.
+    /// Connects to `url`, if it is a configured coordinator other than `here`.
     pub async fn elsewhere(&self, url: &str, here: &str) -> Option<(Channel, String)> {
         let named = |endpoint: &&Endpoint| same(&endpoint.uri().to_string(), url);
         let endpoints = self.endpoints();
@@ -203,7 +203,7 @@ fn same(one: &str, other: &str) -> bool {
 pub struct Refused(pub tonic::Status);
 
 impl Refused {
-    /// As the reason why an attempt can't start.
+    /// Converts the refusal into an attempt's stage-in failure.
     pub fn failure(&self, subject: &str) -> worker_core::Failure {
         let retryable = passing(&self.0);
         let detail = format!("{subject}: {}", self.0.message());

@@ -60,11 +60,11 @@ use crate::{
 
 /// How often the free memory is looked at.
 const MACHINE_PERIOD: Duration = Duration::from_secs(3);
-/// How often the room on the disks is; and whenever something failed.
+/// How often free disk space is checked. It is also checked whenever an attempt fails.
 const DISKS_PERIOD: Duration = Duration::from_secs(1);
-/// Why there is no session is said again so often.
+/// How often the reason for having no session is logged again.
 const SAY_AGAIN: Duration = Duration::from_secs(60);
-/// A keeper that was asked to end, and to kill what it has, is not waited for any longer.
+/// How long to wait for the keeper to shut down.
 const KEEPER_END: Duration = Duration::from_secs(5);
 /// Events taken at once.
 const EVENTS: usize = 1_024;
@@ -72,13 +72,13 @@ const EVENTS: usize = 1_024;
 /// Something that another task of this process found out.
 #[derive(Debug)]
 pub enum Event {
-    /// For the core, as it is.
+    /// An input that goes to the core unchanged.
     Input(Input),
-    /// A preparation that took its time is done.
+    /// An attempt's preparation is done.
     Prepared(Key, Result<Ready, Failure>),
     /// The keeper was found, or started.
     Keeper(Keeper, Welcome),
-    /// The logs of these are on S3.
+    /// The logs of these attempts are on S3.
     LogsSafe(Vec<Key>),
     /// A task makes a call to the grid.
     TaskCalls(Key, inside::Admission),
@@ -93,15 +93,15 @@ struct Agent {
     config: Config,
     core: Core,
     events: mpsc::UnboundedSender<Event>,
-    /// What carrying out an output has brought about at once.
+    /// Events that arose synchronously from carrying out an output.
     at_once: VecDeque<Event>,
     keeper: Option<Keeper>,
     grid: Arc<Coordinators>,
     stream: Option<Stream>,
-    /// Number of the stream over which the session stands.
+    /// The number of the stream on which the session was last opened.
     session_stream: Option<u64>,
     records: BTreeMap<Key, Record>,
-    /// Discarded ones whose logs are still on their way.
+    /// The directories of discarded attempts whose logs are still being uploaded.
     lingering: BTreeMap<Key, PathBuf>,
     /// Publications that are under way on the threads for staging.
     publishing: BTreeMap<Key, AbortHandle>,
@@ -109,7 +109,7 @@ struct Agent {
     launcher: Launcher,
     /// None: tasks run as the worker.
     users: Option<Users>,
-    /// None: tasks run without.
+    /// `None`: tasks run without a sandbox.
     sandbox: Option<protocol::Sandbox>,
     images: Arc<Images>,
     /// False for the keeper of an earlier release.
@@ -123,20 +123,20 @@ struct Agent {
     stage: Stage,
     blobs: Blobs,
     grounds: Grounds,
-    /// Of the present session, once its grounds are known.
+    /// The log uploads of the current session, once its S3 prefix is known.
     uploads: Option<LogUploads>,
     /// Logs that an agent before this one has promised and not stored; taken when the uploads begin.
     leftovers: Vec<Leftover>,
-    /// Those of them whose attempts this agent hasn't met yet, with their bundles.
+    /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
     left: BTreeMap<Key, (u32, LeftLog)>,
     disks: Disks,
     /// Why there is no session, and when that was said last.
     waits: Option<(String, Instant)>,
     /// The newest notice: when the machine is taken back, in milliseconds since the Unix epoch.
     reclaim_ms: Option<i64>,
-    /// Under a notice: whether it was said that nothing is left that the machine has to wait for.
+    /// Whether `spot-notice.done` was written; `None` without a Spot notice.
     done: Option<bool>,
-    /// It is time to go.
+    /// Whether the core has ordered the agent to exit.
     leaving: bool,
 }
 
@@ -283,7 +283,7 @@ impl Agent {
             Event::Keeper(keeper, welcome) => {
                 self.keeper = Some(keeper);
                 self.welcome(welcome);
-                // What came right behind the welcome has been read already: the socket won't speak of it again.
+                // Messages right behind the welcome are buffered already, so the socket won't signal them.
                 self.hear_keeper(Ok(()));
             }
             Event::LogsSafe(keys) => keys.into_iter().for_each(|key| self.logs_safe(key)),
@@ -314,7 +314,7 @@ impl Agent {
             && let Err(error) = keeper.flush()
         {
             self.lose_keeper(&error);
-            // Once more: the core has something to say about that.
+            // Losing the keeper may produce more outputs.
             self.settle();
         }
     }
@@ -339,7 +339,7 @@ impl Agent {
             }
             Output::Prepare { task } => self.prepare(task),
             Output::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
-            // A repeat: what was ordered first counts.
+            // The keeper treats this as a repeat, and takes all other fields from the first order.
             Output::SpawnNow { key, session } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::Spawn(protocol::Spawn { key, session, ..Default::default() }));
@@ -396,7 +396,7 @@ impl Agent {
         }
     }
 
-    /// So that what fails for want of room isn't taken for the task's own fault.
+    /// Checks the disks, so that a failure on a full disk isn't blamed on the task.
     fn look_at_disks(&mut self) {
         let which = self.disks.look();
         self.step(Input::FullDisk { which });
@@ -443,7 +443,7 @@ impl Agent {
         }
     }
 
-    /// Ends the keeper with all that it has. Whoever is started here after this is on another machine.
+    /// Shuts down the keeper and its tasks. The notice is removed: a later agent here is on another machine.
     async fn leave(mut self) -> anyhow::Result<()> {
         self.tell_keeper(from_agent::Message::Shutdown(protocol::Shutdown {}));
         if let Some(keeper) = self.keeper.take() {

@@ -1,32 +1,32 @@
-//! Room on the disks that tasks write to, looked at all the time.
+//! Periodic checks of the free space on the disks that tasks write to.
 
 use std::path::{Path, PathBuf};
 
 use rustix::fs::{StatVfs, statvfs};
 
-/// A disk is full when it has less free than this...
+/// A disk is full when it has fewer free bytes than this.
 const LEAST_BYTES: u64 = 64 << 20;
-/// ...or fewer files that could be made...
+/// A disk is full when it has fewer free inodes than this.
 const LEAST_FILES: u64 = 1_000;
-/// ...or, where that is less, this part of what it holds in all.
+/// On a small disk, both thresholds are capped at its total divided by this.
 const LEAST_SHARE: u64 = 20;
-/// It isn't any more when it has so many times as much.
+/// A full disk counts as full until it has this multiple of the thresholds free.
 const AGAIN: u64 = 2;
 
 /// The disks, and what was found last.
 #[derive(Debug)]
 pub struct Disks {
-    /// Each with whether it was full.
+    /// Each directory, and whether its disk was full at the last check.
     places: Vec<(PathBuf, bool)>,
 }
 
 impl Disks {
-    /// Those on which these directories are.
+    /// Watches the disks that hold these directories.
     pub fn new(places: &[&Path]) -> Self {
         Self { places: places.iter().map(|place| (place.to_path_buf(), false)).collect() }
     }
 
-    /// Which is full, for people; empty when none is. The words change only when that does.
+    /// Describes the first full disk; empty if none is. The text stays the same while the condition does.
     pub fn look(&mut self) -> String {
         let mut found = String::new();
         for (place, full) in &mut self.places {
@@ -41,14 +41,14 @@ impl Disks {
     }
 }
 
-/// What there is too little of, if `times` as much as the least is wanted.
+/// Describes what the disk lacks, with the thresholds multiplied by `times`.
 fn lack(disk: &StatVfs, times: u64) -> Option<String> {
     let least_bytes = LEAST_BYTES.min(disk.f_blocks.saturating_mul(disk.f_frsize) / LEAST_SHARE);
     let least_files = LEAST_FILES.min(disk.f_files / LEAST_SHARE);
     if disk.f_bavail.saturating_mul(disk.f_frsize) < times * least_bytes {
         return Some(format!("less than {} MiB free", least_bytes.div_ceil(1 << 20)));
     }
-    // Some file systems don't count files; they say that there are none.
+    // Some file systems have no inode limit and report a total of 0.
     (disk.f_files > 0 && disk.f_favail < times * least_files).then(|| format!("room for less than {least_files} files"))
 }
 

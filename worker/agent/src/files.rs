@@ -1,11 +1,11 @@
-//! Files where tasks can put others in their place.
+//! Safe access to files that tasks could replace.
 //!
 //! A task may run as the same user as its worker. Then it can replace any file below the state directory by a link, a
 //! pipe or a device. So the agent opens all of them here: no link is followed, on no part of the way, nothing waits for
 //! the other end of a pipe, and what isn't a regular file is an error.
 //!
-//! *Invariant*: paths given to this module have no links in them by the operator's will: directories of the
-//! configuration are resolved once, when it is read.
+//! *Invariant*: paths given to this module contain no legitimate symbolic links: the configured directories are
+//! resolved once, when the configuration is read.
 
 use std::{
     fs::{self, File, Permissions},
@@ -51,7 +51,7 @@ pub fn read_start(path: &Path, length: u64) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// A small file that an operator named, whole: those are links often, e.g. to mounted secrets.
+/// Reads a small file that an operator named. Links are followed, since mounted secrets often are links.
 pub fn read_named(path: &Path) -> io::Result<Vec<u8>> {
     let flags = libc::O_NONBLOCK | libc::O_NOCTTY;
     take(regular(File::options().read(true).custom_flags(flags).open(path)?)?)
@@ -73,17 +73,17 @@ pub fn append(path: &Path) -> io::Result<File> {
 pub fn write(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
     let mut file = create(path, mode)?;
     file.write_all(content)?;
-    // Whatever the umask is, and whatever stood there.
+    // The umask or an existing file may have led to another mode.
     if file.metadata()?.permissions().mode() & 0o7777 == mode {
         return Ok(());
     }
     file.set_permissions(Permissions::from_mode(mode))
 }
 
-/// Replaces a file at once, by way of one beside it: a reader finds the old content or the new.
+/// Replaces a file atomically, by renaming a temporary one: a reader finds the old content or the new.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let new = path.with_added_extension("new");
-    // A pipe in its place would be refused, and stay.
+    // A pipe planted under the temporary name would make every write fail.
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -116,14 +116,14 @@ pub fn folders(directory: &Path, folders: &[&str]) -> io::Result<OwnedFd> {
     Ok(folder)
 }
 
-/// Takes a directory from everybody else, and the files right in it. What is deeper can't be reached then, unless `is_way`:
-/// others may pass through, to what is open there. And there tasks have files of their own.
+/// Closes a directory and the files directly in it to other users. With `is_way` they may still traverse it, so that
+/// tasks reach their own files further down.
 pub fn keep_private(directory: &Path, is_way: bool) -> io::Result<()> {
     fs::set_permissions(directory, Permissions::from_mode(if is_way { 0o711 } else { 0o700 }))?;
     for entry in fs::read_dir(directory)? {
         let entry = entry?;
         let found = entry.metadata()?;
-        // What belongs to another user is not ours to change, and can't be reached any more either.
+        // Files of other users are left unchanged.
         if found.is_file() && found.uid() == geteuid().as_raw() && found.permissions().mode() & 0o077 != 0 {
             open(&entry.path())?.set_permissions(Permissions::from_mode(0o600))?;
         }

@@ -21,26 +21,26 @@ use crate::{blobs::Blobs, files, removal, room};
 /// Below the state directory: a folder for each server, with its files and what it writes.
 pub const FOLDER: &str = "servers";
 const LOG: &str = "server.log";
-/// Variables that are a task's or a job's alone, also where the job sets them.
+/// Variables that differ between tasks or jobs, and so are left out of a server's environment.
 const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
 
 /// A server that a task could use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkServer {
-    /// The same for equal ones.
+    /// A hash of the command, environment, files and user.
     pub id: Bytes,
-    /// Whose tasks may follow one another in a process; empty: nobody's.
+    /// Tasks of the same group may reuse one process; empty: no reuse.
     pub group: Bytes,
     argv: Vec<Bytes>,
     env: Vec<Bytes>,
     files: Vec<LocalFile>,
-    /// It runs as this user, as all that it makes; 0: as the worker.
+    /// The user of the server and its processes; 0: the worker's own.
     user: u32,
 }
 
 impl ForkServer {
-    /// That of a job with this expanded command, and the environment that its tasks have in common. None when the job
-    /// names none, or files that it hasn't. `user` is that of the task.
+    /// The server for a job with this expanded command and shared environment; `user` is the task's. `None` if the job
+    /// names no server, or lacks a file that the server needs.
     pub fn of(
         spec: &JobSpec,
         owner: &str,
@@ -66,7 +66,7 @@ impl ForkServer {
             add(&user.to_le_bytes());
         }
         let id = Bytes::copy_from_slice(&hasher.finalize().as_bytes()[..16]);
-        // What a process has loaded was made for what its task may use, and counts as what the next one uses.
+        // Reuse needs equal resources: what a process has loaded was sized for one task and counts against the next.
         let Resources { cpu_milli, memory_mib, gpus, .. } = resources;
         let group = match &*wanted.group {
             "" => String::new(),
@@ -81,7 +81,7 @@ impl ForkServer {
         if folder.exists() {
             return Ok(());
         }
-        // Two tasks may do this at one time: each its own, and the first to be done counts.
+        // Two tasks may race here: each fills its own folder, and the first rename wins.
         static MADE: AtomicU64 = AtomicU64::new(0);
         let making = folder.with_extension(MADE.fetch_add(1, Ordering::Relaxed).to_string());
         let failed = |error| crate::prepare::system("make a folder for a fork server", &error);
@@ -102,7 +102,7 @@ impl ForkServer {
         }
     }
 
-    /// Gives a task a file that the server has, the very same one; whether it did.
+    /// Hard-links a file of the server into a task's directory; returns whether it did.
     pub fn share(&self, state_dir: &Path, work: &Path, file: &LocalFile) -> bool {
         if !self.files.contains(file) || file.path.contains('/') {
             return false;
@@ -110,7 +110,7 @@ impl ForkServer {
         let (ours, theirs) = (self.folder(state_dir).join(&file.path), work.join(&file.path));
         let shared = fs::hard_link(ours, &theirs);
         if shared.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
-            // What is written there next must not be written into the server's.
+            // The caller writes the file next, and must not write through a link to the server's copy.
             let _ = fs::remove_file(theirs);
         }
         shared.is_ok()
@@ -134,7 +134,7 @@ impl ForkServer {
     }
 }
 
-/// Removes the files of servers of earlier times; those that run have read theirs.
+/// Removes the files of earlier agents' servers; servers that still run have read theirs already.
 pub fn sweep(state_dir: &Path) -> io::Result<()> {
     removal::remove_tree(&state_dir.join(FOLDER))
 }

@@ -54,7 +54,7 @@ pub struct Settings {
 
 /// The images of this worker.
 pub struct Images {
-    /// Of every task with an image, but for its root; none: this machine doesn't allow it.
+    /// The sandbox of tasks with an image, without its root; `None` if this machine can't run images.
     sandbox: Option<protocol::Sandbox>,
     /// What the sandbox mounts into a root, and whether it is a folder.
     mount_points: Vec<(PathBuf, bool)>,
@@ -72,7 +72,7 @@ pub struct Pulled {
     pub digest: Digest,
     /// Keeps the image in the store.
     pub root: Arc<Entry>,
-    /// For the keeper.
+    /// The user and the sandbox, for the keeper.
     pub room: protocol::Room,
 }
 

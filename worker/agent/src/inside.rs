@@ -1,7 +1,7 @@
 //! The grid for tasks: what a task asks of it goes through its worker, so that it needs no certificate.
 //!
-//! A task finds a socket and a secret in its environment. A call on that socket that shows the secret is handed on, byte
-//! for byte, with the attempt's name; the leader takes it for one of the job's owner while this worker holds the attempt.
+//! A task finds a socket and a secret in its environment. A call on that socket with the secret is forwarded unchanged,
+//! with the attempt's name; the leader treats it as a call by the job's owner while this worker holds the attempt.
 //!
 //! *Invariant*: one listener for all tasks; nothing else is made before a task calls.
 
@@ -33,22 +33,22 @@ use crate::{config::Config, connection::Coordinators, core_loop::Event, users::T
 pub use secrets::Secrets;
 pub use socket::FOLDER;
 
-/// Connections of all tasks; whoever comes then waits until one ends.
+/// The most connections of all tasks together; further ones wait.
 const CONNECTIONS: usize = 256;
 /// Open calls of one attempt.
 pub const CALLS: usize = 128;
-/// A connection without a call is closed after this long; whoever needs it again makes a new one.
+/// A connection without a call is closed after this long; clients reconnect.
 const IDLE: Duration = Duration::from_secs(60);
-/// Bytes that one call may have under way in each direction, and wait here.
+/// The flow-control window and the send buffer of one call, in bytes.
 const WINDOW: u32 = 64 << 10;
-/// The same of all calls on the connection to a coordinator: far more than one task's, so that what that one doesn't read
-/// holds up no other.
+/// The window of the whole connection to a coordinator: far more than one task can fill, so that a task that doesn't
+/// read blocks no other.
 const ALL_WINDOWS: u32 = 256 << 20;
 /// A coordinator that can't be reached by then is left for the next, at the task's next try.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Whether an attempt may make a call: nothing if it has too many. What is given ends with the attempt. Dropped without
-/// an answer: it is over.
+/// The reply to a task's request to make a call: a receiver that closes when the attempt ends, or `None` if it has too
+/// many calls. Dropped unanswered if the attempt is over.
 pub type Admission = oneshot::Sender<Option<watch::Receiver<()>>>;
 
 /// What all connections share.
@@ -96,7 +96,7 @@ async fn accept(listener: UnixListener, inside: Arc<Inside>) {
 
 /// Serves one connection until its task closes it, or has had no call open for a while.
 async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphorePermit) {
-    // Everything that belongs to an open call has a copy.
+    // Each open call holds a clone, so the reference count shows whether the connection is idle.
     let open = Arc::new(());
     let counted = Arc::clone(&open);
     let service = service_fn(move |request| {
@@ -127,7 +127,7 @@ async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphoreP
 }
 
 impl Inside {
-    /// Hands one call on.
+    /// Authenticates one call and forwards it to a coordinator.
     async fn answer(&self, request: http::Request<Incoming>, open: Arc<()>) -> Result<http::Response<Body>, Status> {
         let (mut head, body) = request.into_parts();
         let shown = head.headers.remove(TOKEN_HEADER);
@@ -135,7 +135,7 @@ impl Inside {
         let mut over = self.admit(key).await?;
         let name = http::HeaderValue::from_str(&attempt_text(&key.into())).map_err(|_| stranger())?;
         head.headers.insert(ATTEMPT_HEADER, name);
-        // Its extensions are about the connection here.
+        // The request's extensions describe the local connection.
         head.extensions = http::Extensions::new();
         let handed_on = http::Request::from_parts(head, Body::new(body));
         tokio::select! {
@@ -146,7 +146,7 @@ impl Inside {
 
     async fn admit(&self, key: Key) -> Result<watch::Receiver<()>, Status> {
         let (answer, admitted) = oneshot::channel();
-        // Closed: this process ends.
+        // The channel is closed only when this process is exiting.
         self.events.send(Event::TaskCalls(key, answer)).map_err(|_| task_is_over())?;
         let full = || {
             let message = format!("this task has {CALLS} open calls, which is as many as it may have");
@@ -172,7 +172,7 @@ impl Inside {
         };
         answered.map_err(|error| {
             let status = Status::from_error(error.into());
-            // The task's own time was over.
+            // The task cancelled the call or its deadline passed; the coordinator is not at fault.
             if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) {
                 return status;
             }
@@ -197,7 +197,7 @@ fn task_is_over() -> Status {
     )
 }
 
-/// As a coordinator refuses.
+/// Builds an error status in the format that coordinators use.
 fn refused(code: Code, reason: &str, message: &str, hint: &str) -> Status {
     let metadata = [("hint".to_owned(), hint.to_owned())];
     Status::with_error_details(code, message, ErrorDetails::with_error_info(reason, "millgrid", metadata))

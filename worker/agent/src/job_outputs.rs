@@ -24,8 +24,8 @@ struct Source<'a> {
     path: &'a str,
 }
 
-/// Replaces each output of a job by the objects that it is, each pinned to the version that was accepted. A coordinator is
-/// asked in the name of the task, which may read what whoever submitted it may.
+/// Replaces each `job:` input by its S3 objects, each pinned to the version that was accepted. The coordinator is asked
+/// in the name of the task, which has its submitter's read permissions.
 pub async fn resolve(
     grid: &Coordinators,
     stage: &Stage,

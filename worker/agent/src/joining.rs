@@ -15,16 +15,16 @@ use proto::v1::issue_certificate_request::{AwsProof, Proof, RenewalProof};
 
 use crate::{config::Problem, files};
 
-/// Below the state directory.
+/// The folder of the key and the certificates, in the state directory.
 const FOLDER: &str = "identity";
-/// One call for a certificate takes no longer.
+/// The timeout of one certificate request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two of them.
+/// The delay between two certificate requests.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Between two looks whether it is time for another certificate.
+/// How often to check whether the certificate is due for renewal.
 const LOOK: Duration = Duration::from_secs(1);
 
-/// What a worker has in place of a certificate.
+/// The credentials with which a worker obtains a certificate.
 #[derive(Debug)]
 pub enum Grounds {
     /// A token, which says where the grid is.
@@ -46,7 +46,7 @@ impl Grounds {
         }
     }
 
-    /// Whoever has no certificate yet.
+    /// The client settings for calls without a certificate.
     fn nobody(&self) -> Settings {
         let endpoints = match self {
             Self::Token(token) => token.endpoints(),
@@ -55,7 +55,7 @@ impl Grounds {
         Settings { timeout: PATIENCE, ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes()) }
     }
 
-    /// Tells one token from another, without giving it away.
+    /// A fingerprint that tells tokens apart without revealing them.
     fn mark(&self) -> String {
         match self {
             Self::Token(token) => blake3::hash(&token.secret_hash()).to_string(),
@@ -63,7 +63,7 @@ impl Grounds {
         }
     }
 
-    /// Shows who this is, once, and gets a certificate for it.
+    /// Makes one attempt to authenticate and obtain a certificate chain for `key`.
     async fn come_in(&self, key: &str) -> Result<String, NoProof> {
         let proof = self.prove(key, &host_name()).await?;
         Ok(obtain(self.nobody(), key, Some(proof)).await?.chain)
@@ -80,7 +80,7 @@ impl Grounds {
     }
 }
 
-/// Why a worker can't show who it is.
+/// Why a worker can't authenticate.
 #[derive(Debug, thiserror::Error)]
 enum NoProof {
     #[error(transparent)]
@@ -89,7 +89,7 @@ enum NoProof {
     Aws(#[from] storage::NotProven),
 }
 
-/// The identity of a worker: that in its state directory while it lives, else one on these grounds. Waits for a coordinator.
+/// The worker's certificate files: the stored ones while valid, else new ones. Blocks until a coordinator answers.
 pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
     let folder = state_dir.join(FOLDER);
     let unusable = |error: io::Error| Problem::Value {
@@ -100,7 +100,7 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
     let file = |name: &str| folder.join(name);
     let kept = Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
     let known = files::read(&kept.cert).ok().and_then(|pem| certificate_validity(&pem));
-    // Another token may be there because the one of before was revoked.
+    // A changed token needs a new certificate: the old token may have been revoked.
     let mark = files::read(&file("grounds")).is_ok_and(|mark| mark == grounds.mark().as_bytes());
     let lives = known.is_some_and(|validity| validity.contains(&SystemTime::now()));
     // The authorities may have changed while the certificate lives.
@@ -122,7 +122,7 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
     Ok(kept)
 }
 
-/// Shows who this is until there is a certificate for it, or a coordinator says no.
+/// Requests a certificate until a coordinator issues or refuses it.
 fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
     let named = if matches!(grounds, Grounds::Token(_)) { "token" } else { "identity" };
     let refused = |problem: String| Problem::Value { key: named, problem };
@@ -144,16 +144,15 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
     }
 }
 
-/// What this machine is called, without what isn't good for a worker's name.
+/// The short host name, reduced to the characters that a worker's name allows.
 fn host_name() -> String {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let host = host.split('.').next().unwrap_or_default();
     host.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(48).collect()
 }
 
-/// Gets another certificate when two thirds of the life of this one are over, for as long as the process lives. Only those that
-/// a coordinator issued are renewed. One that has ended meanwhile, since no coordinator could be reached, can't be shown any
-/// more: then it comes in as at first.
+/// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
+/// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
 pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Arc<Grounds>>) {
     let mut told = false;
     loop {

@@ -20,13 +20,13 @@ use worker_keeper::{
 
 use crate::files;
 
-/// Between two looks for a keeper that was just started.
+/// The delay between attempts to connect to a starting keeper.
 const RETRY: Duration = Duration::from_millis(10);
 /// A keeper that didn't answer for so long is started again. Its predecessor may hold the lock a while.
 const START_AGAIN: Duration = Duration::from_secs(5);
-/// One that is told to end, and to kill what it has, is not waited for any longer.
+/// How long to wait for a keeper to shut down.
 const END: Duration = Duration::from_secs(5);
-/// A keeper that doesn't greet in this time is no keeper.
+/// The timeout for the keeper's welcome.
 const GREETING: Duration = Duration::from_secs(5);
 const READ_BYTES: usize = 64 << 10;
 
@@ -39,8 +39,8 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// Connects to the keeper of a state directory, and starts one when there is none. `with_rooms`: one that can give tasks
-    /// other users; one that can't would run them as root, and is ended. `with_sandboxes`: likewise.
+    /// Connects to the keeper of a state directory, and starts one if there is none. An old keeper that lacks required
+    /// support for task users (`with_rooms`) or sandboxes is shut down, since it wouldn't isolate tasks.
     pub async fn find(state_dir: &Path, with_rooms: bool, with_sandboxes: bool) -> (Self, Welcome) {
         let mut started: Option<tokio::time::Instant> = None;
         loop {
@@ -116,7 +116,7 @@ impl Keeper {
             match self.frames.take::<FromKeeper>().map_err(io::Error::other)? {
                 None => return Ok(None),
                 Some(FromKeeper { message: Some(message) }) => return Ok(Some(message)),
-                // A word of a newer release.
+                // An unknown message from a newer release.
                 Some(FromKeeper { message: None }) => {}
             }
         }
@@ -178,12 +178,12 @@ fn program() -> io::Result<PathBuf> {
     Ok(if path.exists() { path } else { PathBuf::from("/proc/self/exe") })
 }
 
-/// The core's name of an attempt in the keeper's words.
+/// Converts the core's key to the keeper protocol's.
 pub fn key(key: Key) -> protocol::Key {
     key.into()
 }
 
-/// The keeper's name of an attempt in the core's words.
+/// Converts the keeper protocol's key to the core's.
 pub fn core_key(key: Option<protocol::Key>) -> Option<Key> {
     key.map(Key::from)
 }

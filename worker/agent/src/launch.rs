@@ -26,14 +26,14 @@ const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "MILLGRID_DEV"];
 const S3_INHERITED: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
 /// Between SIGTERM and SIGKILL, unless the job says otherwise.
 const GRACE_MS: u64 = 30_000;
-/// Plans of jobs kept, and bytes of their specs, which a plan keeps in memory; the rest is made anew.
+/// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
 const PLANS: usize = 1_024;
 const PLANNED_BYTES: usize = 16 << 20;
 
 /// A grant that can't be carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// The submit should have refused it.
+    /// An unknown placeholder, which should have been rejected at submission.
     #[error("the placeholder `{{{0}}}` has no value")]
     Placeholder(String),
     /// The row isn't JSON.
@@ -57,7 +57,7 @@ pub struct Launch {
     pub grace_ms: u64,
     /// What it may use.
     pub resources: Resources,
-    /// What could make its process faster than loading its program.
+    /// The fork server that can create the process faster than loading its program.
     pub fork_server: Option<ForkServer>,
 }
 
@@ -67,7 +67,7 @@ pub struct Launcher {
     inherited: Vec<Bytes>,
     secrets: Secrets,
     plans: BTreeMap<u64, Arc<Plan>>,
-    /// Of the specs of all of them.
+    /// The total size of the cached plans' specs.
     planned_bytes: usize,
 }
 
@@ -99,7 +99,7 @@ impl Launcher {
     /// Takes what tasks inherit from the agent's environment and configuration.
     pub fn new(config: &Config, secrets: Secrets) -> Self {
         let own = |name: &str| std::env::var_os(name).map(|value| entry(name, value.as_bytes()));
-        // That of the agent's user is nobody else's.
+        // Tasks of other users must not inherit the agent's `HOME`.
         let has_home = config.task_users == TaskUsers::Worker;
         let names = INHERITED.iter().filter(|name| has_home || **name != "HOME");
         let mut inherited: Vec<Bytes> = names.filter_map(|name| own(name)).collect();
@@ -148,8 +148,8 @@ impl Plan {
         }
     }
 
-    /// What one task's process is started with. `scratch` is its scratch directory, `script` where its script lies, `room`
-    /// what is around it if it has a user of its own.
+    /// Builds the launch of one task. `scratch` is its scratch directory, `script` the path of its script, `room` its
+    /// user and home if it doesn't run as the worker.
     pub fn launch(
         &self,
         values: &Values<'_>,
@@ -220,8 +220,8 @@ impl Plan {
         self.spec().outputs.iter().map(expand).collect()
     }
 
-    /// The prefixes that the job's outputs had in the task's attempt before this one; none for its first. Empty are those
-    /// that don't name the task: what is below them may be another's.
+    /// The output prefixes of the task's previous attempt; none for the first. A prefix that isn't unique to the task
+    /// is returned empty, since objects below it may belong to other tasks.
     pub fn former_prefixes(&self, task: &Task) -> Result<Vec<String>, Malformed> {
         if task.key.attempt < 2 || self.spec().outputs.is_empty() {
             return Ok(Vec::new());
@@ -230,7 +230,7 @@ impl Plan {
         let values = Values::new(&former)?;
         let names_task = |prefix: &str| {
             let names = template::placeholders(prefix);
-            // Rows may repeat their values, and an index is one task's.
+            // Row values may repeat; only the index identifies a task.
             names.contains(&"job") && (self.spec().array.is_none() || names.contains(&"index"))
         };
         let former = |Output { prefix, .. }: &Output| match names_task(prefix) {
@@ -294,7 +294,7 @@ impl<'a> Values<'a> {
         template::expand(text, |name| self.value(name)).map_err(Malformed::Placeholder)
     }
 
-    /// The same in a glob: what is put into it is text, and matches itself alone.
+    /// Replaces the placeholders of a glob, escaping the values so that they match literally.
     fn expand_glob(&self, glob: &str) -> Result<String, Malformed> {
         template::expand(glob, |name| self.value(name).map(|value| escaped(&value))).map_err(Malformed::Placeholder)
     }

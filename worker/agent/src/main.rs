@@ -44,7 +44,7 @@ use tracing_subscriber::EnvFilter;
 
 use config::{Config, Keys, LogFormat};
 
-/// Configuration that can't be used.
+/// The exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
 /// Runs the tasks of a Millgrid grid on this machine.
@@ -106,14 +106,14 @@ fn run(config: Config) -> ExitCode {
 }
 
 fn serve(config: Config) -> anyhow::Result<()> {
-    // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
+    // One thread runs the core and the streams, so that a short task never waits for a thread to wake up.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    // Others move data; more would take cpus from the tasks.
+    // Two threads move data; more would take cpus from the tasks.
     let staging =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("staging").enable_all().build()?;
     let served = runtime.block_on(async {
         let mut terminate = signal(SignalKind::terminate())?;
-        // Heard and not heeded: a terminal that closes is no reason to end.
+        // SIGHUP is caught and discarded: a closed terminal must not end the agent.
         let _hangup = signal(SignalKind::hangup())?;
         tokio::select! {
             served = core_loop::run(config, staging.handle().clone()) => served.context("the agent can't go on"),

@@ -29,13 +29,13 @@ pub struct Places {
     pub directory: PathBuf,
     /// Its scratch directory, should it ask for one.
     pub scratch: PathBuf,
-    /// Where the grid's own objects are, which no attempt gets.
+    /// The location of the grid's own S3 objects, which no attempt may access.
     pub grounds: Grounds,
-    /// What is around it, if it has a user of its own.
+    /// The attempt's user and home, if it doesn't run as the worker.
     pub room: Option<Room>,
 }
 
-/// What came of it.
+/// A prepared attempt.
 #[derive(Debug)]
 pub struct Ready {
     /// How to start it.
@@ -131,7 +131,7 @@ pub async fn fetch(
     if (inputs.is_empty() && plan.spec().checkpoint.is_none()) || places.room.is_none() {
         return places.hand_over(task);
     }
-    // There may be as many as below any prefix.
+    // Inputs may be any number of files, so their owner is changed on a blocking thread.
     let (places, task) = (places.clone(), task.clone());
     let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
     handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
@@ -142,7 +142,7 @@ pub fn staging(cause: Cause, failure: StageFailure) -> Failure {
     Failure { cause, detail: failure.detail, retryable: failure.retryable }
 }
 
-/// A reason of this machine: another may do better.
+/// A retryable failure of this machine; another worker may do better.
 pub fn system(what: &str, error: &io::Error) -> Failure {
     Failure { cause: Cause::StageIn, detail: format!("the worker can't {what}: {error}"), retryable: true }
 }

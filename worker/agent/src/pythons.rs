@@ -22,7 +22,7 @@ enum Meaning {
     Python(u32),
     /// A shim that has nothing to run.
     Nothing,
-    /// Nothing here: directories behind this one count.
+    /// No match here; the search goes on along the PATH.
     Elsewhere,
 }
 
@@ -31,7 +31,7 @@ pub fn on_path(path: &OsStr) -> Option<String> {
     let names = std::iter::once("python3".to_owned()).chain((6..=NEWEST).map(|minor| format!("python3.{minor}")));
     let mut minors = BTreeSet::new();
     for name in names {
-        // As the shell does: the first that is executable.
+        // As in a shell, the first executable match wins.
         for folder in std::env::split_paths(path).filter(|folder| folder.is_absolute()) {
             match meaning(&folder, &name)? {
                 Meaning::Python(minor) => {
@@ -58,7 +58,7 @@ fn meaning(folder: &Path, name: &str) -> Option<Meaning> {
     interpreter(&file, name).map(Meaning::Python)
 }
 
-/// The minor version of a program, by the name that it has behind its links: `python3` is one to `python3.11`.
+/// The minor version of a program, from its resolved name: `python3` may link to `python3.11`.
 fn interpreter(file: &Path, name: &str) -> Option<u32> {
     let real = fs::canonicalize(file).ok()?;
     minor(real.file_name()?.to_str()?).or_else(|| minor(name))

@@ -19,7 +19,7 @@ pub struct Record {
     pub memo: Memo,
     /// Made by the preparation, taken by the start.
     pub launch: Option<Launch>,
-    /// Likewise, for a task with an image.
+    /// The user and sandbox of a task with an image; also taken by the start.
     pub room: Option<Box<protocol::Room>>,
     /// Keeps its image from being evicted.
     pub image: Option<Arc<image::Entry>>,
@@ -29,31 +29,31 @@ pub struct Record {
     pub saver: Option<Saver>,
     /// Where its logs are.
     pub logs: Logs,
-    /// The bundle they go into; 0: none.
+    /// The bundle that the logs go into; 0: none.
     pub bundle: u32,
     /// It has a scratch directory.
     pub scratch: bool,
-    /// What it wrote to standard output is told with its end.
+    /// Whether the standard output is reported with the attempt's end.
     pub answers: bool,
     /// Calls of its own to the grid.
     pub calls: Calls,
-    /// It waits for the piece of its standard input that begins here.
+    /// The offset of the standard input that the process waits for.
     pub reads_from: Option<u64>,
 }
 
-/// The way of an attempt's own calls to the grid.
+/// The state of an attempt's own calls to the grid.
 #[derive(Debug)]
 pub enum Calls {
     /// It has made none yet.
     None,
-    /// Those that are open hold a receiver, and end with this.
+    /// Each open call holds a receiver, and ends when this sender is dropped.
     Made(watch::Sender<()>),
     /// Its process has ended: it makes no more.
     Over,
 }
 
 impl Record {
-    /// Of an attempt for which nothing was done yet.
+    /// A record for an attempt that is not prepared yet.
     pub fn new(directory: PathBuf, memo: Memo) -> Self {
         let scratch = memo.resources.is_some_and(|resources| resources.scratch_gib > 0);
         Self {
@@ -79,13 +79,13 @@ impl Record {
             self.calls = Calls::Made(watch::Sender::new(()));
         }
         if let Calls::Made(over) = &self.calls {
-            // Whoever asked may have gone.
+            // The caller may have hung up.
             let _ = answer.send((over.receiver_count() < inside::CALLS).then(|| over.subscribe()));
         }
     }
 }
 
-/// The way of an attempt's logs.
+/// The upload state of an attempt's logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Logs {
     /// In the spools alone.
@@ -111,7 +111,7 @@ pub struct Memo {
     /// The name of that image's root in the store.
     #[prost(string, tag = "301")]
     pub image_root: String,
-    /// With their placeholders replaced.
+    /// The outputs, with their placeholders replaced.
     #[prost(message, repeated, tag = "3")]
     pub outputs: Vec<v1::Output>,
     /// See [`crate::launch::Plan::former_prefixes`].
@@ -123,14 +123,14 @@ pub struct Memo {
     /// As in the job's spec.
     #[prost(uint32, tag = "241")]
     pub requeue_exit: u32,
-    /// Whose its processes and files are; 0: the worker's own user.
+    /// The user that owns the attempt's processes and files; 0: the worker's own.
     #[prost(uint32, tag = "5")]
     pub user: u32,
 }
 
 impl Memo {
-    /// Reads what the keeper gave back. What can't be read is from another release: its task goes on, and is
-    /// reported without outputs.
+    /// Decodes a memo from the keeper. An unreadable memo is from another release: its task goes on, and is reported
+    /// without outputs.
     pub fn read(bytes: &Bytes) -> Self {
         Self::decode(bytes.clone()).unwrap_or_default()
     }

@@ -1,7 +1,7 @@
-//! What is around tasks that have users of their own: what they get, and what is closed to them.
+//! File ownership and permissions for tasks that run as separate users.
 //!
-//! An attempt's directory is made as root's, and closed to everybody; so nobody meets what is put there. When all is there
-//! it becomes the task's:
+//! An attempt's directory is created as root's and closed to all others, so that no task can interfere with staging.
+//! When it is complete it is handed over to the task:
 //!
 //! ```text
 //! STATE_DIR            root's; others pass through, and see nothing
@@ -11,7 +11,7 @@
 //!     work, home       the task's
 //! ```
 //!
-//! What shares its bytes with a cache or a fork server (a file with another name) stays root's: the task reads it.
+//! A file that is hard-linked to the cache or to a fork server stays root's; the task can only read it.
 #![allow(unsafe_code)]
 
 use std::{
@@ -37,22 +37,22 @@ use crate::{
     users::HOMES,
 };
 
-/// Below the state directory, and what others may do there. All else is closed.
+/// The folders of the state directory, with their modes. Everything else is closed to other users.
 const FOLDERS: [(&str, u32); 5] =
     [("tasks", 0o711), ("servers", 0o711), (HOMES, 0o711), (inside::FOLDER, 0o755), ("cache", 0o700)];
 
-/// That of one attempt.
+/// The user and the home directory of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Room {
     /// User and group; never 0.
     user: u32,
     home: PathBuf,
-    /// It is no other task's, and goes with it.
+    /// Whether the user and the home belong to this task alone; the home then ends with the task.
     is_own: bool,
 }
 
-/// Lets tasks of other users reach what is theirs below the state directory, and nothing else, once they may pass through
-/// that. What this process makes from now on is closed to others.
+/// Sets the modes that let tasks of other users reach their own files in the state directory, and nothing else. Also
+/// sets the umask, so that files which this process creates from now on are private.
 pub fn open_ways(config: &Config) -> io::Result<()> {
     rustix::process::umask(Mode::RWXG | Mode::RWXO);
     let set = |path: &Path, mode| fs::set_permissions(path, Permissions::from_mode(mode));
@@ -67,19 +67,19 @@ pub fn open_ways(config: &Config) -> io::Result<()> {
     Ok(())
 }
 
-/// The first folder on the way to a place that is closed to others.
+/// The nearest ancestor of a path that other users can't traverse.
 pub fn closed_above(place: &Path) -> Option<&Path> {
     let is_open = |folder: &Path| fs::metadata(folder).is_ok_and(|found| found.mode() & 0o001 != 0);
     place.ancestors().skip(1).find(|folder| !is_open(folder))
 }
 
 impl Room {
-    /// Of a task with a user of its own, in whose directory its home is.
+    /// The room of a task with a user of its own; the home is in the attempt's directory.
     pub fn of_task(user: u32, directory: &Path) -> Self {
         Self { user, home: directory.join(HOME), is_own: true }
     }
 
-    /// Of tasks that share their owner's user. The home stays: what they have in common is made once.
+    /// The room of tasks that share their owner's user. The home persists from task to task.
     pub fn of_owner(user: u32, state_dir: &Path) -> Self {
         Self { user, home: state_dir.join(HOMES).join(user.to_string()), is_own: false }
     }
@@ -89,12 +89,12 @@ impl Room {
         self.user
     }
 
-    /// What a user's programs expect, and the agent's own variables would say wrongly.
+    /// The variables that describe the task's user; the agent's own values would be wrong.
     pub fn environment(&self) -> Vec<Bytes> {
         let (home, name) = (self.home.display(), format!("task-{}", self.user));
         let mut all = vec![format!("HOME={home}"), format!("USER={name}"), format!("LOGNAME={name}")];
         if self.is_own {
-            // What is left in places that all share keeps a user from being given to another task.
+            // Files left in shared temporary folders would keep the user from being reused.
             all.push(format!("TMPDIR={home}"));
         }
         all.into_iter().map(Bytes::from).collect()
@@ -106,7 +106,7 @@ impl Room {
         [WORK, HOME].iter().try_for_each(|name| lchown(directory.join(name), Some(self.user), Some(self.user)))
     }
 
-    /// Gives the task its directory, and its scratch directory if it has one. While nothing of it runs.
+    /// Gives the task its directory, and its scratch directory if it has one. Call it before the task starts.
     pub fn hand_over(&self, directory: &Path, scratch: Option<&Path>) -> io::Result<()> {
         match fs::create_dir(&self.home) {
             Ok(()) => give(&self.home, self.user)?,
@@ -119,18 +119,18 @@ impl Room {
         if script.exists() {
             show(&script, self.user)?;
         }
-        // Last: until now nobody could pass.
+        // This comes last, because it opens the directory to the task.
         lchown(directory, None, Some(self.user))?;
         fs::set_permissions(directory, Permissions::from_mode(0o710))
     }
 }
 
-/// The words in which the keeper is told of a user and a sandbox; user 0: its own.
+/// A user and a sandbox in the keeper's protocol; `None` for user 0, the keeper's own.
 pub fn around(user: u32, sandbox: Option<&protocol::Sandbox>) -> Option<protocol::Room> {
     (user != 0).then(|| protocol::Room { user, sandbox: sandbox.cloned(), alias: None })
 }
 
-/// Makes a folder a user's, with all that is in it and nowhere else. Nobody but this process may be able to reach it.
+/// Recursively gives a folder to a user, except hard-linked files. No other process may have access meanwhile.
 fn give(folder: &Path, user: u32) -> io::Result<()> {
     for entry in WalkDir::new(folder).contents_first(true) {
         let entry = entry?;
@@ -153,8 +153,8 @@ pub fn show(path: &Path, user: u32) -> io::Result<()> {
     Ok(())
 }
 
-/// Takes a directory back that was handed over, once nothing of its task runs: empty, and without whatever its user has
-/// said about files to come. Its spools stay.
+/// Takes an attempt's directory back once all its processes are gone. The home is removed and the working directory
+/// recreated, which also drops default ACLs. The spools stay.
 pub fn take_back(directory: &Path) -> io::Result<()> {
     for name in [WORK, HOME] {
         removal::remove_tree(&directory.join(name))?;
@@ -178,17 +178,17 @@ pub fn is_unused(directory: &Path) -> bool {
     [HOME, WORK].into_iter().all(|name| is_unused(name).unwrap_or(false))
 }
 
-/// This thread with the rights of a task's user, as far as files go, until this is dropped. What a task has left is read so:
-/// it may have put a name there of a file that it could never read itself. No thread may be started meanwhile: it would
-/// keep these rights.
+/// A guard that gives this thread the file permissions of a task's user. A task's files are read under it, since the
+/// task may have linked a file that it couldn't read itself. No thread may be started meanwhile: it would inherit these
+/// permissions.
 #[derive(Debug)]
 pub struct Rights {
-    /// Of this thread alone.
+    /// Keeps the guard from being `Send`: the permissions apply to one thread only.
     _thread: PhantomData<*const ()>,
 }
 
 impl Rights {
-    /// Takes them; none for user 0, whose tasks are the worker's own.
+    /// Switches to the user's permissions; `None` for user 0, whose tasks run as the worker.
     pub fn of(user: u32) -> io::Result<Option<Self>> {
         if user == 0 {
             return Ok(None);
@@ -199,7 +199,7 @@ impl Rights {
         }
         let rights = Self { _thread: PhantomData };
         set_files_user(user);
-        // They only tell who it was before, and a number that nobody has changes nothing.
+        // The calls report no errors, only the previous ids; an invalid id reads them without changing them.
         if set_files_user(u32::MAX) != (user, user) {
             return Err(io::Error::other(format!("this process may not act as user {user}")));
         }
@@ -213,7 +213,7 @@ impl Drop for Rights {
     }
 }
 
-/// Who this thread is for files, user and group; who it was.
+/// Sets this thread's file system user and group; returns the previous ones.
 fn set_files_user(id: u32) -> (u32, u32) {
     // SAFETY: plain numbers.
     let set = |call| unsafe { libc::syscall(call, c_long::from(id)) } as u32;

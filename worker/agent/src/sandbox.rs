@@ -49,7 +49,7 @@ pub enum Network {
 /// What the configuration says about the sandbox.
 #[derive(Debug, Clone)]
 pub struct Wanted {
-    /// Whether there is one.
+    /// Whether tasks run in a sandbox.
     pub mode: Mode,
     /// Absent: without the metadata addresses, where the machine allows it.
     pub network: Option<Network>,
@@ -57,14 +57,14 @@ pub struct Wanted {
     pub writable: Vec<PathBuf>,
     /// Paths that stay visible although they are in a folder that is private; canonical.
     pub readable: Vec<PathBuf>,
-    /// Processes and threads of one task.
+    /// The most processes and threads of one task.
     pub processes: u32,
-    /// Standard output and standard error of one task together.
+    /// The size limit of one task's standard output and standard error together.
     pub log_mib: u64,
 }
 
 impl Wanted {
-    /// Whether the worker must not start without. A restriction that the operator has named is never dropped.
+    /// Whether the worker must not start without a sandbox. A restriction that the operator set is never dropped.
     pub fn is_required(&self) -> bool {
         self.mode == Mode::Required || self.network.is_some_and(|network| network != Network::Shared)
     }
@@ -81,7 +81,7 @@ impl Wanted {
     }
 }
 
-/// Tries the sandbox for tasks with these users, and adds what holds to the worker's labels. None: tasks run without.
+/// Probes the sandbox for these users, and labels the worker with the result. `None`: tasks run without a sandbox.
 /// Fails when the configuration requires more than the machine allows.
 pub fn open(config: &mut Config, users: Option<Range>) -> io::Result<Option<protocol::Sandbox>> {
     config.labels.insert("sandbox".to_owned(), "off".to_owned());

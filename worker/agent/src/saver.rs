@@ -17,7 +17,7 @@ use crate::{
 
 /// What `explain` says of a save that takes long, or fails.
 pub const ACTIVITY: &str = "saves its checkpoint";
-/// After a failed save; it doubles up to the interval.
+/// The first delay after a failed save; it doubles up to the interval.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 
 /// Saves until it is stopped or dropped.

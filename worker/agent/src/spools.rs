@@ -22,9 +22,9 @@ use crate::{
     sweeper::{STDERR, STDOUT},
 };
 
-/// A follower's question is answered after this long, whatever there is.
+/// The longest wait of a `follow` request; it is then answered even without data.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Between two looks at a file that somebody follows. Nobody looks while nobody follows.
+/// The polling interval of a file while a request follows it.
 const LOOK: Duration = Duration::from_millis(50);
 /// Most bytes of one answer.
 const MAX_BYTES: u32 = 256 << 10;
@@ -36,12 +36,12 @@ pub struct Spools {
     known: Arc<Mutex<BTreeMap<Key, SpoolState>>>,
 }
 
-/// Where an attempt's spools are. Not known at all: they are deleted, or never were here.
+/// The state of an attempt's spools. Spools without a state are deleted, or never were on this worker.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum SpoolState {
-    /// They may grow.
+    /// The spools may grow.
     Open,
-    /// The process is gone: they are whole.
+    /// The process has ended, so the spools are complete.
     Whole,
 }
 
@@ -62,12 +62,12 @@ impl Spools {
         self.tasks.join(key.to_string())
     }
 
-    /// The attempt will write.
+    /// Registers the spools of an attempt as open.
     pub fn open(&self, key: Key) {
         self.lock().insert(key, SpoolState::Open);
     }
 
-    /// The attempt writes no more: the lengths of its spools.
+    /// Marks the spools as complete; returns the lengths of standard output and standard error.
     pub fn close(&self, key: Key) -> (u64, u64) {
         self.lock().insert(key, SpoolState::Whole);
         let directory = self.directory(key);
@@ -80,8 +80,8 @@ impl Spools {
         self.lock().remove(&key);
     }
 
-    /// Answers a question, now or when there is something to say, but for a stream that has closed. `expected`: the
-    /// attempt is held, so that spools which aren't there yet may come.
+    /// Answers a log request, at once or when data arrives, unless the stream closes first. `expected`: the attempt is
+    /// held, so missing spools may still appear.
     pub fn answer(&self, request: ReadLog, expected: bool, answers: mpsc::UnboundedSender<WorkerMessage>) {
         let spools = self.clone();
         tokio::spawn(async move {
@@ -103,7 +103,7 @@ impl Spools {
             let found = match self.look(key, request) {
                 Ok(Found::Gone) if expected => Ok(Found::Nothing),
                 found => {
-                    // They have come; when they are gone again, they are gone.
+                    // The spools have appeared; if they go missing now, they were deleted.
                     expected = false;
                     found
                 }
@@ -130,12 +130,12 @@ impl Spools {
     }
 
     fn look(&self, key: Key, request: &ReadLog) -> io::Result<Found> {
-        // Before the length is read: what is whole now doesn't grow any more.
+        // The state is read before the length, so that the length of a complete spool is final.
         let Some(stage) = self.lock().get(&key).copied() else { return Ok(Found::Gone) };
         let name = if request.stream() == LogStream::Stderr { STDERR } else { STDOUT };
         let file = match files::open(&self.directory(key).join(name)) {
             Ok(file) => file,
-            // Not started yet, or never.
+            // The task has written nothing so far.
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let end = stage == SpoolState::Whole;
                 let empty = LogData { request: request.request, end, ..Default::default() };

@@ -19,7 +19,7 @@ use crate::{core_loop::Event, files};
 
 const FILE: &str = "spot-notice.json";
 const DONE: &str = "spot-notice.done";
-/// Bytes of changes taken at once; what they are doesn't matter.
+/// The buffer size for inotify events, whose content is ignored.
 const CHANGES: usize = 4 << 10;
 
 /// What the file says. All of AWS's actions (`hibernate`, `stop`, `terminate`) end what runs.
@@ -86,7 +86,7 @@ pub fn say_done(state_dir: &Path) {
     }
 }
 
-/// Removes what was said under a notice before this one.
+/// Removes the done file of an earlier notice.
 pub fn remove_done(state_dir: &Path) {
     delete(&state_dir.join(DONE));
 }

@@ -4,7 +4,7 @@
 //! not completed ([`Stage::stage_out`]): nobody can see them until the grid has accepted that attempt and a
 //! worker, this one or another, completes them ([`Stage::publish`]). [`logs`] uploads what tasks wrote.
 //!
-//! *Invariant*: no file outside a task's directory is read or written on the word of a job or of a task.
+//! *Invariant*: no job or task can cause a file outside the task's directory to be read or written.
 
 mod archive;
 mod cache;
@@ -56,7 +56,7 @@ const MAX_REQUESTS: usize = 16;
 const WORKER_REQUESTS: usize = 64;
 /// How often the SDK tries a request in all.
 const SDK_ATTEMPTS: u32 = 4;
-/// Until the head of a response, once for each try.
+/// The timeout of each try, up to the response's headers.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How staging reaches S3, and where it may put things.
@@ -66,7 +66,7 @@ pub struct Settings {
     pub s3_endpoint: Option<String>,
     /// Absent: what the environment, the profile or the machine says.
     pub region: Option<String>,
-    /// For fetched objects and for files in the making; best on the file system of the tasks' directories.
+    /// The folder for cached objects and temporary files; best on the file system of the tasks' directories.
     pub cache_dir: PathBuf,
 }
 
@@ -77,7 +77,7 @@ pub struct ResolvedInput {
     pub source: String,
     /// Relative to the task's directory; of a prefix, the folder.
     pub path: String,
-    /// Only this version will do.
+    /// The ETag that the object must have, if it is pinned.
     pub etag: Option<String>,
 }
 
@@ -92,7 +92,7 @@ pub struct ResolvedOutput {
     pub optional: bool,
 }
 
-/// Whose an upload is; travels as the object's metadata.
+/// Identifies the attempt that made an upload; stored as the object's metadata.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UploadLabels {
     /// Id of the grid.
@@ -113,7 +113,7 @@ pub struct Stage {
 
 struct Inner {
     access: Access,
-    /// Connected by whoever is the first to need it: the machine may have to be asked where S3 is.
+    /// Created on first use, since the region may have to come from the instance metadata.
     client: OnceCell<Client>,
     cache: cache::Cache,
     cache_dir: PathBuf,
@@ -156,7 +156,7 @@ impl Stage {
     /// Stores the first `length` bytes of a file as an object.
     async fn put_file(&self, url: &str, path: &Path, length: u64) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        // What is opened is what is sent, also when the SDK opens it once more to try again.
+        // The SDK reopens the path for retries; going through the descriptor ensures that it gets the same file.
         let file = files::open(path).map_err(|error| StageFailure::permanent(url, error))?;
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;

@@ -1,5 +1,4 @@
-//! What staging is in the middle of, for people: the leader hears it with each renewal, the worker's log when it doesn't go
-//! on.
+//! The progress of staging, for display: sent to the leader with each renewal, and logged while requests fail.
 
 use std::{
     sync::{
@@ -12,9 +11,9 @@ use std::{
 use proto::v1;
 use worker_core::Key;
 
-/// What takes no longer is nobody's concern.
+/// Work that is younger than this is not reported.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two words in the log about the same.
+/// The least interval between two log lines about the same work.
 const REMINDER: Duration = Duration::from_secs(30);
 /// Attempts that the leader is told of at once, the oldest first.
 const TOLD: usize = 16;
@@ -61,8 +60,8 @@ impl Works {
         WORK.scope(entry, work).await
     }
 
-    /// What has taken longer than a moment by now. To be asked every few seconds: it also writes the log, and forgets what
-    /// is over.
+    /// The work that has lasted at least [`PATIENCE`]. Call it every few seconds: it also logs failures and forgets
+    /// finished work.
     pub fn lasting(&self) -> Vec<v1::Staging> {
         let mut works = lock(&self.0);
         works.retain(|work| work.strong_count() > 0);
@@ -92,7 +91,7 @@ impl Work {
     }
 }
 
-/// Notes how a request went that is waited for here; of requests for nobody in particular others tell.
+/// Records the last request's error, if any, for the current work. Does nothing outside [`Works::follow`].
 pub fn tried(trouble: Option<String>) {
     let _ = WORK.try_with(|work| lock(&work.trouble).why = trouble);
 }

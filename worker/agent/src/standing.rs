@@ -1,4 +1,4 @@
-//! What an agent knows of its session beside what the keeper holds, and leaves to its successor.
+//! Facts about the session that the keeper doesn't hold, saved in a file for a restarted agent.
 
 use std::{io, path::Path};
 
@@ -8,25 +8,25 @@ use crate::files;
 
 const FILE: &str = "session.json";
 
-/// Of the session that stands, or stood last.
+/// The identity and the storage location of the current or latest session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
     /// Its number.
     pub session: u64,
-    /// Of the grid.
+    /// The grid's id.
     pub cluster_id: String,
     /// Bucket and prefix of the grid's own objects; ends in a slash.
     pub grid_prefix: String,
 }
 
 impl Grounds {
-    /// What the predecessor left; of no session when there is nothing, or nothing legible.
+    /// Reads what a previous agent saved; session 0 if the file is missing or unreadable.
     pub fn read(state_dir: &Path) -> Self {
         let text = files::read(&state_dir.join(FILE)).unwrap_or_default();
         serde_json::from_slice(&text).unwrap_or_default()
     }
 
-    /// Leaves it for a successor.
+    /// Saves these facts for a restarted agent.
     pub fn write(&self, state_dir: &Path) -> io::Result<()> {
         files::replace(&state_dir.join(FILE), &serde_json::to_vec(self)?)
     }

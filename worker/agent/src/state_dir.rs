@@ -1,8 +1,8 @@
 //! The state directory: one agent works in it, and it belongs to one machine.
 //!
-//! What a worker runs is tied to its directory, by way of the keeper there. So the grid tells two machines with one
-//! certificate apart by a number that lies in it: a copy gets another one, and so does a directory whose disk was moved
-//! to other hardware. A reboot changes nothing of it.
+//! A worker's tasks are tied to its directory through the keeper there. So the grid tells two machines with one
+//! certificate apart by an id stored in the directory. A copy gets a new id, and so does a disk that was moved to other
+//! hardware; a reboot keeps it.
 
 use std::{
     fs::{self, File},
@@ -20,7 +20,7 @@ use crate::files;
 
 const MACHINE: &str = "machine.json";
 const LOCK: &str = "agent.lock";
-/// A predecessor that was told to end has ended by then.
+/// How long to wait for a previous agent to release the lock.
 const PREDECESSOR: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 
@@ -30,7 +30,7 @@ struct Record {
     id: String,
     boot: String,
     hardware: String,
-    /// Of this very file: a copy has another.
+    /// The inode of the record's own file, by which a copy is detected.
     inode: u64,
 }
 
@@ -68,7 +68,7 @@ fn id_on(state_dir: &Path, boot: &str, hardware: &str) -> io::Result<String> {
     let path = state_dir.join(MACHINE);
     let known: Record = serde_json::from_slice(&files::read(&path).unwrap_or_default()).unwrap_or_default();
     let in_place = fs::metadata(&path).is_ok_and(|file| file.ino() == known.inode) && !known.id.is_empty();
-    // Network cards come and go while a machine runs.
+    // Within one boot the hardware hash is ignored, since network cards may be added or removed.
     let same = in_place && (known.boot == boot || known.hardware == hardware);
     let id = match same {
         true => known.id.clone(),

@@ -18,7 +18,7 @@ use crate::{
 /// The reason, in `ErrorInfo`, of a coordinator whose leader went away.
 const LEADER_CHANGED: &str = "LEADER_CHANGED";
 
-/// In the head of a stream: the address of the leader, where that is another coordinator, and there is room for us.
+/// The response header with the leader's address, if that is another coordinator and has room for this worker.
 const LEADER: &str = "millgrid-leader";
 
 /// Largest message taken from a coordinator: instructions carry the specs of new jobs.
@@ -68,7 +68,7 @@ impl Stream {
         let _ = self.messages.send(message);
     }
 
-    /// For those that answer later.
+    /// A sender for asynchronous tasks that answer later.
     pub fn sender(&self) -> mpsc::UnboundedSender<WorkerMessage> {
         self.messages.clone()
     }
@@ -83,7 +83,7 @@ impl Drop for Stream {
 /// How a stream ends.
 enum End {
     NotConnected(Failure),
-    /// There is a connection to the leader itself.
+    /// The stream is given up for a direct connection to the leader.
     Moved {
         endpoint: String,
     },
@@ -105,7 +105,7 @@ async fn carry(
     let (channel, endpoint) = grid.session_channel(elsewhere).await.map_err(End::NotConnected)?;
     let mut client = WorkerSessionServiceClient::new(channel).max_decoding_message_size(MAX_MESSAGE_BYTES);
     tracing::debug!(stream = number, endpoint, "connected");
-    // The core speaks first, and a coordinator may answer the call itself only after it has listened.
+    // The core must send first: a coordinator may not respond before it has read the first message.
     let _ = events.send(Event::Input(Input::StreamOpened { stream: number }));
     let response = client.session(UnboundedReceiverStream::new(outgoing)).await.map_err(End::Closed)?;
     let leader = response.metadata().get(LEADER).and_then(|url| url.to_str().ok()).unwrap_or_default().to_owned();
@@ -125,7 +125,7 @@ async fn carry(
             },
             connection = &mut nearer, if !asked => (asked, found) = (true, connection),
         }
-        // Before the session stands here it can't go on there.
+        // The session must be open here before it can be resumed at the leader.
         if open && let Some(connection) = found.take() {
             let endpoint = connection.1.clone();
             grid.keep(connection);

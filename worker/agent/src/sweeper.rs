@@ -1,8 +1,8 @@
 //! Deletes what attempts leave, on a thread of its own, and keeps some empty directories for attempts to come.
 //!
-//! On a file system with a journal two folders and two files cost as much as the start of a small process. So those
-//! of an attempt that left only a few files in its folder are used again, under a new name: its spools only if no process
-//! that escaped from its task can still write into them.
+//! On a journaling file system, creating two folders and two files costs as much as starting a small process. So the
+//! directory of an attempt that left only a few files is renamed and reused; its spools only if no process still has
+//! them open.
 
 use std::{
     fs, io,
@@ -23,7 +23,7 @@ use rustix::fs::{AtFlags, Dir, DirEntry, unlinkat};
 
 use crate::{files, removal, room};
 
-/// Names in an attempt's directory.
+/// The working directory, inside an attempt's directory.
 pub const WORK: &str = "work";
 /// Spool of standard output.
 pub const STDOUT: &str = "stdout";
@@ -34,23 +34,23 @@ pub const SCRIPT: &str = "script";
 /// The home of a task with a user of its own.
 pub const HOME: &str = "home";
 
-/// As the keeper makes them, before the mask.
+/// The mode with which the keeper creates spools, before the umask.
 const SPOOL_MODE: u32 = 0o644;
-/// fcntl(2): the signal that says that somebody else opens a file.
+/// The fcntl(2) command that chooses the signal for a broken lease.
 const F_SETSIG: libc::c_int = 10;
-/// Directories kept for attempts to come: logs are stored once a second, and those of so many attempts at once.
+/// The most spare directories. Logs are stored once a second, which frees many directories at once.
 const SPARES: usize = 256;
-/// What the names of those begin with that were never used, and how many are made at once.
+/// The name prefix of fresh spare directories, and how many are made at once.
 const SPARE: &str = "spare-";
 const SOME: usize = 16;
-/// After so long without anything to sweep.
+/// The idle time after which spare directories are made.
 const IDLE: Duration = Duration::from_millis(100);
-/// Files of an attempt that are deleted one by one, so that its folder stays.
+/// A working directory with at most this many files is emptied and reused.
 const FILES: usize = 16;
 /// The thread wakes no more often than this while there is a lot to do.
 const PAUSE: Duration = Duration::from_millis(20);
 
-/// How much less of a busy processor the thread gets.
+/// The nice increment of the thread.
 const BACKGROUND: i32 = 10;
 
 /// Takes directories to be deleted, and gives out empty ones.
@@ -85,7 +85,7 @@ impl Sweeper {
         let spares: Arc<Mutex<Vec<Spare>>> = Arc::default();
         let kept = Arc::clone(&spares);
         thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
-            // Of this thread alone, as Linux has it: whatever starts or ends a task goes first.
+            // On Linux this affects only the calling thread, so starting and ending tasks take precedence.
             let _ = rustix::process::nice(BACKGROUND);
             let mut maker = Some(Maker::new(tasks));
             loop {
@@ -97,7 +97,7 @@ impl Sweeper {
                     }
                     Err(RecvTimeoutError::Disconnected) => return,
                 };
-                // Not a condition that is waited for: one wake-up serves many directories.
+                // The sleep batches work: one wake-up serves many directories.
                 thread::sleep(PAUSE);
                 for dirt in std::iter::once(first).chain(received.try_iter()) {
                     let swept = match &dirt {
@@ -168,7 +168,7 @@ impl Maker {
         Self { tasks, made: 0 }
     }
 
-    /// Makes some; nothing once there are enough, or none can be made.
+    /// Makes a batch of spares; returns `None` once there are enough, or on an error.
     fn make_some(mut self, spares: &Mutex<Vec<Spare>>) -> Option<Self> {
         for _ in 0..SOME {
             if lock(spares).len() >= SPARES || self.made >= SPARES {
@@ -189,7 +189,7 @@ impl Maker {
         let directory = self.tasks.join(format!("{SPARE}{}", self.made));
         self.made += 1;
         if directory.exists() {
-            // Of an agent before this one.
+            // A previous agent left this directory.
             remove(&directory)?;
         }
         fs::create_dir_all(directory.join(WORK))?;
@@ -251,7 +251,7 @@ fn clean(directory: &Path) -> io::Result<Option<Spare>> {
     Ok(Some(Spare { path: directory.to_owned(), is_handed_over }))
 }
 
-/// Removes the files of a folder; not if there is more in it than a few of them.
+/// Empties a folder that has at most [`FILES`] files and no subfolders; returns whether it is empty now.
 fn remove_files(folder: &Path) -> io::Result<bool> {
     // A task may have put a link in its place, to a folder of somebody else's files.
     let opened = files::directory(folder)?;
@@ -267,7 +267,7 @@ fn is_intact(spool: &fs::Metadata) -> bool {
     spool.is_file() && spool.nlink() == 1 && spool.mode() & 0o7777 & !SPOOL_MODE == 0 && spool.mode() & 0o600 == 0o600
 }
 
-/// Empties a spool; not if another name leads to it, or anybody has it open.
+/// Truncates a spool; returns false if it has another link or a changed mode, or is open elsewhere.
 fn empty(spool: &Path) -> io::Result<bool> {
     let file = fs::OpenOptions::new().write(true).custom_flags(libc::O_NOFOLLOW | libc::O_NONBLOCK).open(spool)?;
     let facts = file.metadata()?;
@@ -277,8 +277,8 @@ fn empty(spool: &Path) -> io::Result<bool> {
     // SAFETY: a descriptor that we own, and plain numbers.
     #[allow(unsafe_code)]
     let control = |command, argument: libc::c_int| unsafe { libc::fcntl(file.as_raw_fd(), command, argument) == 0 };
-    // The system grants this lease only to the one who has the file open alone. Who opens it meanwhile waits, and we
-    // get a signal: one that is ignored by default.
+    // A write lease is granted only if nobody else has the file open. A concurrent open then blocks and sends this
+    // process SIGURG, which is ignored by default.
     if !(control(F_SETSIG, libc::SIGURG) && control(libc::F_SETLEASE, libc::F_WRLCK)) {
         return Ok(false);
     }

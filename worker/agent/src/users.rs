@@ -1,10 +1,9 @@
-//! Users for tasks: numbers that no account of this machine has, and that no two tasks have at one time.
+//! User ids for tasks: ids that no account of this machine has, and that no two tasks have at one time.
 //!
-//! Who is free is asked of the machine, and kept nowhere: a number isn't given out while a process has it, or a file in a
-//! place to which tasks can write. So there is nothing to be given back, and nothing that an agent which is restarted would
-//! have to know of tasks that go on. Each number is given out once before any is given out again.
+//! No list of free ids is stored: an id is in use while it has a process, or a file in a place to which tasks can
+//! write. So ids need no release, and a restarted agent needs no record of running tasks. Ids are assigned round-robin.
 //!
-//! Tasks that fork servers may start share the processes of their owner, and so a user: the owner's, which stays hers.
+//! Tasks that use fork servers share processes with their owner's other tasks, so each owner has a permanent id.
 
 mod claims;
 mod range;
@@ -28,13 +27,13 @@ use crate::{
 
 pub use range::{Range, TaskUsers};
 
-/// Below the state directory: whose users are whose.
+/// The file in the state directory that maps owners to user ids.
 const FILE: &str = "users.json";
 /// Below the state directory: the homes of owners' users.
 pub const HOMES: &str = "homes";
 /// Where everybody may leave files, on most machines.
 const OPEN_PLACES: [&str; 5] = ["/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue", "/run/lock"];
-/// Tables of what processes share and leave behind without files, with a column `uid` each.
+/// The tables of System V IPC objects, which outlive processes; each has a `uid` column.
 const SHARED: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
 
 /// Gives tasks their users.
@@ -43,11 +42,11 @@ pub struct Users {
     state_dir: PathBuf,
     scratch: PathBuf,
     owners: Owners,
-    /// The next to be looked at.
+    /// The next candidate id.
     next: u32,
-    /// How many have been looked at since `taken` was found out.
+    /// How many candidates were tried since `taken` was computed.
     looked_at: u32,
-    /// Those that had files.
+    /// The ids that had files, IPC objects or an owner at the last scan.
     taken: BTreeSet<u32>,
 }
 
@@ -59,8 +58,8 @@ struct Owners {
 }
 
 impl Users {
-    /// Takes the users that the configuration says, or that are free on this machine, and prepares the state directory for
-    /// them. None where tasks run as the worker, which is said.
+    /// Claims the configured range of ids, or a free one, and prepares the state directory for them. `None` if tasks
+    /// run as the worker, which is logged.
     pub fn open(config: &Config) -> io::Result<Option<Self>> {
         let TaskUsers::Own(wanted) = config.task_users else {
             tracing::info!(
@@ -70,7 +69,7 @@ impl Users {
             return Ok(None);
         };
         let range = claims::claim(Path::new(claims::FOLDER), &config.state_dir, wanted)?;
-        // Root of a container may lack the rights for it.
+        // Root in a container may lack the capability to change users.
         drop(Rights::of(range.first)?);
         let users = Self::of(range, &config.state_dir, &config.scratch)?;
         room::open_ways(config)?;
@@ -89,7 +88,7 @@ impl Users {
                 Owners { range, users: BTreeMap::new() }
             }
         };
-        // Anywhere, so that after a restart, too, it takes long until one is used again.
+        // A random start makes an early reuse of an id unlikely after a restart.
         let mut random = [0; 4];
         getrandom::fill(&mut random).map_err(io::Error::other)?;
         let next = range.first + u32::from_le_bytes(random) % range.count();
@@ -104,7 +103,7 @@ impl Users {
         self.owners.range
     }
 
-    /// What is around a task of this owner, whose directory this is; `is_forked`: a fork server may make its process.
+    /// Chooses the user and the home of a task; `is_forked`: a fork server may make its process.
     pub fn room(&mut self, owner: &str, is_forked: bool, directory: &Path) -> io::Result<Room> {
         if !is_forked {
             return Ok(Room::of_task(self.free()?, directory));
@@ -114,7 +113,7 @@ impl Users {
             None => {
                 let user = self.free()?;
                 self.owners.users.insert(owner.to_owned(), user);
-                // Before anything is done as that user.
+                // The assignment is saved before anything runs as that user.
                 if let Err(error) = files::replace(&self.state_dir.join(FILE), &serde_json::to_vec(&self.owners)?) {
                     self.owners.users.remove(owner);
                     return Err(error);
@@ -127,7 +126,7 @@ impl Users {
 
     fn free(&mut self) -> io::Result<u32> {
         let range = self.owners.range;
-        // Once around at most, with what is true now.
+        // Finishes the current pass over the range, then makes one more after a new scan.
         for _ in 0..2 {
             while self.looked_at < range.count() {
                 let user = self.next;
@@ -143,7 +142,7 @@ impl Users {
         Err(io::Error::new(io::ErrorKind::ResourceBusy, problem))
     }
 
-    /// Finds out who has files. At the start, and then once in as many tasks as there are users.
+    /// Scans for ids that own files or IPC objects: at startup, and after each pass over the range.
     fn look_around(&mut self) {
         let range = self.owners.range;
         self.looked_at = 0;
@@ -153,11 +152,11 @@ impl Users {
                 self.taken.insert(id);
             }
         };
-        // Of what is in an attempt's directory, the directory itself tells.
+        // An attempt's directory itself carries its task's id, so depth 1 is enough.
         let own = [self.state_dir.join("tasks"), self.scratch.clone()].map(|place| (place, 1));
         for (place, depth) in own.into_iter().chain(OPEN_PLACES.map(|place| (place.into(), usize::MAX))) {
             let entries = WalkDir::new(place).max_depth(depth).same_file_system(true);
-            // What root can't see is gone, or some user's own file system.
+            // An entry that root can't read was deleted, or is on a user's private mount.
             for facts in entries.into_iter().flatten().filter_map(|entry| entry.metadata().ok()) {
                 note(facts.uid());
                 note(facts.gid());
@@ -170,7 +169,7 @@ impl Users {
 }
 
 fn has_processes(user: u32) -> bool {
-    // Of a user without any there is no priority.
+    // `getpriority` fails with ESRCH for a user without processes.
     !matches!(getpriority_user(Uid::from_raw(user)), Err(rustix::io::Errno::SRCH))
 }
 

@@ -17,11 +17,11 @@ use worker_core::{Failure, Key};
 
 use crate::{config::Config, connection::Coordinators, files};
 
-/// Bytes of a value: a process can hardly be started with more.
+/// The most bytes of a value; the kernel limits the size of a process's environment.
 const MOST_BYTES: usize = 64 << 10;
-/// What passes, though AWS says it with status 400.
+/// A transient error, although AWS sends it with status 400.
 const THROTTLED: &str = "ThrottlingException";
-/// Until AWS has answered.
+/// The timeout of a request to AWS.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Where this worker finds secrets.
@@ -40,7 +40,7 @@ pub struct Opened {
     pub registry: Option<String>,
 }
 
-/// What AWS answers, of which one is there.
+/// The response of `GetParameter`: either the parameter or an error type.
 #[derive(Deserialize)]
 struct Answer {
     #[serde(rename = "Parameter")]
@@ -56,7 +56,7 @@ struct Parameter {
 }
 
 impl Vault {
-    /// As the configuration has it.
+    /// A vault with the configured directory and region.
     pub fn new(config: &Config) -> Self {
         Self { directory: config.secrets_dir.clone(), region: config.s3_region.clone() }
     }
@@ -98,15 +98,15 @@ impl Vault {
     fn read(&self, name: &str) -> Result<String, String> {
         let path = self.directory.join(name);
         let read = files::read_named(&path).and_then(files::text);
-        // As an editor or `echo` ends it.
+        // Editors and `echo` add a final newline that is no part of the value.
         let value = read.map(|text| text.strip_suffix('\n').map(str::to_owned).unwrap_or(text));
         value.map_err(|error| format!("can't read `{}` on this worker: {error}", path.display()))
     }
 
-    /// Why not, and whether it may be otherwise in a while.
+    /// Reads a parameter from AWS Systems Manager. The error is a message and whether a retry may help.
     async fn ask(&self, name: &str) -> Result<String, (String, bool)> {
         let asked = storage::ask_parameter(self.region.clone(), name).await;
-        // The machine's metadata may be slow to say who it is; a region that is none stays one.
+        // Credentials may be late when the instance metadata is slow; an invalid region stays invalid.
         let asked = asked.map_err(|error| (error.to_string(), matches!(error, NotProven::Credentials { .. })))?;
         let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
         let answer = async {

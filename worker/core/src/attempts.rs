@@ -24,19 +24,19 @@ use crate::{
     timing::{AHEAD_PATIENCE_MS, STARTED_AFTER_MS},
 };
 
-/// Where an attempt is. After a crash of the agent, what had a process goes on at `Running`, from the keeper's list;
-/// anything earlier is granted again by the coordinator.
+/// The stage of an attempt. After an agent crash, an attempt with a process is recovered from the keeper's list; an
+/// attempt at an earlier stage is granted again by the coordinator.
 #[derive(Debug)]
 enum AttemptState {
     /// Granted; entered by an instruction, left when there is room, by a return or by a kill.
     Waiting { task: Arc<Task> },
     /// Its directory and its inputs are being made.
     Preparing { task: Arc<Task> },
-    /// Likewise, while it awaits the room of another.
+    /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
-    /// The keeper was asked to start it when that one has ended; left when that is told, or when other room is free.
+    /// The keeper will start the attempt when `after` has ended; left on that exit, or when another slot is free.
     Ordered { after: Key },
-    /// The keeper was asked not to. If that came too late, it is told that the other has ended.
+    /// The order was withdrawn. If that came too late, the exit of `after` arrives first and the attempt starts.
     Withdrawn { after: Key },
     /// The keeper was asked to start it, or starts it by itself.
     Spawning,
@@ -58,9 +58,9 @@ struct Attempt {
     outputs: bool,
     checkpoint: Option<Checkpointing>,
     limit: Limit,
-    /// Ordered by a coordinator, to be reported as the cause.
+    /// Why the attempt was told to stop; reported as the cause of its end.
     kill: Option<Cause>,
-    /// The keeper knows a process of it.
+    /// Whether the keeper has an entry for the attempt.
     kept: bool,
     /// It has a directory.
     directory: bool,
@@ -69,16 +69,16 @@ struct Attempt {
 #[derive(Debug, Default)]
 pub(crate) struct Attempts {
     all: BTreeMap<Key, Attempt>,
-    /// Granted for a free slot; they wait for the dying alone.
+    /// Attempts granted for a free slot; they only wait for killed processes to exit.
     waiting: VecDeque<Key>,
-    /// Granted ahead, with the time of their return.
+    /// Attempts granted ahead of a free slot, each with the time at which it is returned.
     ahead: VecDeque<(u64, Key)>,
-    /// Running and not reported as such yet, with the time of that report.
+    /// Running attempts whose start is not reported yet, each with the time at which the report is due.
     young: VecDeque<(u64, Key)>,
     pub(crate) successors: Successors,
     /// The job of the task that ended last, if that task succeeded within [`crate::timing::TINY_MS`].
     tiny_job: Option<u64>,
-    /// Ends of those whose long logs are still being read; they are reported when that is done.
+    /// Ends that are held back until the proof of their long logs is computed.
     unproven: BTreeMap<Key, Ended>,
 }
 
@@ -95,7 +95,7 @@ impl Attempts {
         self.all.get(key).is_some_and(|attempt| attempt.kill.is_some())
     }
 
-    /// Those that no process was ordered for, or only for later; none of them waits for room any more.
+    /// Empties the wait queues; returns the attempts with no process ordered, or one ordered only for later.
     pub(crate) fn take_unstarted(&mut self) -> Vec<Key> {
         self.waiting.clear();
         self.ahead.clear();
@@ -111,12 +111,12 @@ impl Attempts {
         self.all.iter().filter(|(_, attempt)| unstarted(attempt)).map(|(key, _)| *key).collect()
     }
 
-    /// Those that the keeper knows, or is about to.
+    /// The attempts whose process was ordered from the keeper and has not exited.
     pub(crate) fn with_process(&self) -> impl Iterator<Item = Key> {
         self.all.iter().filter(|(_, attempt)| attempt.stage.has_process()).map(|(key, _)| *key)
     }
 
-    /// Whether the keeper was asked to start it, whatever it waits for there.
+    /// Whether the attempt should start now, even if the keeper still has it waiting behind another.
     pub(crate) fn begun(&self, key: &Key) -> bool {
         self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
     }
@@ -144,7 +144,7 @@ impl Attempts {
         self.all.insert(process.key, attempt);
         match process.after {
             None => self.young.push_back((now_ms + STARTED_AFTER_MS, process.key)),
-            // Why it was granted isn't known any more.
+            // The original grant is lost, so the attempt is treated as granted ahead.
             Some(_) => self.ahead.push_back((now_ms + AHEAD_PATIENCE_MS, process.key)),
         }
     }
@@ -160,7 +160,7 @@ impl Attempts {
         !self.waiting.is_empty() || !self.ahead.is_empty()
     }
 
-    /// Whether it has no room yet, and is still to have one.
+    /// Whether the attempt still waits for a slot.
     fn waits(&self, key: &Key) -> bool {
         self.all.get(key).is_some_and(|attempt| match attempt.stage {
             AttemptState::Waiting { .. } | AttemptState::PreparingAhead { .. } => true,
@@ -216,7 +216,7 @@ impl Core {
         }
     }
 
-    /// Whether its job is known. Repeats change nothing.
+    /// Accepts a grant; returns false if the job's spec is unknown. A repeated grant changes nothing.
     fn granted(&mut self, grant: Grant) -> bool {
         let Some(key) = grant.attempt.map(Key::from) else { return true };
         if self.attempts.contains(&key) || self.dying.contains_key(&key) || self.ended.contains(&key) {
@@ -248,8 +248,8 @@ impl Core {
         true
     }
 
-    /// Starts what there is room for: what was granted a slot first, then what was granted ahead. What comes next then
-    /// is ordered ahead.
+    /// Starts the waiting attempts that fit: first those granted a slot, then those granted ahead. The next attempts in
+    /// line are ordered to start behind running ones.
     pub(crate) fn start_waiting(&mut self) {
         while let Some(key) = self.attempts.waiting.front().copied() {
             if !self.begin(key) {
@@ -287,7 +287,7 @@ impl Core {
         true
     }
 
-    /// Returns what was granted ahead and found no room in time.
+    /// Gives back the attempts that were granted ahead and found no slot in time.
     pub(crate) fn return_overdue(&mut self) {
         while let Some((at_ms, key)) = self.attempts.ahead.front().copied() {
             let waits = self.attempts.waits(&key);
@@ -334,7 +334,7 @@ impl Core {
         }
     }
 
-    /// Reports the starts of those that have run for a while.
+    /// Reports the starts of attempts that have run for [`STARTED_AFTER_MS`].
     pub(crate) fn report_starts(&mut self) {
         while let Some((at_ms, key)) = self.attempts.young.front().copied() {
             let running = match self.attempts.all.get(&key).map(|attempt| &attempt.stage) {

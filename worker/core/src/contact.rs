@@ -1,4 +1,4 @@
-//! What a keeper says when a connection to it stands, against what we believe.
+//! Reconciles the agent's state with what the keeper reports on a new connection.
 
 use std::collections::BTreeMap;
 
@@ -11,14 +11,14 @@ use crate::{
 /// Whether there is a keeper to talk to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Contact {
-    /// This agent hasn't met one: what the keeper holds is its predecessor's.
+    /// This agent has not connected yet: whatever the keeper holds comes from the previous agent.
     NotYet,
     /// Connected.
     Here {
         /// How many processes the keeper can hold behind a running one.
         follows: usize,
     },
-    /// It was here; its successor, or itself, is awaited.
+    /// The connection was lost; the agent waits for the same keeper or a new one.
     Gone,
 }
 
@@ -53,7 +53,7 @@ impl Core {
             self.session = Some(Session::adopt(standing, self.now_ms));
         }
         let present: BTreeMap<Key, ()> = processes.iter().map(|process| (process.key, ())).collect();
-        // What has ended first, as it would have been told: its room may be another's by now.
+        // Ended processes come first, as their exits would have: a successor may have their room by now.
         processes.sort_by_key(|process| process.exit.is_none());
         for process in processes {
             self.meet_process(process, inherited.is_some());
@@ -86,7 +86,7 @@ impl Core {
         }
         match process.exit {
             Some(exit) => self.exited(key, exit),
-            // What we said on the old connection may not have been heard.
+            // Orders sent on the old connection may have been lost.
             None if self.dying.contains_key(&key) => self.outputs.push(Output::Stop { key, immediately: true }),
             None => {
                 if process.after.is_none() {

@@ -12,12 +12,12 @@ pub fn disk_reserve(disk_bytes: u64) -> u64 {
     (disk_bytes / 20).min(1 << 30)
 }
 
-/// What the driver said last. A crash of the agent leaves nothing of it: the next driver looks again.
+/// The driver's latest report on the disks. A restarted agent measures again.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
-    /// Which is full, and how much is left there; empty: none.
+    /// Which disk is full, and how much is left on it; empty: none.
     full: String,
-    /// What waits isn't returned before.
+    /// The earliest time at which waiting attempts are returned again.
     return_ms: u64,
 }
 
@@ -26,7 +26,7 @@ impl Disks {
         &self.full
     }
 
-    /// An end as it is reported: a task that can't write fails in whatever way it likes.
+    /// Blames a failure on the worker while a disk is full: a task that can't write may fail in any way.
     pub(crate) fn blamed(&self, ended: Ended) -> Ended {
         let how = match ended.cause() {
             Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
@@ -48,12 +48,12 @@ impl Core {
     pub(crate) fn disks_changed(&mut self, full: String) {
         if self.disks.full != full {
             self.disks.full = full;
-            // A renewal says it.
+            // The grid learns of a full disk from renewals.
             self.renew_now();
         }
     }
 
-    /// Returns what wasn't started. Not all the time: a coordinator that doesn't know of full disks grants it again.
+    /// Returns unstarted attempts, rate-limited: a coordinator that ignores full disks grants them again.
     pub(crate) fn return_from_full_disk(&mut self) {
         if self.disks.full.is_empty() || self.now_ms < self.disks.return_ms {
             return;

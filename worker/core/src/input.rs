@@ -5,7 +5,7 @@ use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, Resources};
 
 use crate::{Checkpointing, Key};
 
-/// What a worker is, for as long as its agent lives.
+/// A worker's settings, fixed for the lifetime of its agent.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The pool it belongs to.
@@ -28,9 +28,9 @@ pub struct Settings {
 pub enum Input {
     /// Time has passed; due when [`crate::Core::next_timer_ms`] says so, harmless at any other time.
     Tick,
-    /// The connection to the keeper stands. Nothing is done before the first one.
+    /// The keeper is connected. The core does nothing before the first connection.
     KeeperConnected {
-        /// The standing that the keeper holds; `None` when it has none.
+        /// The session that the keeper holds, if any.
         standing: Option<KeptSession>,
         /// Every process that the keeper hasn't been told to forget.
         processes: Vec<Adopted>,
@@ -39,18 +39,18 @@ pub enum Input {
     },
     /// The connection to the keeper broke; another `KeeperConnected` follows.
     KeeperLost,
-    /// A process runs. One that was to start after another isn't told of before that one's `Exited`.
+    /// A process has started. A successor's `Started` never comes before its predecessor's `Exited`.
     Started {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// Milliseconds since the Unix epoch, for people.
         start_time_ms: i64,
     },
     /// A process has ended, or was never started.
     Exited {
-        /// Whose.
+        /// The attempt.
         key: Key,
-        /// How.
+        /// How the process ended.
         exit: Exit,
     },
     /// The keeper's own timer fired and it has killed everything.
@@ -76,40 +76,40 @@ pub enum Input {
     },
     /// `Output::Prepare` is done.
     Prepared {
-        /// Whose.
+        /// The attempt.
         key: Key,
-        /// `Err`: the attempt ends with what it says.
+        /// `Err`: the attempt ends with this failure.
         result: Result<(), Failure>,
     },
     /// `Output::StageOut` is done.
     StagedOut {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// The uploads, or why there are none.
         result: Result<Manifest, Failure>,
     },
     /// `Output::SaveCheckpoint` is done.
     CheckpointSaved {
-        /// Whose.
+        /// The attempt.
         key: Key,
-        /// `Err`: the checkpoint before stands.
+        /// `Err`: the previous checkpoint remains valid.
         result: Result<(), Failure>,
     },
     /// `Output::ProveLogs` is done.
     LogsProven {
-        /// Whose.
+        /// The attempt.
         key: Key,
-        /// Empty if they can't be read.
+        /// Empty if the logs can't be read.
         log_proof: Bytes,
     },
-    /// What staging is in the middle of, for people; in place of what was said before.
+    /// The progress of staging, for display; replaces the previous report.
     Staging {
-        /// Of the present session.
+        /// The transfers of the current session.
         staging: Vec<proto::v1::Staging>,
     },
     /// `Output::Publish` is done.
     PublishEnded {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// ETags in the manifest's order, or what went wrong.
         result: Result<Vec<String>, PublishFailure>,
@@ -126,7 +126,7 @@ pub enum Input {
     },
     /// A disk that tasks write to is full, or none is any more. A repeat changes nothing.
     FullDisk {
-        /// Which, and how much is left there, for people; empty: none.
+        /// Which disk, and how much is left on it, for display; empty: none.
         which: String,
     },
 }
@@ -145,7 +145,7 @@ pub struct KeptSession {
 /// A process that the keeper has, as far as a new agent must know it.
 #[derive(Debug, Clone)]
 pub struct Adopted {
-    /// Whose.
+    /// The attempt.
     pub key: Key,
     /// What it occupies.
     pub resources: Resources,
@@ -155,7 +155,7 @@ pub struct Adopted {
     pub checkpoint: Option<Checkpointing>,
     /// Milliseconds since the Unix epoch; 0 when it isn't known.
     pub start_time_ms: i64,
-    /// Present when it waits for that one to end.
+    /// The predecessor whose end the process waits for, if any.
     pub after: Option<Key>,
     /// Present when it has ended.
     pub exit: Option<Exit>,
@@ -166,7 +166,7 @@ pub struct Adopted {
 pub struct Exit {
     /// The kind of end.
     pub end: End,
-    /// Of `End::ExitCode`.
+    /// The exit code, for `End::ExitCode`.
     pub exit_code: i32,
     /// The signal that ended it, or 0.
     pub signal: i32,
@@ -176,7 +176,7 @@ pub struct Exit {
     pub start_time_ms: i64,
     /// Milliseconds since the Unix epoch.
     pub end_time_ms: i64,
-    /// By the keeper's clock.
+    /// The run time, by the keeper's clock.
     pub run_ms: u64,
     /// User and system time of the process and its children.
     pub cpu_ms: u64,
@@ -184,9 +184,9 @@ pub struct Exit {
     pub max_memory_kib: u64,
     /// The SHA-256 of the image that it ran in; empty without one.
     pub image_digest: Bytes,
-    /// For people.
+    /// A human-readable explanation.
     pub detail: String,
-    /// So much of what it wrote could not be stored: then it has not succeeded, whatever it says itself.
+    /// Bytes of output that could not be stored. Any loss fails the attempt, whatever its exit code.
     pub lost_bytes: u64,
     /// Length of its standard output.
     pub stdout_bytes: u64,
@@ -194,11 +194,11 @@ pub struct Exit {
     pub stderr_bytes: u64,
     /// The bundle that its logs will be in; 0: objects of their own, or none.
     pub log_bundle: u32,
-    /// Its standard output, of a job that wants it told.
+    /// The standard output, if the job wants it reported as the task's answer.
     pub answer: Option<Bytes>,
     /// What proves that its logs are the ones it wrote; empty when there are none.
     pub log_proof: Bytes,
-    /// Its logs are long, and nothing proves them yet: `Output::ProveLogs` asks for it.
+    /// Whether the logs are long and their proof is still to be computed, by `Output::ProveLogs`.
     pub unproven: bool,
 }
 
@@ -240,9 +240,9 @@ pub struct Failure {
 /// Why uploads could not be completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PublishFailure {
-    /// S3 doesn't answer, or asks for patience: the core tries again later.
+    /// S3 is unreachable or throttles: the core tries again later.
     Passing {
-        /// For people.
+        /// A human-readable explanation.
         detail: String,
     },
     /// It will never work: the attempt ends with `stage_out`.

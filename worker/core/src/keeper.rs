@@ -29,19 +29,19 @@ pub struct Now {
 /// A process that the agent wants.
 #[derive(Debug, Clone)]
 pub struct Order<T> {
-    /// Whose.
+    /// The attempt.
     pub key: Key,
     /// The session that holds the attempt: refused when it isn't the present one, or its deadline has passed.
     pub session: u64,
-    /// Start it when this one has ended. None, or one that isn't known: now.
+    /// The predecessor whose end to wait for. With `None` or an unknown key the process starts now.
     pub after: Option<Key>,
-    /// From its start; 0: for ever.
+    /// The longest run time, from the start of the process; 0: no limit.
     pub time_limit_ms: u64,
     /// Between SIGTERM and SIGKILL.
     pub grace_ms: u64,
-    /// Bytes that it takes until its end is acknowledged.
+    /// Bytes that the order occupies in the table until its end is acknowledged.
     pub weight: usize,
-    /// What the driver makes it from.
+    /// The driver's description of the process.
     pub what: T,
 }
 
@@ -60,18 +60,18 @@ pub enum Deed {
     /// Send a signal. If the process has ended by itself, and waits to be reaped, send none; and if this was to be the first,
     /// call [`Table::ended_before`].
     Signal {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// The driver's number of the process.
         process: u32,
-        /// Which.
+        /// The signal to send.
         signal: Signal,
-        /// Whether it was sent none before.
+        /// Whether this is the first signal to the process.
         first: bool,
     },
     /// Tell the agent that a process runs.
     Started {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// The driver's number of the process.
         process: u32,
@@ -87,7 +87,7 @@ pub enum Deed {
 /// A process, from its order until its end is acknowledged.
 #[derive(Debug)]
 pub struct Process<T> {
-    /// What the agent wants; `after` only while it waits for that.
+    /// The agent's order; `after` is set only while the process waits for its predecessor.
     pub order: Order<T>,
     phase: Phase,
     /// Milliseconds since the Unix epoch; 0: not started.
@@ -109,7 +109,7 @@ enum Phase {
     Starting,
     /// The driver has given it this number.
     Running(u32),
-    /// Its main process has ended, or has nothing left of it; what descends from that may still live.
+    /// The main process has exited or finished its task; descendants may still be alive.
     Leaving,
     /// Kept until the agent says that its end was acknowledged.
     Ended(Exit),
@@ -125,7 +125,7 @@ pub struct Table<T> {
     ending: bool,
     processes: BTreeMap<Key, Process<T>>,
     waiting: VecDeque<Key>,
-    /// Of a process that hasn't ended, those that wait for it.
+    /// For each process that hasn't ended, the successors that wait for it.
     next: BTreeMap<Key, Vec<Key>>,
     timers: BTreeSet<(u64, Key)>,
     /// Sum of the weights, and its bound.
@@ -158,17 +158,17 @@ impl<T> Table<T> {
 
     // What the agent asks.
 
-    /// The agent's standing, for its successor.
+    /// The session as the agent last set it; a restarted agent resumes it.
     pub fn standing(&self) -> Option<KeptSession> {
         self.standing
     }
 
-    /// Every process that the agent hasn't had forgotten.
+    /// Every process that the agent has not told the keeper to forget.
     pub fn processes(&self) -> impl Iterator<Item = &Process<T>> {
         self.processes.values()
     }
 
-    /// Takes over the agent's standing; processes of another session than the new one are killed. A session of 0: none.
+    /// Records the agent's session, and kills the processes of any other. Session 0 means none.
     pub fn set_session(&mut self, standing: KeptSession, now: Now) {
         self.standing = Some(standing).filter(|standing| standing.session != 0);
         self.expired = false;
@@ -197,8 +197,8 @@ impl<T> Table<T> {
         self.processes.insert(key, process);
     }
 
-    /// Tells the agent again what it was told of a process, and has one that waits for another start now, if that is wanted.
-    /// Whether the process is known.
+    /// Reports a process's start or exit again; with `at_once`, a process that waits for a predecessor starts now.
+    /// Returns whether the process is known.
     pub fn order_again(&mut self, key: Key, at_once: bool) -> bool {
         let Some(process) = self.processes.get(&key) else { return false };
         match &process.phase {
@@ -229,7 +229,7 @@ impl<T> Table<T> {
     pub fn set_time_limit(&mut self, key: Key, time_limit_ms: u64) {
         let Some(process) = self.processes.get_mut(&key) else { return };
         process.order.time_limit_ms = time_limit_ms;
-        // One that isn't made yet is given its limit then; of one that was told to end only the grace counts.
+        // An unstarted process gets its timer when it starts; a signalled one keeps its grace timer.
         if matches!(process.phase, Phase::Running(_)) && process.signal.is_none() {
             let due = process.limit_due_ms();
             self.set_timer(key, due);
@@ -285,21 +285,21 @@ impl<T> Table<T> {
         Some((key, &mut process.order.what))
     }
 
-    /// There is no process: nothing will end.
+    /// Records that the process could not be created, and reports that as its end.
     pub fn not_made(&mut self, key: Key, end: End, detail: String, now: Now) {
         // Its end may have been asked for while it was tried; the reason it failed is the better answer.
         self.finish(key, Exit { end, detail, ..Exit::default() }, now);
     }
 
-    /// The process was made, and has this number until [`Table::leave`]; it may have ended already. Nobody is told of one
-    /// that never became the program that was asked for (`runs` is false).
+    /// Records that the process was created, and has `number` until [`Table::leave`]; it may have exited already. No
+    /// start is reported if it failed to execute its program (`runs` is false).
     pub fn made(&mut self, key: Key, number: u32, runs: bool, now: Now) {
         let Some(process) = self.processes.get_mut(&key) else { return };
         process.phase = Phase::Running(number);
         if !runs {
             return;
         }
-        // What was asked while it was made.
+        // A stop may have been requested while the process was being created.
         let asked = process.reason.take().zip(process.signal.take());
         let (due, start_time_ms) = (process.limit_due_ms(), process.start_time_ms);
         self.set_timer(key, due);
@@ -314,12 +314,12 @@ impl<T> Table<T> {
         self.processes.get(key)?.number()
     }
 
-    /// The strongest signal that a process was sent. What is left of one that was asked to end may take its time.
+    /// The strongest signal sent to a process. After [`Signal::Ask`] its descendants get the grace period too.
     pub fn signal(&self, key: &Key) -> Option<Signal> {
         self.processes.get(key)?.signal
     }
 
-    /// The first signal came too late: that isn't how the process has ended.
+    /// Records that the process exited before the first signal, which therefore isn't the cause of its end.
     pub fn ended_before(&mut self, key: Key) {
         if let Some(process) = self.processes.get_mut(&key) {
             (process.reason, process.signal) = (None, None);
@@ -334,7 +334,7 @@ impl<T> Table<T> {
         }
     }
 
-    /// Nothing is left of a process that ended like this, if nobody had told it to end.
+    /// Records that a process and its descendants are gone. The reason of a stop, if any, overrides `exit.end`.
     pub fn ended(&mut self, key: Key, exit: Exit, now: Now) {
         let Some(process) = self.processes.get(&key) else { return };
         let exit = Exit {
@@ -403,7 +403,7 @@ impl<T> Table<T> {
                     self.set_timer(key, Some(due));
                 }
             }
-            // What it was told counts: for those that it left, the grace is over.
+            // Only an earlier signal is escalated, which ends the grace period of the descendants.
             Phase::Leaving => process.signal = process.signal.map(|sent| sent.max(signal)),
         }
     }

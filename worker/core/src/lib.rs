@@ -47,14 +47,14 @@ pub use output::{Output, Task};
 #[derive(Debug)]
 pub struct Core {
     settings: Settings,
-    /// What the newest step was told.
+    /// The time passed to the latest step.
     now_ms: u64,
     wall_ms: i64,
     keeper: contact::Contact,
     link: Link,
-    /// Session that stands, whether or not a stream to it does.
+    /// The current session, whether or not a stream is open.
     session: Option<Session>,
-    /// Sessions in a row that the grid ended young.
+    /// How many sessions in a row the grid ended soon after they opened.
     short_sessions: u32,
     nonce: u64,
     free_memory_mib: u64,
@@ -108,7 +108,7 @@ impl Core {
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.wall_ms = wall_ms;
-        // Before anything else: what waited in a queue while we were stopped may not start anything any more.
+        // Fence first: inputs that queued up while the agent was suspended must start nothing past the deadline.
         self.fence_if_due();
         match input {
             Input::Tick => {}
@@ -178,7 +178,7 @@ impl Core {
         [link, session, reports, reclaim].into_iter().chain(attempts).flatten().min()
     }
 
-    /// The session that stands, and until when tasks may be started for it (`CLOCK_BOOTTIME`, milliseconds).
+    /// The current session, and until when tasks may be started for it (`CLOCK_BOOTTIME`, milliseconds).
     pub fn standing(&self) -> Option<KeptSession> {
         self.session.as_ref().map(Session::standing)
     }

@@ -59,7 +59,7 @@ impl Link {
         }
     }
 
-    /// Notes that the session stands: the next failure is the first again.
+    /// Records that the session is open on this stream, and resets the backoff.
     pub(crate) fn opened(&mut self, stream: u64) {
         self.stage = LinkState::Open { stream };
         self.failures = 0;
@@ -76,7 +76,7 @@ impl Link {
         self.stage = LinkState::Idle { at_ms: now_ms + delay_ms.max(least_ms) };
     }
 
-    /// Doubles from [`RECONNECT_LEAST_MS`] with the doublings, and differs between workers by up to a half.
+    /// Exponential backoff from [`RECONNECT_LEAST_MS`], plus up to 50 % of jitter.
     pub(crate) fn delay_ms(&self, doublings: u32) -> u64 {
         let base = (RECONNECT_LEAST_MS << doublings.min(20)).min(RECONNECT_MOST_MS);
         let mixed = self.jitter.wrapping_add(self.newest).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 33;

@@ -28,7 +28,7 @@ pub enum Output {
         /// The message.
         message: WorkerMessage,
     },
-    /// Tell the keeper the standing. A session of 0: nothing may run, kill what does.
+    /// Tell the keeper the session and its deadline. Session 0: kill all processes and start none.
     SetSession {
         /// The session.
         session: u64,
@@ -50,12 +50,12 @@ pub enum Output {
         session: u64,
         /// How long it may run from its start; 0: for ever.
         time_limit_ms: u64,
-        /// Start it when this one has ended, or now if the keeper doesn't know that one any more.
+        /// The predecessor whose end to wait for; if the keeper no longer knows it, the process starts now.
         after: Option<Key>,
     },
     /// Have the keeper start now what it was to start when another has ended; nothing if it was started already.
     SpawnNow {
-        /// What.
+        /// The attempt.
         key: Key,
         /// The session that holds the attempt.
         session: u64,
@@ -63,41 +63,41 @@ pub enum Output {
     /// Have the keeper not start what it was to start when another has ended: answered by `Exited` with
     /// `End::NotStarted`. Nothing if it was started already.
     Withdraw {
-        /// What.
+        /// The attempt.
         key: Key,
     },
     /// Have the keeper end the process when it has run so long from its start, which may be over already.
     SetTimeLimit {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// 0: for ever.
         time_limit_ms: u64,
     },
     /// Have the keeper stop the process; answered by `Exited`.
     Stop {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// SIGKILL at once, instead of SIGTERM, grace and SIGKILL.
         immediately: bool,
     },
     /// Upload the outputs without completing the uploads; answered by `StagedOut`.
     StageOut {
-        /// Whose.
+        /// The attempt.
         key: Key,
     },
     /// Save the checkpoint of an attempt whose process has ended; answered by `CheckpointSaved`.
     SaveCheckpoint {
-        /// Whose.
+        /// The attempt.
         key: Key,
     },
     /// Delete the checkpoints of this attempt and of earlier ones: their task has succeeded. Not answered.
     DeleteCheckpoints {
-        /// Whose.
+        /// The attempt.
         key: Key,
     },
     /// Compute what proves the logs of an attempt that has ended; answered by `LogsProven`. Its end is told after that.
     ProveLogs {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// Length of its standard output.
         stdout_bytes: u64,
@@ -106,31 +106,31 @@ pub enum Output {
     },
     /// Break off `Prepare`, `StageOut` or `SaveCheckpoint`; no answer is wanted any more, a late one is ignored.
     BreakOff {
-        /// Whose.
+        /// The attempt.
         key: Key,
     },
     /// Complete the uploads; answered by `PublishEnded`.
     Publish {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// The uploads.
         manifest: Manifest,
         /// The task's index.
         index: u64,
     },
-    /// Break off `Publish`: it is somebody else's now.
+    /// Cancel `Publish`: this session no longer holds the publication.
     BreakOffPublish {
-        /// Whose.
+        /// The attempt.
         key: Key,
     },
-    /// Have the keeper forget these: their ends were acknowledged, or are nobody's concern any more.
+    /// Have the keeper forget attempts whose ends were acknowledged, or that were abandoned.
     Forget {
-        /// Whose.
+        /// The attempts.
         keys: Vec<Key>,
     },
     /// The attempt is over: its directory may be deleted, its logs as soon as they are on S3.
     Discard {
-        /// Whose.
+        /// The attempt.
         key: Key,
         /// Whether its logs are worth being uploaded: false when it wasn't this session's any more.
         logs: bool,
@@ -142,34 +142,34 @@ pub enum Output {
         /// What is asked.
         request: ReadLog,
     },
-    /// Have the keeper give a process what it reads next.
+    /// Have the keeper write the next chunk to a process's standard input.
     Feed {
-        /// Whose, and what.
+        /// The attempt and the chunk.
         input: InputData,
     },
-    /// A session stands, new or resumed.
+    /// A session was opened or resumed.
     SessionOpened {
         /// The number in `Connect`.
         stream: u64,
         /// Its number.
         session: u64,
-        /// Of the grid.
+        /// The grid's id.
         cluster_id: String,
         /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`.
         grid_prefix: String,
         /// The name that the certificate gives this worker.
         worker: String,
     },
-    /// Another machine has a session under this worker's name; it is asked for again and again until that is over.
+    /// Another machine has a session under this worker's name; the core retries until that session is over.
     NameTaken {
-        /// For people.
+        /// A human-readable explanation.
         reason: String,
     },
     /// The session is over and everything of it was ordered to be killed.
     SessionLost {
         /// Its number.
         session: u64,
-        /// For people.
+        /// A human-readable explanation.
         reason: String,
     },
     /// The machine is taken back now: have the keeper kill what is left and end, and end too. The last output.

@@ -13,7 +13,7 @@ pub struct Glob {
     steps: Option<Vec<Step>>,
 }
 
-/// What a part of a glob says of one folder on the way; `None` for all of them where braces reach across folders.
+/// One path component of a glob. A glob with braces that span folders has no steps.
 #[derive(Debug)]
 enum Step {
     /// Any number of folders.
@@ -95,7 +95,7 @@ pub fn parts(path: &str) -> Option<Vec<&str>> {
     parts.filter(|parts| !parts.is_empty() && !path.contains('\0'))
 }
 
-/// A glob as it is meant; `None` if it leaves the directory.
+/// Normalizes a glob; `None` if it leaves the directory.
 fn relative(glob: &str) -> Option<String> {
     let mut relative = parts(glob)?.join("/");
     if glob.ends_with('/') {

@@ -13,9 +13,9 @@ use crate::{
 /// the agent the coordinator asks again, and completing again changes nothing.
 #[derive(Debug)]
 enum PublicationState {
-    /// The driver completes them.
+    /// The driver is completing the uploads.
     Working,
-    /// S3 asked for patience.
+    /// A transient failure occurred; a retry is scheduled.
     Waiting,
     /// Its end is in the upstream.
     Reported,

@@ -1,4 +1,4 @@
-//! Bounded memories: specs of jobs, and attempts that ended.
+//! Bounded caches: specs of jobs, and attempts that ended.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -17,7 +17,7 @@ use crate::{
 #[derive(Debug, Default)]
 pub(crate) struct Specs {
     jobs: BTreeMap<u64, Spec>,
-    /// By the number of their arrival.
+    /// Job ids in order of arrival.
     order: BTreeMap<u64, u64>,
     arrivals: u64,
     bytes: usize,
@@ -53,7 +53,7 @@ impl Specs {
         }
     }
 
-    /// For grants to come of a job that is known.
+    /// Changes the time limit for future grants of a cached job.
     pub(crate) fn set_time_limit(&mut self, job: u64, time_limit_ms: u64) {
         if let Some(known) = self.jobs.get_mut(&job) {
             Arc::make_mut(&mut known.job).time_limit_ms = time_limit_ms;

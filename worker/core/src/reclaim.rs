@@ -1,7 +1,7 @@
-//! The machine is taken back: what is in it has to be out before.
+//! A Spot reclaim: tasks, ends and logs must leave the machine before it is terminated.
 //!
-//! From the notice on nothing is started any more, and what wasn't started is returned. What runs goes on for as long
-//! as leaves it its grace; then it is asked to stop, then killed, and a margin remains for the ends and the logs.
+//! After the notice nothing new starts, and unstarted attempts are returned. Running attempts go on until only their
+//! grace period is left; they are then asked to stop, then killed, with a margin for reporting ends and uploading logs.
 
 use proto::v1::{SpotNotice, worker_message};
 
@@ -10,8 +10,8 @@ use crate::{
     timing::{RECLAIM_GRACE_MS, RECLAIM_MARGIN_MS, RECLAIM_MARGIN_SHARE},
 };
 
-/// How far it has come. A crash of the agent begins it anew from the notice, which the driver keeps: what was ordered
-/// already is ordered again.
+/// The stage of a reclaim. A restarted agent begins again from the notice, which the driver keeps, and repeats its
+/// orders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReclaimState {
     /// What runs goes on.
@@ -52,7 +52,7 @@ impl Reclaim {
         }
     }
 
-    /// Another keeper, or another connection to it: it may not have heard what it was told.
+    /// Has the stop orders repeated after a reconnect to the keeper, which may have missed them.
     pub(crate) fn order_again(&mut self) {
         self.stage = match self.stage {
             ReclaimState::Left => ReclaimState::Left,
@@ -96,7 +96,7 @@ impl Core {
         }
     }
 
-    /// Goes, once everything else is said that is to be said now.
+    /// Emits `Output::Leave` once the machine's time is up. Called last, so that all other outputs come before.
     pub(crate) fn leave_if_due(&mut self) {
         if let Some(reclaim) = self.reclaim.as_mut().filter(|reclaim| reclaim.ends_ms <= self.now_ms)
             && std::mem::replace(&mut reclaim.stage, ReclaimState::Left) != ReclaimState::Left
@@ -105,7 +105,7 @@ impl Core {
         }
     }
 
-    /// Says that nothing more should come. The stream that has heard it hears it again with each renewal.
+    /// Sends the Spot notice, so that the coordinator grants nothing more. It is repeated with each renewal.
     pub(crate) fn tell_of_reclaim(&mut self) {
         if let (Some(stream), Some(reclaim)) = (self.link.open(), &mut self.reclaim) {
             reclaim.told = Some(stream);

@@ -17,7 +17,7 @@ use crate::{
     timing::{SHORT_SESSION_MS, UNANSWERED_MS},
 };
 
-/// Spans that hold until the coordinator says its own; a restarted agent needs them before it hears of it.
+/// Default intervals, which a restarted agent uses until the coordinator sends its own.
 const RENEW_INTERVAL_MS: u64 = 3_000;
 const LIFETIME_MS: u64 = 30_000;
 
@@ -33,7 +33,7 @@ pub(crate) struct Session {
     /// Renewals sent on this stream and not answered: their nonces, and when they were sent.
     unanswered: VecDeque<(u64, u64)>,
     pub(crate) instructions_index: u64,
-    /// Taken over from a keeper: the numbers of its reports aren't known before a stream stands.
+    /// Whether the session was taken over from a keeper; report numbers are then unknown until a stream opens.
     adopted: bool,
 }
 
@@ -117,7 +117,7 @@ impl Core {
         }
     }
 
-    /// Says who we are: a new worker, or one that goes on.
+    /// Sends `OpenSession` on a new stream, resuming the current session if there is one.
     pub(crate) fn stream_opened(&mut self, stream: u64) {
         if !matches!(self.link.stage, LinkState::Connecting { stream: newest, .. } if newest == stream) {
             return;
@@ -156,7 +156,7 @@ impl Core {
             Some(session) if session.id == opened.session => {
                 session.renew_interval_ms = opened.renew_interval_ms.max(1);
                 session.lifetime_ms = opened.lifetime_ms;
-                // That we may go on is no renewal: only an answer to one proves that nobody expired us meanwhile.
+                // Resuming is no renewal: only an answered renewal proves that the session has not expired.
                 session.renew_at_ms = now_ms;
                 if !std::mem::take(&mut session.adopted) {
                     self.settle(opened.applied_sequence, &BTreeMap::new());
@@ -230,14 +230,14 @@ impl Core {
         self.tell_of_reclaim();
     }
 
-    /// The next renewal says something that shouldn't wait.
+    /// Makes the next renewal due now, because it carries urgent news.
     pub(crate) fn renew_now(&mut self) {
         if let Some(session) = &mut self.session {
             session.renew_at_ms = self.now_ms;
         }
     }
 
-    /// A good renewal: the time begins anew, counted from when it was sent.
+    /// Extends the deadline after an answered renewal, counting from when the renewal was sent.
     pub(crate) fn renewed(&mut self, nonce: u64) {
         let Some(session) = &mut self.session else { return };
         let Some(position) = session.unanswered.iter().position(|(sent, _)| *sent == nonce) else { return };

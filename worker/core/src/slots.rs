@@ -28,7 +28,7 @@ impl Slots {
                 && self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib)
     }
 
-    /// How many have room.
+    /// How many attempts hold a slot.
     pub(crate) fn taken(&self) -> usize {
         usize::try_from(self.tasks).unwrap_or(usize::MAX)
     }

@@ -11,10 +11,9 @@ pub const STARTED_AFTER_MS: u64 = 500;
 /// Unacknowledged items are sent again when no acknowledgement came for so long: a change of leader behind the
 /// same stream can swallow a report.
 pub const RESEND_AFTER_MS: u64 = 2_000;
-/// While this many reports are unacknowledged, further items wait for company; so do all while there is more to
-/// start than there is room for...
+/// Items are batched while this many reports are unacknowledged, or while attempts wait for a slot.
 pub const REPORTS_IN_FLIGHT: usize = 2;
-/// ...but not longer than this: well below the 100 ms of work that are granted ahead, so that more comes in time.
+/// The longest batching delay: well below the 100 ms of work that are granted ahead, so that more comes in time.
 pub const REPORT_DELAY_MS: u64 = 40;
 /// Most items of one report.
 pub const REPORT_ITEMS: usize = 1_000;
@@ -22,7 +21,7 @@ pub const REPORT_ITEMS: usize = 1_000;
 pub const REPORT_BYTES: usize = 256 << 10;
 /// First delay before another connection is tried; it doubles up to [`RECONNECT_MOST_MS`].
 pub const RECONNECT_LEAST_MS: u64 = 50;
-/// Small against the 25 s of lost contact that running tasks survive.
+/// The cap of the reconnect backoff; small against the 25 s of lost contact that running tasks survive.
 pub const RECONNECT_MOST_MS: u64 = 1_000;
 /// First delay before a publication that failed for a passing reason is tried again; it doubles up to
 /// [`PUBLISH_AGAIN_MOST_MS`].
@@ -43,7 +42,7 @@ pub const RECLAIM_GRACE_MS: u64 = 30_000;
 pub const RECLAIM_MARGIN_MS: u64 = 5_000;
 /// ...or this part of a short notice.
 pub const RECLAIM_MARGIN_SHARE: u64 = 5;
-/// While a disk is full, what was granted all the same is returned so often.
+/// The least interval between two returns of grants while a disk is full.
 pub const FULL_DISK_RETURN_MS: u64 = 1_000;
 /// A session that was ended younger than this makes the next one wait: two workers of one name would otherwise end
 /// each other's sessions as fast as they can.

@@ -1,4 +1,4 @@
-//! The numbered stream of reports: what was said and not yet acknowledged is said again.
+//! The numbered stream of reports: items are resent until they are acknowledged.
 
 use std::collections::VecDeque;
 
@@ -31,7 +31,7 @@ impl Upstream {
         self.items.push_back(item);
     }
 
-    /// Everything up to `sequence` was applied: those items, with their numbers.
+    /// Removes and returns the items up to `sequence`, which the grid has applied, with their numbers.
     pub(crate) fn acknowledge(&mut self, sequence: u64, now_ms: u64) -> Vec<(u64, ReportItem)> {
         let first = self.acknowledged + 1;
         let count = sequence.saturating_sub(self.acknowledged).min(self.items.len() as u64) as usize;
@@ -46,8 +46,8 @@ impl Upstream {
         (first..).zip(self.items.drain(..count)).collect()
     }
 
-    /// A stream begins, and nothing of before is on its way any more: all in flight was decided, up to `applied`.
-    /// Call [`Self::acknowledge`] first.
+    /// Restarts on a new stream: nothing is in flight, and the grid has applied all items up to `applied`. Call
+    /// [`Self::acknowledge`] first.
     pub(crate) fn restart(&mut self, applied: u64, now_ms: u64) {
         self.acknowledged = applied;
         self.send_again(now_ms);
@@ -72,8 +72,8 @@ impl Upstream {
         *self = Self::default();
     }
 
-    /// Sends again what wasn't acknowledged for long, then the next report that may go now. With `patient` nobody
-    /// waits for it, because this worker has more to start: then a few share a report, and an entry of the log.
+    /// The next report that is due, including items whose acknowledgement is overdue. `patient` means that the worker
+    /// has more to start, so items are held back briefly to share one report and one log entry.
     pub(crate) fn next_report(&mut self, now_ms: u64, patient: bool) -> Option<Report> {
         if self.sent > 0 && self.progress_ms + RESEND_AFTER_MS <= now_ms {
             self.send_again(now_ms);

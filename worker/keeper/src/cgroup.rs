@@ -25,7 +25,7 @@ use crate::protocol::Spawn;
 pub(crate) struct Limits {
     memory_mib: u64,
     cpu_milli: u64,
-    /// With threads. Every sandbox has this limit, and nothing else does.
+    /// Processes and threads together. Only sandboxed tasks have this limit, and all of them do.
     processes: u32,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Cgroups {
     unused: Mutex<Unused>,
 }
 
-/// Processes may still be dying in either kind.
+/// Cgroups that no task uses. Processes may still be dying in either list.
 #[derive(Debug, Default)]
 struct Unused {
     reusable: Vec<Group>,
@@ -52,7 +52,7 @@ pub(crate) struct Slot {
     /// The kernel's counts before the present task.
     oom_kills: AtomicU64,
     refused_forks: AtomicU64,
-    /// No earlier task has a part in its peak.
+    /// Whether the cgroup's memory peak belongs to the current task alone.
     is_new: AtomicBool,
     was_killed: AtomicBool,
 }
@@ -63,7 +63,7 @@ pub(crate) struct Account {
     pub out_of_memory: bool,
     /// The limit on processes, if the task has run into it.
     pub process_limit: Option<u32>,
-    /// Of all its processes together; 0: unknown.
+    /// The memory peak of all the task's processes together; 0: unknown.
     pub peak_kib: u64,
 }
 

@@ -1,11 +1,11 @@
-//! What the keeper does to file descriptors it was born with.
+//! The keeper's inherited file descriptors, and its limit on open files.
 #![allow(unsafe_code)]
 
 use std::{fs::File, io, os::fd::AsRawFd, sync::OnceLock};
 
 static LIMIT: OnceLock<libc::rlimit> = OnceLock::new();
 
-/// Keeps everything but the standard three from the programs that are started.
+/// Marks all descriptors above 2 close-on-exec, so that tasks don't inherit them.
 pub(crate) fn keep_from_programs() {
     // SAFETY: only marks the descriptors.
     unsafe { libc::syscall(libc::SYS_close_range, 3, libc::c_uint::MAX, libc::CLOSE_RANGE_CLOEXEC) };
@@ -35,7 +35,7 @@ pub(crate) fn raise_limit() {
     }
 }
 
-/// What tasks are allowed, if it isn't what this process is.
+/// The original limit on open files, which tasks get; `None` before [`raise_limit`].
 pub(crate) fn limit() -> Option<&'static libc::rlimit> {
     LIMIT.get()
 }

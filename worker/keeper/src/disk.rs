@@ -25,11 +25,11 @@ use crate::{
     table::{Watch, Watched},
 };
 
-/// Between two looks.
+/// The interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(250);
 /// Between two removals of unused sandboxes and cgroups.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
-/// Walking through folders takes at most one part in so many of the time.
+/// After a walk through folders, the next one waits this many times as long as the walk took.
 const PACE: u32 = 20;
 /// The agent has so long to delete the files of a killed task before another one is blamed for a full disk.
 const RESPITE: Duration = Duration::from_secs(10);
@@ -37,7 +37,7 @@ const RESPITE: Duration = Duration::from_secs(10);
 const SERVER_LOG_BYTES: u64 = 16 << 20;
 /// Folders that are nested deeper than this count as larger than any limit; else they could hide files.
 const MAX_DEPTH: usize = 512;
-/// So do those with more entries than this, which bounds a walk.
+/// Folders with more entries than this also count as larger than any limit, which bounds a walk.
 const MAX_ENTRIES: usize = 20_000_000;
 
 /// Watches for as long as the keeper lives, and removes unused sandboxes and cgroups on the way.
@@ -149,7 +149,7 @@ fn used_bytes(folder: &str) -> u64 {
         }
         let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
         let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        // Each name of a file bears its part.
+        // A file's size is divided among its hard links.
         let names = if is_folder { 1 } else { found.st_nlink.max(1) as i64 };
         bytes = bytes.saturating_add((found.st_blocks * 512 / names) as u64);
         if is_folder && let Some(inner) = open(parent, name) {

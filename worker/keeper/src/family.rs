@@ -1,7 +1,7 @@
-//! Who descends from whom, as the system tells it.
+//! The process tree, as `/proc` shows it.
 //!
-//! A process group or a session is left with one call, so neither says whose a process is. Its ancestors do, and where it
-//! has lost them, so that it came to the keeper, its [`Mark`].
+//! A process can leave its group or session with one call, so neither identifies its task. Its ancestors do, or its
+//! [`Mark`] once it has been orphaned and reparented to the keeper.
 
 use std::{
     collections::HashMap,
@@ -11,11 +11,11 @@ use std::{
 
 use crate::{marks::Mark, process};
 
-/// A signal that asks is sent to so many processes of a task; the others are killed when it ends.
+/// About this many processes of a task get SIGTERM one by one; the rest are killed when the task ends.
 const MAX_TOLD: usize = 1_024;
 
-/// The children of the thread that this process began with: the keeper's makes none itself, so they are those that came to
-/// the process when they lost their parents.
+/// The children of the main thread. The keeper's main thread spawns nothing, so these are exactly the orphans that were
+/// reparented to the keeper.
 #[derive(Debug)]
 pub(crate) struct Orphans {
     file: Option<File>,
@@ -33,8 +33,8 @@ impl Orphans {
         Orphans { file: Some(file), text: vec![0; 4_096] }
     }
 
-    /// Those that there are now, ended ones included. None where the system doesn't say whose they are
-    /// (`CONFIG_PROC_CHILDREN`): there they are found as strays are.
+    /// The current orphans, zombies included. Empty on kernels without `CONFIG_PROC_CHILDREN`, where the reaper finds
+    /// them in its search for strays.
     pub fn look(&mut self) -> Vec<i32> {
         let Some(file) = &self.file else { return Vec::new() };
         let mut length = file.read_at(&mut self.text, 0).unwrap_or(0);
@@ -50,7 +50,7 @@ impl Orphans {
     }
 }
 
-/// All that descends from these now, parents before their children, up to a bound.
+/// These processes and their descendants, parents first, up to about [`MAX_TOLD`].
 pub(crate) fn with_descendants(mut found: Vec<i32>) -> Vec<i32> {
     let mut next = 0;
     while let Some(parent) = found.get(next).copied().filter(|_| found.len() < MAX_TOLD) {
@@ -65,7 +65,7 @@ pub(crate) fn tell(leader: i32, mark: Option<Mark>, adopted: Vec<i32>, signal: i
     let left = children(std::process::id() as i32).into_iter();
     let orphans = left.filter(|pid| *pid != leader && mark.is_some() && Mark::of(*pid) == mark);
     let all = with_descendants(std::iter::once(leader).chain(orphans).chain(adopted).collect());
-    // The group first: a script whose program ends before it hears of it would start the next one.
+    // The group comes first: a script whose command died before the script's own signal would start the next command.
     process::signal_group(leader, signal);
     for pid in all {
         if group(pid) != Some(leader) {
@@ -74,7 +74,7 @@ pub(crate) fn tell(leader: i32, mark: Option<Mark>, adopted: Vec<i32>, signal: i
     }
 }
 
-/// Kills an orphan of this process, and all below it. What is killed makes no more processes, so this ends.
+/// Kills an orphan and its descendants. A killed process can't fork, so the loop terminates.
 pub(crate) fn kill(orphan: i32) {
     let mut left = vec![orphan];
     while let Some(pid) = left.pop() {

@@ -1,9 +1,9 @@
-//! Sees to it that a keeper which dies without a word takes its tasks along.
+//! Ensures that the tasks of a crashed keeper are killed.
 //!
-//! The kernel kills the main process of each task then, but not the processes these made. So the keeper has a parent of
-//! its own, the guardian, to which whatever loses its parent below it comes. It waits for the keeper's end, kills what
-//! is left, and holds the keeper's lock until that is gone: who gets the lock finds no task of a predecessor. Should the
-//! guardian die first, the keeper ends all tasks itself.
+//! The kernel then kills each task's main process, but not its descendants. So the keeper has a parent, the guardian,
+//! which is a subreaper. It waits for the keeper to exit, kills the remaining processes, and holds the keeper's lock
+//! until they are gone: the next keeper finds no task of its predecessor. If the guardian dies first, the keeper ends
+//! all tasks itself.
 #![allow(unsafe_code)]
 
 use std::{
@@ -19,17 +19,17 @@ use crate::{cgroup::Hierarchy, family, process};
 const PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 
-// A handler knows nothing but statics.
+// The keeper's process id; static, because a signal handler reads it.
 static KEEPER: AtomicI32 = AtomicI32::new(0);
 
-/// Parts this process in two, and returns in the new one, the keeper. The old one is the guardian from here on, and ends
-/// with the keeper's exit code. While no other thread of this process does anything.
+/// Forks, and returns in the child, which is the keeper. The parent becomes the guardian and exits with the keeper's
+/// exit code. No other thread may be active during the call.
 pub(crate) fn part() -> io::Result<()> {
     process::gather_orphans()?;
     let guardian = std::process::id();
     // SAFETY: a default handler; and no other thread holds a lock that the new process would miss.
     let forked = unsafe {
-        // Who started this process may have ignored it, and then nobody hears how a child ended.
+        // An ignored SIGCHLD is inherited, and would discard the exit statuses of children.
         libc::signal(libc::SIGCHLD, libc::SIG_DFL);
         libc::fork()
     };
@@ -71,7 +71,7 @@ fn watch(keeper: i32) -> ! {
         while libc::waitid(libc::P_PID, keeper as libc::id_t, &mut found, ended) != 0
             && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
         {}
-        // Before it is reaped: its id may be anyone's from then on.
+        // Cleared before reaping, after which the id may be reused.
         KEEPER.store(0, Ordering::SeqCst);
         let mut status = 0;
         libc::waitpid(keeper, &mut status, 0);
@@ -101,7 +101,7 @@ fn end_orphans() {
 extern "C" fn pass_on(signal: libc::c_int) {
     let keeper = KEEPER.load(Ordering::SeqCst);
     if keeper > 1 {
-        // SAFETY: allowed in a handler, and the keeper isn't reaped while it stands there.
+        // SAFETY: async-signal-safe, and the keeper isn't reaped while its id is in `KEEPER`.
         unsafe { libc::kill(keeper, signal) };
     }
 }

@@ -1,7 +1,7 @@
 //! What a task reads from its standard input: a pipe that the agent has filled piece by piece.
 //!
-//! The keeper's, so that an agent which is restarted cuts nothing off: the pipe ends when the agent says so, and not with
-//! the agent. How much of it went in is known here alone, and told to whichever agent there is.
+//! The keeper owns the pipe, so that an agent restart doesn't close it. Only the keeper knows how many bytes were
+//! written; it reports that offset to whichever agent is connected.
 
 use std::{
     io,
@@ -22,15 +22,15 @@ use crate::{protocol::Feed, room::Room};
 /// The end of a task's pipe into which pieces go.
 pub(crate) struct Input {
     writer: OwnedFd,
-    /// Until it has its process: what that reads from.
+    /// The read end, kept until the process has been created.
     reader: Option<OwnedFd>,
-    /// Tells when a full pipe has room again.
+    /// The epoll set that signals when a full pipe is writable again.
     rooms: Arc<OwnedFd>,
     /// Bytes that went in.
     offset: u64,
-    /// Of the newest piece, what has not.
+    /// The unwritten part of the latest piece.
     rest: Bytes,
-    /// Nothing comes behind it.
+    /// Whether the latest piece is the last.
     last: bool,
 }
 
@@ -60,13 +60,13 @@ impl Input {
         self.reader.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Its process has what it reads from: ours would keep the pipe from ever being given up.
+    /// Closes the keeper's read end; while it is open, writes would not fail after the task has closed its own.
     pub fn hand_over(&mut self) {
         self.reader = None;
     }
 
-    /// Takes the next piece, and writes what there is room for. Any other piece changes nothing: its sender hears what
-    /// is wanted.
+    /// Accepts the next piece and writes as much as fits. A piece at another offset is ignored; the result says which
+    /// offset is wanted.
     pub fn take(&mut self, feed: Feed) -> Ready {
         if self.rest.is_empty() && !self.last && feed.offset == self.offset {
             (self.rest, self.last) = (feed.data, feed.end);
@@ -74,8 +74,8 @@ impl Input {
         self.go_on()
     }
 
-    /// Some pipe has room again. If nothing is left of a piece it wasn't this one, and the next piece is on its way: who asks
-    /// for it twice gets it twice.
+    /// Resumes writing after some pipe became writable. With nothing left to write, the next piece has been requested
+    /// already, and a second request would have it sent twice.
     pub fn fill(&mut self) -> Ready {
         if self.rest.is_empty() { Ready::Later } else { self.go_on() }
     }

@@ -83,7 +83,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     let watched = shared.clone();
     start("disk", move || disk::run(&watched))?;
 
-    // Last, as the sign that the keeper is there.
+    // The pid file comes last: it signals that the keeper is ready.
     write_pid(directory)?;
     let result = Keeper { shared: &shared, listener, connection: None, timer: timer()?, due_ms: None }.serve();
     // The socket goes first, so that nobody connects to a keeper that is about to end.
@@ -106,7 +106,7 @@ struct Keeper<'a> {
 struct Connection {
     stream: UnixStream,
     frames: Frames,
-    /// Being sent; the first `sent` bytes are.
+    /// The outgoing buffer, of which the first `sent` bytes have been written.
     sending: Vec<u8>,
     sent: usize,
 }
@@ -119,7 +119,7 @@ impl Keeper<'_> {
             let due = {
                 let mut table = self.shared.lock();
                 table.decide(|core| core.on_time(now));
-                // Their thread isn't woken each time that this changes.
+                // The fork servers' thread isn't woken when its due time changes, so this thread tracks it.
                 let servers_due = table.servers.next_due_ms();
                 if servers_due.is_some_and(|due| due <= now.boot_ms) {
                     self.shared.wake_servers();
@@ -203,7 +203,7 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Hears what forked tasks say: that they are over.
+    /// Reads the messages by which forked tasks report that they have finished.
     fn hear_tasks(&self) {
         let heard = self.shared.heard();
         let now = boottime_ms();
@@ -227,7 +227,7 @@ impl Keeper<'_> {
         self.shared.lock().agent_lost();
     }
 
-    /// Reads what is there, and does it. Fails when the connection is of no further use.
+    /// Reads and handles the agent's pending messages. Fails when the connection is of no further use.
     fn listen(&mut self) -> io::Result<()> {
         let Some(connection) = &mut self.connection else { return Ok(()) };
         let mut chunk = [MaybeUninit::<u8>::uninit(); CHUNK];
@@ -242,7 +242,7 @@ impl Keeper<'_> {
             let now = now();
             let mut table = self.shared.lock();
             while let Some(FromAgent { message }) = connection.frames.take().map_err(io::Error::other)? {
-                // None is of an agent newer than this keeper.
+                // `None` is an unknown message from a newer agent.
                 if let Some(message) = message {
                     table.hear_agent(message, now);
                 }
@@ -282,7 +282,7 @@ impl Connection {
     }
 }
 
-/// Takes the directory, or says who has it.
+/// Locks the directory; fails if another keeper holds it.
 fn lock(directory: &Path) -> Result<File, Failure> {
     let file_failure = || file(directory, "keeper.lock");
     let lock = File::options()

@@ -1,9 +1,8 @@
-//! How it is known whose a process is that has lost its parents: by a limit that it inherits.
+//! Marks: an inherited resource limit that identifies the task of an orphaned process.
 //!
-//! Limits pass from parent to child and stay when a program is loaded; groups, sessions, names and environments are left
-//! with one call, while a limit can't be raised again. The one on the time that a realtime process may compute without a
-//! pause is unlimited everywhere, and some hundred thousand years are as good: so each task has a number of microseconds of
-//! its own there.
+//! Limits survive fork and exec. A process can change its group, session, name or environment with one call, but can't
+//! raise a hard limit. `RLIMIT_RTTIME` is normally unlimited, and a hundred thousand years are as good, so each task
+//! gets a distinct number of microseconds there.
 #![allow(unsafe_code)]
 
 use std::{
@@ -18,7 +17,7 @@ const HIGHEST: u64 = 1 << 62;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Mark(u64);
 
-/// Gives out marks, each lower than those before: then a process that had one can get the next without any rights.
+/// Hands out decreasing marks: lowering a limit needs no privilege, so a marked process can be marked again.
 pub(crate) struct Marks {
     last: AtomicU64,
 }
@@ -36,12 +35,12 @@ impl Marks {
 }
 
 impl Mark {
-    /// That of a process; what is no mark is one that nobody has given out. None: it is gone.
+    /// The mark of a process; an unmarked process yields a value that no task has. `None`: the process is gone.
     pub fn of(pid: i32) -> Option<Mark> {
         limit(pid).map(Mark)
     }
 
-    /// Marks a process, and what it makes from now on; 0: this one. Only a system call.
+    /// Marks a process (0: the caller) and its future children. Makes only a system call, so it is safe before exec.
     pub fn put_on(self, pid: i32) -> bool {
         let limit = libc::rlimit { rlim_cur: self.0, rlim_max: self.0 };
         // SAFETY: `limit` is valid for reading.
@@ -58,7 +57,7 @@ fn limit(pid: i32) -> Option<u64> {
     found.or_else(|| written_limit(pid))
 }
 
-/// The same from a file for people: in many containers root isn't told so much by a call of another user's process.
+/// Reads the limit from `/proc`: in many containers even root may not call `prlimit` on another user's process.
 fn written_limit(pid: i32) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;

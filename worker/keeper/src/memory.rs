@@ -12,7 +12,7 @@ use crate::{
     table::{Watch, Watched},
 };
 
-/// Between two looks. What a task can allocate in that time, it may have above its limit.
+/// The interval between two checks. A task can exceed its limit by what it allocates in that time.
 const INTERVAL: Duration = Duration::from_millis(200);
 
 /// Looks at the memory of the tasks that asked for a limit, all their processes together; sleeps while there is none.
@@ -72,10 +72,10 @@ fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
     members
 }
 
-/// The nearest of those that are meant among a process and its ancestors.
+/// The nearest process that satisfies `is_meant`, among `pid` and its ancestors.
 fn ancestor(all: &HashMap<i32, Stat>, pid: i32, is_meant: impl Fn(i32) -> bool) -> Option<i32> {
     let parent = |pid: &i32| all.get(pid).map(|stat| stat.parent);
-    // The table was not read at one moment: there may be a ring in it.
+    // The process table was not read atomically, so it may contain a cycle.
     std::iter::successors(Some(pid), parent).take(all.len()).find(|pid| is_meant(*pid))
 }
 

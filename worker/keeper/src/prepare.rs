@@ -1,5 +1,4 @@
-//! Everything a new process needs, put into the form the system wants before it is made: between its making
-//! and its program there is no room for an allocation.
+//! The arguments of a new process, converted to C types in advance: nothing may allocate between clone and exec.
 
 use std::{ffi::CString, os::raw::c_char, ptr};
 
@@ -13,7 +12,7 @@ const DEFAULT_PATH: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
 
 /// A `Spawn` as the system wants it.
 pub(crate) struct Prepared {
-    /// Tried in this order.
+    /// The candidate paths of the program, tried in this order.
     pub programs: Vec<CString>,
     pub arguments: Strings,
     pub environment: Strings,
@@ -39,7 +38,7 @@ impl Strings {
         Strings { pointers, owned }
     }
 
-    /// The first, without its end; empty when there is none.
+    /// The first string, without its terminator; empty when there is none.
     pub fn first(&self) -> &[u8] {
         self.owned.first().map_or(b"", |string| string.as_bytes())
     }

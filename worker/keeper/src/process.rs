@@ -18,7 +18,7 @@ pub(crate) fn ended_child() -> Option<i32> {
     wait_for(libc::P_ALL, 0, 0).filter(|pid| *pid != 0)
 }
 
-/// A child that was stopped; each time that one is stopped is told once.
+/// A child that was stopped by a signal; each stop is reported once.
 #[allow(unsafe_code)]
 pub(crate) fn stopped_child() -> Option<i32> {
     // SAFETY: as in `wait_for`.
@@ -105,7 +105,7 @@ pub(crate) fn signal(pid: i32, signal: i32) {
     unsafe { libc::kill(pid, signal) };
 }
 
-/// Makes this process the parent of whatever loses its own below it.
+/// Makes this process a subreaper: orphaned descendants become its children.
 #[allow(unsafe_code)]
 pub(crate) fn gather_orphans() -> io::Result<()> {
     // SAFETY: plain numbers.

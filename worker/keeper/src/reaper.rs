@@ -1,10 +1,10 @@
-//! The reaping thread: takes children as they end, and sees to it that nothing of a task is left when its end is told.
+//! The reaping thread: reaps children, and ensures that no process of a task is left when its end is reported.
 //!
-//! What loses its parents below the keeper comes to the keeper's main thread, which makes no processes itself: an
-//! *orphan*. Its [`Mark`] says whose it is. It is left alone while its task's main process lives; then it is killed with all
-//! below it, until nothing more comes, or has the grace of a task that was asked to end. So is a *stray*, which a task had
-//! made as a child of the keeper's, beside itself (`CLONE_PARENT`). In a sandbox orphans go to its init instead, and the same
-//! rules hold for them.
+//! An *orphan* is a descendant that lost its parent and was reparented to the keeper's main thread, which spawns
+//! nothing itself. Its [`Mark`] identifies its task. It may live as long as the task's main process, or through the
+//! grace period of a task that was asked to end; then it is killed with its descendants. The same holds for a *stray*,
+//! which a task created as a child of the keeper (`CLONE_PARENT`), and for orphans in a sandbox, which go to the
+//! sandbox's init.
 
 use std::{
     collections::HashMap,
@@ -24,11 +24,11 @@ use crate::{
 
 /// A task's end waits so long for what was killed: a process may hang in the kernel.
 const PATIENCE_MS: u64 = 2_000;
-/// Between two looks at what takes its time.
+/// The polling interval while ended tasks still have processes.
 const LOOK: Duration = Duration::from_millis(20);
-/// So many that were stopped are looked at in one go.
+/// The most stopped children that are handled in one round.
 const MAX_STOPPED: usize = 1_024;
-/// Between two looks for strays, which nobody makes by accident.
+/// The interval between searches for strays; long, because no task creates one by accident.
 const STRAYS: Duration = Duration::from_secs(1);
 
 /// Reaps every child as it ends, for as long as the keeper lives.
@@ -55,22 +55,22 @@ pub(crate) fn run(shared: &Shared) -> ! {
 struct Reaper<'a> {
     shared: &'a Shared,
     orphans: Orphans,
-    /// Those that were seen and not reaped yet.
+    /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
-    /// Tasks whose main processes have ended, each with the time when it is told, whatever is left.
+    /// Tasks whose main process has exited, each with the time at which its end is reported regardless.
     leaving: Vec<(Leaving, Option<u64>)>,
-    /// What the keeper has itself, and processes have that are no task's yet.
+    /// The keeper's own mark, shared by processes that belong to no task yet.
     unmarked: Option<Mark>,
-    /// Some task has ended since they were last looked for, or there are suspects.
+    /// When to search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due: Option<Instant>,
-    /// Number of the newest process in the making when the suspects were found.
+    /// The number of the latest spawn that had begun when the suspects were found.
     suspected: u64,
 }
 
 #[derive(Clone, Copy)]
 struct Orphan {
     mark: Option<Mark>,
-    /// Number of the newest process in the making when it was found: its task's may be among them, and run already.
+    /// The number of the latest spawn when the orphan was found: its task may run but not be in the table yet.
     newest: u64,
     killed: bool,
 }
@@ -88,8 +88,8 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// Has processes go on that were stopped before they had their programs. Whoever has the same user can do that, and the
-    /// thread that makes a process waits for it.
+    /// Resumes children that were stopped before exec. Any process of the same user can stop them, which would block
+    /// the spawning thread.
     fn wake_stopped(&mut self) {
         for pid in std::iter::from_fn(process::stopped_child).take(MAX_STOPPED) {
             let is_known = self.shared.lock().knows(pid);
@@ -106,7 +106,7 @@ impl<'a> Reaper<'a> {
                 drop(table);
                 return self.take_orphan(pid);
             }
-            // It may be quicker than the thread that made it.
+            // A child may exit before its spawning thread has entered it in the table.
             let newest = table.newest_making();
             while !table.knows(pid) && !table.has_made(newest) {
                 table = self.shared.entered.wait(table).expect("a panic ends the process");
@@ -123,7 +123,7 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// What it used counts as its task's, if that isn't told yet.
+    /// Reaps an orphan, and adds its resource usage to its task if that task's end is pending.
     fn take_orphan(&mut self, pid: i32) {
         let mark = self.known.remove(&pid).map_or_else(|| Mark::of(pid), |orphan| orphan.mark);
         let Ok(used) = process::reap(pid) else { return };
@@ -133,7 +133,7 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// Ends what ended tasks have left, and tells of those of which nothing is.
+    /// Kills the leftover processes of ended tasks, and reports the tasks that have none left.
     fn settle(&mut self) {
         for pid in self.orphans.look() {
             self.known.entry(pid).or_insert_with(|| {
@@ -164,7 +164,7 @@ impl<'a> Reaper<'a> {
         }
     }
 
-    /// Kills what a task has left in its sandbox, unless that has a grace; whether nothing is left.
+    /// Kills a task's leftovers in its sandbox, except during a grace period; returns whether none is left.
     fn clear_sandbox(&self, task: &mut Leaving, until_ms: &mut Option<u64>, now_ms: u64) -> bool {
         let Some(cell) = task.cell() else { return true };
         let mut left = cell.orphans(task.mark());
@@ -186,7 +186,7 @@ impl<'a> Reaper<'a> {
         false
     }
 
-    /// Takes note of strays, now and then: of children that nobody knew at one look, and nobody knows at the next.
+    /// Periodically records strays: children that are unknown to the table in two searches in a row.
     fn find_strays(&mut self) {
         if self.strays_due.is_none_or(|due| Instant::now() < due) {
             return;
@@ -194,12 +194,12 @@ impl<'a> Reaper<'a> {
         let next = Instant::now() + STRAYS;
         let mut table = self.shared.lock();
         if !table.has_made(self.suspected) {
-            // What was being made at the last look isn't entered yet.
+            // A spawn that was under way at the last search is not in the table yet.
             self.strays_due = Some(next);
             return;
         }
         for (pid, mark) in std::mem::take(&mut table.suspects) {
-            // With another mark it is another process.
+            // A different mark means that the process id was reused.
             if !table.knows(pid) && Mark::of(pid) == mark {
                 self.known.entry(pid).or_insert(Orphan { mark, newest: 0, killed: false });
             }

@@ -1,8 +1,7 @@
-//! What is around a program: entered by a new process before the program is loaded, with system calls alone.
+//! The user and privileges of a task: a new process takes them on before exec, with raw system calls only.
 //!
-//! Not with those of the C library that change a user: they have all threads of a process change with the caller, and a
-//! process in the making shares its memory with the keeper, whose threads it would ask. The system's own calls change
-//! nobody but the caller.
+//! The C library's `setuid` family changes all threads of a process. Before exec the child shares the keeper's memory,
+//! so the library would signal the keeper's threads. The raw calls change only the caller.
 #![allow(unsafe_code)]
 
 use std::os::{fd::AsFd, raw::c_long};
@@ -11,7 +10,7 @@ use rustix::fs::{Gid, Uid, fchown};
 
 use crate::{alias::Alias, protocol};
 
-/// Of files that a user of its own makes, unless the program says otherwise. The keeper's may be narrower.
+/// The umask of tasks that run as a separate user. The keeper's own may be stricter.
 const MASK: libc::mode_t = 0o022;
 
 /// See `Room` of the protocol.
@@ -30,7 +29,7 @@ impl protocol::Spawn {
 }
 
 impl Room {
-    /// What the agent has said; nothing: all as the keeper has it.
+    /// The room that the agent ordered; with `None` the process runs as the keeper does.
     pub fn of(room: Option<&protocol::Room>) -> Room {
         Room {
             user: room.map(|room| room.user).filter(|user| *user != 0),
@@ -48,7 +47,7 @@ impl Room {
         self.user.is_some()
     }
 
-    /// Gives its user a pipe: programs open `/dev/stdout` and the like anew, which only a pipe's owner may.
+    /// Makes the task's user own a pipe: programs reopen `/dev/stdout` and the like, which only the owner may.
     pub fn own(&self, pipe: impl AsFd) -> rustix::io::Result<()> {
         match self.user {
             Some(user) => fchown(pipe, Some(Uid::from_raw(user)), Some(Gid::from_raw(user))),
@@ -56,12 +55,12 @@ impl Room {
         }
     }
 
-    /// Enters it, for good; false: the system's error number says why not.
+    /// Enters the room irreversibly; on false, `errno` says why not.
     ///
     /// # Safety
     ///
-    /// Only system calls: for a process that shares its parent's memory. Before it has another program it is the one that
-    /// its parent dies with no more.
+    /// For a child that shares its parent's memory, so it makes only system calls. Changing the user clears the
+    /// parent-death signal, which the caller must set afterwards.
     pub unsafe fn enter(&self, alias: Option<&Alias>) -> bool {
         let Some(user) = self.user else { return alias.is_none_or(Alias::enter) };
         let [user, group] = alias.map_or([user; 2], |alias| [alias.user, alias.group]).map(c_long::from);
@@ -79,10 +78,10 @@ impl Room {
                 && alias.is_none_or(Alias::enter)
                 && libc::syscall(libc::SYS_setresgid, group, group, group) == 0
                 && libc::syscall(libc::SYS_setresuid, user, user, user) == 0
-                // Others of this user could look into the keeper's memory by way of this process. The system forbids it
-                // by itself, unless it was told not to (`fs.suid_dumpable`). A loaded program begins anew.
+                // Other processes of this user could read the keeper's memory through this one, if `fs.suid_dumpable`
+                // allows it. Exec resets the flag.
                 && libc::prctl(libc::PR_SET_DUMPABLE, 0 as c_long, 0 as c_long, 0 as c_long, 0 as c_long) == 0
-                // No program makes it another user again, whatever its file says.
+                // Setuid programs must not change the user again.
                 && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as c_long, 0 as c_long, 0 as c_long, 0 as c_long) == 0
         };
         // SAFETY: a plain number. It can't fail, and leaves the error number alone.

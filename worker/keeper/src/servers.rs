@@ -1,17 +1,16 @@
 //! Fork servers: programs that are loaded once and then make a process for each task by forking.
 //!
 //! A server is started with one end of a socket as descriptor [`CONTROL`] and [`VARIABLE`] in its environment. For each
-//! byte that comes with a descriptor on it, it makes a process with `CLONE_PARENT`: a child of the keeper, as if the
-//! keeper had made it, so that reaping, killing and counting are the same. That process, the *spare*, leads a group of
-//! its own, dies with its parent, and says its id on its descriptor, which is a stream: four bytes, little-endian. Whose
-//! word that is, and that it is a new child, the system says. Then it waits there. What comes next is what it becomes: a
-//! count, and so many byte strings behind their lengths, all numbers of four bytes: directory, path of standard output,
-//! path of standard error, and the environment, `NAME=value`. At the end of either stream the one who reads it has nothing
-//! more to do, and ends.
+//! byte that arrives there with a descriptor, it forks with `CLONE_PARENT`, so that the keeper reaps, kills and
+//! measures the new process like any child. That process, the *spare*, leads its own group, dies with its parent, and
+//! writes its id to the descriptor, a stream: four bytes, little-endian. The kernel confirms who wrote it, and that the
+//! writer is a new child. The spare then waits for its task: a count, and that many length-prefixed byte strings (all
+//! numbers have four bytes): directory, path of standard output, path of standard error, and the environment,
+//! `NAME=value`. Servers and spares exit when their stream is closed.
 //!
-//! A process whose task has succeeded and left nothing behind may say so on its stream ([`Word::Over`]): then it is a
-//! spare again, for tasks of the same group. There is one of each server that is used that had no task yet, made ahead:
-//! no start waits for a fork. None is made while tasks follow one another in those that there are.
+//! A process whose task has succeeded and left nothing behind may report that ([`Word::Over`]) and become a spare
+//! again, for tasks of the same group. Each server in use has one fresh spare, forked in advance, so that no start
+//! waits for a fork. No fresh spare is forked while tasks keep reusing the existing processes.
 
 mod keeping;
 mod spares;
@@ -52,32 +51,32 @@ const VARIABLE: &str = "MILLGRID_FORK_SERVER";
 const MAX_SERVERS: usize = 16;
 /// A server that nobody used for so long is ended.
 const IDLE_MS: u64 = 10 * 60_000;
-/// One that ended is started again after so long...
+/// The delay before a server that ended is restarted.
 const PAUSE_MS: u64 = 1_000;
-/// ...but one that never made a process after so long.
+/// The delay before a restart if the server never produced a spare.
 const BACKOFF_MS: u64 = 60_000;
-/// Loading its program may take so long.
+/// The timeout for a server's first spare, which includes loading its program.
 const PATIENCE_FOR_START_MS: u64 = 60_000;
-/// And one fork so long.
+/// The timeout for each later fork.
 const PATIENCE_FOR_FORK_MS: u64 = 5_000;
 /// A task's start waits so long for a fork that is under way; then it is made as any other.
 const PATIENCE_FOR_SPARE: Duration = Duration::from_millis(250);
-/// A spare is made when none was wanted for so long: the one that became a task may come back, and be wanted next.
+/// The delay between taking a spare and forking a new one: the taken spare may come back for reuse.
 const RETURN_MS: u64 = 10;
-/// Of one server: as many as there are processors, but not more than this.
+/// A server keeps one used spare per processor, up to this many.
 const MAX_SPARES: usize = 8;
-/// One that nobody wants any more may take so long to end.
+/// How long a dismissed server or spare may take to exit before it is killed.
 const PATIENCE_FOR_END_MS: u64 = 10_000;
-/// Those that had tasks end when nobody wanted them for so long: they may have much in memory.
+/// Used spares are dismissed after this idle time, since they may hold much memory.
 const IDLE_SPARE_MS: u64 = 10_000;
 
 /// What a spawning thread that wants a spare is told.
 pub(crate) enum Offer {
-    /// This one.
+    /// A spare is ready.
     Spare(Spare),
-    /// One is being made.
+    /// A spare is being forked.
     Soon,
-    /// There is none to be had now.
+    /// No spare is available.
     None,
 }
 
@@ -93,25 +92,25 @@ pub(crate) enum Deed {
 struct Server {
     definition: SetForkServer,
     state: State,
-    /// Somebody wanted it since it was last started.
+    /// Whether a task has asked for the server since it last went idle.
     wanted: bool,
     used_ms: u64,
 }
 
 #[derive(Debug)]
 enum State {
-    /// Not before this.
+    /// The server doesn't run, and isn't started before `until_ms`.
     Down { until_ms: u64 },
     /// Its program is being started by the servers' thread.
     Starting,
     Up {
         process: Process,
         control: UnixStream,
-        /// Asked for.
+        /// The spare that was requested and has not reported yet.
         coming: Option<Coming>,
-        /// The one that was busy last is at the end: what it needs is near its processor still.
+        /// The most recently used spare comes last and is preferred, since its CPU caches are warm.
         spares: Vec<Spare>,
-        /// When there should be one again that had no task.
+        /// When a fresh spare is to be forked, if there is none.
         wanted_ms: u64,
         warm: bool,
     },
@@ -136,24 +135,24 @@ struct Coming {
 #[derive(Debug, Default)]
 pub(crate) struct Servers {
     all: HashMap<Bytes, Server>,
-    /// Servers and spares that live, and those of them that were given up.
+    /// The server id of each unreaped server or spare, dismissed ones included.
     pids: HashMap<i32, Bytes>,
     /// Spares that became tasks.
     lent: HashMap<i32, Lent>,
-    /// Of those that won't come back: cpu time of the tasks before their last one.
+    /// For processes that won't be reused: the cpu time of the tasks before their last one.
     spent_ms: HashMap<i32, u64>,
-    /// Those of `pids` that nobody wants any more, and when they are killed: they may run what users wrote.
+    /// Dismissed processes, each with the time at which it is killed: user code may keep them from exiting.
     leaving: HashMap<i32, u64>,
-    /// Children that were reaped before anybody had said what they were; newest last.
+    /// Children that were reaped before they were identified; newest last.
     strangers: Vec<i32>,
 }
 
-/// Of [`Servers::strangers`].
+/// The most entries of [`Servers::strangers`].
 const MAX_STRANGERS: usize = 64;
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // One that hangs would not see that its stream has ended.
+        // A hung server would not notice that its stream was closed.
         if !self.reaped {
             process::signal_group(self.pid, libc::SIGKILL);
         }
@@ -183,10 +182,10 @@ impl Servers {
         self.all.insert(definition.id.clone(), Server { definition, state, wanted: false, used_ms: now_ms });
     }
 
-    /// A spare of the server that is named, if there is one. Whoever gets one makes it a task's, or [`Self::given_up`].
+    /// Takes a spare of the order's server. The caller must pass it to [`Self::lend`] or [`Self::given_up`].
     pub fn take_spare(&mut self, spawn: &Spawn, now_ms: u64) -> Offer {
         let (Spawn { group, room, .. }, server) = (spawn, self.all.get_mut(&spawn.fork_server));
-        // What is in another room stays there.
+        // A spare can't move to another user or sandbox.
         let Some(server) = server.filter(|server| server.definition.room == *room) else { return Offer::None };
         (server.used_ms, server.wanted) = (now_ms, true);
         let State::Up { spares, wanted_ms, warm, .. } = &mut server.state else { return Offer::None };
@@ -198,7 +197,7 @@ impl Servers {
                 *wanted_ms = now_ms + RETURN_MS;
                 Offer::Spare(spare)
             }
-            // The first takes as long as the program takes to load: nobody waits for that.
+            // The first spare needs the program loaded, which takes too long to wait for.
             None if !*warm => Offer::None,
             None => {
                 *wanted_ms = now_ms;
@@ -217,12 +216,12 @@ impl Servers {
         self.lent.insert(lent.pid(), lent);
     }
 
-    /// There is something to read on the stream of a spare that became a task's.
+    /// Reads the message of a forked task whose stream is readable.
     pub fn hear(&self, pid: i32) -> Word {
         self.lent.get(&pid).map_or(Word::Nothing, Lent::hear)
     }
 
-    /// The process of a task that is over is a spare again, if one is wanted; whether it is.
+    /// Makes the process of a finished task a spare again, if it may be reused; returns whether it did.
     pub fn take_back(&mut self, pid: i32, used: Reaped, now_ms: u64) -> bool {
         let Some(lent) = self.lent.remove(&pid) else { return false };
         let Some(server) = self.all.get_mut(lent.server()) else { return false };
@@ -239,14 +238,14 @@ impl Servers {
         true
     }
 
-    /// It won't come back: it sees the end of its stream, if it still reads.
+    /// Gives up reusing a task's process, and closes its stream.
     pub fn let_go(&mut self, pid: i32) {
         if let Some(lent) = self.lent.remove(&pid) {
             self.spent_ms.insert(pid, lent.spent_ms());
         }
     }
 
-    /// It is gone: what the tasks before its last one have used of its cpu time.
+    /// Forgets a task's process; returns the cpu time, in milliseconds, of its earlier tasks.
     pub fn gone(&mut self, pid: i32) -> u64 {
         self.let_go(pid);
         self.spent_ms.remove(&pid).unwrap_or(0)
@@ -303,7 +302,7 @@ impl Servers {
         deeds
     }
 
-    /// Ends what has seen the end of its stream and goes on nevertheless.
+    /// Kills dismissed servers and spares that have not exited in time.
     fn end_leaving(&mut self, now_ms: u64) {
         let wanted = |server: &Server, pid: i32| match &server.state {
             State::Up { process, spares, .. } => process.pid == pid || spares.iter().any(|spare| spare.pid == pid),
@@ -314,7 +313,7 @@ impl Servers {
         for (pid, _) in pids.iter().filter(|(pid, id)| !all.get(*id).is_some_and(|server| wanted(server, **pid))) {
             let due_ms = *self.leaving.entry(*pid).or_insert(now_ms + PATIENCE_FOR_END_MS);
             if due_ms <= now_ms {
-                // Not reaped yet, or it wouldn't be known.
+                // A process in `pids` is not reaped yet, so its id can't have been reused.
                 process::signal_group(*pid, libc::SIGKILL);
                 self.leaving.insert(*pid, u64::MAX);
             }
@@ -354,7 +353,7 @@ impl Servers {
         process.quarters.cell.clone()
     }
 
-    /// Its program was started, or could not be.
+    /// Records the result of starting a server's program.
     pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters)>, now_ms: u64) {
         match (started, self.all.get_mut(id)) {
             (Ok((pid, control, quarters)), Some(server)) => {
@@ -395,7 +394,7 @@ impl Servers {
         self.all.iter().filter_map(stream).collect()
     }
 
-    /// What was said on such a stream; none: nothing that can be believed.
+    /// Records a new spare's report; `born` is `None` if the report was invalid, which fails the server.
     pub fn came(&mut self, id: &Bytes, born: Option<Born>, mark: Option<Mark>, now_ms: u64) {
         let Some(server) = self.all.get_mut(id) else { return };
         let State::Up { process, coming, spares, warm, .. } = &mut server.state else { return };
@@ -416,9 +415,9 @@ impl Servers {
 }
 
 impl Server {
-    /// It is ended, and its spare ends, since its stream is closed.
+    /// Kills the server and schedules its restart. Its spares exit, since their streams are closed.
     fn fail(&mut self, now_ms: u64) {
-        // One that has made processes will do so again.
+        // A server that has produced spares is likely to work again.
         let pause = if matches!(self.state, State::Up { warm: true, .. }) { PAUSE_MS } else { BACKOFF_MS };
         self.state = State::Down { until_ms: now_ms + pause };
     }
@@ -426,7 +425,7 @@ impl Server {
 
 /// A spare for this order, if its server has one or will have one in a moment.
 pub(crate) fn spare(shared: &Shared, spawn: &Spawn) -> Option<Spare> {
-    // What a forked process reads is the server's, which is nothing.
+    // A forked process inherits the server's empty standard input.
     if spawn.fork_server.is_empty() || spawn.takes_input {
         return None;
     }

@@ -38,29 +38,29 @@ pub(crate) struct Shared {
     marks: Option<Marks>,
     /// Sandboxes that wait for tasks.
     pub cells: Cells,
-    /// None where the keeper may make none.
+    /// `None` where the keeper may not create cgroups.
     pub cgroups: Option<Arc<Cgroups>>,
     /// A spawning thread has something to do.
     pub ordered: Condvar,
-    /// A process was entered, or there is none to enter: the reaping thread may look again.
+    /// A spawn has finished and its result is in the table; the reaping thread waits for this.
     pub entered: Condvar,
     /// A fork server has made a process, or won't.
     pub forked: Condvar,
     /// A process whose memory is to be watched may be there.
     pub to_watch: Condvar,
     wake: OwnedFd,
-    /// Woken and not yet looked: one more word would be a system call for nothing.
+    /// Whether a wake-up is pending, so that another would be a wasted system call.
     woken: AtomicBool,
-    /// Of `CLOCK_MONOTONIC`, relative.
+    /// The timer of [`Shared::wake_soon`]: `CLOCK_MONOTONIC`, relative.
     soon: OwnedFd,
     soon_set: AtomicBool,
     servers: OwnedFd,
-    /// Of the streams of forked tasks, by process id. One that is closed leaves it by itself.
+    /// An epoll set of the streams of forked tasks, by process id. A closed stream leaves it automatically.
     lent: OwnedFd,
 }
 
-/// What can wait is sent so much later at the latest: a short process's start goes out with its end, at the cost
-/// of one waking of the main thread and one of the agent instead of two.
+/// The longest delay of messages that are not urgent. A short process's start is thus sent with its end, which wakes
+/// the main thread and the agent once instead of twice.
 const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 5_000_000 };
 /// An end is told at once if fewer processes than this wait behind it, so that the agent orders more in time.
 const SHORT_CHAIN: usize = 4;
@@ -106,7 +106,7 @@ impl Shared {
         }
     }
 
-    /// For the processes of a task to come. None: this system has none, and a task's process gathers what is below it.
+    /// The mark for a new task; `None` if this system doesn't support marks.
     pub fn next_mark(&self) -> Option<Mark> {
         self.marks.as_ref().map(Marks::next)
     }
@@ -123,7 +123,7 @@ impl Shared {
         slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
     }
 
-    /// Tells of the ends of tasks of which nothing is left, and has those made that waited for them.
+    /// Reports the ends of tasks whose processes are gone, and has their successors spawned.
     pub fn tell(&self, tasks: Vec<Leaving>) {
         let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
         let mut table = self.lock();
@@ -163,14 +163,14 @@ impl Shared {
         }
     }
 
-    /// Takes back what [`Shared::wake`] did; the caller looks at the table after this.
+    /// Clears the wake-up of [`Shared::wake`]; the caller must check the table afterwards.
     pub fn woken(&self) {
         let mut count = [0; 8];
         let _ = rustix::io::read(&self.wake, &mut count);
         self.woken.store(false, Ordering::SeqCst);
     }
 
-    /// Takes back what [`Shared::wake_soon`] did, likewise.
+    /// Clears the wake-up of [`Shared::wake_soon`]; the caller must check the table afterwards.
     pub fn woken_soon(&self) {
         let mut count = [0; 8];
         let _ = rustix::io::read(&self.soon, &mut count);
@@ -182,7 +182,7 @@ impl Shared {
         let (pid, once) =
             (epoll::EventData::new_u64(lent.pid() as u64), epoll::EventFlags::IN | epoll::EventFlags::ONESHOT);
         match epoll::modify(&self.lent, lent.stream(), pid, once) {
-            // It is its process's first task.
+            // The stream is not registered yet: this is the process's first task.
             Err(rustix::io::Errno::NOENT) => epoll::add(&self.lent, lent.stream(), pid, once),
             done => done,
         }
@@ -197,12 +197,12 @@ impl Shared {
     pub fn heard(&self) -> Vec<i32> {
         let mut events = Vec::with_capacity(64);
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
-        // An interruption is as good as none: what was not told is told the next time.
+        // An interruption is harmless: the next call returns the events.
         let _ = epoll::wait(&self.lent, spare_capacity(&mut events), Some(&now));
         events.iter().map(|event: &epoll::Event| event.data.u64() as i32).collect()
     }
 
-    /// Takes back what makes [`Shared::rooms`] ready: each pipe that has room says so once.
+    /// Drains the events of [`Shared::rooms`]; each writable pipe fires once.
     pub fn found_room(&self) {
         let mut events: Vec<epoll::Event> = Vec::with_capacity(64);
         let _ = epoll::wait(&*self.rooms, spare_capacity(&mut events), Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
@@ -218,7 +218,7 @@ impl Shared {
         let _ = rustix::io::write(&self.servers, &1u64.to_ne_bytes());
     }
 
-    /// Takes back what [`Shared::wake_servers`] did, likewise.
+    /// Clears the wake-up of [`Shared::wake_servers`]; the caller must check the table afterwards.
     pub fn servers_woken(&self) {
         let _ = rustix::io::read(&self.servers, &mut [0; 8]);
     }

@@ -11,7 +11,7 @@ use std::{
     sync::atomic::{AtomicBool, AtomicI32, Ordering},
 };
 
-// A handler knows nothing but statics.
+// These are statics because a signal handler uses them.
 static ASKED_TO_END: AtomicBool = AtomicBool::new(false);
 static WAKE: AtomicI32 = AtomicI32::new(-1);
 static KEEPER: AtomicI32 = AtomicI32::new(0);

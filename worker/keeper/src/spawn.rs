@@ -18,12 +18,12 @@ use crate::{descriptors, interpreter, marks::Mark, prepare::Prepared, servers::C
 
 /// Bytes of the stack on which the new process prepares itself; it needs about 1 KiB.
 const STACK_LEN: usize = 64 << 10;
-/// What a shell calls a program it can't load: look this far for a zero byte before running it by `/bin/sh`.
+/// How many bytes of an unloadable program are searched for a zero byte before it is run by `/bin/sh`.
 const SNIFFED: usize = 128;
-/// Arguments of a script without an interpreter line; more than these it can't get.
+/// The most arguments of a script without an interpreter line.
 const MAX_SCRIPT_ARGUMENTS: usize = 4096;
 
-/// The stack of a process in the making; one per spawning thread, reused.
+/// The stack that a child uses until exec; one per spawning thread, reused.
 pub(crate) struct Stack {
     bottom: *mut c_void,
 }
@@ -41,7 +41,7 @@ impl Stack {
         if bottom == libc::MAP_FAILED { Err(io::Error::last_os_error()) } else { Ok(Stack { bottom }) }
     }
 
-    /// Where a new process begins it.
+    /// The initial stack pointer of a child.
     pub fn top(&mut self) -> *mut c_void {
         // SAFETY: one past the end of the mapping.
         unsafe { self.bottom.byte_add(STACK_LEN) }
@@ -58,16 +58,16 @@ impl Drop for Stack {
 /// The outcome of a clone: there is a process to reap in either case.
 pub(crate) struct Spawned {
     pub pid: i32,
-    /// Its program did not start; it has ended.
+    /// Why the program could not be executed; the process has then exited.
     pub failure: Option<(End, String)>,
 }
 
 /// Makes a process and returns when its program is loaded, or could not be.
 ///
-/// It reads from `inlet`, else nothing, writes to `outlets`, standard output and standard error, and moves itself into
-/// `cgroups`; `control` becomes its descriptor [`crate::servers::CONTROL`]. Without a mark it is the parent of
-/// whatever loses its own below it. Fails when there is no process at all. All signals must be blocked in the calling
-/// thread, which must outlive the process.
+/// The process reads from `inlet` or `/dev/null`, writes standard output and standard error to `outlets`, and moves
+/// itself into `cgroups`; `control` becomes its descriptor [`crate::servers::CONTROL`]. Without a mark it becomes a
+/// subreaper. Fails if no process was created. All signals must be blocked in the calling thread, which must outlive
+/// the process.
 pub(crate) fn spawn(
     prepared: &Prepared,
     inlet: Option<c_int>,
@@ -116,7 +116,7 @@ struct Birth<'a> {
     failed: Option<(Step, c_int)>,
 }
 
-/// What is done before a process is a task's.
+/// The steps between clone and exec, for saying which one failed.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Step {
     Group,
@@ -133,7 +133,7 @@ pub(crate) enum Step {
     Program,
 }
 
-/// The first and last thing a new process does in our memory. Never returns into it.
+/// The child's entry point, in the keeper's memory. It execs or exits, and never returns.
 extern "C" fn be_born(birth: *mut c_void) -> c_int {
     // SAFETY: `spawn` passes a pointer to its `Birth` and waits until this process no longer uses it.
     unsafe {
@@ -185,11 +185,11 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
         {
             return (Step::Control, errno());
         }
-        // Behind whatever needs the keeper's rights, and before anything that the task has named is touched.
+        // Privileges are dropped after the steps that need them, and before any path from the task is touched.
         if !prepared.room.enter(prepared.alias.as_ref()) {
             return (Step::Room, errno());
         }
-        // Who becomes another user is no longer bound.
+        // Changing the user clears the parent-death signal.
         if !bind_to(birth.parent) {
             return (Step::Orphaned, errno());
         }
@@ -203,14 +203,14 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
             return (Step::Signals, errno());
         }
         if let Some(files) = birth.files {
-            // A limit of its own: only memory is shared yet. Where it fails, it is higher than it need be.
+            // The child shares memory with the keeper, but not limits. A failure only leaves the limit higher.
             libc::setrlimit(libc::RLIMIT_NOFILE, files);
         }
         (Step::Program, execute(prepared))
     }
 }
 
-/// Has this process die with its parent, which may have died just before.
+/// Sets the parent-death signal; false if that fails or the parent has died already.
 unsafe fn bind_to(parent: c_int) -> bool {
     // SAFETY: plain numbers.
     unsafe { libc::prctl(libc::PR_SET_PDEATHSIG, libc::SIGKILL) == 0 && libc::getppid() == parent }
@@ -222,7 +222,7 @@ unsafe fn hand_down(file: c_int, number: c_int) -> bool {
     unsafe { if file == number { libc::fcntl(file, libc::F_SETFD, 0) == 0 } else { libc::dup2(file, number) >= 0 } }
 }
 
-/// As execvp does: the first that can be loaded; one that may not be is remembered, in case none can.
+/// Executes the first candidate that loads, as execvp does. Returns the error number if none does.
 unsafe fn execute(prepared: &Prepared) -> c_int {
     let (arguments, environment) = (prepared.arguments.pointers(), prepared.environment.pointers());
     let mut forbidden = false;
@@ -270,7 +270,7 @@ fn errno() -> c_int {
     unsafe { *libc::__errno_location() }
 }
 
-/// Why one that failed there did not start, as the agent is told.
+/// Turns a failed step into the end and the message that the agent gets.
 pub(crate) fn explain(command: &str, directory: &str, step: Step, errno: c_int) -> (End, String) {
     let reason = io::Error::from_raw_os_error(errno);
     let of_machine = matches!(errno, libc::ENOMEM | libc::EAGAIN | libc::EMFILE | libc::ENFILE | libc::EIO);

@@ -99,7 +99,7 @@ fn make(shared: &Shared, stack: &mut Stack, order: Order) {
 fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<Lent> {
     let mut spare = servers::spare(shared, wanted)?;
     let admitted = limit(shared, &mut spare, Limits::of(wanted));
-    // One that somebody killed would be taken for a task that was.
+    // A spare that was killed earlier would be reported as a killed task.
     let spare = if process::has_ended(spare.pid) || admitted.is_err() {
         spare
     } else {
@@ -108,7 +108,7 @@ fn fork(shared: &Shared, wanted: &Spawn, written: &Written) -> Option<Lent> {
             Err(spare) => spare,
         }
     };
-    // It is not reaped before this order is done with.
+    // The id is safe to signal: the spare is not reaped before this spawn has finished.
     process::signal_group(spare.pid, libc::SIGKILL);
     shared.lock().servers.given_up(&spare);
     None

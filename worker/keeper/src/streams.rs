@@ -3,11 +3,11 @@
 //! A pipe, because a file can be truncated by whoever writes to it: `echo b > /dev/stderr` would take away what was
 //! written before. The files stay in the keeper's hands, and what came through a pipe is at the end of one for good.
 //!
-//! A process that a fork server has made opens its pipes by their paths. Those of the keeper's own descriptors are for its
-//! own user alone; so where tasks have others, such pipes have names, beside the files.
+//! A fork server's process opens its pipes by path. Only the keeper's user can open `/proc/PID/fd/N`, so tasks of other
+//! users get named pipes beside the files.
 //!
-//! What can't be stored (the disk is full) is thrown away, so that no task hangs for it, and so is all that follows, so
-//! that the file holds a beginning without gaps. The task's end says how much that was, and it is no success.
+//! Output that can't be stored (the disk is full) is discarded, so that no task blocks, and so is all later output, so
+//! that the file has no gaps. The task's end reports the lost bytes and counts as a failure.
 
 use std::{
     collections::HashMap,
@@ -36,18 +36,18 @@ use rustix::{
 
 use crate::{Failure, protocol::Spawn, room::Room};
 
-/// Read at once, bytes: what a pipe holds.
+/// Bytes of one read: the default capacity of a pipe.
 const CHUNK: usize = 64 << 10;
-/// Read at once where there is probably nothing.
+/// Bytes of the first read from a pipe that is probably empty.
 const LINE: usize = 512;
-/// Of one pipe before the next one's turn.
+/// The most bytes read from one pipe before the next pipe's turn.
 const TURN: usize = 1 << 20;
-/// What is left in a pipe when its task has ended is at most what a pipe may hold, unless somebody goes on writing.
+/// The most bytes drained from a pipe after its task's end, in case a process keeps writing.
 const MAX_LEFT: usize = 16 << 20;
-/// Between two looks at pipes in which there was little: a line at a time isn't worth a waking each.
+/// The pause after a round with little output, so that single lines don't each cost a wake-up.
 const PAUSE: Duration = Duration::from_millis(2);
 const LITTLE: usize = 16 << 10;
-/// Of a new file, before the mask.
+/// The mode of a new log file, before the umask.
 const MODE: u32 = 0o644;
 
 /// The pipes of all tasks.
@@ -63,10 +63,10 @@ pub(crate) struct Written {
 }
 
 struct Pipe {
-    /// Where others can open it, if that isn't by way of our descriptor.
+    /// The path of a named pipe; `None` for an anonymous one.
     name: Option<PathBuf>,
     reader: OwnedFd,
-    /// Ours stays open, so that the end of the task's process wakes nobody, and a forked one can open it.
+    /// Kept open, so that the task's exit causes no hang-up event, and a forked process can open it through `/proc`.
     writer: OwnedFd,
     spool: Mutex<Spool>,
 }
@@ -78,11 +78,11 @@ struct Spool {
     lost: Option<Lost>,
 }
 
-/// What a task wrote and nobody will read.
+/// Output of a task that could not be stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Lost {
     pub bytes: u64,
-    /// What the system said to the first of them.
+    /// The error of the first failed write.
     pub errno: i32,
 }
 
@@ -105,7 +105,7 @@ impl Streams {
             None => pipe_with(PipeFlags::CLOEXEC)?,
         };
         room.own(&writer)?;
-        // Of this end alone: the task's waits, as a program expects.
+        // Only the read end is non-blocking: programs expect their writes to block.
         fcntl_setfl(&reader, OFlags::NONBLOCK)?;
         let number = self.newest.fetch_add(1, Ordering::Relaxed);
         epoll::add(&self.epoll, &reader, epoll::EventData::new_u64(number), epoll::EventFlags::IN)?;
@@ -137,13 +137,13 @@ impl Streams {
 
     /// The task has ended, and nothing of it is left: stores what is left in its pipes, and closes them.
     pub fn close(&self, written: Written) -> Option<Lost> {
-        // Most have nothing left.
+        // Most pipes are empty by now.
         let mut buffer = Vec::with_capacity(LINE);
         let mut lost: Option<Lost> = None;
         for (number, pipe) in written.pipes {
             self.all().remove(&number);
             if let Some(name) = &pipe.name {
-                // What is left goes with the task's directory.
+                // If this fails, the pipe is deleted with the task's directory.
                 let _ = fs::remove_file(name);
             }
             pipe.empty(&mut buffer, MAX_LEFT);
@@ -177,7 +177,7 @@ impl Written {
 }
 
 impl Pipe {
-    /// Stores what is there, up to so many bytes; how many there were.
+    /// Moves about `most` bytes at most from the pipe to the file; returns how many were read.
     fn empty(&self, buffer: &mut Vec<u8>, most: usize) -> usize {
         let mut spool = self.spool();
         let mut read = 0;

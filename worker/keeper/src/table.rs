@@ -1,4 +1,4 @@
-//! What the keeper's threads share: what it decides by, and the processes, pipes and fork servers that this is about.
+//! The state that the keeper's threads share: the pure core, and the real processes, pipes and fork servers.
 //!
 //! All methods are called under the one lock. A process id is in `pids` from the moment the process is made
 //! until just before it is reaped, so what is signalled under the lock is never a stranger. A task has ended when nothing
@@ -48,14 +48,14 @@ const LISTED_LEN: usize = 128;
 pub(crate) struct Order {
     pub key: Key,
     pub spawn: Spawn,
-    /// For [`Table::end_making`].
+    /// The number of this spawn, for [`Table::end_making`].
     pub number: u64,
 }
 
 /// The main process of a task.
 struct Main {
     key: Key,
-    /// It never became the program that was asked for.
+    /// Why the process could not run the task's program.
     failure: Option<(End, String)>,
     made: Made,
 }
@@ -64,14 +64,14 @@ struct Main {
 pub(crate) struct Made {
     pub quarters: Quarters,
     pub disk: Option<Arc<Disk>>,
-    /// Why the keeper has killed it, for its owner.
+    /// Why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
-    /// As long as the agent has more for it.
+    /// The pipe of its standard input, while more may be written to it.
     pub input: Option<Input>,
     pub written: Written,
-    /// That of its processes.
+    /// The mark of the task's processes.
     pub mark: Option<Mark>,
-    /// 0: as much as there is.
+    /// The memory limit; 0: none.
     pub memory_mib: u64,
 }
 
@@ -87,7 +87,7 @@ pub(crate) struct Watched {
     pub main: i32,
     pub mark: Option<Mark>,
     pub key: Key,
-    /// Of its memory.
+    /// The memory limit; 0: none.
     pub limit_mib: u64,
     pub disk: Option<Arc<Disk>>,
     pub quarters: Quarters,
@@ -102,21 +102,21 @@ impl Watched {
 
 /// See the module.
 pub(crate) struct Table {
-    /// Told of what happens by [`Table::decide`]. Of an order it keeps no more than the memo once a thread has it.
+    /// The pure core, driven through [`Table::decide`]. Once a thread has taken an order, only its memo stays here.
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, Main>,
-    /// Of tasks whose main processes live.
+    /// The marks of tasks whose main process is alive.
     marks: HashSet<Mark>,
-    /// Programs that make processes, and the processes that aren't tasks yet.
+    /// The fork servers and their spares.
     pub servers: Servers,
-    /// What threads are making at this moment, by number; the children of these may not be entered yet.
+    /// The numbers of the spawns under way, whose children may not be in the table yet.
     making: BTreeSet<u64>,
-    /// Number of the newest of them.
+    /// The number of the latest spawn.
     newest: u64,
-    /// Children that nobody knew when strays were last looked for, without those that have become tasks' since. A fork
-    /// server's process is unknown for a moment before each of its tasks.
+    /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
+    /// process is unknown for a moment before each of its tasks.
     pub suspects: HashMap<i32, Option<Mark>>,
-    /// Processes that read what the agent has for them.
+    /// The processes whose standard input the agent feeds.
     reading: BTreeSet<i32>,
     /// Framed messages for the agent; `None` when there is no agent.
     unsent: Option<Vec<u8>>,
@@ -139,7 +139,7 @@ impl Table {
 
     // What the agent asks.
 
-    /// An agent connected: everything there is to know, and from now on all that happens.
+    /// Sends a new agent the whole state, and queues all further events for it.
     pub fn welcome(&mut self) {
         let KeptSession { session, connection, deadline_ms } = self.core.standing().unwrap_or_default();
         let processes = self.core.processes().map(listed).collect();
@@ -165,7 +165,7 @@ impl Table {
         self.unsent = None;
     }
 
-    /// The agent has something to say.
+    /// Handles a message from the agent.
     pub fn hear_agent(&mut self, message: FromAgent, now: Now) {
         match message {
             FromAgent::SetSession(SetSession { session, connection, deadline_ms }) => {
@@ -184,7 +184,7 @@ impl Table {
             FromAgent::SetForkServer(definition) => self.servers.set(definition, now.boot_ms),
             FromAgent::Feed(feed) => self.feed(feed),
             FromAgent::Shutdown(_) => self.core.end_all(now),
-            // Of nobody.
+            // A message without a key is ignored.
             FromAgent::Withdraw(_) | FromAgent::Stop(_) | FromAgent::SetTimeLimit(_) => {}
         }
         self.settle();
@@ -204,7 +204,7 @@ impl Table {
         self.core.order(order, now);
     }
 
-    /// Tells what decides of something that happened, and carries out what follows.
+    /// Applies an event to the core, and carries out the resulting deeds.
     pub fn decide(&mut self, happened: impl FnOnce(&mut keeper::Table<Spawn>)) {
         happened(&mut self.core);
         self.settle();
@@ -224,14 +224,14 @@ impl Table {
         Some(Order { key, spawn, number: self.begin_making() })
     }
 
-    /// A thread begins to make a process; the number for [`Self::end_making`].
+    /// Registers a spawn; returns its number for [`Self::end_making`].
     pub fn begin_making(&mut self) -> u64 {
         self.newest += 1;
         self.making.insert(self.newest);
         self.newest
     }
 
-    /// It was made and entered, or there is none.
+    /// Ends a spawn, after its process was entered in the table or could not be created.
     pub fn end_making(&mut self, number: u64) {
         self.making.remove(&number);
     }
@@ -260,7 +260,7 @@ impl Table {
         self.pids.contains_key(&pid) || self.servers.knows(pid)
     }
 
-    /// Whether nothing of up to this number is being made any more: a child that isn't known by then never will be.
+    /// Whether all spawns up to this number have finished, so that their children are in the table.
     pub fn has_made(&self, newest: u64) -> bool {
         self.making.first().is_none_or(|oldest| *oldest > newest)
     }
@@ -288,7 +288,7 @@ impl Table {
         limited.map(watched).collect()
     }
 
-    /// The process used more memory than it asked for, if `pid` is still it.
+    /// Kills a task that exceeded its memory limit, if `pid` is still its process.
     pub fn out_of_memory(&mut self, pid: i32, key: Key, now: Now) {
         if self.pids.get(&pid).is_some_and(|main| main.key == key) {
             self.decide(|core| core.end(key, End::OutOfMemory, Signal::Kill, now));

@@ -1,4 +1,4 @@
-//! What the protocol and the core call the same things.
+//! Conversions between the protocol's types and the core's.
 
 use worker_core::{End, Exit, Key};
 

@@ -1,4 +1,4 @@
-//! The keeper: found or started, told, heard, and lost.
+//! The connection to the keeper: finding or starting it, exchanging messages, and losing it.
 
 use std::io;
 
@@ -23,7 +23,7 @@ impl Agent {
     }
 
     pub(super) fn tell_keeper(&mut self, message: from_agent::Message) {
-        // Without one the core knows, and compares when there is one again.
+        // Without a keeper the message is dropped; the core reconciles on the next connection.
         if let Some(keeper) = &mut self.keeper {
             keeper.say(message);
         }
@@ -39,7 +39,7 @@ impl Agent {
     pub(super) fn hear_keeper(&mut self, ready: io::Result<()>) {
         let Some(keeper) = &mut self.keeper else { return };
         let arrived = ready.and_then(|()| keeper.read());
-        // What came before the end counts.
+        // Messages that arrived before a read error are still handled.
         loop {
             let message = match self.keeper.as_mut().map(Keeper::take) {
                 Some(Ok(Some(message))) => message,
@@ -69,7 +69,7 @@ impl Agent {
                         saver.stop();
                     }
                     let exit = exited.into();
-                    // Of others nobody will ever ask.
+                    // Only the logs of attempts that the core holds are ever needed.
                     let exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
                     if exit.end != End::ExitCode || exit.exit_code != 0 {
                         self.look_at_disks();
@@ -98,7 +98,7 @@ impl Agent {
             // Ends that our predecessor didn't report are to be reported with their logs.
             self.begin_uploads();
         }
-        // It may be another one.
+        // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();
         self.keeper_knows_images = welcome.images;
         let mut processes = Vec::with_capacity(welcome.processes.len());

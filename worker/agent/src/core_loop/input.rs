@@ -11,7 +11,7 @@ use super::Agent;
 use crate::keeper;
 
 impl Agent {
-    /// A process has had all up to here, and there is room for more.
+    /// Requests more input after the keeper has written everything up to `fed.offset`.
     pub(super) fn fed(&mut self, fed: &Fed) {
         let Some(key) = keeper::core_key(fed.key) else { return };
         let Some(record) = self.records.get_mut(&key) else { return };
@@ -19,7 +19,7 @@ impl Agent {
         self.want_input(key, fed.offset);
     }
 
-    /// A session goes on over a new stream, whose other end knows of no wish yet.
+    /// Repeats all input requests on a new stream, whose coordinator doesn't know them.
     pub(super) fn want_inputs(&self) {
         for (key, record) in &self.records {
             if let Some(offset) = record.reads_from {
@@ -29,7 +29,7 @@ impl Agent {
     }
 
     fn want_input(&self, key: Key, offset: u64) {
-        // Before the session stands over it, a stream takes nothing else.
+        // A stream accepts no other message before the session is open on it.
         if let Some(stream) = self.stream.as_ref().filter(|stream| Some(stream.number) == self.session_stream) {
             let want = WantInput { attempt: Some(key.into()), offset };
             stream.send(WorkerMessage { message: Some(Message::WantInput(want)) });
@@ -39,7 +39,7 @@ impl Agent {
     pub(super) fn feed(&mut self, input: InputData) {
         let Some(key) = input.attempt.map(Key::from) else { return };
         let Some(record) = self.records.get_mut(&key) else { return };
-        // The keeper answers each piece, and until then nobody knows from where on there is more to ask for.
+        // The next offset is unknown until the keeper has acknowledged this piece.
         record.reads_from = None;
         let InputData { offset, data, end, .. } = input;
         self.tell_keeper(from_agent::Message::Feed(Feed { key: Some(keeper::key(key)), offset, data, end }));

@@ -66,13 +66,13 @@ impl Agent {
         });
     }
 
-    /// Adds what the keeper doesn't know of an end: the lengths of its logs, what proves them, and where they will be.
-    /// `left` is what an agent before this one has promised of them.
+    /// Adds the lengths, the proof and the bundle of the logs to an exit, and schedules their upload. `left` holds the
+    /// lengths that a previous agent recorded.
     pub(super) fn measured(&mut self, key: Key, mut exit: Exit, left: Option<LeftLog>) -> Exit {
         self.stop_copies(key);
         (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
         if let Some(left) = left {
-            // What was promised is what is uploaded.
+            // The recorded lengths may have been reported already, and are what is uploaded.
             (exit.stdout_bytes, exit.stderr_bytes) = (left.stdout, left.stderr);
         }
         let Some(record) = self.records.get_mut(&key) else { return exit };
@@ -90,7 +90,7 @@ impl Agent {
                 (Ok(stdout), Ok(stderr)) => {
                     let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
                     exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
-                    // Whoever wants it and doesn't get it reads the log.
+                    // A client that gets no answer falls back to the log.
                     exit.answer = (record.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0)
                         .then(|| stdout.into());
                 }
@@ -112,7 +112,7 @@ impl Agent {
         exit
     }
 
-    /// Reads long logs once more, on the threads for staging, for what proves them.
+    /// Computes the proof of long logs on a staging thread.
     pub(super) fn prove_logs(&mut self, key: Key, stdout_bytes: u64, stderr_bytes: u64) {
         let directory = self.spools.directory(key);
         let spools = [(directory.join(STDOUT), stdout_bytes), (directory.join(STDERR), stderr_bytes)];
@@ -129,7 +129,7 @@ impl Agent {
         });
     }
 
-    /// An attempt whose end may have been told of already: its logs are where they were promised to be.
+    /// Takes over a previous agent's log assignment, which may have been reported with the attempt's end already.
     pub(super) fn take_left(&mut self, key: Key) -> Option<LeftLog> {
         let (bundle, left) = self.left.remove(&key)?;
         if let Some(record) = self.records.get_mut(&key) {
@@ -138,7 +138,7 @@ impl Agent {
         Some(left)
     }
 
-    /// Attempts whose ends were acknowledged, and whose logs are still on their way.
+    /// Keeps the directories of attempts that the keeper has forgotten, but whose logs are not uploaded yet.
     pub(super) fn keep_left(&mut self) {
         for key in std::mem::take(&mut self.left).into_keys() {
             self.spools.close(key);

@@ -21,7 +21,7 @@ use crate::{
     vault::Vault,
 };
 
-/// So many small files are written, and so many globs looked at, sooner than another thread wakes up.
+/// Up to this many small files or globs are handled inline, which is faster than waking another thread.
 const QUICK_FILES: usize = 8;
 
 impl Agent {
@@ -74,8 +74,8 @@ impl Agent {
         self.work_on(key, if has_image { "fetches its image and inputs" } else { "fetches its inputs" }, fetch, quick);
     }
 
-    /// Has this done, on the threads for staging if it has to wait for anything; `quick`: what comes before that may be
-    /// done here, since it takes less than the way to another thread and back.
+    /// Runs `work` on the staging threads. With `quick` it is polled here first and moves only if it has to wait, which
+    /// saves the round trip to another thread.
     pub(super) fn work_on(
         &mut self,
         key: Key,
@@ -187,7 +187,7 @@ impl Agent {
         let (stage, events, works) = (self.stage.clone(), self.events.clone(), self.works.clone());
         let (labels, grid_prefix) = (self.labels(key, index), self.grounds.grid_prefix.clone());
         let working = self.staging.spawn(async move {
-            // It goes on by itself for as long as S3 has trouble; what fails then has failed for good.
+            // `publish` retries transient S3 errors itself, so any failure here is final.
             let published = stage.publish(&manifest, &labels, &grid_prefix);
             let result = works
                 .follow(key, "publishes its outputs", published)
@@ -225,7 +225,7 @@ impl Agent {
         }
     }
 
-    /// Deletes what attempts left that nobody knows any more.
+    /// Deletes the directories of attempts that this agent doesn't know.
     pub(super) fn sweep_leftovers(&self) {
         let names: std::collections::BTreeSet<String> =
             self.records.keys().chain(self.lingering.keys()).map(Key::to_string).collect();

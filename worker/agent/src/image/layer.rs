@@ -23,12 +23,12 @@ use super::{
 use crate::files;
 
 const CHANGES: &str = "changes";
-/// Of a layer, and of a whole image.
+/// The most entries of a layer, and of a whole image.
 pub const MAX_ENTRIES: u64 = 2_000_000;
 pub const TOO_MANY: Failure = Failure::Invalid { why: "it has more than 2,000,000 entries" };
 /// `PATH_MAX`.
 const MAX_PATH_BYTES: usize = 4_096;
-/// Between the contents of two files. The `tar` crate reads long names and extensions into memory.
+/// The most header bytes between two files. The `tar` crate reads long names and extensions into memory.
 const MAX_HEADER_BYTES: u64 = 1 << 20;
 /// A layer unpacks to at most so many bytes, and [`MAX_RATIO`] times its own size on top.
 const FREE_BYTES: u64 = 1 << 30;

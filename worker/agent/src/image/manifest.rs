@@ -10,14 +10,14 @@ use super::{Failure, source::Source};
 /// Docker's own bound is 125.
 const MAX_LAYERS: usize = 256;
 const MAX_NESTED_INDEXES: usize = 3;
-/// Variables and arguments of a configuration, and their bytes.
+/// The most variables and arguments of a configuration, and their total bytes.
 const MAX_WORDS: usize = 1_024;
 const MAX_WORD_BYTES: usize = 128 << 10;
 
 /// An image for this machine.
 #[derive(Debug)]
 pub struct Resolved {
-    /// Of the manifest or index that the reference names.
+    /// The digest of the manifest or index that the reference names.
     pub digest: Digest,
     /// Lowest first, each with its size in bytes.
     pub layers: Vec<(Digest, u64)>,

@@ -10,13 +10,13 @@ use worker_keeper::protocol::Alias;
 use super::{Failure, manifest::Resolved, root};
 use crate::{files, launch::Launch};
 
-/// Docker's, for an image that has none.
+/// Docker's default `PATH`, for an image that sets none.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 /// Variables of the worker that describe the machine's own files.
 const OF_MACHINE: [&str; 2] = ["LANG", "MILLGRID_DEV"];
 const USERS: &str = "etc/passwd";
 const GROUPS: &str = "etc/group";
-/// No more of these two is read.
+/// The most bytes read of an image's user or group file.
 const TABLE_BYTES: u64 = 1 << 20;
 
 /// A user of an image.

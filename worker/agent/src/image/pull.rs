@@ -27,7 +27,7 @@ use crate::{files, staging};
 const DOWNLOADS: usize = 3;
 /// Resolved references that are kept in memory.
 const REMEMBERED: usize = 256;
-/// In a layer's folder while it is unpacked.
+/// The name of the downloaded archive in a layer's folder, while it is unpacked.
 const ARCHIVE: &str = "archive";
 /// The empty file that marks a layer which came without credentials.
 const PUBLIC: &str = "public";

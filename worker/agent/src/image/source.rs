@@ -20,7 +20,7 @@ use crate::{room::Rights, stage::Stage};
 /// The size of a manifest that the distribution specification asks clients to accept.
 const DOCUMENT_BYTES: usize = 4 << 20;
 const READ_BYTES: usize = 1 << 20;
-/// Between two pieces of an object.
+/// The timeout between two chunks of an S3 object.
 const SILENCE: Duration = Duration::from_secs(60);
 
 pub enum Source<'a> {

@@ -37,16 +37,16 @@ pub struct Store {
 
 #[derive(Default)]
 struct Contents {
-    /// With the time of their last use.
+    /// The entries by name, each with the time of its last use.
     entries: BTreeMap<String, (Arc<Entry>, SystemTime)>,
-    /// Of all entries and drafts.
+    /// The total size of all entries and drafts.
     bytes: u64,
 }
 
 /// A layer or a root.
 #[derive(Debug)]
 pub struct Entry {
-    /// By which the store finds it.
+    /// The entry's key in the store.
     pub name: String,
     pub(super) folder: PathBuf,
     bytes: u64,

@@ -25,7 +25,7 @@ struct Answer {
 /// The same answer, until the attempt is over. `open` is held as long as it lasts.
 pub fn until(inner: Body, mut over: watch::Receiver<()>, open: Arc<()>) -> Body {
     let over = Box::pin(async move {
-        // Nothing is ever sent: this is the end of the sender.
+        // Nothing is ever sent: this returns when the sender is dropped.
         let _ = over.changed().await;
     });
     Body::new(Answer { inner, over, ended: false, _open: open })

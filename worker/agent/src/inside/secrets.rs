@@ -8,7 +8,7 @@ use worker_core::Key;
 
 use crate::files;
 
-/// Below the state directory.
+/// The key's file in the state directory.
 const FILE: &str = "tasks.key";
 const LENGTH: usize = 32;
 
@@ -23,7 +23,7 @@ impl std::fmt::Debug for Secrets {
 }
 
 impl Secrets {
-    /// Those of this state directory; new ones where there are none, or none that can be used.
+    /// Loads the key of this state directory, or creates one if it is missing or unusable.
     pub fn of(state_dir: &Path) -> io::Result<Self> {
         let path = state_dir.join(FILE);
         if let Some(key) = files::read(&path).ok().and_then(|key| key.try_into().ok()) {

@@ -11,16 +11,16 @@ use std::{
 };
 
 const NAME: &str = "grid.sock";
-/// Below the state directory: where it is for tasks that are other users. Clients open the folder, and there they may.
+/// The socket's folder in the state directory when tasks run as other users, who must be able to open it.
 pub const FOLDER: &str = "grid";
 
-/// Where it is. `is_open`: tasks are other users.
+/// The socket's path. `is_open`: tasks run as other users.
 pub fn path(state_dir: &Path, is_open: bool) -> PathBuf {
     if is_open { state_dir.join(FOLDER).join(NAME) } else { state_dir.join(NAME) }
 }
 
-/// Listens, in place of an agent that was here before: its tasks find this one under the same name. Whoever connects shows a
-/// secret.
+/// Listens, replacing a previous agent's socket so that its tasks find this agent at the same path. Callers
+/// authenticate with their secret.
 pub fn listen(state_dir: &Path, is_open: bool) -> io::Result<UnixListener> {
     let path = path(state_dir, is_open);
     match fs::remove_file(&path) {

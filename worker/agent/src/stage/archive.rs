@@ -181,7 +181,7 @@ impl Snapshot {
 }
 
 impl Entry {
-    /// What stands in front of its content.
+    /// The entry's tar headers.
     fn header(&self) -> io::Result<Vec<u8>> {
         let (mut header, mut builder) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
         header.set_size(self.version.size);

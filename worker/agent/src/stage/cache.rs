@@ -13,9 +13,9 @@ use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use crate::files;
 
-/// The cache may fill this part of its file system.
+/// The cache may fill its file system's size divided by this.
 const SHARE: u64 = 4;
-/// A cached file has this time of change, and a file that a task wrote into (links share their bytes) another.
+/// The modification time of cached files. Any other time shows that a task wrote to the file through its link.
 const STAMP: Duration = Duration::from_secs(1_000_000_000);
 
 /// Drawn by the kernel at each boot.
@@ -25,14 +25,14 @@ const PARTIAL: &str = ".partial";
 /// The objects of one directory.
 pub(super) struct Cache {
     directory: PathBuf,
-    /// Bytes. What is in use may exceed it.
+    /// The size limit in bytes. Objects in use may exceed it.
     pub limit: u64,
     ledger: Mutex<Ledger>,
 }
 
 #[derive(Default)]
 struct Ledger {
-    /// Of claimed objects; held while one is fetched and while it is placed into a task's directory.
+    /// A lock for each claimed object, held while it is fetched and placed into a task's directory.
     locks: HashMap<String, Arc<AsyncMutex<()>>>,
     /// Size and last use of each file, those that are being fetched included.
     files: HashMap<String, (u64, SystemTime)>,
@@ -56,12 +56,12 @@ impl Ledger {
     }
 }
 
-/// One object, for one user at a time. Dropping it deletes what was fetched and not kept.
+/// Exclusive access to one object. Dropping the claim deletes an unfinished download.
 pub(super) struct Claim<'a> {
     cache: &'a Cache,
     name: String,
     fetching: bool,
-    /// Absent while it is waited for.
+    /// `None` while the lock is awaited.
     held: Option<OwnedMutexGuard<()>>,
 }
 
@@ -78,7 +78,7 @@ impl Cache {
             let file = file?;
             let metadata = file.metadata()?;
             if metadata.is_dir() {
-                // No object: a task's doing, and in nobody's way.
+                // Only a task can have made a folder here, and it does no harm.
                 continue;
             }
             match file.file_name().into_string() {
@@ -96,7 +96,7 @@ impl Cache {
         Ok(Cache { directory, limit, ledger: Mutex::new(ledger) })
     }
 
-    /// The object, once nobody else is fetching or placing it.
+    /// Claims an object, waiting until no other task is fetching or placing it.
     pub async fn claim(&self, bucket: &str, key: &str, etag: &str) -> Claim<'_> {
         let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes()).to_hex().to_string();
         let lock = self.ledger().locks.entry(name.clone()).or_default().clone();
@@ -137,7 +137,7 @@ impl Claim<'_> {
             self.cache.ledger().remove(&self.name);
             return None;
         };
-        // The next agent finds the order of use there, whatever the file system does about such times by itself.
+        // The access time gives the next agent the order of use; it is set explicitly, whatever the mount options.
         let now = SystemTime::now();
         let _ = file.set_times(FileTimes::new().set_accessed(now));
         self.cache.ledger().insert(&self.name, size, now);
@@ -155,7 +155,7 @@ impl Claim<'_> {
         Ok(file)
     }
 
-    /// Counts the object with this size, and makes room for it, except at the cost of what is in use.
+    /// Accounts for the object's size, and evicts unclaimed objects while the cache is over its limit.
     pub fn reserve(&self, size: u64) {
         let mut ledger = self.cache.ledger();
         ledger.insert(&self.name, size, SystemTime::now());
@@ -169,7 +169,7 @@ impl Claim<'_> {
         }
     }
 
-    /// The file is complete.
+    /// Moves a complete download into the cache; returns its path.
     pub fn keep(&mut self, file: &File, size: u64) -> io::Result<PathBuf> {
         file.set_permissions(std::os::unix::fs::PermissionsExt::from_mode(0o444))?;
         file.set_times(FileTimes::new().set_modified(stamp()).set_accessed(SystemTime::now()))?;
@@ -188,7 +188,7 @@ impl Claim<'_> {
     }
 }
 
-/// Refuses what would fill the disk that a file is on, before the other tasks there notice.
+/// Fails if writing `bytes` would nearly fill the file's disk and so harm other tasks.
 pub(super) fn check_room(file: &File, bytes: u64) -> io::Result<()> {
     let space = rustix::fs::fstatvfs(file)?;
     // Staging stops short of the reserve, at which the keeper would kill a running task for it.

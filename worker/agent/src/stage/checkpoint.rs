@@ -38,9 +38,9 @@ pub struct Checkpoints {
 /// A task's folder that is saved.
 #[derive(Debug, Clone)]
 pub struct Folder {
-    /// Absolute.
+    /// The absolute path.
     pub path: PathBuf,
-    /// Whose rights it is read with; 0: the worker's own.
+    /// The user with whose permissions the folder is read; 0: the worker's own.
     pub user: u32,
 }
 

@@ -16,9 +16,9 @@ use crate::{
     sweeper::{STDERR, STDOUT},
 };
 
-/// Between two rounds.
+/// The interval between two rounds of copying.
 const PERIOD: Duration = Duration::from_secs(5);
-/// Chunks of one stream in one round. Of a task that writes more, the newest are taken: they say how it ended.
+/// The most chunks of one stream per round. If there are more, the newest are copied: they show how the task ended.
 const ROUND_CHUNKS: u64 = 8;
 
 impl Stage {

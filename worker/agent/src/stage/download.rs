@@ -21,14 +21,14 @@ use super::{
 };
 use crate::staging;
 
-/// A body may break off, and an object may be replaced while it is read: so often in all it is tried.
+/// The most tries when a body breaks off, or an object is replaced while it is read.
 const TRIES: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 struct Head {
     size: u64,
     etag: String,
-    /// Of the whole object, where S3 has one: the algorithm and its value in base64.
+    /// The checksum of the whole object, if S3 has one: the algorithm and its value in base64.
     checksum: Option<(ChecksumAlgorithm, String)>,
 }
 
@@ -68,10 +68,10 @@ impl Stage {
         }
     }
 
-    /// Fetches an object that nobody replaces into an empty file, past the cache.
+    /// Fetches an immutable object into an empty file, bypassing the cache.
     pub(super) async fn fetch_into(&self, object: &ObjectUrl, file: &Arc<File>) -> Result<(), StageFailure> {
         let (url, head) = (object.to_string(), self.head(object, None).await?);
-        // The file is unpacked beside itself.
+        // The archive and its unpacked content both need room.
         check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
         match self.fill(object, &head, file).await {
             Ok(()) => verify(&url, &head, file.clone()).await,
@@ -122,7 +122,7 @@ impl Stage {
             .await
     }
 
-    /// A body that breaks off is taken up at the byte where it did.
+    /// Downloads one part; an interrupted body is resumed at the byte where it stopped.
     async fn part(&self, object: &ObjectUrl, head: &Head, start: u64) -> Result<Vec<u8>, Broken> {
         let length = PART_LEN.min(head.size - start) as usize;
         let url = object.to_string();
@@ -164,7 +164,7 @@ impl Stage {
 }
 
 enum Broken {
-    /// It is another version now.
+    /// The object was replaced during the download.
     Changed,
     Failed(StageFailure),
 }
@@ -177,7 +177,7 @@ fn checksum(output: &HeadObjectOutput) -> Option<(ChecksumAlgorithm, String)> {
         (ChecksumAlgorithm::Sha256, output.checksum_sha256()),
         (ChecksumAlgorithm::Sha1, output.checksum_sha1()),
     ];
-    // One with a `-N` behind it is a checksum of the checksums of N parts, whose borders aren't told.
+    // A value that ends in `-N` is a composite checksum of N parts, whose boundaries are unknown here.
     known.into_iter().find_map(|(algorithm, value)| {
         value.filter(|value| !value.contains('-')).map(|value| (algorithm, value.to_owned()))
     })

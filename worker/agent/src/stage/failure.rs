@@ -42,7 +42,7 @@ impl StageFailure {
         StageFailure { detail: one_line(format!("{subject}: {what}")), retryable: true }
     }
 
-    /// The machine's own disk: another worker may have room.
+    /// A failure of the local disk; retryable, since another worker may have room.
     pub(super) fn of_disk(subject: &str, error: &std::io::Error) -> StageFailure {
         StageFailure::transient(subject, error)
     }
@@ -90,7 +90,7 @@ pub(super) fn trouble<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>
     }
 }
 
-/// What S3 said, or what kept us from hearing it.
+/// S3's error code and message, or else the chain of transport errors.
 pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> String {
     match (error.code(), error.message()) {
         (Some(code), Some(message)) => format!("{code}: {message}"),

@@ -1,8 +1,8 @@
-//! What earlier attempts of a task have uploaded and nobody will complete.
+//! Aborts the unfinished multipart uploads of a task's earlier attempt.
 //!
-//! An attempt whose worker died leaves uploads behind that cost as much as objects and are seen by nobody. Whoever takes
-//! the task over knows the keys, if their prefix names the task: then they are its own. Below any other prefix an upload may
-//! be one that is about to be completed, and is left to the bucket's lifecycle rule.
+//! An attempt whose worker died leaves invisible uploads that are billed like objects. The next attempt aborts them if
+//! their prefix is unique to the task. Below any other prefix an upload may belong to another task and be about to
+//! complete, so it is left to the bucket's lifecycle rule.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -11,7 +11,7 @@ use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Sele
 /// Pages of a bucket's open uploads that are looked through for one output, a thousand each; the rest is left to the
 /// bucket's lifecycle rule.
 const PAGES: usize = 10;
-/// Nothing of the task depends on this: it waits no longer.
+/// The timeout of the whole cleanup, on which the task doesn't depend.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 impl Stage {

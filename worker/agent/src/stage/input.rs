@@ -45,7 +45,7 @@ impl Stage {
         }
         let mut found = Vec::new();
         for object in self.list(&input.source).await? {
-            // What ends in a slash is a mark that stands for a folder; and a prefix may be around the grid's own folder.
+            // Keys that end in a slash are folder markers. The prefix may also contain the grid's own objects.
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
                 found.push(Wanted::new(Source::Object(object, None), path)?);
@@ -68,7 +68,7 @@ impl Stage {
             }
         };
         let (directory, target) = (directory.to_owned(), path.clone());
-        // The claim is held so long: nobody evicts what is being placed.
+        // The claim is held until the file is placed, so that it can't be evicted.
         let placed = tokio::task::spawn_blocking(move || place::place(&cached, &directory, &target)).await;
         drop(claim);
         match placed {
@@ -88,7 +88,7 @@ struct Wanted {
 }
 
 enum Source {
-    /// With the ETag of the only version that will do.
+    /// An S3 object, with its ETag if the version is pinned.
     Object(ObjectUrl, Option<String>),
     Web(String),
 }
@@ -112,7 +112,7 @@ impl Wanted {
     }
 }
 
-/// A link in the way, a folder where a file should be, a name that is too long: the same anywhere.
+/// Whether an error would recur on any worker: a link or a folder in the way, or an invalid name.
 fn is_about_the_path(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{InvalidFilename, InvalidInput, IsADirectory, NotADirectory};
     matches!(error.kind(), NotADirectory | IsADirectory | InvalidInput | InvalidFilename)

@@ -1,4 +1,4 @@
-//! What tasks wrote, to the grid's own objects: small logs in bundles, large ones in objects of their own.
+//! Uploads the logs of tasks to S3: small logs in bundles, large ones in objects of their own.
 //!
 //! A bundle's number is known as soon as a log is assigned to it, since the end of the task carries it; its
 //! object appears a second or so later. A log is read from its spool when it is uploaded, and the spool is free
@@ -34,17 +34,17 @@ pub use super::notes::{LeftLog, Leftover, leftovers};
 
 /// A log of at least so many bytes is an object of its own, and that of the other stream with it.
 const LARGE: u64 = 256 << 10;
-/// A bundle is closed when it has so many bytes,
+/// A bundle is closed when it has this many bytes.
 const BUNDLE_LEN: u64 = 4 << 20;
-/// or when so much time has passed since its first log.
+/// A bundle is closed at the latest this long after its first log.
 const BUNDLE_AGE: Duration = Duration::from_secs(1);
-/// The same once the machine is about to be taken back.
+/// Replaces [`BUNDLE_AGE`] after a Spot notice.
 const HURRIED_AGE: Duration = Duration::from_millis(100);
 /// Uploads under way at once.
 const MAX_UPLOADS: usize = 4;
-/// Between two tries: doubling, from and to.
+/// The first and the longest delay of the exponential backoff.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-/// Numbers set aside on disk at once.
+/// How many bundle numbers are reserved on disk at once.
 const RESERVE: u32 = 1_000;
 
 /// Bytes read at once where a log isn't kept in memory.
@@ -146,7 +146,7 @@ impl LogUploads {
         let large = are_long(stdout.1, stderr.1);
         let spools = Spools::new(key, stdout, stderr);
         if length == 0 {
-            // Nobody to tell means nobody who minds.
+            // A dropped receiver no longer needs to know.
             let _ = self.inner.uploaded.send(key);
             return 0;
         }
@@ -159,7 +159,7 @@ impl LogUploads {
         self.inner.bundle(&self.inner, spools, length)
     }
 
-    /// From now on no bundle waits long for company: the machine is about to be taken back.
+    /// Closes the open bundle, and closes later ones sooner: the machine is about to be reclaimed.
     pub fn hurry(&self) {
         self.inner.hurried.store(true, Ordering::Relaxed);
         let number = self.inner.open.lock().unwrap_or_else(PoisonError::into_inner).number;
@@ -203,7 +203,7 @@ impl Inner {
             });
         }
         open.bytes += length;
-        // Before anybody is told of the number.
+        // The note must be on disk before the bundle's number is reported.
         open.note.add(&spools.noted());
         open.spools.push(spools);
         let full = open.bytes >= BUNDLE_LEN;
@@ -236,7 +236,7 @@ impl Inner {
         let spools = Arc::new(spools);
         let mut delay = RETRY_DELAYS.0;
         loop {
-            // Read for every try anew, not kept: S3 may be away for hours.
+            // The spools are reread for each try instead of being kept in memory: S3 may be down for hours.
             let read = spools.clone();
             let stored = match tokio::task::spawn_blocking(move || bundle(&read)).await {
                 Ok(body) => self.stage.put_object(&url, body.into()).await,
@@ -251,7 +251,7 @@ impl Inner {
         self.settle(note, &spools);
     }
 
-    /// They are stored: the note goes first, so that no later agent puts less under the same name.
+    /// Releases uploaded spools. The note is deleted first, or a later agent could overwrite the object with less.
     fn settle(&self, note: Note, spools: &[Spools]) {
         note.settle();
         for Spools { key, .. } in spools {
@@ -262,7 +262,7 @@ impl Inner {
     async fn upload_alone(&self, spools: Vec<Spools>, session: u64, note: Note) {
         let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
         for Spools { key, streams } in &spools {
-            // First: whoever finds a log finds what proves it.
+            // The hashes are stored first, so that a reader who finds a log can verify it.
             self.store_hashes(&self.url(&hashes_key(session, key)), streams).await;
             for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
                 let url = self.url(&stream_key(session, key, *stream));
@@ -330,7 +330,7 @@ impl Numbers {
         let file = directory.join(name(session));
         let text = files::read(&file).and_then(files::text);
         let next = text.ok().and_then(|text| text.trim().parse().ok()).unwrap_or(1);
-        // Those of sessions that are over.
+        // The files of earlier sessions are no longer needed.
         for other in fs::read_dir(directory).into_iter().flatten().flatten() {
             let other_name = other.file_name();
             if other_name.to_str().is_some_and(|other| other.starts_with("log-bundles-") && other != name(session)) {

@@ -10,7 +10,7 @@ use super::{Stage, StageFailure, object::ObjectUrl};
 const MAX_INLINE: usize = 4 << 10;
 
 impl Stage {
-    /// The manifest itself if it is short, else its hash; then it is stored under that.
+    /// Returns a short manifest inline; stores a long one on S3 and returns a reference by hash.
     pub(super) async fn store_manifest(
         &self,
         manifest: v1::Manifest,
@@ -46,7 +46,7 @@ impl Stage {
         Ok(stored.entries)
     }
 
-    /// Stores the ETags of completed objects whose manifest isn't inline: the one word that stands for them.
+    /// Stores the ETags of completed objects whose manifest isn't inline; returns the hash that names them.
     pub(super) async fn store_etags(&self, etags: Vec<String>, grid_prefix: &str) -> Result<String, StageFailure> {
         let encoded = v1::Published { etags }.encode_to_vec();
         let hash = blake3::hash(&encoded).to_hex();

@@ -1,8 +1,8 @@
 //! Which logs were promised to be in which bundle: a file for each bundle, until that is on S3.
 //!
-//! An agent that dies takes its open bundle with it, though the ends of tasks have told the grid its number. The next
-//! agent finds here what was to be in it; the spools are there still. Nothing is synced: this is to survive the agent,
-//! and the machine takes the spools along.
+//! An agent crash loses the open bundle, whose number was already reported with the ends of tasks. The next agent
+//! rebuilds it from these notes and the spools. Nothing is synced: the notes need only survive the agent, since the
+//! spools are lost with the machine.
 //!
 //! ```text
 //! CACHE/log-notes/SESSION/BUNDLE                  small logs: a line `JOB ORDINAL ATTEMPT STDOUT STDERR` each, in bytes
@@ -21,21 +21,21 @@ use crate::files;
 
 const FOLDER: &str = "log-notes";
 
-/// What an agent before this one has promised and not stored.
+/// A log upload that a previous agent had assigned and not finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leftover {
     /// The session that promised it.
     pub session: u64,
     /// The bundle; 0: objects of its own.
     pub bundle: u32,
-    /// What is to be in it.
+    /// The logs that belong in the upload.
     pub logs: Vec<LeftLog>,
 }
 
 /// The logs of one attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LeftLog {
-    /// Whose.
+    /// The attempt.
     pub key: AttemptKey,
     /// Bytes of standard output.
     pub stdout: u64,
@@ -57,7 +57,7 @@ pub(super) struct Note {
 }
 
 impl Notes {
-    /// Of this session; folders of others go once they are empty.
+    /// Opens the notes of a session, and removes the empty folders of other sessions.
     pub fn open(cache_dir: &Path, session: u64) -> Notes {
         let all = cache_dir.join(FOLDER);
         for other in fs::read_dir(&all).into_iter().flatten().flatten() {
@@ -81,7 +81,7 @@ impl Notes {
 }
 
 impl Note {
-    /// One that is there already.
+    /// The existing note of a leftover.
     pub fn left(cache_dir: &Path, leftover: &Leftover) -> Note {
         let notes = Notes { directory: cache_dir.join(FOLDER).join(leftover.session.to_string()) };
         match (leftover.bundle, leftover.logs.first()) {
@@ -107,7 +107,7 @@ impl Note {
         self.file.as_ref().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// It is stored. To be called before any of its spools goes.
+    /// Deletes the note after the upload. Call it before any of its spools is deleted.
     pub fn settle(self) {
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
@@ -125,7 +125,7 @@ pub fn leftovers(cache_dir: &Path) -> Vec<Leftover> {
         let Some(session) = number(&folder.file_name().to_string_lossy()) else { continue };
         for file in fs::read_dir(folder.path()).into_iter().flatten().flatten() {
             let name = file.file_name().to_string_lossy().into_owned();
-            // An alone log has dots in its name.
+            // The note of an unbundled log has dots in its name, and so gets bundle 0.
             let bundle = number(&name).and_then(|bundle| u32::try_from(bundle).ok()).unwrap_or(0);
             let text = files::read(&file.path()).and_then(files::text).unwrap_or_default();
             // The last line may be torn.

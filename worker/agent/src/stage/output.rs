@@ -1,4 +1,4 @@
-//! Outputs out of a task's directory: uploaded, seen by nobody yet.
+//! Uploads a task's outputs without making them visible yet.
 
 use std::path::Path;
 
@@ -9,10 +9,10 @@ use super::{MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, ob
 use crate::room::Rights;
 
 impl Stage {
-    /// Uploads what the task left and returns what [`Stage::publish`] needs to make it visible. When one upload fails the
-    /// others are taken back. What `user` can't read, whose the task was, is refused; 0: the worker's own. `former` are the
-    /// prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
-    /// left half done is aborted. None for a first attempt.
+    /// Uploads the task's outputs and returns what [`Stage::publish`] needs to make them visible. When one upload
+    /// fails, the others are aborted. Files are read with the permissions of `user`; 0: the worker's own. `former`
+    /// holds the output prefixes of the previous attempt, if any, whose unfinished uploads are aborted; a prefix that
+    /// other tasks may share is empty.
     pub async fn stage_out(
         &self,
         directory: &Path,

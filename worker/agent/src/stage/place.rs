@@ -1,4 +1,4 @@
-//! Files below a directory, and nowhere else.
+//! File access that is confined to one directory.
 
 use std::{
     fs::{self, File},
@@ -12,7 +12,7 @@ use worker_core::outputs::parts;
 
 use crate::files;
 
-/// Mode of an input: where the file system can't share blocks, its bytes are the cache's own.
+/// Inputs are read-only: without reflinks they are hard links to the cache's files.
 const INPUT_MODE: Mode = Mode::from_raw_mode(0o444);
 
 /// Puts the content of `source` at `path` below `directory`, making folders; what was there is replaced. No
@@ -32,7 +32,7 @@ fn remove(folder: &OwnedFd, name: &str) -> io::Result<()> {
     }
 }
 
-/// Shares blocks where the file system can; else shares the file; else copies it.
+/// Tries a reflink, then a hard link, then a copy.
 fn put(source: &Path, folder: &OwnedFd, name: &str) -> io::Result<()> {
     let mut from = files::open(source)?;
     let temporary = format!(".{name}.staging");
@@ -55,7 +55,7 @@ pub(super) fn open_beneath(directory: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     match openat2(&folder, path, flags, Mode::empty(), resolve) {
-        // Absolute links count as leading out, wherever they lead.
+        // `RESOLVE_BENEATH` rejects every absolute link, even one that stays inside.
         Err(rustix::io::Errno::XDEV) if leads_inside(directory, &directory.join(path))? => {
             let real = fs::canonicalize(directory.join(path))?;
             let inside = real.strip_prefix(directory).map_err(io::Error::other)?;

@@ -13,16 +13,15 @@ use super::{
     upload::{base64, completed},
 };
 
-/// Between two tries while S3 has trouble: doubling, from and to.
+/// The first and the longest delay of the exponential backoff on transient S3 errors.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 
 impl Stage {
     /// Completes the uploads of an accepted attempt, perhaps another worker's, perhaps for the second time.
     ///
-    /// Returns what `Published` carries: the ETags in the manifest's order, or, when the manifest isn't inline, the one
-    /// word under which they are stored. Goes on trying for as long
-    /// as S3 has trouble of its own: who gives up drops the future. A failure says that these uploads can't be
-    /// completed any more.
+    /// Returns what `Published` carries: the ETags in the manifest's order or, if the manifest isn't inline, the hash
+    /// under which they are stored. Transient S3 errors are retried until the future is dropped. A failure means that
+    /// these uploads can't be completed any more.
     pub async fn publish(
         &self,
         manifest: &v1::Manifest,
@@ -52,7 +51,7 @@ impl Stage {
         loop {
             match self.store_etags(etags.clone(), grid_prefix).await {
                 Ok(word) => return Ok(vec![word]),
-                // The objects stand: to give them up now would make the task run again for nothing.
+                // The objects are visible already: failing now would rerun the task for nothing.
                 Err(failure) => pause(&mut delay, &failure.detail).await,
             }
         }
@@ -106,10 +105,10 @@ impl Stage {
 }
 
 enum Settled {
-    /// With this ETag.
+    /// The object is this attempt's, and has this ETag.
     Ours(String),
     NotOurs,
-    /// S3 has trouble of its own.
+    /// A transient S3 error prevented the check.
     Unknown(String),
 }
 

@@ -1,4 +1,4 @@
-//! Requests to S3 within a worker's bounds, and with patience when S3 asks for it.
+//! Requests to S3, with a worker-wide concurrency limit and backoff on throttling.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use tokio::sync::SemaphorePermit;
 
 use super::{MAX_REQUESTS, Stage, StageFailure, object::ObjectUrl};
 
-/// Longest pause after the SDK has given up on a `SlowDown`; it doubles each time.
+/// The upper bound of the first pause after the SDK has given up on a `SlowDown`; it doubles each time.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// Together they last about a minute.
+/// The most pauses of one request; together they last about a minute.
 const PAUSES: u32 = 8;
 /// Objects below one prefix; more are refused.
 const MAX_LISTED: usize = 100_000;

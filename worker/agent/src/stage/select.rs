@@ -80,7 +80,7 @@ impl Pattern<'_> {
         }
         self.check_link(directory, &root)?;
         let mut found = Vec::new();
-        // Depth of the link that the walk is behind, and how much was seen there: few links make a tree of any size.
+        // The depth of the link being followed, and the entries seen behind links: a few links can make a huge tree.
         let (mut link, mut behind) = (usize::MAX, 0);
         let mut walk = WalkDir::new(root).follow_links(true).sort_by_file_name().into_iter();
         while let Some(entry) = walk.next() {
@@ -147,7 +147,7 @@ impl Pattern<'_> {
         }
     }
 
-    /// What the walk can't enter: fine for a link back to a folder that it is in, and for what no output asks for.
+    /// Handles an error of the walk. Link cycles, and broken links that the glob doesn't match, are ignored.
     fn pass_over(&self, directory: &Path, error: &walkdir::Error) -> Result<(), StageFailure> {
         let is_link = |path: &&Path| path.symlink_metadata().is_ok_and(|found| found.is_symlink());
         let Some(path) = error.path().filter(is_link) else {
@@ -164,7 +164,7 @@ impl Pattern<'_> {
     }
 }
 
-/// Whether a link leads to a folder that it is in: what is there has a path without it.
+/// Whether a link points to one of its own ancestors, whose files are reachable without it.
 fn holds_itself(link: &Path) -> bool {
     let parent = link.parent().and_then(|parent| parent.canonicalize().ok());
     link.canonicalize().is_ok_and(|folder| parent.is_some_and(|parent| parent.starts_with(folder)))

@@ -69,7 +69,7 @@ impl Stage {
         Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
 
-    /// Frees what an upload takes. If that fails the bucket's lifecycle rule does it.
+    /// Aborts a multipart upload. If that fails, the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
         let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
         if let Err(error) = request.upload_id(upload_id).send().await {
@@ -150,7 +150,7 @@ impl Drop for Upload {
 }
 
 impl UploadLabels {
-    /// As the user metadata of an object.
+    /// The labels as an object's user metadata.
     pub(super) fn metadata(&self) -> std::collections::HashMap<String, String> {
         let UploadLabels { cluster, job, index, attempt } = self;
         let pairs = [
@@ -184,7 +184,7 @@ pub(super) fn base64(checksum: u32) -> String {
     aws_smithy_types::base64::encode(checksum.to_be_bytes())
 }
 
-/// Parts have one length, and it grows with files of which there would be too many.
+/// The part size for a file, in bytes: large enough to stay within [`MAX_PARTS`].
 pub(super) fn part_len(size: u64) -> u64 {
     const STEP: u64 = 1 << 20;
     PART_LEN.max(size.div_ceil(MAX_PARTS).next_multiple_of(STEP))

@@ -19,7 +19,7 @@ impl Stage {
         let (url, expected) =
             proto::web::split(source).ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
         let expected = expected.to_ascii_lowercase();
-        // The address counts too: to know the checksum of another's file is not enough to get it.
+        // The URL is part of the key, so that knowing the checksum of another user's file is not enough to get it.
         let mut claim = self.inner.cache.claim("", url, &expected).await;
         if let Some(file) = claim.file() {
             return Ok((claim, file));
@@ -31,7 +31,7 @@ impl Stage {
         };
         let mut download = Download::begin(url, self.inner.cache.limit).await.map_err(web)?;
         staging::expect(download.length().unwrap_or_default());
-        // Room is made for what arrives, not for what a stranger announces.
+        // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
         while let Some(bytes) = download.more().await.map_err(web)? {
             let (file, offset, length) = (Arc::clone(&file), size, bytes.len() as u64);

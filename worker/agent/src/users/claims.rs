@@ -11,19 +11,19 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::Range;
 
-/// Of this machine.
+/// The folder of claims, shared by all workers of the machine.
 pub const FOLDER: &str = "/var/lib/millgrid-task-users";
-/// So many users has a worker that wants no certain ones.
+/// The size of the range for a worker that configures none.
 const SHARE: u32 = 1_000_000;
 
-/// Takes users for the worker with this state directory: those that it wants, else those that it had, else the first that are
-/// free. Those of a worker whose state directory is gone are free.
+/// Claims a range of ids for the worker with this state directory: `wanted`, else its previous range, else the first
+/// free one. The range of a worker whose state directory is gone is free.
 pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Result<Range> {
     let named = |error: io::Error| {
         let problem = format!("can't note in `{}` which users this worker's tasks have: {error}", folder.display());
         io::Error::new(error.kind(), problem)
     };
-    // Whoever could open it could hold up all workers.
+    // The folder is private, since any user who could open it could lock it and block all workers.
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
     let alone = File::open(folder).map_err(named)?;
     flock(&alone, FlockOperation::LockExclusive).map_err(io::Error::from).map_err(named)?;

@@ -1,13 +1,13 @@
-//! As whom tasks run, by the configuration.
+//! The setting `task_users`: which users tasks run as.
 
 use std::{fmt, fs};
 
 use rustix::process::geteuid;
 use serde::{Deserialize, Serialize};
 
-/// Fewer would be used again too soon.
+/// The smallest range; with fewer ids they would be reused too soon.
 const LEAST: u32 = 1_000;
-/// Programs that take a user's number for a signed one find no other below it.
+/// The highest id, since some programs treat user ids as signed.
 const HIGHEST: u32 = i32::MAX as u32;
 
 /// As whom tasks run.
@@ -19,12 +19,12 @@ pub enum TaskUsers {
     Own(Option<Range>),
 }
 
-/// Numbers of users, and of groups.
+/// A range of user ids, which are also used as group ids.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
-    /// The first of them.
+    /// The first id.
     pub first: u32,
-    /// And the last.
+    /// The last id, inclusive.
     pub last: u32,
 }
 
@@ -61,8 +61,8 @@ impl fmt::Display for TaskUsers {
 }
 
 impl Range {
-    /// Those from which each worker of a machine takes a part. They are nobody's: containers, accounts of directories
-    /// (sssd-ldap(5), `ldap_idmap_range_max`) and those that are made for single services are below, foreign images above
+    /// The default range, of which each worker of a machine takes a part. It is unassigned: containers, directory
+    /// accounts (sssd-ldap(5), `ldap_idmap_range_max`) and dynamic service users are below, foreign images above
     /// (systemd.io/UIDS-GIDS).
     pub const OURS: Self = Self { first: 2_001_000_000, last: 2_140_999_999 };
 
@@ -72,17 +72,17 @@ impl Range {
         Some(Self { first: first.trim().parse().ok()?, last: last.trim().parse().ok()? })
     }
 
-    /// How many there are.
+    /// The number of ids.
     pub fn count(&self) -> u32 {
         self.last - self.first + 1
     }
 
-    /// Whether this is one of them.
+    /// Whether the id is in the range.
     pub fn contains(&self, id: u32) -> bool {
         (self.first..=self.last).contains(&id)
     }
 
-    /// Whether some are in both.
+    /// Whether the ranges share an id.
     pub fn overlaps(&self, other: &Self) -> bool {
         self.first <= other.last && other.first <= self.last
     }

@@ -1,6 +1,6 @@
-//! Orders ahead: the next of what waits is ordered to start when a running one has ended, and takes its room then. The
-//! keeper starts it in that moment, without asking here. Tiny tasks form a chain, each behind the one before, so that
-//! agent and keeper wake each other once for several of them.
+//! Ordering ahead: a waiting attempt is ordered to start when a running one ends, and inherits its room (its share of
+//! the machine). The keeper starts it without a round trip to the agent. Tiny tasks form a chain, each behind the one
+//! before, so that agent and keeper wake each other once for several of them.
 //!
 //! *Invariant*: an attempt that awaits a room holds none; it is the only one that awaits that room, and gets it in the
 //! step in which it is left.
@@ -17,9 +17,9 @@ use crate::{Core, Key, Output, Task};
 pub(crate) enum Room {
     /// Nothing.
     None,
-    /// What it asks for.
+    /// The resources that the attempt asks for.
     Held,
-    /// Nothing yet: what that one holds, once it has ended.
+    /// Nothing yet: the attempt inherits this predecessor's room when the predecessor ends.
     Awaited(Key),
 }
 
@@ -30,7 +30,7 @@ pub(crate) struct Dying {
     pub(crate) resources: Resources,
 }
 
-/// Who awaits whose room: at most one each.
+/// Maps an attempt to the single successor that awaits its room.
 #[derive(Debug, Default)]
 pub(crate) struct Successors(BTreeMap<Key, Key>);
 
@@ -61,7 +61,7 @@ impl AttemptState {
 }
 
 impl Attempt {
-    /// Whether its end frees at once what it holds, for one that asks for the same.
+    /// Whether this attempt's exit immediately frees exactly `resources`, so that a successor can start.
     fn precedes(&self, resources: &Resources) -> bool {
         matches!(self.stage, AttemptState::Ordered { .. } | AttemptState::Spawning | AttemptState::Running { .. })
             && self.kill.is_none()
@@ -70,19 +70,19 @@ impl Attempt {
             && self.resources == *resources
     }
 
-    /// Whether it costs nothing to have prepared it when it is returned, and it may start at any time.
+    /// Whether the attempt can be ordered ahead: it is cheap to prepare, and may start at any time.
     fn is_plain(&self, task: &Task) -> bool {
-        // Its environment says when its time is over.
+        // A time limit puts a deadline into the task's environment, which needs the start time.
         self.limit.milliseconds == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
-                // Whether it was started must never be in doubt.
+                // The start of an at-most-once task must never be in doubt.
                 spec.inputs.is_empty() && spec.files.is_empty() && spec.checkpoint.is_none() && !spec.at_most_once
             })
     }
 }
 
 impl Attempts {
-    /// The first of what waits that awaits no room yet.
+    /// The first waiting attempt that has no predecessor yet.
     fn next_in_line(&self) -> Option<(Key, &Attempt, &Arc<Task>)> {
         self.waiting.iter().chain(self.ahead.iter().map(|(_, key)| key)).find_map(|key| {
             let attempt = self.all.get(key)?;
@@ -112,7 +112,7 @@ impl Attempts {
 }
 
 impl Core {
-    /// Prepares what stands first in line, as far as there are rooms to await.
+    /// Prepares the attempts that are first in line, as long as each finds a predecessor.
     pub(super) fn prepare_ahead(&mut self) {
         while let Some((key, attempt, task)) = self.attempts.next_in_line() {
             let most = self.keeper.follows();
@@ -132,7 +132,7 @@ impl Core {
         }
     }
 
-    /// It has ended, or won't begin: the room that it held is free, or its successor's.
+    /// Frees the room of an attempt that has ended or won't start, or passes it to the successor.
     pub(crate) fn leave_room(&mut self, key: Key, room: Room, resources: &Resources) {
         match room {
             Room::None => {}
@@ -175,7 +175,7 @@ impl Core {
         }
     }
 
-    /// The room it awaited is its own, in the moment in which the keeper starts it.
+    /// Marks a successor as holding the room that it awaited.
     fn succeed(&mut self, key: Key) {
         if let Some(attempt) = self.attempts.all.get_mut(&key) {
             attempt.stage = match std::mem::replace(&mut attempt.stage, AttemptState::Reported) {
@@ -188,7 +188,7 @@ impl Core {
         }
     }
 
-    /// Gives a room that is free to one that awaits another.
+    /// Gives a free room to an attempt that was waiting for its predecessor's.
     pub(super) fn start_now(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         let Room::Awaited(predecessor) = attempt.stage.room() else { return };
@@ -201,14 +201,14 @@ impl Core {
         }
     }
 
-    /// Has the keeper start what it was to start later.
+    /// Tells the keeper to start an attempt now that was ordered for later.
     pub(crate) fn order_now(&mut self, key: Key) {
         if let Some(session) = &self.session {
             self.outputs.push(Output::SpawnNow { key, session: session.id });
         }
     }
 
-    /// Gives back what was not started, unless the keeper says that it was.
+    /// Returns an unstarted attempt to the grid. If it was ordered ahead, the keeper must confirm the withdrawal.
     pub(crate) fn give_back(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         match &attempt.stage {

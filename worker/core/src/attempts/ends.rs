@@ -1,4 +1,4 @@
-//! How attempts end, and what is said of it.
+//! How attempts end, and how their ends are reported.
 
 use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
@@ -30,9 +30,9 @@ impl Core {
             return self.report(key, Item::Returned(Returned {}));
         }
         let kill = match attempt.kill {
-            // It ended by itself just before it heard of it.
+            // The process ended by itself before the stop reached it.
             Some(Cause::SpotReclaimed) if exit.end != End::Stopped => None,
-            // At the word of an agent before this one.
+            // A previous agent ordered the stop.
             None if exit.end == End::Stopped && self.reclaim.is_some() => Some(Cause::SpotReclaimed),
             kill => kill,
         };
@@ -93,7 +93,7 @@ impl Core {
 
     pub(crate) fn logs_proven(&mut self, key: Key, log_proof: Bytes) {
         let Some(ended) = self.attempts.unproven.remove(&key) else { return };
-        // Its session may be over.
+        // The session may have ended while the proof was computed.
         if self.attempts.contains(&key) {
             self.push_end(key, Ended { log_proof, ..ended });
         }
@@ -125,7 +125,7 @@ impl Core {
         }
     }
 
-    /// Whether there was such an attempt. From here on its end is only to be told.
+    /// Frees the attempt's slot and marks it as reported; returns false if the attempt is unknown.
     fn free_slot(&mut self, key: Key) -> bool {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return false };
         let (room, resources) = (attempt.stage.room(), attempt.resources);
@@ -138,7 +138,7 @@ impl Core {
         self.upstream.push(ReportItem { attempt: Some(key.into()), item: Some(Item::Ended(ended)) }, self.now_ms);
     }
 
-    /// Its end was acknowledged.
+    /// Forgets an attempt whose end was acknowledged.
     pub(crate) fn let_go(&mut self, key: Key, logs: bool) {
         let Some(attempt) = self.attempts.all.remove(&key) else { return };
         self.ended.insert(key);
@@ -150,7 +150,7 @@ impl Core {
         }
     }
 
-    /// Its end was accepted, before this agent's time: what we do for it is in vain.
+    /// Cancels a repeated stage-out: the grid accepted the attempt's end before this agent started.
     pub(crate) fn end_was_accepted(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get(&key) else { return };
         if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
@@ -161,7 +161,7 @@ impl Core {
         }
     }
 
-    /// It is not ours any more: kills it at once and reports nothing.
+    /// Drops an attempt that this worker no longer holds: kills it at once and reports nothing.
     pub(crate) fn abandon(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.remove(&key) else { return };
         self.ended.insert(key);
@@ -177,7 +177,7 @@ impl Core {
             | AttemptState::Withdrawn { .. }
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
-                // Its slot is free when it is dead, which its exit will tell.
+                // The slot stays occupied until the keeper reports the exit.
                 self.outputs.push(Output::Stop { key, immediately: true });
                 self.dying.insert(key, Dying { room, resources: attempt.resources });
             }
@@ -204,7 +204,7 @@ impl Core {
 fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
     let (cause, retryable) = match (kill, exit.end) {
         (Some(cause), _) => (cause, may_be_retried(cause)),
-        // It did its part, and the machine didn't: another may.
+        // The task succeeded but this machine lost some of its output; a retry may work.
         (None, End::ExitCode) if exit.exit_code == 0 && exit.lost_bytes > 0 => (Cause::StageOut, true),
         (None, End::ExitCode) => (Cause::ExitCode, true),
         (None, End::Signal) => (Cause::Signal, true),
@@ -212,7 +212,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
         (None, End::OutOfMemory) => (Cause::OutOfMemory, true),
         (None, End::CommandNotFound) => (Cause::CommandNotFound, false),
         (None, End::CommandNotExecutable) => (Cause::CommandNotExecutable, false),
-        // Nobody of ours stopped it, so the machine did.
+        // This agent ordered no stop, so the worker is at fault.
         (None, End::Stopped | End::Expired | End::NotStarted) => (Cause::WorkerLost, true),
     };
     Ended {

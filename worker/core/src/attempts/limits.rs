@@ -1,16 +1,16 @@
-//! How long attempts may run, which may change while they do. Their keeper counts; an agent that is restarted finds the
-//! limits there, and asks the grid for nothing.
+//! Time limits of attempts, which may change while they run. The keeper enforces them, so a restarted agent need not
+//! ask the grid for them.
 
 use proto::v1::TimeLimit;
 
 use crate::{Core, Key, Output};
 
-/// What an attempt may take from its start.
+/// How long an attempt may run, counted from its start.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Limit {
     /// 0: for ever.
     pub(super) milliseconds: u64,
-    /// Since it was granted; what the keeper was told of it may have got lost.
+    /// Whether the limit changed since the grant; if so, it is sent again when the keeper reconnects.
     changed: bool,
 }
 
@@ -34,7 +34,7 @@ impl Core {
         }
     }
 
-    /// What was said on a connection to the keeper that broke may not have been heard.
+    /// Resends a changed time limit, which may have been lost with the previous connection to the keeper.
     pub(crate) fn repeat_time_limit(&mut self, key: Key) {
         if let Some(Limit { milliseconds, changed: true }) = self.attempts.all.get(&key).map(|attempt| attempt.limit) {
             self.outputs.push(Output::SetTimeLimit { key, time_limit_ms: milliseconds });

@@ -1,4 +1,4 @@
-//! Attempts that are not to go on: asked to by the grid, or because the machine goes.
+//! Stopping attempts, at the grid's request or because the machine is reclaimed.
 
 use proto::v1::{Cause, Kill, Resources};
 
@@ -17,7 +17,7 @@ impl Core {
         }
         let failure = || Failure { cause, detail: String::new(), retryable: false };
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
-            // Its grant never arrived, or died with our predecessor. Whoever waits for its end gets one.
+            // The grant never arrived, or was lost with the previous agent. The grid still needs an end.
             let attempt = Attempt {
                 stage: AttemptState::Reported,
                 resources: Resources::default(),
@@ -54,12 +54,12 @@ impl Core {
             }
             // The save goes on: a `retry` begins from it.
             AttemptState::Saving { kill, .. } => *kill = Some(cause),
-            // Decided already: the end went before.
+            // The end was reported before the kill arrived.
             AttemptState::Reported => {}
         }
     }
 
-    /// Asks what runs to stop, because the machine is taken back. What was killed for another reason has its grace.
+    /// Asks running attempts to stop for a Spot reclaim. Attempts already stopping keep their cause and grace period.
     pub(crate) fn reclaim_running(&mut self) {
         for key in self.attempts.with_process().collect::<Vec<_>>() {
             let Some(attempt) = self.attempts.all.get_mut(&key) else { continue };

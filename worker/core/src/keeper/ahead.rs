@@ -1,5 +1,5 @@
-//! Orders ahead: processes that wait for the end of another, whose room they take. The way to the agent and back lies
-//! between no two of them.
+//! Orders ahead: processes that wait for the end of a predecessor and take its room. No round trip to the agent is
+//! needed between the two.
 
 use super::{Deed, Order, Phase, Process, Table, not_started};
 use crate::Key;
@@ -17,7 +17,7 @@ impl<T> Table<T> {
         self.over(key, after);
     }
 
-    /// Whether there is an end to wait for.
+    /// Whether the process is known and has not ended.
     pub(super) fn lives(&self, key: &Key) -> bool {
         self.processes.get(key).is_some_and(|process| !matches!(process.phase, Phase::Ended(_)))
     }

@@ -64,7 +64,7 @@ pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
     }
 }
 
-/// Waits for a word of a spare, for [`Shared::wake_servers`], or until something is due; which of the streams spoke.
+/// Waits for a spare's report, [`Shared::wake_servers`] or `due_ms`; returns the indices of readable streams.
 fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>) -> Vec<usize> {
     let served = shared.servers_fd();
     let mut files: Vec<PollFd<'_>> = vec![PollFd::new(&served, PollFlags::IN)];

@@ -30,15 +30,15 @@ use crate::{
     spawn::{Step, explain},
 };
 
-/// A spare reads what it becomes at once, or something is wrong with it.
+/// The timeout for writing a task to a spare; a healthy spare reads at once.
 const PATIENCE_FOR_READER: Duration = Duration::from_secs(5);
 
-/// A process that a server has made, by its own word and the system's.
+/// A process that a server has forked, as verified through the kernel.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Born {
-    /// The system's: who has written it.
+    /// The writer's id, from the socket's credentials.
     pub pid: i32,
-    /// The system's: it is a child of the thread that started its server.
+    /// Whether the process is a child of the thread that started its server.
     pub is_child: bool,
 }
 
@@ -46,12 +46,12 @@ pub(crate) struct Born {
 #[derive(Debug)]
 pub(crate) struct Spare {
     pub pid: i32,
-    /// What its descendants have in common.
+    /// The mark that the spare's descendants inherit.
     mark: Option<Mark>,
     server: Bytes,
     /// The sandbox of its server, and the cgroup of its last task.
     pub quarters: Quarters,
-    /// Of the tasks that it had; empty: none yet, or none that may be followed by another.
+    /// The group of the spare's earlier tasks; empty if it had none, or may not be reused.
     pub group: Bytes,
     stream: UnixStream,
     /// When it began to wait.
@@ -64,22 +64,22 @@ pub(crate) struct Spare {
 #[derive(Debug)]
 pub(crate) struct Lent {
     spare: Spare,
-    /// The task's.
+    /// The task's working directory.
     directory: String,
 }
 
-/// What such a process says, in three numbers of four bytes: which of these it is, and what is named there.
+/// A forked task's message: three numbers of four bytes, the kind and two arguments.
 pub(crate) enum Word {
     /// 0, cpu time in milliseconds, memory in KiB: its task has succeeded and left nothing behind.
     Over(Reaped),
-    /// It can't become the task's, and ends, or ended before it could: 1, an error number, 0: it can't open what that writes to. 2, an error
-    /// number, 0: it can't enter its directory.
+    /// The process can't run the task, or exited before reading it. `1, errno, 0`: it can't open its output. `2, errno,
+    /// 0`: it can't enter its directory.
     Unable(End, String),
-    /// Nothing that was agreed, or that it will say nothing more.
+    /// An invalid message, or the end of the stream.
     Nothing,
 }
 
-/// Asks a server for a spare; the stream on which that will speak.
+/// Asks a server for a spare; returns the stream on which the spare will report.
 pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
     let (ours, theirs) = UnixStream::pair()?;
     ours.set_write_timeout(Some(PATIENCE_FOR_READER))?;
@@ -94,13 +94,13 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
 }
 
 impl Born {
-    /// Reads what a new process says: its id, and nothing else. On the thread that starts servers; never waits. None where
-    /// the system's word is another. `cell` is the sandbox of its server.
+    /// Reads the id that a new process reports; `None` if the kernel's credentials disagree. Must run on the thread
+    /// that starts servers; the read never blocks. `cell` is the server's sandbox.
     pub fn hear(stream: impl AsFd, cell: Option<&Cell>) -> Option<Self> {
         let mut said = [0; 5];
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        // What is written at once arrives at once.
+        // The message is one small write, so it arrives whole.
         let length =
             recvmsg(stream, &mut [io::IoSliceMut::new(&mut said)], &mut ancillary, RecvFlags::DONTWAIT).ok()?.bytes;
         let writer = ancillary.drain().find_map(|message| match message {
@@ -143,7 +143,7 @@ impl Spare {
         self.group.is_empty()
     }
 
-    /// Makes it the process that was ordered, which writes to what it opens at these paths.
+    /// Sends the spare its task and the paths of its output; gives the spare back if the write fails.
     pub fn become_task(mut self, spawn: &Spawn, [stdout, stderr]: [String; 2]) -> Result<Lent, Self> {
         let paths = [&spawn.directory, &stdout, &stderr];
         let strings = paths.into_iter().map(|path| path.as_bytes()).chain(spawn.env.iter().map(|entry| &entry[..]));
@@ -167,7 +167,7 @@ impl Lent {
         self.spare.pid
     }
 
-    /// That of its process, and so of its task.
+    /// The mark of the process, and so of its task.
     pub fn mark(&self) -> Option<Mark> {
         self.spare.mark
     }
@@ -185,13 +185,13 @@ impl Lent {
         self.spare.stream.as_fd()
     }
 
-    /// What it says.
+    /// Reads the process's message without blocking.
     pub fn hear(&self) -> Word {
         let mut said = [0; 12];
-        // What is written at once arrives at once.
+        // The message is one small write, so it arrives whole.
         let length = match recv(&self.spare.stream, &mut said[..], RecvFlags::DONTWAIT) {
             Ok((length, _)) => length,
-            // What was written to it lies there unread.
+            // The process closed its stream with the request unread.
             Err(Errno::CONNRESET) => {
                 return Word::Unable(End::NotStarted, "its process ended before it had read what to do".into());
             }
@@ -223,7 +223,7 @@ impl Lent {
         self.spare.spent_ms
     }
 
-    /// It waits for its next task.
+    /// Turns the process back into a spare.
     pub fn back(self, used: Reaped, now_ms: u64) -> Spare {
         Spare { since_ms: now_ms, spent_ms: self.spare.spent_ms + used.cpu_ms, ..self.spare }
     }

@@ -1,5 +1,5 @@
-//! How running tasks end: their process does, or says that it has nothing left of them. Then what that left is brought to
-//! its end, without the table's lock, and at last the agent is told.
+//! How running tasks end: the main process exits, or a forked process reports its task as finished. Leftover processes
+//! are then killed, outside the table's lock, and finally the agent is told.
 
 use std::io;
 
@@ -19,10 +19,10 @@ use crate::{
     streams::{Lost, Streams},
 };
 
-/// A task that has ended but for what its process left.
+/// A task whose main process is done, but whose descendants may still live.
 pub(crate) struct Leaving {
     pub key: Key,
-    /// By its process, and by those that were reaped since.
+    /// The usage of the main process and of the orphans that were reaped since.
     pub used: Reaped,
     failure: Option<(End, String)>,
     made: Made,
@@ -30,7 +30,7 @@ pub(crate) struct Leaving {
     has_returned: bool,
 }
 
-/// One of which nothing is left.
+/// A task whose processes are all gone.
 pub(crate) struct Left {
     pub key: Key,
     used: Reaped,
@@ -41,7 +41,7 @@ pub(crate) struct Left {
 }
 
 impl Leaving {
-    /// That of its processes.
+    /// The mark of the task's processes.
     pub fn mark(&self) -> Option<Mark> {
         self.made.mark
     }
@@ -78,7 +78,7 @@ impl Table {
         };
         self.reading.remove(&pid);
         let signal = self.core.signal(key);
-        // It may end before anybody has heard why it could not become the task's.
+        // A spare may exit before its failure message has been read.
         if let Word::Unable(end, detail) = self.servers.hear(pid)
             && signal.is_none()
         {
@@ -94,8 +94,8 @@ impl Table {
         self.leave(pid, Reaped { cpu_ms: of_all.cpu_ms.saturating_sub(spent_ms), ..of_all })
     }
 
-    /// There is something to read on the stream of a forked task. Where it says that it has succeeded and left nothing
-    /// behind, that is its end, and its process is a spare again.
+    /// Reads a forked task's message. If the task has succeeded and left nothing behind, it ends here and its process
+    /// becomes a spare again.
     pub fn hear(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let word = self.servers.hear(pid);
         // A process that was signalled may still die of that, so it takes no other task.
@@ -110,12 +110,12 @@ impl Table {
                 Word::Over(_) | Word::Nothing => {}
             }
         }
-        // Then it ends, and that is the task's end.
+        // The process exits when its stream is closed, and that ends the task.
         self.servers.let_go(pid);
         None
     }
 
-    /// Whether a task was asked to end, and what is left of it may still take its time.
+    /// Whether a task got SIGTERM and is still in its grace period.
     pub fn has_grace(&self, key: &Key) -> bool {
         self.core.signal(key) == Some(Signal::Ask)
     }
@@ -132,7 +132,7 @@ impl Table {
         Some(Leaving { key, used, failure, made, has_returned: false })
     }
 
-    /// Nothing is left of it: tells the agent.
+    /// Reports the end of a task whose processes are all gone.
     pub fn ended(&mut self, left: Left, now: Now) {
         let Left { key, used, failure, account, verdict, lost } = left;
         if let Some((end, detail)) = failure {

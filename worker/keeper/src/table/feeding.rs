@@ -14,14 +14,14 @@ impl Table {
         }
     }
 
-    /// The agent is new: it hears what every task that reads wants.
+    /// Tells a new agent which input offset each reading task needs.
     pub(super) fn feed_on(&mut self) {
         for pid in self.reading.clone() {
             self.feed_one(pid, Input::go_on);
         }
     }
 
-    /// A pipe has room again: for what is left of the piece that filled it.
+    /// Resumes pending writes after a pipe became writable.
     pub fn fill_pipes(&mut self) {
         for pid in self.reading.clone() {
             self.feed_one(pid, Input::fill);
@@ -38,7 +38,7 @@ impl Table {
             Ready::Later => {}
             Ready::Never => {
                 self.reading.remove(&pid);
-                // The process reads the end, behind what is in the pipe.
+                // Closing the pipe gives the process end-of-file after the buffered bytes.
                 made.input = None;
             }
         }
