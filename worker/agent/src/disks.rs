@@ -82,7 +82,7 @@ mod tests {
             (disk(100 * GIB, GIB / 10, 1 << 20, 1 << 19), AGAIN, true),
             (disk(100 * GIB, GIB, 1 << 20, 999), 1, true),
             (disk(100 * GIB, GIB, 0, 0), 1, false),
-            // A small one.
+            // A small disk has lower thresholds.
             (disk(GIB / 64, GIB / 1_000, 1 << 20, 1 << 19), 1, false),
             (disk(GIB / 64, 0, 1 << 20, 1 << 19), 1, true),
         ] {

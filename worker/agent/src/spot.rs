@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(next(&mut heard).await, 1_795_372_800_000);
         remove(folder.path());
         remove(folder.path());
-        // One that can't be read is passed over.
+        // An unreadable notice is skipped.
         fs::write(&new, "{").unwrap();
         fs::rename(&new, &path).unwrap();
         fs::write(&new, r#"{"action": "stop", "time": "2026-11-22T18:40:00.5+00:00", "more": 1}"#).unwrap();

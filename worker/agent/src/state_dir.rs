@@ -125,7 +125,7 @@ mod tests {
         assert_eq!(id_on(folder.path(), "1", "another card").unwrap(), id);
         assert_eq!(id_on(folder.path(), "2", "a").unwrap(), id, "a reboot");
         assert_eq!(id_on(folder.path(), "2", "a").unwrap(), id);
-        // Made while the first one is there, or its inode might be used again.
+        // The copy is made while the original exists, so that it can't get the same inode.
         let copy = tempfile::tempdir().unwrap();
         fs::copy(folder.path().join(MACHINE), copy.path().join(MACHINE)).unwrap();
         let copied = id_on(copy.path(), "2", "a").unwrap();

@@ -369,7 +369,7 @@ mod tests {
         }
         let made = std::mem::take(&mut *lock(&spares));
         assert_eq!((made.len(), fs::read_dir(tasks.path()).unwrap().count()), (SPARES, SPARES));
-        // They are what a used one is after it was swept.
+        // A fresh spare is in the same state as a swept directory.
         for Spare { path: directory, .. } in &made {
             assert!(clean(directory).unwrap().is_some());
             assert!(fs::read_dir(directory.join(WORK)).unwrap().next().is_none(), "{}", directory.display());

@@ -210,7 +210,7 @@ mod tests {
             let (one, other) = (user(&mut all, "ada", false).unwrap(), user(&mut all, "ada", false).unwrap());
             assert_eq!(BTreeSet::from([ada, bob, one, other]), (OTHERS..OTHERS + 4).collect());
         }
-        // The next agent knows them.
+        // The next agent knows the owners' users.
         let mut next = users(state.path(), OTHERS);
         assert_eq!((user(&mut next, "bob", true).unwrap(), user(&mut next, "ada", true).unwrap()), (bob, ada));
         assert!(![ada, bob].contains(&user(&mut next, "ada", false).unwrap()));

@@ -125,7 +125,7 @@ mod tests {
         assert!(kept <= SPEC_BYTES && specs.bytes == kept && specs.jobs.len() == specs.order.len());
         let oldest = 2_001 - specs.jobs.len() as u64;
         assert!(oldest < 1_900 && specs.get(oldest).is_some() && specs.get(2_000).is_some());
-        // One that comes again is new.
+        // A spec that is inserted again counts as the newest.
         let again = GrantedJob::clone(specs.get(oldest).unwrap());
         specs.insert(again);
         specs.insert(GrantedJob { job_id: 2_001, ..GrantedJob::clone(specs.get(2_000).unwrap()) });

@@ -331,7 +331,7 @@ fn resources(job: u64) -> Resources {
     Resources { cpu_milli: if (10..100).contains(&job) { 2000 } else { 1000 }, ..Default::default() }
 }
 
-/// `after:1.0.1` is one that waits for that one.
+/// The state `after:1.0.1` means a process that waits for attempt 1.0.1.
 fn adopted(key: Key, state: Option<&str>) -> Adopted {
     let after = state.and_then(|state| self::key(state.strip_prefix("after:")?));
     let exit = state.filter(|_| after.is_none()).map(exit);

@@ -260,7 +260,7 @@ mod tests {
         reaper.known.insert(pid, Orphan { mark, newest, killed: false });
         reaper.end_orphans();
         assert!(!reaper.known[&pid].killed);
-        // Of those that are made later it can't be.
+        // The orphan can't belong to a spawn that begins later.
         shared.lock().begin_making();
         shared.lock().end_making(newest);
         reaper.end_orphans();

@@ -157,7 +157,7 @@ fn a_running_process_is_given_another_time_limit() {
         keeper.send([Message::Spawn(spawn)]);
         keeper.started(key(job));
     }
-    // Extended, lifted, and shortened to what is over; of a process that isn't there.
+    // One limit is extended, one lifted, one already exceeded, and one is for an unknown process.
     keeper.send([limit(1, 60_000), limit(2, 0), limit(3, 1), limit(4, 1)]);
     let shortened = keeper.exited(key(3));
     assert_eq!((shortened.end(), shortened.signal), (End::TimeLimit, libc::SIGTERM), "{shortened:?}");

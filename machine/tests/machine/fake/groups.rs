@@ -29,7 +29,7 @@ pub fn answer(fields: &BTreeMap<String, String>, state: &mut State) -> Answer {
             format!("<LifecycleHooks>{}</LifecycleHooks>", hooks.concat())
         }
         _ => {
-            // Only the hook that holds this machine has something to hear.
+            // Only the hook that holds this machine accepts calls.
             let hook = HOOKS.iter().find(|hook| hook.0 == fields["LifecycleHookName"]);
             let Some((name, _, place)) = hook.filter(|hook| state.lifecycle == format!("{}:Wait", hook.2)) else {
                 let message = "No active Lifecycle Action found with instance ID";

@@ -28,7 +28,7 @@ pub fn answer(request: &Request, state: &State) -> Answer {
     let ttl = request.header("x-aws-ec2-metadata-token-ttl-seconds").and_then(|text| text.parse::<u32>().ok());
     let path = request.line.strip_prefix("GET /latest/");
     match path.and_then(|path| state.metadata.get(path)) {
-        // Of a proxy, which must not ask for others.
+        // The service refuses requests that came through a proxy.
         _ if request.header("x-forwarded-for").is_some() => (403, String::new()),
         _ if request.line == "PUT /latest/api/token" => match ttl {
             Some(1..=21_600) => (200, TOKEN.to_owned()),

@@ -23,7 +23,7 @@ pub const ME: &str = "i-me";
 /// Its zone.
 pub const ZONE: &str = "eu-central-1a";
 
-/// All of it, behind one address.
+/// All fake services, behind one address.
 pub struct Aws {
     /// `http://127.0.0.1:PORT`.
     pub url: String,
@@ -41,11 +41,11 @@ pub struct State {
     pub instances: BTreeMap<String, String>,
     /// Parameters of Systems Manager.
     pub parameters: BTreeMap<String, String>,
-    /// Where the machine's group has it; empty: it is in none.
+    /// The machine's life cycle state in its group; empty if it is in none.
     pub lifecycle: String,
-    /// Actions that were carried out, but for those that only look.
+    /// The actions that were carried out, except read-only ones.
     pub calls: Vec<String>,
-    /// After so many calls of EC2 none is answered as it should be.
+    /// How many more EC2 calls succeed; later ones fail.
     pub calls_left: Option<usize>,
     tokens: BTreeMap<String, String>,
 }
@@ -82,7 +82,7 @@ impl Aws {
         self.state.lock().unwrap()
     }
 
-    /// By which a program finds it, and nothing else.
+    /// The environment variables that point a program at the fake services.
     pub fn variables(&self) -> [(&'static str, &str); 4] {
         [
             "AWS_EC2_METADATA_SERVICE_ENDPOINT",

@@ -11,7 +11,7 @@ type Fields = BTreeMap<String, String>;
 pub struct FakeVolume {
     /// `vol-...`.
     pub id: String,
-    /// Empty at first: it isn't even listed.
+    /// The volume's state; empty at first, while it isn't listed yet.
     pub state: String,
     /// Instance, device, state and whether it ends with the instance.
     pub attachment: Option<(String, String, String, bool)>,
@@ -20,20 +20,20 @@ pub struct FakeVolume {
 }
 
 impl FakeVolume {
-    /// One that is there.
+    /// An available volume.
     pub fn new(id: &str, tags: &[(&str, &str)]) -> Self {
         let tags = tags.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
         Self { id: id.to_owned(), state: "available".to_owned(), attachment: None, tags }
     }
 
-    /// The same, of an instance.
+    /// Attaches the volume to an instance.
     pub fn of(mut self, instance: &str) -> Self {
         self.state = "in-use".to_owned();
         self.attachment = Some((instance.to_owned(), "/dev/sdf".to_owned(), "attached".to_owned(), false));
         self
     }
 
-    /// What has happened by the next look.
+    /// Advances the volume by one state.
     fn advance(&mut self) {
         match self.state.as_str() {
             "" => self.state = "creating".to_owned(),

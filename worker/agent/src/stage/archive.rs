@@ -281,7 +281,7 @@ mod tests {
 
     use super::*;
 
-    /// What comes back of a file to which `meanwhile` happens when half of it is read.
+    /// The content of a file after archiving and unpacking, with `meanwhile` applied when half of it is read.
     fn carried(meanwhile: impl Fn(&Path)) -> Result<Vec<u8>, Unfit> {
         let (from, to) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         fs::write(from.path().join("a"), [1; 2_000]).unwrap();

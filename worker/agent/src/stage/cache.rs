@@ -231,7 +231,7 @@ mod tests {
         let path = fill(&cache, "k", b"content").await;
         assert_eq!(cache.claim("b", "k", "e").await.file(), Some(path.clone()));
         assert_eq!(cache.claim("b", "k", "other").await.file(), None);
-        // By the next process too.
+        // The next process finds the file too.
         let cache = Cache::open(directory.path()).unwrap();
         assert_eq!(cache.claim("b", "k", "e").await.file(), Some(path));
     }

@@ -299,7 +299,7 @@ mod tests {
         symlink("res", root.join("link")).unwrap();
         symlink(root.join("res/deep"), root.join("absolute")).unwrap();
         symlink(root.join("a.txt"), root.join("b.txt")).unwrap();
-        // Back to a folder that it is in, and to nothing that anybody asks for.
+        // A link to an ancestor, and a dangling link that no glob matches.
         symlink("..", root.join("res/loop")).unwrap();
         symlink("nowhere", root.join("res/dangling")).unwrap();
         let check = |glob: &str, expected: &[&str]| {
@@ -327,7 +327,7 @@ mod tests {
             let failure = select(root, &[output(glob, "s3://o/")]).unwrap_err();
             assert!(!failure.retryable && failure.detail.starts_with(name), "{glob}: {failure}");
         }
-        // Nobody asks for them.
+        // Bad links are harmless when the glob doesn't match them.
         assert_eq!(select(root, &[output("*.txt", "s3://o/")]).unwrap().len(), 1);
     }
 

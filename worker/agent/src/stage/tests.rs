@@ -135,7 +135,7 @@ async fn the_grids_own_objects_are_no_ones_input_and_no_ones_output() {
         let failure = grid.bring(source, "x").await.unwrap_err();
         assert!(!failure.retryable && failure.detail.contains("the grid's own objects"), "{source}: {failure}");
     }
-    // What is around them is fine without them.
+    // A prefix that contains the grid's own objects is staged without them.
     grid.bring("s3://dev/", "all").await.unwrap();
     assert!(grid.directory().join("all/in/a").exists() && !grid.directory().join("all/.grid").exists());
     grid.leave("grid/logs/1/1", "forged");
@@ -222,7 +222,7 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
     assert_eq!(head.e_tag.as_ref(), Some(&etags[1]));
     assert_eq!(head.metadata.unwrap(), labels(1).metadata());
 
-    // Another worker takes over what was done already.
+    // Publishing again, as another worker would, gives the same ETags.
     assert_eq!(grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap(), etags);
     // What was published can be an input, pinned and checked.
     let input =
@@ -237,7 +237,7 @@ async fn uploads_that_are_gone_are_a_failure_that_another_attempt_may_mend() {
     let manifest = grid.take("a", "s3://dev/out/").await.unwrap();
     let object = ObjectUrl::parse("s3://dev/out/a").unwrap();
     grid.stage.abort(&object, &manifest.entries[0].upload_id).await;
-    // Another attempt's object, or anybody's, is not this one's.
+    // An object that somebody else wrote at the key doesn't count as this attempt's.
     grid.put("out/a", "other");
     let failure = grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap_err();
     assert!(failure.retryable && failure.detail.starts_with("s3://dev/out/a: cannot be completed: "), "{failure:?}");
@@ -262,7 +262,7 @@ async fn who_takes_a_task_over_aborts_what_was_left_half_done() {
     let ids = |manifests: &[&Manifest]| {
         manifests.iter().flat_map(|one| &one.entries).map(|entry| entry.upload_id.clone()).collect()
     };
-    // A worker that dies now leaves its uploads to nobody; those of others stay theirs.
+    // The next attempt aborts the dead worker's uploads, and leaves those of other tasks.
     let (dead, other) = (take("s3://dev/out/1/", &[]).await, take("s3://dev/out/1/other-", &[]).await);
     assert_eq!(open().await, ids(&[&dead, &other]));
     let next = take("s3://dev/out/2/", &["s3://dev/out/1/".to_owned()]).await;
@@ -280,7 +280,7 @@ async fn a_long_manifest_travels_by_its_hash() {
     assert_eq!(fs::read_dir(grid.object(".grid/manifests")).unwrap().count(), 1);
     let word = grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap();
     assert_eq!(fs::read(grid.object("out/59")).unwrap(), b"59");
-    // Again, by another worker: the same, so the same word.
+    // Publishing again gives the same ETags, and so the same hash.
     assert_eq!(grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap(), word);
     let [word] = &word[..] else { panic!("{word:?}") };
     let hash = |hex: &str| Bytes::copy_from_slice(blake3::Hash::from_hex(hex).unwrap().as_bytes());
@@ -368,7 +368,7 @@ async fn what_a_dead_agent_promised_is_stored_under_the_same_names() {
         let _entered = runtime.enter();
         LogUploads::new(grid.stage.clone(), PREFIX.into(), 5).0
     };
-    // It dies before anything of its runs.
+    // The agent dies before any of its uploads runs.
     runtime.shutdown_background();
     assert_eq!(dead.assign(key(1), spool(&grid, "1", b"one\n"), none()), 1);
     assert_eq!(dead.assign(key(2), none(), spool(&grid, "2", b"two\n")), 1);

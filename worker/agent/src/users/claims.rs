@@ -77,7 +77,7 @@ mod tests {
         let within = Range { first: second.first + 5, last: second.first + 5_000 };
         let problem = of("3", Some(within)).unwrap_err().to_string();
         assert!(problem.contains(&within.to_string()) && problem.contains("task_users"), "{problem}");
-        // It wants others now, and the first ones are free.
+        // Worker 2 now wants another range, which frees its old one.
         let wanted = Range { first: 200_000, last: 265_535 };
         assert_eq!(of("2", Some(wanted)).unwrap(), wanted);
         assert_eq!(of("3", Some(within)).unwrap(), within);
@@ -90,7 +90,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("claims");
         fs::create_dir(&folder).unwrap();
-        // Of workers that are gone, for all to find.
+        // Stale claims of removed workers, which all starting workers will find.
         let shares = (Range::OURS.first..Range::OURS.last).step_by(SHARE as usize).take(40);
         for first in shares {
             symlink("/no/such/worker", folder.join(Range { first, last: first + SHARE - 1 }.to_string())).unwrap();

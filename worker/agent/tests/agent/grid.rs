@@ -51,7 +51,7 @@ pub struct Connection {
     pub renews: bool,
     /// Items that came and that the test hasn't asked for.
     items: Vec<(u64, ReportItem)>,
-    /// Likewise, from where on tasks want more of their standard input.
+    /// The offsets of standard input that tasks have requested and the test hasn't asked for.
     wants: Vec<u64>,
 }
 
@@ -85,7 +85,7 @@ impl WorkerSessionService for Service {
 
     async fn fetch_blob(&self, request: Request<FetchBlobRequest>) -> Result<Response<FetchBlobResponse>, Status> {
         if let Some(attempt) = request.metadata().get(proto::inside::ATTEMPT_HEADER) {
-            // Of a task: it hears as whose call this came.
+            // A task's call is answered with the attempt in whose name it arrived.
             return Ok(Response::new(FetchBlobResponse { data: attempt.as_bytes().to_vec().into() }));
         }
         let name = hex(&request.get_ref().hash);
@@ -95,7 +95,7 @@ impl WorkerSessionService for Service {
         }
     }
 
-    /// All jobs may but [`WITHOUT_SECRETS`].
+    /// Allows secrets to all jobs but [`WITHOUT_SECRETS`].
     async fn check_secrets(
         &self,
         request: Request<CheckSecretsRequest>,
@@ -189,10 +189,10 @@ impl Grid {
         self.start_worker_with(extra, &[])
     }
 
-    /// The same with variables.
+    /// Like [`Self::start_worker`], with environment variables.
     pub fn start_worker_with(&self, extra: &str, variables: &[(&str, &str)]) -> Agent {
         let at = self.folder.path().display();
-        // What tasks do in most tests is beside their directories.
+        // Most tests have tasks use files outside their directories, which needs the worker's user.
         let users = if extra.contains("task_users") { "" } else { "task_users = 'none'\n" };
         let config = format!(
             "name = 'w1'\npool = 'local'\nendpoints = ['{}']\nca = '{at}/ca.pem'\ncert = '{at}/w.pem'\n\
@@ -345,7 +345,7 @@ impl Connection {
         }
     }
 
-    /// From where on a task wants more of its standard input.
+    /// The next offset of standard input that a task requests.
     pub async fn wanted(&mut self) -> u64 {
         while self.wants.is_empty() {
             self.message().await;
@@ -420,7 +420,7 @@ pub fn summary(ended: &Ended) -> (Cause, i32, i32) {
     (ended.cause(), ended.exit_code, ended.signal)
 }
 
-/// Looks until it is true.
+/// Polls until the condition holds.
 pub fn await_true(mut condition: impl FnMut() -> bool) {
     let until = std::time::Instant::now() + PATIENCE;
     while !condition() {

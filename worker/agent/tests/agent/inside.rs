@@ -28,7 +28,7 @@ async fn connect(endpoint: &str) -> WorkerSessionServiceClient<Channel> {
 fn with<T>(token: &str, message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.metadata_mut().insert(TOKEN_HEADER, token.parse().unwrap());
-    // What a task says of itself is worth nothing.
+    // The worker must ignore an attempt header that the task sets itself.
     request.metadata_mut().insert(ATTEMPT_HEADER, "7.7.7".parse().unwrap());
     request
 }
@@ -55,7 +55,7 @@ async fn a_tasks_calls_are_handed_on_until_it_ends() {
         assert_eq!(whose(&mut client, wrong).await.unwrap_err().code(), Code::Unauthenticated, "{wrong}");
     }
 
-    // Another agent knows the same secrets, under the same name.
+    // A restarted agent accepts the same secrets on the same socket.
     agent.kill();
     let _agent = grid.start_worker("");
     let (session, open) = grid.connection().await;

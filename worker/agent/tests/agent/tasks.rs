@@ -59,7 +59,7 @@ async fn a_task_sees_its_environment_and_its_directory() {
         attempt: Some(key(9, 2)),
         task_index: 20,
         row: r#"{"level":"x y"}"#.into(),
-        // More than its job: what this attempt is given counts.
+        // The grant's resources override the job's.
         resources: Some(Resources { cpu_milli: 1500, memory_mib: 100, ..Default::default() }),
         ..Default::default()
     };
@@ -172,7 +172,7 @@ async fn a_new_time_limit_holds_for_what_runs_and_outlives_the_agent() {
         session.log(key(1, ordinal), LogStream::Stdout, 0, true).await;
     }
     session.send(limit(2, 3_000));
-    // What is sent behind it is answered, so that it was taken.
+    // The answer to a later request proves that the limit was received.
     session.log(key(1, 0), LogStream::Stdout, 0, false).await;
     agent.kill();
     let _agent = grid.start_worker("");

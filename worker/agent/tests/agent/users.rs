@@ -8,10 +8,10 @@ use std::{
 use crate::grid::{Agent, Grid, await_true, command, key, read, summary};
 use proto::v1::{Blob, Cause, ForkServer, Input, JobSpec, LocalFile, LogStream, Output, Resources, report_item::Item};
 
-/// As a worker is that root starts and nobody tells anything.
+/// The default configuration of a worker that root starts.
 const BY_DEFAULT: &str = "# no task_users\n";
 
-/// A grid in a folder that others can reach, and how to start its worker; none where this isn't root, which is said.
+/// A grid in a folder that other users can reach, and its worker's starter; `None` skips the test unless run as root.
 async fn start() -> Option<(Grid, impl Fn(&Grid) -> Agent)> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("SKIPPED: only root can give a process another user");
@@ -51,7 +51,7 @@ async fn a_task_has_its_files_and_its_user_until_its_outputs_are_taken() {
     let directory = grid.directory(key(1, 0));
     let found = fs::metadata(&directory).unwrap();
     assert_eq!((found.uid(), found.gid(), found.mode() & 0o777), (0, user, 0o710));
-    // The next agent knows whose it is.
+    // The next agent knows the task's user.
     agent.kill();
     let _agent = start_worker(&grid);
     let (mut session, _) = grid.connection().await;
@@ -72,7 +72,7 @@ async fn the_agent_reads_no_output_that_its_task_could_not_read() {
     let outputs = vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), optional: false }];
     for (job, script, cause) in [
         (1, "mkdir res; echo x > res/file", Cause::ExitCode),
-        // As a name of somebody else's file would be.
+        // Unreadable, as a link to another user's file would be.
         (2, "mkdir res; echo x > res/file; chmod 0 res/file", Cause::StageOut),
     ] {
         session.grant(job, JobSpec { outputs: outputs.clone(), ..command(&["sh", "-c", script]) }, &[key(job, 0)]);
@@ -98,7 +98,7 @@ async fn many_tasks_each_have_another_user_and_an_empty_folder() {
     }
 }
 
-/// A program that serves, or says that nobody has made its process.
+/// A program that acts as a fork server, or prints `loaded` when it is started directly.
 const SERVE: &str = r#"
 import os, sys
 if "MILLGRID_FORK_SERVER" not in os.environ:
@@ -116,7 +116,7 @@ while tasks:
         os._exit(0)
 "#;
 
-/// What serves in the Python package, as one file.
+/// The Python package's fork server, as one file.
 fn runner() -> String {
     let first = "from __future__ import annotations\n";
     let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../../python/src/millgrid/_calls");

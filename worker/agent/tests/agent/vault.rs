@@ -77,7 +77,7 @@ async fn values_come_from_files_and_from_aws_and_stay_in_the_task() {
     let (_, ended) = session.ended().await;
     assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{}", grid.log());
     assert_eq!(read(&grid.directory(key(1, 0)).join("stderr")), "s3same|hunter=2 \"x\"\n");
-    // Everything is logged, and what the task itself wrote is its own.
+    // The values appear in no file but the task's own output.
     fs::remove_file(vault.join("key")).unwrap();
     for value in ["s3same", "hunter=2"] {
         assert_eq!(files_with(&folder, value.as_bytes()), ["stderr"]);

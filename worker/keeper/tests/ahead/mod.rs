@@ -41,7 +41,7 @@ fn ends(keeper: &mut Keeper) -> BTreeMap<u64, Exited> {
 fn a_process_starts_when_the_one_before_is_reaped_however_it_ended() {
     let mut keeper = Keeper::start();
     let pid = keeper.spawn_sleeping(1);
-    // It fails if the one before is there, even as a zombie.
+    // This command fails if its predecessor still exists, even as a zombie.
     let alone = ["sh", "-c", &format!("test ! -e /proc/{pid}")];
     let next = after(&keeper, 2, &alone, 1);
     keeper.send([next, stop(1)]);
@@ -87,7 +87,7 @@ fn a_repeat_that_waits_for_nothing_starts_it_now() {
     let now = Message::Spawn(Spawn { key: Some(key(2)), session: 1, ..Spawn::default() });
     keeper.send([now]);
     assert_eq!(keeper.exited(key(2)).exit_code, 6, "what was ordered first counts");
-    // The first has nobody behind it any more: another may wait for it.
+    // Job 1 has no successor any more, so another process may wait for it.
     let next = after(&keeper, 3, &["true"], 1);
     keeper.send([next, stop(1)]);
     assert_eq!([heard(&mut keeper), heard(&mut keeper), heard(&mut keeper)], ["-1", "+3", "-3"]);
@@ -103,7 +103,7 @@ fn what_waits_can_be_withdrawn_and_what_was_begun_cannot() {
     let exited = keeper.exited(key(2));
     assert_eq!((exited.end(), exited.detail.as_str()), (End::NotStarted, "withdrawn before its turn came"));
     assert!(exists(pid));
-    // It isn't kept, and doesn't start when the other ends.
+    // The withdrawn process is forgotten, and doesn't start when its predecessor ends.
     assert_eq!(keeper.connect().processes.iter().map(|one| one.key.unwrap()).collect::<Vec<_>>(), [key(1)]);
     keeper.send([stop(1)]);
     keeper.settle();

@@ -11,7 +11,7 @@ use worker_keeper::protocol::{Forget, Spawn, from_agent::Message, from_keeper};
 use crate::grid::{Keeper, key, spawn};
 
 const COUNT: u64 = 4_000;
-/// Ordered and not yet ended, as an agent with work ahead has it.
+/// The most processes that are ordered and have not ended.
 const WINDOW: u64 = 64;
 
 #[test]

@@ -114,7 +114,7 @@ fn memory_and_time_of_whoever_left_the_group_count() {
 #[test]
 fn what_never_stands_still_is_ended_too() {
     let mut keeper = Keeper::start();
-    // Each makes the next one and ends: there is never one for long, and none has a parent.
+    // Each process forks the next and exits, so all are short-lived orphans.
     let script = "f() { f & }; f & sleep 0.1; exit 4";
     let mut runner = spawn(&keeper, 1, &["sh", "-c", script]);
     runner.env.push(format!("MARK={}", keeper.directory().display()).into());

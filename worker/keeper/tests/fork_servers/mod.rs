@@ -51,7 +51,7 @@ fn order(keeper: &Keeper, job: u64, body: &str) -> Spawn {
     order
 }
 
-/// One whose process does another task after it, if it comes from the server.
+/// An order whose process, if forked by the server, can be reused for another task.
 fn order_with_another(keeper: &Keeper, job: u64, group: &'static str, body: &str) -> Spawn {
     let mut order = order(keeper, job, body);
     order.env.push("AGAIN=1".into());
@@ -219,8 +219,8 @@ fn many_warm_tasks_end_each_once() {
     assert!(forked as u64 > count * 9 / 10, "{forked}");
 }
 
-/// The process of a task from the server, and its end. Where a fork took too long the task came from elsewhere; then
-/// another one, of a number that is higher by 1,000.
+/// Runs a forked task; returns its output, which begins with its process id, and its end. If the fork took too long and
+/// the task was spawned directly, retries with a job number that is higher by 1,000.
 fn done_by(keeper: &mut Keeper, job: u64, body: &str) -> (String, Exited) {
     done_in(keeper, job, "mine", body)
 }
@@ -247,7 +247,7 @@ fn a_process_that_left_nothing_behind_does_the_next_task() {
     let directory = keeper.directory().canonicalize().unwrap();
     assert_eq!(again, format!("{first}\n{} False", directory.to_str().unwrap()));
 
-    // Its end is an end as any other's when it is killed, or fails, and it is told once.
+    // A reused process that is killed or fails is reported like any other, and only once.
     let (third, killed) = done_by(&mut keeper, 20_003, "sys.stdout.flush(); os.kill(os.getpid(), 9)");
     assert_eq!((&*third, killed.end(), killed.signal), (&*first, End::Signal, libc::SIGKILL));
     let (fourth, _) = done_by(&mut keeper, 20_004, "");
@@ -301,7 +301,7 @@ fn a_process_that_claims_to_be_done_and_goes_on_is_ended() {
     let (first, exited) =
         done_by(&mut keeper, 20_001, "sys.stdout.flush(); tasks.say(0, 1, 1); __import__('time').sleep(1000)");
     assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
-    // First it is kept for a while, then it has a while to end.
+    // The process is first kept as an idle spare, then given time to exit.
     let until = Instant::now() + Duration::from_secs(60);
     while exists(first.parse().unwrap()) {
         assert!(Instant::now() < until, "it lives on");
@@ -403,7 +403,7 @@ fn a_task_that_is_stopped_when_it_is_over_ends_once() {
             }
         }
     }
-    // Whatever became of them, the next is not ended in their place.
+    // The earlier stops must not hit the next task.
     let (_, exited) = done_by(&mut keeper, 20_200, "");
     assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
 }
@@ -430,7 +430,7 @@ fn a_task_whose_process_is_killed_before_it_begins_did_not_start() {
     let mut keeper = Keeper::start();
     set(&mut keeper, PROGRAM);
     warm(&mut keeper, 1);
-    // The keeper has heard of it when it has marked it.
+    // A spare's mark shows that the keeper has registered it.
     let mark = |pid| fs::read_to_string(format!("/proc/{pid}/limits")).ok()?.lines().last().map(str::to_owned);
     until("a process waits", || processes_of(&keeper).iter().any(|pid| mark(*pid) != mark(keeper.pid())));
     let signal_all = |keeper: &Keeper, number| processes_of(keeper).iter().for_each(|pid| signal(*pid, number));

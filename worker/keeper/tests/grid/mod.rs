@@ -15,7 +15,7 @@ use worker_keeper::{
 
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// Ended with its tasks when dropped.
+/// A keeper process, which is ended with its tasks when this is dropped.
 pub struct Keeper {
     directory: tempfile::TempDir,
     /// The guardian: the keeper is its child.
@@ -24,7 +24,7 @@ pub struct Keeper {
 }
 
 impl Keeper {
-    /// In session 1, with a far deadline, and connected.
+    /// Starts a keeper, connects, and sets session 1 with a far deadline.
     pub fn start() -> Keeper {
         let directory = tempfile::tempdir().unwrap();
         let process = launch(directory.path());
@@ -35,7 +35,7 @@ impl Keeper {
         keeper
     }
 
-    /// Another process in the same directory.
+    /// Starts a new keeper in the same directory.
     pub fn restart(&mut self) {
         self.client = None;
         self.process = launch(self.directory.path());
@@ -94,7 +94,7 @@ impl Keeper {
         self.client().receive(PATIENCE).unwrap().expect("a message in time")
     }
 
-    /// Everything sent so far has been taken: the end of a process ordered behind it is there.
+    /// Waits until all messages sent so far are handled, by running a process behind them.
     pub fn settle(&mut self) {
         let last = spawn(self, u64::MAX, &["true"]);
         self.send([Message::Spawn(last)]);
@@ -124,7 +124,7 @@ impl Keeper {
         }
     }
 
-    /// From where on a process that takes input wants more.
+    /// The next offset of standard input that a process requests.
     pub fn wants(&mut self, key: Key) -> u64 {
         loop {
             match self.receive() {

@@ -13,13 +13,13 @@ use super::{
     grid::{Keeper, exists, key, spawn, stdout, until},
 };
 
-/// Users of nobody else on this machine.
+/// User ids that nothing else on this machine uses.
 const USER: u32 = 2_000_999_001;
 const OTHER: u32 = 2_000_999_002;
-/// Whose processes stop one another.
+/// The user whose processes stop one another.
 const HOSTILE: u32 = 2_000_999_003;
 
-/// A keeper whose directory others can read; none where this isn't root, which is said.
+/// A keeper whose directory other users can read; `None` skips the test unless run as root.
 pub fn start() -> Option<Keeper> {
     if !rustix::process::geteuid().is_root() {
         eprintln!("SKIPPED: only root can give a process another user");
@@ -79,7 +79,7 @@ fn a_process_of_another_user_ends_with_its_keeper() {
 
 /// Defines the fork server `server` in this room.
 pub fn serve(keeper: &mut Keeper, room: Option<Room>) {
-    // Where these lie may be closed to others.
+    // The files are copied, since other users may not be able to read the repository.
     let runner = keeper.directory().join("runner");
     fs::create_dir(&runner).unwrap();
     let parts = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../python/src/millgrid/_calls");
@@ -129,7 +129,7 @@ fn nobody_of_the_same_user_can_hold_up_what_is_being_made() {
         let order = Spawn { room: room(HOSTILE), ..spawn(&keeper, job, &["true"]) };
         keeper.send([Message::Spawn(order)]);
         keeper.started(key(job));
-        // Now that it has its program it is a task that somebody has stopped.
+        // After exec, a stopped process is just a stopped task, which has to be killed.
         keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
         keeper.exited(key(job));
     }

@@ -82,7 +82,7 @@ fn a_process_reads_what_it_is_fed_whichever_agent_does_it() {
             break;
         }
         if pieces == 10 {
-            // What this one had heard, the next one is told again.
+            // A new agent is told the offset again.
             keeper.connect();
         }
         offset = keeper.wants(key(1));
