@@ -16,19 +16,19 @@ pub struct Figure {
     pub name: &'static str,
     /// What was measured; absent when it could not be.
     pub value: Option<f64>,
-    /// Of `value`, `reference` and `spread`.
+    /// The unit of `value`, `reference` and `spread`.
     pub unit: &'static str,
-    /// What the value was chosen from.
+    /// The spread of the samples behind the value.
     pub spread: Option<Spread>,
     /// What the machine can do, measured in the same run.
     pub reference: Option<f64>,
-    /// `value` by `reference`.
+    /// `value` divided by `reference`.
     pub ratio: Option<f64>,
     /// Which side of `must` and `aim` is good.
     pub bound: Bound,
     /// The bound: of `ratio` where there is a reference, else of `value`.
     pub must: f64,
-    /// Where it should be one day, by the same rule.
+    /// The long-term goal, measured like `must`.
     pub aim: f64,
     /// Whether the bound holds.
     pub ok: bool,
@@ -51,14 +51,14 @@ pub struct Spread {
     pub low: f64,
     /// The highest.
     pub high: f64,
-    /// The one that 99 of 100 don't exceed; of fewer samples than 100 the highest.
+    /// The 99th percentile; with fewer than 100 samples, the highest.
     pub p99: f64,
-    /// How many there are.
+    /// The number of samples.
     pub samples: usize,
 }
 
 impl Spread {
-    /// Of at least one sample.
+    /// The spread of these samples; `None` if there are none.
     fn of(samples: &[f64]) -> Option<Self> {
         let mut sorted = samples.to_vec();
         sorted.sort_by(f64::total_cmp);
@@ -90,12 +90,12 @@ impl Bar {
         Self { name, unit, bound: Bound::AtMost, must, aim }
     }
 
-    /// The middle of these samples; without any it could not be measured.
+    /// The figure for the median of these samples; without samples it has no value.
     pub fn measured(self, samples: &[f64]) -> Figure {
         self.figure(samples, None)
     }
 
-    /// The same, where the bound is of the ratio to a reference.
+    /// Like `measured`, with the bound applied to the ratio to `reference`.
     pub fn against(self, samples: &[f64], reference: f64) -> Figure {
         self.figure(samples, Some(reference))
     }
@@ -166,7 +166,7 @@ impl Report {
     }
 }
 
-/// The one in the middle; of an even number the lower of the two.
+/// The median; of an even number of values, the lower middle one.
 pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     values[(values.len() - 1) / 2]

@@ -23,7 +23,7 @@ pub struct Measurement {
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
 }
 
-/// All of them.
+/// All measurements.
 pub const MEASUREMENTS: [Measurement; 10] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
@@ -37,7 +37,7 @@ pub const MEASUREMENTS: [Measurement; 10] = [
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];
 
-/// For what must come to an end at all; the figures say how soon.
+/// A generous timeout against hangs; the figures have the real bounds.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn milliseconds(time: Duration) -> f64 {

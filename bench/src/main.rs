@@ -13,7 +13,7 @@ use clap::Parser;
 
 use crate::figure::{Figure, Report};
 
-/// Of the load program; it shares the machine with the grid that is measured.
+/// The allocator of the load program, which shares the machine with the grid that is measured.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
@@ -69,7 +69,7 @@ fn measure(measurement: &figures::Measurement) -> Vec<Figure> {
             eprintln!("error: {error:#}: no value for {}", names.join(", "));
             Vec::new()
         }
-        // It has said why.
+        // The panic has already printed its message.
         Err(_) => {
             eprintln!("error: no value for {}", names.join(", "));
             Vec::new()

@@ -1,4 +1,4 @@
-//! Where a download goes whose name somebody else chose.
+//! The local path of a download whose name is untrusted.
 
 use std::path::{Component, Path, PathBuf};
 

@@ -5,7 +5,7 @@ use clap::{
     error::{ContextKind, ContextValue, ErrorKind},
 };
 
-/// Verbs that nobody shall come to by a slip of the fingers: what they remove doesn't come back.
+/// Verbs that are never suggested for a typo, because they can't be undone.
 const DESTRUCTIVE: [&str; 6] = ["reset", "delete", "kill", "lose", "remove", "rm"];
 
 /// The message, and the hint (which may be empty).
@@ -13,7 +13,7 @@ pub fn of(error: &clap::Error) -> (String, String) {
     let text = error.to_string();
     let first = text.lines().next().unwrap_or_default();
     let mut message = first.strip_prefix("error: ").unwrap_or(first).trim_end().to_owned();
-    // What is missing stands in lines of its own.
+    // clap lists the missing arguments on separate, indented lines.
     if error.kind() == ErrorKind::MissingRequiredArgument {
         let missing: Vec<&str> =
             text.lines().skip(1).take_while(|line| line.starts_with("  ")).map(str::trim).collect();
@@ -30,7 +30,7 @@ pub fn of(error: &clap::Error) -> (String, String) {
     (message, hint)
 }
 
-/// The same, with the verb's own help as the last way out.
+/// Like [`of`], with the verb's `--help` as the fallback hint.
 pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -> (String, String) {
     let (path, at) = verb_of(command, arguments);
     if matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {

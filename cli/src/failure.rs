@@ -12,7 +12,7 @@ use crate::terminal::{self, tell};
 pub enum Failure {
     /// The command line, the configuration or a file on this side is at fault, or the grid's answer says so.
     Said(Box<Said>),
-    /// The way to the grid, or the grid itself, said no.
+    /// The connection failed, or the grid refused the call.
     Grid(client::Error),
     /// The user pressed Ctrl-C.
     Interrupted {
@@ -57,7 +57,7 @@ impl Failure {
         Self::said(Code::InvalidArgument, "USAGE", message.to_string()).of_option(option)
     }
 
-    /// Something that failed on this side and is nobody's typing error.
+    /// A local failure that is not a usage error.
     pub fn local(message: impl Into<String>) -> Self {
         Self::said(Code::Unknown, "LOCAL", message.into())
     }
@@ -82,7 +82,7 @@ impl Failure {
         Self::said(Code::DeadlineExceeded, "TIMEOUT", message.into())
     }
 
-    /// Something that can't be while other things are as they are.
+    /// A request that conflicts with the current state.
     pub fn conflict(message: impl Into<String>) -> Self {
         Self::said(Code::FailedPrecondition, "CONFLICT", message.into())
     }
@@ -107,8 +107,8 @@ impl Failure {
         Self::Said(Box::new(Said { code, reason, option, message, excerpt: Vec::new(), hint }))
     }
 
-    /// The same, found in a file: `place` names it with line and field for an option's name, and marks it there; `translate`
-    /// puts the file's words for options.
+    /// Locates the failure in a file. `place` maps an option's name to its position and a marked excerpt; `translate`
+    /// replaces names of options by the file's names of fields.
     pub fn in_file(
         mut self,
         place: impl FnOnce(&str) -> (String, Vec<String>),
@@ -123,7 +123,7 @@ impl Failure {
         self
     }
 
-    /// The same with lines of a file that show the place.
+    /// Adds lines of a file that show the position of the error.
     pub fn excerpt(mut self, lines: Vec<String>) -> Self {
         if let Self::Said(said) = &mut self {
             said.excerpt = lines;
@@ -131,7 +131,7 @@ impl Failure {
         self
     }
 
-    /// The same, about an option: its name without the dashes.
+    /// Names the option at fault, without its dashes.
     pub fn of_option(mut self, option: &str) -> Self {
         if let Self::Said(said) = &mut self {
             said.option = option.to_owned();
@@ -139,7 +139,7 @@ impl Failure {
         self
     }
 
-    /// The same with a way out.
+    /// Adds a hint on what to do next.
     pub fn hint(mut self, hint: impl Into<String>) -> Self {
         match &mut self {
             Self::Said(said) => said.hint = hint.into(),
@@ -244,7 +244,7 @@ fn some(text: &str) -> Option<&str> {
     (!text.is_empty()).then_some(text)
 }
 
-/// The table's second column: every verb, before a job was accepted.
+/// The exit code of a failure, for any verb, before a job was accepted.
 fn exit_code(code: Code, reason: &str) -> u8 {
     match code {
         _ if reason.eq_ignore_ascii_case("infeasible") => 7,
@@ -316,7 +316,7 @@ impl From<crate::identity::Problem> for Failure {
     }
 }
 
-/// Of our own output.
+/// A bare I/O error is taken for a failure to write this program's output.
 impl From<io::Error> for Failure {
     fn from(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {

@@ -1,4 +1,4 @@
-//! What tasks write, as they write it: both streams, each to ours.
+//! Streams the stdout and stderr of tasks to those of this process.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +23,7 @@ use crate::{
 
 /// Tasks of an array that are followed at once.
 const PARALLEL: usize = 16;
-/// When a job has ended and nothing came of its logs for so long, nothing more will.
+/// After a job has ended, its logs are given up once they have been silent this long.
 const GRACE: Duration = Duration::from_secs(5);
 /// Of several tasks each line is held until it is whole. One longer than this is written in pieces, and that is said.
 const MAX_LINE_BYTES: usize = 16 << 20;
@@ -72,7 +72,7 @@ struct Part {
 }
 
 impl Printer {
-    /// Of one task: `several` puts its name in front of each line.
+    /// A printer for one task; with `several`, each line begins with the task's name.
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
         Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default() }

@@ -73,7 +73,7 @@ pub enum Problem {
     /// No certificate could be made.
     #[error("the certificate can't be made: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// The system said no.
+    /// A file can't be read or written.
     #[error("can't {what} `{path}`: {source}")]
     File {
         /// To read or to write.
@@ -139,7 +139,7 @@ pub fn init_ca(dir: &Path) -> Result<Files, Problem> {
     refuse_existing(&files)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = subject("authority", "millgrid certificate authority");
-    // Below it are issuers, and below them nothing that signs.
+    // The authority may sign issuers, but these may sign no further authorities.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     validity(&mut params, AUTHORITY_DAYS);
@@ -191,7 +191,7 @@ fn issue(
     }
     params.extended_key_usages = match role {
         Role::Coordinator => vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth],
-        // What an issuer signs is good for callers alone: nobody takes it for a coordinator.
+        // Certificates that an issuer signs are valid for clients only, so none can pass for a coordinator's.
         Role::Worker | Role::Client | Role::Issuer => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
@@ -267,7 +267,7 @@ fn check_name(name: &str) -> Result<(), Problem> {
     let good = (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
         && name.as_bytes()[0].is_ascii_alphanumeric()
-        // Its files would be those of the authority.
+        // The files of a certificate named `ca` would collide with the authority's.
         && name != "ca";
     if good { Ok(()) } else { Err(Problem::Name(name.to_owned())) }
 }

@@ -24,7 +24,7 @@ use crate::{failure::Failure, terminal};
 
 /// Bytes of one piece; the grid takes no larger ones.
 const PIECE_BYTES: usize = proto::limits::INPUT_PIECE_BYTES;
-/// While others have all the room that the grid keeps for input.
+/// The delay before a retry while the grid's buffer for input is full.
 const FULL: Duration = Duration::from_secs(1);
 /// No job takes longer than a century.
 const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 86_400);
@@ -45,8 +45,8 @@ fn regular_file() -> Option<(File, u64)> {
     regular.then_some((file, position))
 }
 
-/// Sends it, for as long as the task may want some of it. Where that can't go on the task would wait for ever, or take a
-/// part for the whole: its job is cancelled, and the reason told.
+/// Forwards standard input for as long as the task may need it. If forwarding fails, the job is cancelled with the
+/// reason: its task would otherwise wait for ever, or take a part of the input for the whole.
 pub async fn send(grid: client::Grid, job_id: u64, quiet: bool) {
     // Like the job's watch, it has no time limit.
     let grid = grid.until(Instant::now() + FOR_EVER);
@@ -101,7 +101,7 @@ struct Source {
     pieces: mpsc::Receiver<io::Result<Bytes>>,
     /// Lets the reading thread go on: it reads ahead by one piece alone.
     more: threads::Sender<()>,
-    /// Has what was read, beginning at `kept_from`; none where no file can be made.
+    /// A copy of the input, beginning at offset `kept_from`; `None` if no file could be created.
     kept: Option<File>,
     kept_from: u64,
     /// So much of standard input is in the file.
@@ -140,7 +140,7 @@ impl Source {
                 }
             }
         };
-        // A thread of its own, which nobody waits for: a read of a terminal or a pipe can't be broken off.
+        // The thread is detached, because a read from a terminal or a pipe can't be cancelled.
         std::thread::Builder::new()
             .name("stdin".to_owned())
             .spawn(reader)
@@ -173,7 +173,7 @@ impl Source {
         Ok(Some((piece.into(), false)))
     }
 
-    /// Waits for the next piece. May be broken off.
+    /// Waits for the next piece. Cancel-safe.
     async fn read(&mut self) -> Result<(), Failure> {
         let piece = match self.pieces.recv().await {
             Some(piece) => piece.map_err(|error| Failure::local(format!("can't read standard input: {error}")))?,
@@ -185,7 +185,7 @@ impl Source {
         }
         let _ = self.more.send(());
         let at = self.length();
-        // Without room for it the task still has it now; only a new beginning would miss it.
+        // A piece that can't be stored is still delivered; only a restarted task would miss it.
         if at == self.kept_to
             && at < KEPT_BYTES
             && self.kept.as_ref().is_some_and(|kept| kept.write_all_at(&piece, at).is_ok())

@@ -203,9 +203,9 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
     let Cli { globals, verb } = cli;
     let asked = globals.output;
     let verb = match verb {
-        // It needs no configuration, and writes some.
+        // `dev` needs no configuration; it writes its own context.
         Verb::Dev(args) => return start_dev(*args, is_json(asked)).await.map_err(|failure| (failure, is_json(asked))),
-        // Nor does this, which says what is followed.
+        // `context` selects the configuration, so it must work without one.
         Verb::Context(args) => {
             return context::run(args, &globals).map_err(|failure| (failure, is_json(asked)));
         }
@@ -259,7 +259,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
     done.map_err(|failure| (failure, json))
 }
 
-/// What fails there is told there; only its exit code comes back.
+/// Runs `millgrid dev`, which reports its own failures and returns only an exit code.
 async fn start_dev(mut args: dev::Args, json: bool) -> Result<u8, Failure> {
     args.json = json;
     let code = dev::run(args).await.map_err(|error| Failure::local(error.to_string()))?;
@@ -273,7 +273,7 @@ fn is_json(format: Option<Format>) -> bool {
 /// Help goes to stdout; a mistake becomes one line and a hint.
 fn misunderstood(error: &clap::Error, command: &clap::Command, words: &[String]) -> ExitCode {
     if matches!(error.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion) {
-        // Nobody reading is no error.
+        // A closed stdout is no error.
         let _ = error.print();
         return ExitCode::SUCCESS;
     }

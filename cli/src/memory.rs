@@ -35,10 +35,10 @@ pub fn is_due(remark: &str) -> bool {
 fn is_due_in(folder: &Path, remark: &str) -> bool {
     let path = folder.join(format!("said-{remark}"));
     let said = fs::metadata(&path).and_then(|file| file.modified());
-    // A time to come is no reason to be silent until then.
+    // A timestamp in the future does not suppress the remark.
     let recent = said.is_ok_and(|said| SystemTime::now().duration_since(said).is_ok_and(|since| since < DAY));
     if !recent {
-        // Said once too often otherwise.
+        // A failure here only repeats the remark.
         let _ = fs::create_dir_all(folder).and_then(|()| File::create(&path)).map(drop);
     }
     !recent

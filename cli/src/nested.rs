@@ -6,9 +6,9 @@ use proto::v1::{ExplainJobRequest, WaitReason};
 
 use crate::scope::Scope;
 
-/// Whoever waits so long is told, if there is something to tell.
+/// The interval between checks whether the awaited jobs can start.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// Of many jobs these say it for all.
+/// The most jobs that are checked.
 const LOOKED_AT: usize = 10;
 
 /// Says, once, why jobs can't start as long as this task waits for them. Never ends; for `select!` beside the waiting.
@@ -16,7 +16,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
     while scope.config.is_inside() {
         tokio::time::sleep(PATIENCE).await;
         for job_id in jobs.iter().take(LOOKED_AT) {
-            // What keeps it from being told keeps nobody from waiting.
+            // A failure to get the explanation must not end the wait.
             let Ok(answer) = grid.jobs().explain(ExplainJobRequest { job_id: *job_id, index: None }).await else {
                 break;
             };

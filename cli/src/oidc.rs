@@ -28,7 +28,7 @@ pub enum Browser {
 }
 
 impl Browser {
-    /// The one of this machine, if somebody sits in front of it.
+    /// Chooses this machine's browser if the environment suggests that there is one.
     pub fn find() -> Self {
         Self::choose(cfg!(target_os = "macos"), |name| env::var_os(name).filter(|value| !value.is_empty()))
     }
@@ -88,7 +88,7 @@ struct Provider {
     scopes_supported: Vec<String>,
 }
 
-/// Somebody signs in.
+/// A sign-in in progress.
 struct Login<'a> {
     service: Service,
     provider: Provider,
@@ -132,7 +132,7 @@ impl<'a> Login<'a> {
         Ok(Self { service, provider, client_id, nonce, tell })
     }
 
-    /// Who somebody is, and their groups where one has to ask for them.
+    /// The OAuth scopes to request: `openid`, and `groups` if the provider supports it.
     fn scope(&self) -> &'static str {
         if self.provider.scopes_supported.iter().any(|scope| scope == "groups") { "openid groups" } else { "openid" }
     }

@@ -24,7 +24,7 @@ pub fn task_ended(task: &Task) -> bool {
 }
 
 impl Outcome {
-    /// Of an ended job. What failed by itself decides, however the job ended: of an array the highest.
+    /// The outcome of an ended job. Tasks' own failures decide, however the job ended; the highest exit code wins.
     pub fn of_job(job: &Job) -> Self {
         let by_itself = || {
             let groups = job.failures.iter().map(FailureGroup::cause).zip(&job.failures);
@@ -37,7 +37,7 @@ impl Outcome {
         }
     }
 
-    /// Of an ended task.
+    /// The outcome of an ended task.
     pub fn of_task(task: &Task) -> Self {
         match task.state() {
             TaskState::Succeeded => Self::Succeeded,

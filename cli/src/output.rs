@@ -39,7 +39,7 @@ impl Output {
         terminal::size().filter(|_| self.format() == Format::Table).map(|size| size.columns)
     }
 
-    /// One thing: its screen for people, itself for programs.
+    /// Writes one object: `screen` for the table formats, serialized for programs.
     pub fn one<T: Serialize>(self, thing: &T, id: &str, screen: impl FnOnce() -> String) -> Result<(), Failure> {
         match self.format() {
             Format::Table | Format::Wide => line(&printable(&screen())),
@@ -76,7 +76,7 @@ impl Output {
 pub struct Part {
     output: Output,
     begun: bool,
-    /// Of the columns of a table, so far.
+    /// The widths of the table's columns so far.
     widths: Vec<usize>,
 }
 

@@ -10,9 +10,9 @@ use crate::{outcome, progress, scope::Scope, view};
 
 /// Jobs that one call may name.
 const MAX_JOBS: usize = 1_000;
-/// For the leader's answer.
+/// The timeout for the leader's answer.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Between two looks while jobs are waited for.
+/// The polling interval while jobs are waited for.
 const PERIOD: Duration = Duration::from_secs(2);
 
 /// Fills `progress` of the jobs that have tasks on workers; makes no call when there are none.
@@ -38,7 +38,7 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
 
 /// Writes a line to stderr whenever the reports of a job have changed. Never ends; for `select!` beside the waiting.
 pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallible {
-    // Whoever asks for a format may read stderr as an error in that format.
+    // A caller that asks for a format may parse stderr as an error in that format.
     if scope.globals.quiet || scope.output.asked().is_some() {
         return pending().await;
     }

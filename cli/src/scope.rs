@@ -41,7 +41,7 @@ impl Scope {
         let mut settings = self.config.settings()?;
         settings.on_other_release = (!self.globals.quiet).then_some(tell_release);
         self.look_at_certificate(&settings)?;
-        // Waiting for it would be in vain: it starts at its user's word alone.
+        // A stopped local grid never restarts by itself, so waiting for it is useless.
         if self.config.default_dev && crate::dev::default_is_stopped() {
             return Err(
                 Failure::unavailable("the grid of `millgrid dev` is stopped").hint("start it with `millgrid dev`")
@@ -59,7 +59,7 @@ impl Scope {
         renewal::start(&self.config, self.globals.quiet).await;
     }
 
-    /// Says that the caller's certificate ends soon, once a day; with one that has ended nobody would answer.
+    /// Warns once a day if the caller's certificate expires soon; fails if it has expired.
     fn look_at_certificate(&self, settings: &client::Settings) -> Result<(), Failure> {
         let Some(validity) = client::certificate_validity(&settings.cert_pem) else { return Ok(()) };
         let path = self.config.cert.as_deref().unwrap_or(Path::new("")).display();
@@ -73,7 +73,7 @@ impl Scope {
         if validity.end <= now {
             return Err(Failure::denied(format!("your certificate `{path}` ended on {date}")).hint(hint));
         }
-        // One that was made for a few days is renewed as a matter of course.
+        // A short-lived certificate is renewed routinely, and needs no warning.
         let short = validity.end.duration_since(validity.start).is_ok_and(|life| life < times::SOON * 2);
         if validity.end < now + times::SOON && !short && memory::is_due("certificate") {
             self.note(&format!("your certificate `{path}` ends on {date}; {hint}"));

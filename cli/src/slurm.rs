@@ -35,7 +35,7 @@ use crate::{
 /// The commands, by name.
 pub const NAMES: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol"];
 
-/// What `--version` says: those who ask look for what a release can do, and this is the one that the answers are like.
+/// The output of `--version`. Tools infer features from it, so it names the Slurm release that is imitated.
 const VERSION: &str = concat!("slurm-wlm 22.05.8 (as millgrid ", env!("CARGO_PKG_VERSION"), " speaks it)");
 
 /// Runs the command of Slurm that this program was called as; `None` under its own name.
@@ -64,7 +64,7 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
 }
 
 fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
-    // A step of a job becomes its program, for which threads would be in the way.
+    // A job step may `exec` its program, so it runs before any thread is started.
     let words = match name {
         "srun" => match step::inside(words)? {
             step::Ran::Ended(code) => return Ok(code),
@@ -100,7 +100,7 @@ pub fn own_name() -> String {
     named.or_else(listed_name).unwrap_or_default()
 }
 
-/// Services and containers have no such variable.
+/// The user's name from `/etc/passwd`: services and containers may lack `USER` and `LOGNAME`.
 fn listed_name() -> Option<String> {
     let own = rustix::process::getuid().as_raw().to_string();
     let users = std::fs::read_to_string("/etc/passwd").ok()?;

@@ -19,7 +19,7 @@ use crate::{
 
 /// The states of jobs that have not ended.
 pub const UNENDED: &[JobState] = &[JobState::Waiting, JobState::Queued, JobState::Running];
-/// The states of jobs that have.
+/// The states of jobs that have ended.
 pub const ENDED: &[JobState] = &[JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped];
 
 /// Jobs that a confirmation lists.

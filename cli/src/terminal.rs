@@ -1,4 +1,4 @@
-//! What may be written to a terminal: no control characters of strangers.
+//! Writing to a terminal: control characters in untrusted text are replaced.
 
 use std::{
     borrow::Cow,
@@ -93,7 +93,7 @@ pub fn printable(bytes: &[u8], rest: &mut Vec<u8>) -> String {
         .collect()
 }
 
-/// Which of ours a log stream goes to.
+/// The stream of this process that a log is written to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sink {
     /// Standard output.

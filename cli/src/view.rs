@@ -42,7 +42,7 @@ pub trait Row: Serialize {
     fn cells(&self, wide: bool) -> Vec<String>;
     /// Columns of CSV: paths into the JSON, e.g. `tasks.running`.
     fn columns() -> &'static [&'static str];
-    /// What selects it.
+    /// The id that names this row in other commands.
     fn id(&self) -> String;
 }
 

@@ -16,20 +16,20 @@ const ZONES: [&str; 2] = ["eu-central-1a", "eu-central-1b"];
 /// What has happened to an instance since the last look.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
-    /// It boots.
+    /// The instance with this id boots.
     Began(String),
-    /// It is gone.
+    /// The instance with this id is gone.
     Ended(String),
 }
 
 #[derive(Debug, Default)]
 struct Groups {
-    /// By id: its group. All that run.
+    /// The group of each running instance, by instance id.
     instances: BTreeMap<String, String>,
     /// By client token: what a launch gave.
     launches: BTreeMap<String, String>,
     desired: BTreeMap<String, usize>,
-    /// Without capacity.
+    /// The groups that have no capacity.
     empty: BTreeSet<String>,
     changes: Vec<Change>,
     count: usize,
@@ -45,7 +45,7 @@ pub struct AutoScaling {
 }
 
 impl AutoScaling {
-    /// With these groups, which have no instances.
+    /// Starts the service with these groups, which have no instances.
     pub fn start(names: &[&str]) -> Self {
         let groups =
             Groups { desired: names.iter().map(|name| ((*name).to_owned(), 0)).collect(), ..Groups::default() };
@@ -53,7 +53,7 @@ impl AutoScaling {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
         let served = Arc::clone(&groups);
-        // It ends with the test's process.
+        // The thread ends with the test's process.
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let groups = Arc::clone(&served);
@@ -63,7 +63,7 @@ impl AutoScaling {
         Self { url, groups }
     }
 
-    /// What programs find AWS by.
+    /// The environment variables that point the AWS SDK at this service.
     pub fn variables(&self) -> [(&'static str, &str); 6] {
         [
             ("AWS_ENDPOINT_URL_AUTO_SCALING", &self.url),
@@ -92,7 +92,7 @@ impl AutoScaling {
     /// Takes an instance back, as AWS does with a spot instance: its group replaces it.
     pub fn take_back(&self, instance: &str) {
         let mut groups = self.groups();
-        // The grid may have been faster.
+        // The grid may have terminated the instance already.
         let Some(group) = groups.instances.remove(instance) else { return };
         groups.changes.push(Change::Ended(instance.to_owned()));
         groups.begin(&group);
@@ -181,7 +181,7 @@ impl Groups {
         if let Some(earlier) = self.launches.get(token) {
             return Ok(earlier.clone());
         }
-        // One zone never has any: the next is to be asked.
+        // One zone never has capacity, so that the grid must try another.
         let answer = if self.empty.contains(group) || zone == ZONES[1] {
             let code = "<ErrorCode>InsufficientInstanceCapacity</ErrorCode>";
             format!("<Errors><member><AvailabilityZone>{zone}</AvailabilityZone>{code}</member></Errors>")

@@ -32,7 +32,7 @@ use crate::{
 /// The coordinators of every cluster.
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 
-/// Its worker.
+/// The worker of every cluster.
 const WORKER: &str = "worker-1";
 
 /// Where each coordinator serves, on an address of its own: clients and workers, peers, metrics, load balancers.
@@ -65,7 +65,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Certificates and configuration files; nothing runs yet.
+    /// Creates certificates and configuration files; nothing runs yet.
     #[track_caller]
     pub fn prepare(place: Place) -> Self {
         let folder = tempfile::Builder::new().prefix("cluster-").tempdir().unwrap();
@@ -129,8 +129,7 @@ impl Cluster {
         self.environments.entry(name.to_owned()).or_default().retain(|(known, _)| known != variable);
     }
 
-    /// From its next start on a coordinator serves at other ports, as if it were another machine; the time after that at
-    /// those that it had.
+    /// Switches a coordinator to other ports from its next start on, as if it had moved. A second call switches back.
     #[track_caller]
     pub fn move_elsewhere(&mut self, name: &str) {
         let host = self.addresses[name];
@@ -174,7 +173,7 @@ impl Cluster {
         self.leader();
     }
 
-    /// The same with a worker of two cpus, which has joined.
+    /// Like `start`, and also starts a worker of two cpus and waits until it has joined.
     #[track_caller]
     pub fn start_with_worker(&mut self) {
         self.start();
@@ -194,7 +193,7 @@ impl Cluster {
         assert!(before.is_none(), "`{name}` was not stopped");
     }
 
-    /// Runs one of the things that `millgrid-coordinator` does once, with a coordinator's configuration.
+    /// Runs a one-off subcommand of `millgrid-coordinator` with a coordinator's configuration.
     #[track_caller]
     pub fn coordinator(&self, name: &str, arguments: &[&str]) -> Output {
         let mut command = self.program("millgrid-coordinator", name, arguments);
@@ -265,7 +264,7 @@ impl Cluster {
         self.folder().join("work").join(name)
     }
 
-    /// Its lines; none if it isn't there.
+    /// The lines of a file in the `work` folder; none if it doesn't exist.
     pub fn lines(&self, name: &str) -> Vec<String> {
         fs::read_to_string(self.file(name)).unwrap_or_default().lines().map(str::to_owned).collect()
     }
@@ -411,7 +410,7 @@ cpu_milli = 2000
 }
 
 impl Place {
-    /// Does something where the processes of that name are.
+    /// Runs `act` in the network namespace of `host`, if there is one.
     fn on<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         match self {
             Place::Loopback => act(),
@@ -434,7 +433,7 @@ impl Drop for Cluster {
             let _ = child.kill();
             let _ = child.wait();
         }
-        // The keeper and its tasks, until none of them makes another.
+        // The keeper and its tasks are killed repeatedly, since they may fork meanwhile.
         let start = Instant::now();
         while kill_processes_of(self.folder()) > 0 && start.elapsed() < GONE {
             thread::sleep(Duration::from_millis(10));

@@ -49,7 +49,7 @@ impl EventBridge {
         &self.url
     }
 
-    /// Nothing is answered while this is held.
+    /// Locks the service's state; no request is answered while the guard is held.
     pub fn received(&self) -> MutexGuard<'_, Received> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }

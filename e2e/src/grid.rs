@@ -65,13 +65,13 @@ pub struct Grid {
     environment: Mutex<Environment>,
 }
 
-/// One test's hold on a grid. When it goes, the replicas must be equal.
+/// One test's handle on a grid. When it is dropped, the replicas must be equal.
 pub struct Test {
     grid: Arc<Grid>,
     _room: Room,
 }
 
-/// Held for its effect alone.
+/// A guard of `ROOM`: shared by ordinary tests, exclusive for tests that measure.
 enum Room {
     Some { _guard: RwLockReadGuard<'static, ()> },
     All { _guard: RwLockWriteGuard<'static, ()> },
@@ -134,7 +134,7 @@ impl Grid {
         let port = grid.options.port_base.unwrap_or_else(ports::next).to_string();
         let mut start = vec!["--detach", "--workers", &workers, "--worker-cpus", &cpus, "--port-base", &port];
         if grid.options.sandbox {
-            // Tasks have to come through to what is theirs.
+            // Tasks run as other users, and must be able to reach their directories.
             fs::set_permissions(grid.folder(), fs::Permissions::from_mode(0o711)).unwrap();
             start.push("--sandbox");
         }
@@ -166,7 +166,7 @@ impl Grid {
         command
     }
 
-    /// The same without that environment.
+    /// Like `command`, without the environment of `dev env`.
     pub fn bare_command(&self) -> Command {
         let mut command = bare_millgrid(&self.folder().join("home"));
         command.current_dir(self.work());
@@ -288,7 +288,7 @@ impl Grid {
         replicas::agree(|arguments| self.millgrid([&["cluster", "status"], arguments].concat()));
     }
 
-    /// Everything of this grid, its state too.
+    /// The folder with all files of this grid, its state included.
     pub fn folder(&self) -> &Path {
         self.folder.as_ref().expect("it goes only with the grid").path()
     }
@@ -326,12 +326,12 @@ impl Grid {
         fs::read_to_string(self.object(key)).ok()
     }
 
-    /// A file in the test's `work` folder that is no other test's.
+    /// The path of a file in the `work` folder. Tests that share a grid must choose distinct names.
     pub fn file(&self, name: &str) -> PathBuf {
         self.work().join(name)
     }
 
-    /// Its lines; none if it isn't there.
+    /// The lines of a file in the `work` folder; none if it doesn't exist.
     pub fn lines(&self, name: &str) -> Vec<String> {
         fs::read_to_string(self.file(name)).unwrap_or_default().lines().map(str::to_owned).collect()
     }
@@ -350,7 +350,7 @@ impl Grid {
                 if path.is_dir() && !path.ends_with("s3") && !path.ends_with("tasks") {
                     folders.push(path);
                 } else if path.extension().is_some_and(|extension| extension == "log")
-                    // Those of replication are no text.
+                    // Segments of the write-ahead log are binary.
                     && !entry.file_name().to_string_lossy().starts_with("segment-")
                 {
                     let text = fs::read(&path).unwrap_or_default();

@@ -18,7 +18,7 @@ const JOINED: Duration = Duration::from_secs(30);
 /// Tasks see the files of the test.
 const AS_WORKER: &str = "task_users = 'none'\n";
 
-/// A worker that `millgrid dev` knows nothing of. It ends with its value, its keeper and tasks too.
+/// A worker that `millgrid dev` knows nothing of. Dropping it kills its agent, keeper and tasks.
 pub struct Machine {
     folder: PathBuf,
     environment: Vec<(&'static str, String)>,
@@ -27,8 +27,8 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// Starts one with the certificate of the worker `name`, which is made if there is none; `extra` are further lines of
-    /// its configuration.
+    /// Starts a machine with the certificate of the worker `name`, which is made if there is none; `extra` are further
+    /// lines of its configuration.
     #[track_caller]
     pub fn start(grid: &Grid, name: &str, extra: &str) -> Self {
         let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
@@ -36,8 +36,8 @@ impl Machine {
         machine
     }
 
-    /// The same with a disk of so many mebibytes; `None` where that isn't permitted, which is said and under `CI=true` is a
-    /// failure.
+    /// Like `start`, with a disk of `mib` MiB. Where mounting isn't permitted it reports a skip and returns `None`, or
+    /// fails under `CI=true`.
     #[track_caller]
     pub fn start_with_disk(grid: &Grid, name: &str, extra: &str, mib: u64) -> Option<Self> {
         let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
@@ -72,13 +72,13 @@ impl Machine {
         Some(())
     }
 
-    /// Starts one with nothing but a token, in a folder of its own below `parent`.
+    /// Starts a machine that has only a join token, in a folder of its own below `parent`.
     #[track_caller]
     pub fn start_with_token(parent: &Path, token: &str) -> Self {
         Self::start_with_token_and(parent, token, "")
     }
 
-    /// The same with further lines of its configuration.
+    /// Like `start_with_token`, with further lines of configuration.
     #[track_caller]
     pub fn start_with_token_and(parent: &Path, token: &str, extra: &str) -> Self {
         let folder = tempfile::Builder::new().prefix("machine-").tempdir_in(parent).unwrap().keep();

@@ -22,7 +22,7 @@ use crate::permission::skip;
 /// Where `ip netns` keeps its names.
 const NAMES: &str = "/run/netns";
 
-/// Before a process's number in the names of its namespaces.
+/// The prefix of namespace names; the test's pid follows it.
 const PREFIX: &str = "millgrid-e2e-";
 
 /// The first three bytes of every address.
@@ -34,7 +34,7 @@ const PROBE_PORT: u16 = 9;
 /// An address that no link has: what is sent there is lost, and the sender isn't told.
 const NOBODY: &str = "02:00:00:00:de:ad";
 
-/// What arrives at all arrives at once.
+/// A probe that has not arrived within this time counts as lost.
 const ARRIVAL: Duration = Duration::from_millis(100);
 
 /// By then a network that is whole lets everything through.
@@ -145,7 +145,7 @@ impl Network {
         self.check_whole();
     }
 
-    /// Everyone reaches everyone.
+    /// Checks that every host reaches every other.
     #[track_caller]
     fn check_whole(&self) {
         let all = self.hosts.iter().flat_map(|from| self.hosts.iter().map(move |to| (from, to)));
@@ -236,7 +236,7 @@ fn named(prefix: &str) -> Vec<String> {
     entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| name.starts_with(prefix)).collect()
 }
 
-/// Why it could not be removed.
+/// Removes a namespace; returns the error, if any.
 fn remove(namespace: &str) -> Option<String> {
     ip(None, &[format!("netns del {namespace}")]).err()
 }
@@ -254,7 +254,7 @@ fn ip(namespace: Option<&str>, commands: &[String]) -> Result<(), String> {
     let mut child = ip.spawn().map_err(|error| format!("can't run `ip`: {error}"))?;
     let mut stdin = child.stdin.take().expect("it is piped");
     let lines = commands.iter().map(|command| format!("{command}\n")).collect::<String>();
-    // One that ended before it read everything says why on stderr.
+    // If `ip` exits before it has read everything, its stderr says why.
     let _ = stdin.write_all(lines.as_bytes());
     drop(stdin);
     let output = child.wait_with_output().map_err(|error| error.to_string())?;

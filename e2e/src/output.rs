@@ -21,11 +21,11 @@ const LIMIT: Duration = Duration::from_secs(180);
 pub struct Output {
     /// As a shell says it: the exit code, or 128 and the signal.
     pub code: i32,
-    /// All of it.
+    /// The whole standard output.
     pub stdout: String,
-    /// All of it.
+    /// The whole standard error.
     pub stderr: String,
-    /// From its start.
+    /// The time from the command's start to its end.
     pub elapsed: Duration,
     command: String,
 }
@@ -112,7 +112,7 @@ impl Running {
         self.child.try_wait().unwrap().is_none()
     }
 
-    /// Sends a signal to it alone.
+    /// Sends a signal to the command's process, not to its children.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
@@ -154,7 +154,7 @@ impl Drop for Running {
 fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
     thread::spawn(move || {
         let mut bytes = Vec::new();
-        // What was read until an error is what there is.
+        // After a read error, the bytes read so far are returned.
         let _ = pipe.read_to_end(&mut bytes);
         String::from_utf8_lossy(&bytes).into_owned()
     })

@@ -10,7 +10,7 @@ pub fn processes_of(folder: &Path) -> Vec<String> {
     find(folder).into_iter().map(|(pid, command)| format!("{pid} {command}")).collect()
 }
 
-/// Kills all of them, once each; how many there were.
+/// Kills the processes that `processes_of` lists; returns their number.
 pub fn kill_processes_of(folder: &Path) -> usize {
     let found = find(folder);
     for (pid, _) in &found {
@@ -30,7 +30,7 @@ fn find(folder: &Path) -> Vec<(u32, String)> {
         if pid == std::process::id() {
             continue;
         }
-        // One that ended meanwhile has nothing to read.
+        // The files of a process that has exited meanwhile read as empty.
         let read = |name: &str| fs::read(entry.path().join(name)).unwrap_or_default();
         let (command, environment) = (read("cmdline"), read("environ"));
         let names = |bytes: &[u8]| String::from_utf8_lossy(bytes).contains(&folder_text);

@@ -24,12 +24,12 @@ impl Environment {
         Self(lines.map(|line| parse(line).unwrap_or_else(|| panic!("no `export NAME='value'`: {line}"))).collect())
     }
 
-    /// All of them.
+    /// All variables.
     pub fn variables(&self) -> impl Iterator<Item = (&String, &String)> {
         self.0.iter()
     }
 
-    /// One of them.
+    /// The value of a variable; panics if it is missing.
     #[track_caller]
     pub fn get(&self, name: &str) -> String {
         self.0.get(name).unwrap_or_else(|| panic!("no `{name}` in `dev env`: {self:?}")).clone()
@@ -56,7 +56,7 @@ pub fn bare(name: &str) -> Command {
     command
 }
 
-/// It is built into the folder that this program was built into.
+/// The path of a built program, in the same target folder as this one.
 fn program(name: &str) -> PathBuf {
     let own = env::current_exe().unwrap();
     // A test program is one folder deeper, in `deps`.

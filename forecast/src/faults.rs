@@ -9,9 +9,9 @@ pub(crate) struct Faults {
     pub lost_leader: u64,
     /// An order is carried out twice.
     pub repeated: u64,
-    /// One is carried out, or answered, late.
+    /// An order is carried out, or answered, late.
     pub late: u64,
-    /// One isn't carried out, or is and says that it wasn't.
+    /// An order reports failure, whether or not it was carried out.
     pub failed: u64,
     /// A machine never joins.
     pub dead: u64,
@@ -19,12 +19,12 @@ pub(crate) struct Faults {
     pub in_group: bool,
 }
 
-/// What may come of an order; the fleet says each time that it wasn't carried out.
+/// What really happened to an order for which the fleet reports failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
-    /// It wasn't.
+    /// The order was not carried out.
     Undone,
-    /// It was.
+    /// The order was carried out.
     Done,
 }
 

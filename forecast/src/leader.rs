@@ -8,15 +8,15 @@ use proto::internal::{Caller, call_request::Request, call_response::Response};
 use proto::v1::{AttemptKey, CoordinatorMessage, Role, coordinator_message::Message};
 use scheduler::State;
 
-/// A worker renews its session so often. Each renewal costs the core as much as here as in a grid, so there are fewer.
+/// The interval between renewals of a session; longer than in a real grid, to keep the simulation fast.
 pub(crate) const RENEW_MS: u64 = 60_000;
 /// A session ends so long after its worker should have renewed it, as in a grid.
 const EXPIRY_MS: u64 = 32_000;
 
-/// What the leader has for its surroundings.
+/// An output of the leader.
 #[derive(Debug)]
 pub(crate) enum Told {
-    /// A worker is to run the first of these, and to stop the others.
+    /// A worker is to start the attempts of the first list, and to stop those of the second.
     Instructed(CallId, Vec<AttemptKey>, Vec<AttemptKey>),
     /// A worker's session was opened.
     Opened(CallId, u64),
@@ -42,7 +42,7 @@ pub(crate) struct Leader {
 }
 
 impl Leader {
-    /// In office, with an empty state.
+    /// An elected leader with an empty state.
     pub fn new(now_ms: u64) -> Self {
         let settings = Settings {
             renew_interval_ms: RENEW_MS,
@@ -57,12 +57,12 @@ impl Leader {
         let core = Core::new(settings, 0, State::new());
         let mut leader = Self { core, index: 0, term: 0, now_ms, stored: VecDeque::new() };
         leader.elect();
-        // It raises the rules of the log to its own, one after the other.
+        // The new leader raises the rules version step by step to its own.
         leader.settle();
         leader
     }
 
-    /// A new term begins, and whoever led knows nothing any more but what is in the log.
+    /// Begins a new term; the leader forgets everything that is not in the log.
     pub fn elect(&mut self) {
         if self.term > 0 {
             self.step(Input::Role { term: self.term + 1, leading: false });

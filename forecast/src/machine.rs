@@ -9,7 +9,7 @@ use proto::v1::{
     open_session::Resume, report_item::Item, worker_message::Message,
 };
 
-/// Of a worker: the machine that it is on.
+/// The label of a worker that names its machine.
 const MACHINE_LABEL: &str = "machine";
 
 /// An attempt: job, ordinal of the task, number.
@@ -26,24 +26,24 @@ fn attempt((job_id, ordinal, attempt): Key) -> AttemptKey {
 /// A machine from its start to its end.
 #[derive(Debug)]
 pub(crate) struct Machine {
-    /// Under which the grid knows it.
+    /// The machine's name in the grid.
     pub name: String,
     /// Its worker's name.
     pub worker: String,
-    /// It is paid for since then.
+    /// When billing for the machine began.
     pub since_ms: u64,
     /// The stream of its worker, once that has joined.
     pub call: Option<CallId>,
     session: Option<u64>,
     /// The leader has opened or taken up its session on this stream.
     is_attached: bool,
-    /// It is about to be taken back.
+    /// Whether the machine has got a Spot interruption notice.
     pub reclaimed: bool,
     pub running: BTreeSet<Key>,
     connection: u64,
-    /// Reports that the leader has.
+    /// The number of report items sent in this session.
     reported: u64,
-    /// What it hasn't reported yet.
+    /// Report items that are not sent yet.
     unsaid: Vec<ReportItem>,
 }
 
@@ -87,12 +87,12 @@ impl Machine {
         [Input::Open { call, caller, request }, says(call, Message::Open(open))]
     }
 
-    /// The leader knows it on its stream.
+    /// Notes that the leader has opened or resumed the session on this stream.
     pub fn opened(&mut self, session: u64) {
         (self.session, self.is_attached) = (Some(session), true);
     }
 
-    /// Its session is over, and all that it had in it.
+    /// Forgets the ended session and its attempts.
     pub fn begin_anew(&mut self) {
         let fresh = Self::new(std::mem::take(&mut self.name), std::mem::take(&mut self.worker), self.since_ms);
         *self = Self { call: self.call, reclaimed: self.reclaimed, ..fresh };
@@ -107,7 +107,7 @@ impl Machine {
         self.call.filter(|_| self.is_attached)
     }
 
-    /// What it says every now and then, so that its session goes on.
+    /// The messages that renew the session, with the Spot notice if there is one.
     pub fn renew(&self) -> Vec<Input> {
         let Some(call) = self.stream() else { return Vec::new() };
         let notice = self.reclaimed.then(|| says(call, Message::SpotNotice(SpotNotice {})));

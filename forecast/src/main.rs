@@ -10,7 +10,7 @@ use clap::Parser;
 use forecast::{Outcome, Policy, Terms, Trace, play, storm};
 use proto::v1::Capacity;
 
-/// Of target tracking's mean wait a pool has at most this share, at no more machine hours.
+/// A pool's mean wait may be at most this fraction of target tracking's, at no more machine hours.
 const MOST_WAIT: f64 = 0.7;
 /// The `--backlog` at which a pool with `--idle 0` costs as much as target tracking. It was fitted to the traces of this
 /// repository, and values near it miss by up to 1 % of the hours (`docs/decisions/2026-12-24-waits-against-cost.md`).

@@ -1,12 +1,12 @@
 //! What came of a trace.
 
-/// Between two moments that are kept for a chart.
+/// The least time between two samples for the chart.
 const MOMENT_MS: u64 = 30_000;
 
 /// What came of a trace.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Outcome {
-    /// Of each task that was started, how long it had waited for its first start; ascending.
+    /// The wait of each started task until its first start, in ascending order.
     pub waits_ms: Vec<u64>,
     /// How long machines were there, all together, until the last task ended.
     pub machine_ms: u64,
@@ -16,17 +16,17 @@ pub struct Outcome {
     pub most: u32,
     /// Attempts that were lost with their machines.
     pub lost: u64,
-    /// Attempts that ran on machines which the pool stopped: there are none, or it is broken.
+    /// Attempts that ran on machines which the pool stopped; anything but 0 is a bug.
     pub killed: u64,
     /// Tasks of jobs that ask for more than a machine has; they aren't played.
     pub too_large: u64,
     /// When the last task ended, from the trace's beginning.
     pub end_ms: u64,
-    /// How it went, one every half a minute at most.
+    /// Samples over time, at most one every 30 seconds.
     pub moments: Vec<Moment>,
 }
 
-/// How it stood.
+/// One sample of the grid's load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Moment {
     /// From the trace's beginning.
@@ -46,7 +46,7 @@ impl Outcome {
         sum as f64 / 1e3 / self.waits_ms.len().max(1) as f64
     }
 
-    /// What so many of 1,000 tasks don't exceed, in seconds.
+    /// A quantile of the waits, in seconds: `permille` 950 gives the 95th percentile.
     pub fn wait_seconds(&self, permille: usize) -> f64 {
         let place = (self.waits_ms.len() * permille).div_ceil(1_000).saturating_sub(1);
         self.waits_ms.get(place).map_or(0.0, |wait| *wait as f64 / 1e3)
@@ -60,7 +60,7 @@ impl Outcome {
     pub(crate) fn note(&mut self, now: Moment) {
         self.most = self.most.max(now.machines);
         match self.moments.last_mut() {
-            // The largest of those that are near.
+            // Samples within one interval are merged into their maximum.
             Some(last) if now.at_ms < last.at_ms + MOMENT_MS => {
                 last.machines = last.machines.max(now.machines);
                 last.waiting = last.waiting.max(now.waiting);

@@ -22,7 +22,7 @@ impl Random {
         self.next().checked_rem(bound).unwrap_or_default()
     }
 
-    /// Whether something happens that does so `permille` times in a thousand.
+    /// True with a probability of `permille` in 1,000.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }
@@ -32,7 +32,7 @@ impl Random {
         (self.next() >> 11) as f64 / (1u64 << 53) as f64
     }
 
-    /// When something happens that has no memory, and happens after `mean` on average.
+    /// An exponentially distributed time with this mean.
     pub fn wait(&mut self, mean: f64) -> f64 {
         -mean * (1.0 - self.share()).ln()
     }

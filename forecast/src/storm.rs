@@ -34,7 +34,7 @@ pub struct Storm {
 }
 
 impl Storm {
-    /// Whether all held.
+    /// Whether all invariants held.
     pub fn is_weathered(&self) -> bool {
         self.killed == 0 && self.left_over == 0 && self.stuck.is_none()
     }
@@ -86,7 +86,7 @@ pub fn storm(seed: u64) -> Storm {
     }
 }
 
-/// To the end of the last job, and an hour more.
+/// Runs until an hour after the last job has ended.
 fn weather(world: &mut World) -> Result<(), Stuck> {
     while !world.is_over() {
         world.advance()?;

@@ -11,25 +11,25 @@ pub struct Terms {
     pub max: u32,
     /// A machine that has had nothing for so long may go.
     pub idle_ms: u64,
-    /// How long one takes to start.
+    /// How long a machine takes to start.
     pub boot_ms: u64,
     /// Work that may be queued for each machine before the pool starts another one.
     pub backlog_ms: u64,
-    /// What each has. Without memory, none is reserved.
+    /// The capacity of each machine. Without memory, none is reserved.
     pub machine: Capacity,
     /// Which share of the machines is taken back within an hour, 0 to below 1.
     pub spot_loss: f64,
-    /// What chance is drawn from.
+    /// The seed of the random numbers.
     pub seed: u64,
 }
 
-/// Who says how many machines there are.
+/// What decides the number of machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     /// The grid's own pool.
     Pool,
     /// An Auto Scaling group with target tracking on the backlog per instance.
     Tracking,
-    /// Nobody: all of them are there from the beginning, and none is lost.
+    /// No scaling: all machines run from the beginning, and none is lost.
     Always,
 }

@@ -29,7 +29,7 @@ pub struct Job {
     pub tasks: u32,
     /// Thousandths of a cpu, of each task.
     pub cpu_milli: u64,
-    /// Of each task; 0: none is reserved.
+    /// The memory of each task; 0: none is reserved.
     pub memory_mib: u64,
     /// How long each task runs.
     pub run_ms: u64,
@@ -40,15 +40,15 @@ pub struct Job {
 /// A trace that can't be played.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Malformed {
-    /// A line says something that can't be.
+    /// A line is invalid.
     #[error("line {line}: {what}")]
     Line {
-        /// From 1.
+        /// The line's number, from 1.
         line: u64,
-        /// With the field and what would be right.
+        /// Names the field, and what is expected there.
         what: String,
     },
-    /// There is more of something than can be played.
+    /// The trace has too many jobs or tasks.
     #[error("a trace has at most {jobs} jobs and {tasks} tasks; cut it, e.g. to one month", jobs = MOST_JOBS, tasks = MOST_TASKS)]
     TooLong,
     /// There is nothing to play.
@@ -94,8 +94,7 @@ impl Trace {
         self.jobs.iter().map(|job| u64::from(job.tasks)).sum()
     }
 
-    /// The least time for which machines of this kind have to be there, all together, whoever decides: the work fills them all
-    /// the time, by what it has most of.
+    /// A lower bound on total machine time under any policy: the work's dominant resource, packed perfectly.
     pub fn least_machine_ms(&self, machine: &Capacity) -> u64 {
         let work = |share: fn(&Job) -> u64, of: u64| -> u128 {
             let jobs = self.jobs.iter().filter(|job| job.fits(machine));

@@ -8,13 +8,13 @@ use proto::v1::Capacity;
 
 use crate::{Trace, terms::Terms};
 
-/// Between two figures.
+/// The interval between two data points of the metric.
 pub(crate) const MINUTE_MS: u64 = 60_000;
-/// Figures in a row that are too high before the group grows.
+/// Consecutive high data points before the group grows.
 const HIGH: u32 = 3;
-/// Figures in a row that are low before it shrinks.
+/// Consecutive low data points before the group shrinks.
 const LOW: u32 = 15;
-/// Below this share of the target a figure is low.
+/// A data point below this fraction of the target is low.
 const LOW_SHARE: f64 = 0.9;
 
 /// The policy of one group.
@@ -49,10 +49,10 @@ impl Tracking {
         Self { target, least: terms.min, most: terms.max, high: 0, low: 0, desired: terms.min }
     }
 
-    /// Takes in the figure of a minute; how many instances there are to be now.
+    /// Takes one minute's data point, and returns the desired number of instances.
     pub fn decide(&mut self, waiting: u64, in_service: u32) -> u32 {
         let figure = waiting as f64 / f64::from(in_service.max(1));
-        // A group without an instance would never get one where fewer tasks wait than the target has.
+        // An empty group must grow even if fewer tasks wait than the target.
         let is_high = figure > self.target || (waiting > 0 && in_service == 0);
         self.high = if is_high { self.high + 1 } else { 0 };
         self.low = if figure < LOW_SHARE * self.target && !is_high { self.low + 1 } else { 0 };

@@ -30,17 +30,17 @@ use crate::{
 const POOL: &str = "pool";
 /// The queue of jobs that name none.
 const DEFAULT_QUEUE: &str = "default";
-/// The core looks at its pools so often where something happens.
+/// The interval between ticks of the core while events happen.
 const LOOK_MS: u64 = 500;
-/// And so often where nothing does.
+/// The longest interval between ticks while nothing happens.
 const SELDOM_MS: u64 = 8_000;
 /// The clocks' time at the trace's beginning.
 const BEGIN_MS: u64 = 1_000_000;
 /// Nothing has started or ended for so long though something waits: it would wait for ever.
 const PATIENCE_MS: u64 = 86_400_000;
-/// A machine that is taken back says so before...
+/// How long before its loss a Spot machine gets its notice.
 const NOTICE_MS: u64 = 120_000;
-/// ...and has stopped its tasks by then.
+/// How long before its loss that machine stops its tasks.
 const STOPPED_MS: u64 = 40_000;
 
 /// Why a trace wasn't played to its end.
@@ -49,10 +49,10 @@ pub enum Stuck {
     /// The coordinator refuses something.
     #[error("the grid wouldn't take it: {0}")]
     Refused(String),
-    /// Nothing goes on.
+    /// Tasks wait, and nothing starts or ends.
     #[error("{waiting} tasks would wait for ever, from {since_seconds} s after the first submit on")]
     Waiting {
-        /// Tasks.
+        /// The number of waiting tasks.
         waiting: u64,
         /// When something started or ended last.
         since_seconds: u64,
@@ -72,15 +72,15 @@ pub(crate) enum Event {
     End(u64, Key),
     /// A machine is about to be taken back.
     Notice(u64),
-    /// Its tasks are stopped.
+    /// A machine that has got its notice stops its tasks.
     Reclaim(u64),
-    /// It is gone.
+    /// A machine disappears.
     Lose(u64),
-    /// The fleet gets to an order of the leader of this term.
+    /// The fleet carries out an order from the leader of this term.
     Carry(FleetOrder, u64),
-    /// That leader hears of it.
+    /// The leader of this term gets the fleet's answer.
     Done(FleetDone, u64),
-    /// A figure of target tracking.
+    /// A data point for target tracking is due.
     Minute,
     /// Another leader takes over.
     Elect,
@@ -91,7 +91,7 @@ pub(crate) enum Event {
 }
 
 impl Event {
-    /// Whether it comes by the clock, so that it is no reason to ask the core more often.
+    /// Whether the event is periodic, and so no reason to tick the core more often.
     fn is_routine(&self) -> bool {
         match self {
             Self::Carry(order, _) | Self::Done(FleetDone { order, .. }, _) => order.task == FleetTask::List,
@@ -112,11 +112,11 @@ pub(crate) struct World<'t> {
     pub chance: Random,
     pub now_ms: u64,
     events: BTreeMap<(u64, u64), Event>,
-    /// Numbers events, machines and calls.
+    /// The last number given to an event, a machine or a call.
     last: u64,
     /// When the core is asked next, and how long after the last time.
     look: (u64, u64),
-    /// By number; that of a machine isn't its name's.
+    /// Machines by internal number, which need not be the number in their name.
     pub machines: BTreeMap<u64, Machine>,
     /// By the machine's name: the instance that a group has started for it, once.
     launched: BTreeMap<String, String>,
@@ -176,7 +176,7 @@ impl<'t> World<'t> {
         let mut queues: Vec<&str> = self.trace.jobs().iter().map(|job| &*job.queue).collect();
         queues.sort_unstable();
         queues.dedup();
-        // Pools fill one machine after the other. So do the others here: it costs them less.
+        // All policies pack tasks as pools do, which lowers their cost and keeps the comparison fair.
         let settings = Some(QueueSettings { placement: Some(Placement::Pack.into()), ..QueueSettings::default() });
         for name in queues.into_iter().filter(|name| !name.is_empty() && *name != DEFAULT_QUEUE) {
             let name = name.to_owned();

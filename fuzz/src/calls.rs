@@ -28,7 +28,7 @@ struct Grid {
 }
 
 impl Grid {
-    /// With a worker, and an array of which it runs a part.
+    /// A grid with one worker, which runs part of an array.
     fn new() -> Self {
         let mut settings = Settings::new("grid".to_owned(), 1);
         (settings.member, settings.members) = (1, vec![1]);

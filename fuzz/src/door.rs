@@ -33,7 +33,7 @@ pub(crate) fn run(data: &[u8]) {
     read(data);
 }
 
-/// Something if the bytes were well-formed.
+/// Parses the input as its first byte says; `Some` if it was well-formed.
 fn read(data: &[u8]) -> Option<()> {
     let (kind, data) = data.split_first()?;
     match kind % 4 {

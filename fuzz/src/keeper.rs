@@ -13,7 +13,7 @@ pub(crate) fn run(data: &[u8]) {
 
 fn drain<M: Message + Default>(data: &[u8]) {
     let mut frames = Frames::default();
-    // In two pieces, as a socket may give them.
+    // The bytes arrive in two pieces, as they may from a socket.
     let (first, second) = data.split_at(data.len() / 2);
     let mut taken = 0;
     for piece in [first, second] {
@@ -22,7 +22,7 @@ fn drain<M: Message + Default>(data: &[u8]) {
             taken += message.encoded_len().max(1);
         }
     }
-    // Numbers that were written longer than they need be get shorter, nothing gets longer.
+    // Encoding again may shorten overlong varints, but never makes a message longer.
     assert!(taken <= data.len());
 }
 

@@ -11,7 +11,7 @@ mod logs;
 mod ranges;
 mod texts;
 
-/// Something that reads bytes of others.
+/// A fuzz target: code that reads untrusted bytes.
 #[derive(Clone, Copy)]
 pub struct Target {
     /// As for `cargo xtask fuzz NAME`.
@@ -22,7 +22,7 @@ pub struct Target {
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
-/// All of them.
+/// All fuzz targets.
 pub const TARGETS: [Target; 8] = [
     Target { name: "calls", run: calls::client, seeds: calls::client_seeds },
     Target { name: "workers", run: calls::worker, seeds: calls::worker_seeds },

@@ -9,7 +9,7 @@ use proto::{
 /// Arrays of so many tasks are compared task by task.
 const FEW: u64 = 2_000;
 
-/// The job's number stands for how many of the ranges are the array; the others select.
+/// Decodes ranges from a request: the first `job_id` of them are the array, the others the selection.
 pub(crate) fn run(data: &[u8]) {
     let Ok(CancelJobRequest { job_id, ranges: all, .. }) = CancelJobRequest::decode(data) else { return };
     let (array, selection) = all.split_at((job_id as usize).min(all.len()));

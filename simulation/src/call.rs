@@ -21,21 +21,21 @@ pub(crate) struct Call {
     pub(crate) origin: Origin,
     pub(crate) front: usize,
     pub(crate) leader: usize,
-    /// Processes that were restarted know nothing of it.
+    /// The boot counts of front and leader when the call opened: a restarted process doesn't know the call.
     pub(crate) front_boot: u64,
     pub(crate) leader_boot: u64,
     /// A message was lost: nothing more gets through, as in a connection that hangs.
     pub(crate) broken: bool,
-    /// Messages arrive in order.
+    /// The latest arrival time in each direction, which keeps messages in order.
     pub(crate) last_up_us: u64,
     pub(crate) last_down_us: u64,
-    /// Of a read: what was committed, as some replica knew, when it was asked for.
+    /// For a read: the highest index that any replica knew to be committed when the read began.
     pub(crate) sees: Option<u64>,
     /// When the newest renewal arrived at the leader, by nonce.
     pub(crate) renewals: BTreeMap<u64, u64>,
 }
 
-/// What goes up.
+/// A message from the caller to the leader.
 #[derive(Debug, Clone)]
 pub(crate) enum Up {
     Open { caller: Caller, request: call_request::Request },
@@ -43,7 +43,7 @@ pub(crate) enum Up {
     Hangup,
 }
 
-/// What comes down.
+/// A message from the leader to the caller.
 #[derive(Debug, Clone)]
 pub(crate) enum Down {
     Response(call_response::Response),

@@ -17,10 +17,10 @@ use crate::{
 
 /// Longest time that a client goes on with one operation, microseconds.
 pub(crate) const PATIENCE_US: u64 = 20_000_000;
-/// So long it waits for an answer before it asks elsewhere.
+/// How long a client waits for an answer before it tries another coordinator.
 pub(crate) const ANSWER_US: u64 = 4_000_000;
 
-/// One client and what it is about.
+/// One client and its current operation.
 #[derive(Debug)]
 pub(crate) struct Client {
     pub(crate) name: String,
@@ -29,13 +29,13 @@ pub(crate) struct Client {
     pub(crate) operations: u64,
 }
 
-/// Something a client wants, with all its repeats.
+/// A client's request, across all its retries.
 #[derive(Debug)]
 pub(crate) struct Operation {
     pub(crate) number: u64,
     pub(crate) request: Request,
     pub(crate) begun_us: u64,
-    /// It is never given up: everything that the seed is about hangs on it.
+    /// Whether the operation is retried for ever, because the seed's workload depends on it.
     pub(crate) stubborn: bool,
     pub(crate) call: Option<CallId>,
 }
@@ -43,11 +43,11 @@ pub(crate) struct Operation {
 /// What clients have been told of a job, and when.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// Ended, said an answer at that time.
+    /// When an answer said that the job had ended.
     pub(crate) over_us: Option<u64>,
-    /// Cancelled as a whole, said an answer at that time.
+    /// When an answer said that the whole job was cancelled.
     pub(crate) cancelled_us: Option<u64>,
-    /// A retry was asked for: it may have come back to life.
+    /// A retry was requested, so the job may run again after its end.
     pub(crate) retried: bool,
     pub(crate) at_most_once: bool,
 }
@@ -60,7 +60,7 @@ impl Client {
         Self { name: format!("client-{number}"), coordinator: number % 3, operation: None, operations: 0 }
     }
 
-    /// Makes up what to do next.
+    /// Picks the client's next operation at random.
     pub(crate) fn begin(&mut self, known: &Known, random: &mut Random, now_us: u64) {
         self.operations += 1;
         let jobs: Vec<u64> = known.keys().copied().collect();
@@ -134,7 +134,7 @@ impl Client {
         self.operation = Some(Operation { number: self.operations, request, begun_us: now_us, stubborn, call: None });
     }
 
-    /// Goes on with keeping queues saturated. Whether there will be anything more to do.
+    /// Takes the next step of the saturating workload; returns whether more steps will follow.
     pub(crate) fn saturate(
         &mut self,
         saturation: &Saturation,
@@ -154,7 +154,7 @@ impl Client {
         }
     }
 
-    /// Its first operations make the queues and the license that jobs ask for; all clients try.
+    /// Every client's first operations try to create the queues and the license that jobs use.
     fn set_up(&self, id: &str, random: &mut Random) -> Option<Request> {
         let request_id = id.to_owned();
         Some(match self.operations {
@@ -182,7 +182,7 @@ fn spec(id: &str, jobs: &[u64], random: &mut Random) -> JobSpec {
     let outputs = Output { glob: "*".to_owned(), prefix: "s3://dev/out/".to_owned(), optional: false };
     let after = jobs.last().filter(|_| random.chance(250)).map(|job| {
         use DependencyCondition as On;
-        // Of one size by luck alone; else it is refused, which is as good.
+        // `Element` needs arrays of equal size, which happens only by chance; a refusal is a useful test too.
         let condition = [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][random.below(5) as usize];
         let exit_codes = if condition == On::ExitCode { vec![0, 1] } else { Vec::new() };
         Dependency { job_id: *job, condition: condition as i32, exit_codes }

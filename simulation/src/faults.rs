@@ -14,7 +14,7 @@ use crate::{
 };
 
 impl World {
-    /// One fault, and when the next comes.
+    /// Injects one fault and schedules the next.
     pub(crate) fn fault(&mut self) {
         let kind = self.random.below(19);
         let of_worker = matches!(kind, 7 | 10..=13);
@@ -47,7 +47,7 @@ impl World {
                 // A process that came back moments ago may rely on what was never synced.
                 self.crash_member(member, false);
                 self.restart(member);
-                // With slow disks, so that much is on its way to them when the power goes.
+                // The disks are slowed first, so that many writes are unsynced when the power fails.
                 for member in 0..3 {
                     self.members[member].sync_us = 400_000;
                     self.after(3_000_000, Event::QuickDisk { member });
@@ -61,7 +61,7 @@ impl World {
             }
             5 | 6 => {
                 self.count("partition");
-                // A follower that is cut off is no news to anyone.
+                // The leader is preferred, since cutting off a follower tests little.
                 let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
                 let leader = self.members.iter().position(leads).filter(|_| self.random.chance(700));
                 self.partition(leader.unwrap_or(member));
@@ -105,7 +105,7 @@ impl World {
             11 => {
                 self.count("machine lost");
                 self.lose_machine(worker);
-                // Now and then for so long that its session has to be given up, by a leader that nothing disturbs.
+                // Sometimes the machine stays down so long that an undisturbed leader must expire its session.
                 let for_long = self.workload.faults() == Faults::OfWorkers && self.random.chance(300);
                 let down_us = if for_long { 60_000_000 } else { brief_us * 4 };
                 if for_long {
@@ -174,7 +174,7 @@ impl World {
     }
 }
 
-/// A pause within a longer one doesn't end it: what was put off until then comes no earlier.
+/// Extends a pause and never shortens it: events that were deferred to its end don't come earlier.
 fn prolong(paused_until_us: &mut u64, until_us: u64) {
     *paused_until_us = until_us.max(*paused_until_us);
 }
@@ -195,7 +195,7 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
                 let favoured = state.sessions().map(|session| session.id).next();
                 grant.runs.retain(|run| Some(run.session) == favoured);
             }
-            // It goes into the log as the note that came before it, which changes nothing.
+            // The expiry is replaced by a repeat of the note of silence, which changes nothing.
             Some(command::Command::ExpireSession(expire)) if plant == Plant::SessionsOutlive => {
                 let note = NoteSilence { session: expire.session, silent: true };
                 *command = Command { command: Some(command::Command::NoteSilence(note)) };
@@ -213,7 +213,7 @@ pub(crate) fn tamper(plant: Option<Plant>, data: &Bytes, state: &State) -> Optio
     Some(proto::entry::encode(&entry))
 }
 
-/// The report of an attempt that isn't its reporter's any more, as if whoever has the task now had made it.
+/// Rewrites a stale report as if the session that now holds the task had sent it.
 fn without_fence(report: &WorkerReport, state: &State) -> Option<WorkerReport> {
     let item = report.report.as_ref()?.items.first()?;
     let key = item.attempt?;

@@ -13,7 +13,7 @@ pub struct Figures {
     pub faults: BTreeMap<&'static str, u64>,
     /// Writes that clients saw acknowledged.
     pub acknowledged: u64,
-    /// Of them, gone at the end.
+    /// Acknowledged writes that were missing at the end.
     pub lost: u64,
     /// Jobs, tasks and ends of attempts that were accepted.
     pub ends: u64,
@@ -27,17 +27,17 @@ pub struct Figures {
     pub digests: u64,
     /// Digests of whole states found equal.
     pub wholes: u64,
-    /// Minutes in which saturated queues had their weights' parts.
+    /// Minutes in which saturated queues got shares in proportion to their weights.
     pub fair_minutes: u64,
-    /// Minutes in which such queues owed each other, and no more at their end.
+    /// Minutes that began with an imbalance between such queues, and in which it did not grow.
     pub repaid_minutes: u64,
     /// Jobs that moved to the history.
     pub moved: u64,
-    /// Reads for which segments of it were brought.
+    /// Reads that needed segments of the history.
     pub history_reads: u64,
     /// Segments that one member fetched from another.
     pub fetched: u64,
-    /// Disks that took the place of lost ones, until they voted.
+    /// Replacement disks that became voters.
     pub replaced: u64,
     /// Changes of leader.
     pub leaders: u64,

@@ -18,25 +18,25 @@ use crate::{plant::Plant, random::Random};
 
 /// The grid's name.
 pub(crate) const CLUSTER: &str = "simulated";
-/// Whose state differs, where that bug is planted.
+/// The member whose state is corrupted by `Plant::DifferingRecord`.
 const DIFFERS: &str = "c2";
 
 /// One coordinator: a place in the grid, the disk that it has now, and its process when it runs.
 #[derive(Debug)]
 pub(crate) struct Member {
-    /// Of the disk: another one has another.
+    /// The id of the current disk; a replacement disk gets a new id.
     pub(crate) id: u64,
-    /// Of the place.
+    /// The member's name, which outlives its disks.
     name: &'static str,
     /// Absent while the process runs, and as long as the disk is empty.
     log: Option<MemoryVolume>,
     snapshots: Option<MemoryVolume>,
     pub(crate) process: Option<Process>,
-    /// One more at each start.
+    /// Counts starts of the process, so that events for an earlier process can be dropped.
     pub(crate) boot: u64,
-    /// Nothing happens in it before.
+    /// The process handles no event before this time.
     pub(crate) paused_until_us: u64,
-    /// A sync takes up to so long.
+    /// The longest time that a sync takes.
     pub(crate) sync_us: u64,
     /// Its clock runs so many thousandths faster.
     pub(crate) drift_permille: i64,
@@ -44,11 +44,11 @@ pub(crate) struct Member {
     pub(crate) clock_off_ms: i64,
     /// The newest rules that its release follows.
     pub(crate) newest_rules: u32,
-    /// Of the history, on its disk.
+    /// The segments of the history on this member's disk.
     pub(crate) segments: BTreeMap<u32, Bytes>,
-    /// Of the history, on the disk that was lost: they count until the next disk votes, as that disk does.
+    /// The segments that were on the lost disk. Like that disk, they count until its replacement votes.
     pub(crate) lost_segments: BTreeMap<u32, Bytes>,
-    /// Who the members are, and since which index, as far as its disk knows for good.
+    /// The newest membership that is durable on this disk, with its log index.
     pub(crate) known_members: (u64, Configuration),
     /// A disk was lost, and the next one has no vote yet.
     pub(crate) awaits_vote: bool,
@@ -60,7 +60,7 @@ pub(crate) struct Process {
     log: MemoryLog,
     pub(crate) snapshots: MemorySnapshots,
     pub(crate) core: Core,
-    /// Who the members are, from which index on.
+    /// Memberships, by the log index from which each applies.
     configurations: BTreeMap<u64, Configuration>,
     /// Written, but not synced yet: what the log thread takes next.
     waiting: Vec<LogWork>,
@@ -83,7 +83,7 @@ enum LogWork {
     Compact(Compaction),
 }
 
-/// What a process wants of the world.
+/// An effect that a process asks the world to carry out.
 #[derive(Debug)]
 pub(crate) enum Wish {
     Send(PeerMessage),
@@ -93,7 +93,7 @@ pub(crate) enum Wish {
     },
     /// The log thread begins to write and sync.
     Sync,
-    /// Encode and store in the background.
+    /// Encode and store a snapshot in the background.
     Store {
         index: u64,
         term: u64,
@@ -104,7 +104,7 @@ pub(crate) enum Wish {
         number: u32,
         data: Bytes,
     },
-    /// Have all of these on the disk.
+    /// Make sure that these segments are on the disk.
     KeepSegments(Segments),
     ReadHistory {
         ticket: u64,
@@ -115,9 +115,9 @@ pub(crate) enum Wish {
         index: u64,
         state: Box<State>,
     },
-    /// Tell every other member.
+    /// Send this report to every other member.
     Report(MemberReport),
-    /// The members are others from now on.
+    /// The membership has changed.
     Members(Box<Configuration>),
     Role {
         term: u64,
@@ -129,7 +129,7 @@ pub(crate) enum Wish {
         term: u64,
         data: Bytes,
     },
-    /// The core's own: responses, ends of calls; and how far its state was applied then.
+    /// An output of the core, such as a response, with the core's applied index at that time.
     Core(Output, u64),
 }
 
@@ -208,13 +208,13 @@ impl Member {
         }
     }
 
-    /// Lets the replica see an input. What it refuses changes nothing; that its disk lost something is told.
+    /// Steps the replica. Refused inputs are ignored, except that a refusal which shows data loss is returned.
     pub(crate) fn tell_replica(&mut self, input: replication::Input) -> Option<Refused> {
         let process = self.process.as_mut()?;
         process.replica.step(input).err().filter(Refused::is_loss)
     }
 
-    /// Everything that waits is done, until nothing comes out any more.
+    /// Runs the process until it has no more output, and returns its effects.
     pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<Wish> {
         let (now_ms, wall_ms) = (self.now_ms(now_us), self.wall_ms(now_us));
         let Some(process) = &mut self.process else { return Vec::new() };
@@ -278,7 +278,7 @@ impl Member {
         self.tell_core(Input::SnapshotEnded { index, stored: true }, now_us);
     }
 
-    /// A snapshot of the leader's has arrived whole. Whether it was stored.
+    /// Stores a complete snapshot from the leader; returns whether that succeeded.
     pub(crate) fn receive_snapshot(&mut self, message: PeerMessage, content: &[u8]) -> bool {
         let Some(process) = &mut self.process else { return false };
         let Some(metadata) = message.snapshot.clone() else { return false };
@@ -290,7 +290,7 @@ impl Member {
         true
     }
 
-    /// Replaces the state by what a snapshot would keep of it.
+    /// Replaces the state by its round trip through the snapshot encoding.
     pub(crate) fn swap_state(&mut self, plant: Option<Plant>, now_us: u64) {
         let Some(process) = &self.process else { return };
         let (index, mut content) = (process.core.applied_index(), encode(process.core.state()));
@@ -402,7 +402,7 @@ impl Process {
             Output::KeepSegments { segments } => wishes.push(Wish::KeepSegments(segments)),
             Output::ReadHistory { ticket, segments } => wishes.push(Wish::ReadHistory { ticket, segments }),
             Output::Report(report) => wishes.push(Wish::Report(report)),
-            // For people alone.
+            // Audit lines and fleet orders are not simulated.
             Output::Audit(_) | Output::Fleet(_) => {}
             Output::Respond { .. } | Output::Finish { .. } | Output::Halt { .. } | Output::Split { .. } => {
                 wishes.push(Wish::Core(output, self.core.applied_index()))
@@ -446,7 +446,7 @@ pub(crate) fn encode(state: &State) -> Vec<u8> {
     content
 }
 
-/// The same, but that the first job was created a millisecond later.
+/// A copy of an encoded state in which the first job was created a millisecond later.
 fn with_another_record(content: &[u8]) -> Vec<u8> {
     let mut changed = Vec::new();
     let mut done = false;

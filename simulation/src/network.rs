@@ -15,9 +15,9 @@ pub(crate) enum Place {
 /// The state of all links.
 #[derive(Debug, Default)]
 pub(crate) struct Network {
-    /// Directed.
+    /// The links that are cut, as (from, to).
     cut: BTreeSet<(Place, Place)>,
-    /// Of a thousand messages between members.
+    /// Messages between members that are lost, and duplicated, per thousand.
     pub(crate) loss_permille: u64,
     pub(crate) repeat_permille: u64,
     /// Longest delay, microseconds.

@@ -61,7 +61,7 @@ pub(crate) struct Oracle {
     ends: Ends,
     /// Jobs of which a retry was asked for.
     retried: BTreeSet<u64>,
-    /// Of the saturated queues, where there are any.
+    /// Tracks the shares of the saturated queues, if the workload has any.
     fairness: Option<Fairness>,
     truths: BTreeMap<Key, Truth>,
     /// Acknowledged submits: request id -> job.
@@ -100,7 +100,7 @@ impl Oracle {
         self.applied
     }
 
-    /// The first one counts; what comes after may be its consequence.
+    /// Records a violation. Only the first is kept, since later ones may be its consequences.
     pub(crate) fn violated(&mut self, invariant: &'static str, detail: String) {
         self.violation.get_or_insert(Violation { invariant, detail });
     }
@@ -113,7 +113,7 @@ impl Oracle {
         }
     }
 
-    /// A replica hands an entry to its state. The sessions that it grants something, when it is the first to do so.
+    /// Notes that a replica applies an entry. The first time, returns the sessions that the entry grants tasks to.
     pub(crate) fn committed(
         &mut self,
         now_us: u64,
@@ -245,7 +245,7 @@ impl Oracle {
         granted.collect()
     }
 
-    /// Who holds what, for the shares of the queues.
+    /// Passes grants and releases to the fairness check.
     fn account(&mut self, event: &Event, now_us: u64) {
         let Some(fairness) = &mut self.fairness else { return };
         match event {
@@ -326,7 +326,7 @@ impl Oracle {
         }
     }
 
-    /// The state with all that has left it.
+    /// The state with all jobs of the history restored.
     pub(crate) fn everything(&self) -> State {
         self.state.with_archives(&self.archives, Detail::Tasks).expect("what was cut can be read")
     }

@@ -4,7 +4,7 @@
 /// A bug.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Plant {
-    /// What a worker reports of an attempt that isn't its own any more is taken for the one that has it now.
+    /// A worker's stale report is accepted as if it came from the task's current holder.
     NoFence,
     /// A replica says that a write is durable before it is.
     AckBeforeFsync,

@@ -17,22 +17,22 @@ impl Random {
         mixed ^ (mixed >> 31)
     }
 
-    /// Below `bound`, which is above 0.
+    /// A number below `bound`, which must be above 0.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }
 
-    /// From `low` to `high`, both included.
+    /// A number from `low` to `high`, both included.
     pub(crate) fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// Whether something happens that does so `permille` times in a thousand.
+    /// True with a probability of `permille` in 1,000.
     pub(crate) fn chance(&mut self, permille: u64) -> bool {
         self.below(1_000) < permille
     }
 
-    /// Small most of the time, and now and then far larger: up to `high`.
+    /// A number up to `high`, roughly log-uniform: usually small, sometimes far larger.
     pub(crate) fn skewed(&mut self, high: u64) -> u64 {
         let bits = self.below(64 - u64::from(high.max(1).leading_zeros()) + 1);
         self.below((1 << bits).min(high) + 1)

@@ -1,4 +1,4 @@
-//! One worker: the real agent's core above what the real keeper decides by, and simulated processes.
+//! One worker: the real cores of agent and keeper, with simulated processes.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -15,17 +15,17 @@ pub(crate) struct Worker {
     pub(crate) name: String,
     pub(crate) capacity: Capacity,
     pub(crate) agent: Option<Core>,
-    /// One more at each start of the agent.
+    /// Counts starts of the agent.
     pub(crate) incarnation: u64,
-    /// One more at each start of the machine.
+    /// Counts boots of the machine.
     pub(crate) machine: u64,
-    /// Of its state directory.
+    /// The id of the machine's state directory.
     pub(crate) id: String,
-    /// Nobody has turned it on yet.
+    /// Whether the machine has yet to be turned on.
     pub(crate) is_off: bool,
     pub(crate) agent_paused_until_us: u64,
     pub(crate) machine_paused_until_us: u64,
-    /// Nothing starts it before.
+    /// The worker is not restarted before this time.
     pub(crate) gone_until_us: u64,
     pub(crate) drift_permille: i64,
     /// The coordinator that it talks to.
@@ -37,9 +37,9 @@ pub(crate) struct Worker {
     pub(crate) due_ms: Option<u64>,
     /// Its keeper's timer doesn't ring any more: a planted bug.
     pub(crate) forgetful: bool,
-    /// Those that live.
+    /// The running processes.
     pub(crate) processes: BTreeMap<Key, Process>,
-    /// How many processes its keeper can hold behind a running one; those of earlier releases one or none.
+    /// How many processes the keeper can queue behind a running one; 0 or 1 for earlier releases.
     pub(crate) follows: usize,
 }
 
@@ -47,9 +47,9 @@ pub(crate) struct Worker {
 #[derive(Debug)]
 pub(crate) struct Process {
     pub(crate) task: Arc<Task>,
-    /// If it ends by itself.
+    /// The exit code, unless the process is killed.
     pub(crate) exit_code: i32,
-    /// It doesn't before.
+    /// The process doesn't exit by itself before this time.
     pub(crate) lasts_until_us: u64,
 }
 
@@ -120,7 +120,7 @@ impl Worker {
         self.agent = Some(agent);
     }
 
-    /// What it believes, for the report of a job that doesn't end.
+    /// The worker's state as text, for the report of a job that doesn't end.
     pub(crate) fn describe(&self) -> String {
         let list = |keys: Vec<Key>| keys.iter().map(Key::to_string).collect::<Vec<_>>().join(" ");
         let agent = match &self.agent {

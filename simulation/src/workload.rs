@@ -16,7 +16,7 @@ const SATURATED_US: u64 = 170_000_000;
 /// Tasks of each queue: far more than can end by then.
 const TASKS: u64 = 50_000;
 
-/// What a seed is about.
+/// The kind of load that a seed runs.
 #[derive(Debug, Clone)]
 pub(crate) enum Workload {
     /// Jobs of all kinds, cancelled, retried and changed at random.
@@ -25,7 +25,7 @@ pub(crate) enum Workload {
     Saturated(Saturation),
 }
 
-/// Whom faults happen to.
+/// Which processes suffer faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Faults {
     None,
@@ -53,9 +53,9 @@ pub(crate) struct Saturation {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) weight: u32,
-    /// Of each task.
+    /// The cpu request of each task.
     pub(crate) cpu_milli: u64,
-    /// How long each runs, from and to.
+    /// The shortest and longest run time of a task.
     pub(crate) run_us: (u64, u64),
 }
 
@@ -64,7 +64,7 @@ pub(crate) enum Next {
     Ask(Box<Request>),
     /// Look again in a while.
     Wait,
-    /// It is done.
+    /// The client has nothing more to do.
     Rest,
 }
 
@@ -95,7 +95,7 @@ impl Workload {
 
 impl Saturation {
     fn new(faults: Faults, quick: bool, random: &mut Random) -> Self {
-        // No two weights are equal: what forgets them shows.
+        // The weights all differ, so that a bug that ignores them shows.
         let weights = [[1, 2, 4], [3, 2, 1], [2, 5, 3], [4, 1, 3]][random.below(4) as usize];
         let queues = random.between(2, 3) as usize;
         let names = ["saturated-a", "saturated-b", "saturated-c"];
@@ -108,7 +108,8 @@ impl Saturation {
         Self { faults, loads: loads.collect(), quick }
     }
 
-    /// What a client does as its `number`th operation, from 0. The first makes everything, and cancels it in the end.
+    /// A client's `number`th operation, from 0. The first client creates the queues and jobs, and later cancels the
+    /// jobs.
     pub(crate) fn next(&self, client: usize, number: u64, known: &Known, random: &mut Random, now_us: u64) -> Next {
         let request_id = format!("saturating-{client}-{number}");
         let ask = |request| Next::Ask(Box::new(request));
@@ -126,7 +127,7 @@ impl Saturation {
             return ask(Request::CreateQueue(CreateQueueRequest { request_id, name: name.clone(), settings }));
         }
         if number == made {
-            // At once, so that no queue has a lead.
+            // All jobs go in one submit, so that no queue has a head start.
             let specs = self.loads.iter().map(|(name, load)| spec(name, load)).collect();
             return ask(Request::SubmitJobs(SubmitJobsRequest { request_id, specs, edges: Vec::new() }));
         }

@@ -38,7 +38,7 @@ const FAULTS_US: u64 = 90_000_000;
 /// Everything has to drain within so long after the last fault.
 const DRAIN_US: u64 = 400_000_000;
 
-/// What one seed came to.
+/// The result of one seed.
 #[derive(Debug)]
 pub struct Run {
     /// The first invariant that broke.
@@ -125,7 +125,7 @@ impl World {
             members.iter_mut().take(old).for_each(|member| member.newest_rules = scheduler::OLDEST_RULES);
         }
         let workload = Workload::of(seed, &mut random);
-        // Where shares are measured, enough ends in a minute.
+        // Measuring shares needs a larger grid, so that enough attempts end in a minute.
         let more = u64::from(workload.saturation().is_some());
         let workers = random.between(2 + more, 4);
         let workers: Vec<Worker> = (0..workers as usize)
@@ -220,7 +220,7 @@ impl World {
         *self.figures.faults.entry(fault).or_default() += 1;
     }
 
-    /// Everyone is back, everything is connected, nobody begins anything new.
+    /// Ends the faults: restarts all processes, heals the network, and lets no new operations begin.
     fn make_peace(&mut self) {
         self.peaceful = true;
         self.network.calm();
@@ -249,7 +249,7 @@ impl World {
             && self.segments_are_everywhere()
     }
 
-    /// When the place of an event goes on, if it is paused.
+    /// The time until which the process that an event is for is paused.
     fn paused_until(&self, event: &Event) -> u64 {
         match event {
             Event::MemberTick { member, .. }
@@ -396,7 +396,7 @@ impl World {
             Event::VoterDies { member, boot } if self.runs(member, boot) => self.voter_dies(member),
             Event::VoterDies { .. } => {}
             Event::Restart { member } => self.restart(member),
-            // The last fault may have been its beginning: then there is peace already.
+            // A power failure that the last fault scheduled is dropped once the faults have ended.
             Event::PowerOfAll if self.peaceful => {}
             Event::PowerOfAll => {
                 // The network comes back with them, slowly: several ask for votes before they hear of one another.

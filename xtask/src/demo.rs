@@ -53,7 +53,7 @@ struct Input {
     name: String,
 }
 
-/// Runs it.
+/// Runs the demonstration.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
     let inputs = inputs(&workspace.root, options.folder.as_deref())?;
     let mut expected = Counts::default();
@@ -67,7 +67,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     let old_leader = grid.leader()?;
     say("start", &format!("3 coordinators (leader: {old_leader}), 2 workers, S3, in {}", seconds(begun.elapsed())));
     let outcome = show(&grid, &inputs, &expected, &old_leader);
-    // On an error the logs go with the grid: what they say last is shown first.
+    // The logs are deleted with the grid, so on an error their last lines are shown first.
     if outcome.is_err() {
         grid.show_logs();
     }
@@ -159,7 +159,7 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
         let entry = entry.context("can't walk the folder")?;
         let small = entry.metadata().is_ok_and(|metadata| metadata.is_file() && metadata.len() <= MOST_BYTES);
         let path = entry.into_path();
-        // A name is a line of a list and a part of a URL: others are left out.
+        // Names go into a list of lines and into URLs, so files with unusual names are left out.
         let name = path.strip_prefix(&base).ok().and_then(Path::to_str).unwrap_or_default().to_owned();
         let plain = |c: char| c.is_ascii_alphanumeric() || "-_./".contains(c);
         if small && !name.is_empty() && name.chars().all(plain) && !name.contains("..") {

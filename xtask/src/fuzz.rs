@@ -1,4 +1,4 @@
-//! `cargo xtask fuzz`: what comes from outside, as random bytes that find their way through the code.
+//! `cargo xtask fuzz`: coverage-guided fuzzing of the code that reads untrusted input.
 
 use std::{
     fs,
@@ -13,7 +13,7 @@ use crate::{
     workspace::Workspace,
 };
 
-/// Has the compiler count which ways a run takes, as libFuzzer reads it.
+/// Compiler flags for libFuzzer's coverage instrumentation.
 const COVERAGE: [&str; 5] = [
     "-Cpasses=sancov-module",
     "-Cllvm-args=-sanitizer-coverage-level=4",
@@ -21,9 +21,9 @@ const COVERAGE: [&str; 5] = [
     "-Cllvm-args=-sanitizer-coverage-pc-table",
     "-Cllvm-args=-sanitizer-coverage-trace-compares",
 ];
-/// One input that takes longer is a finding, seconds.
+/// The time limit of one input, in seconds.
 const SLOW: u32 = 5;
-/// So is one that takes more memory, MiB.
+/// The memory limit, in MiB.
 const LARGE: u32 = 2048;
 
 /// What to try.
@@ -75,7 +75,7 @@ fn build(workspace: &Workspace, interrupt: &Interrupt, folder: &Path) -> anyhow:
     let version = Command::new("rustc").arg("-vV").output().context("can't run rustc")?;
     let version = String::from_utf8(version.stdout)?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
-    // With a target named, the flags are of the program alone and not of build scripts.
+    // With an explicit `--target`, `RUSTFLAGS` doesn't apply to build scripts.
     let mut build = workspace.cargo(["build", "--release", "--locked", "--package", "fuzz", "--features", "coverage"]);
     build.args(["--target", host, "--target-dir"]).arg(folder).env("RUSTFLAGS", COVERAGE.join(" "));
     if !process::run(&mut build, interrupt)? {
@@ -84,7 +84,7 @@ fn build(workspace: &Workspace, interrupt: &Interrupt, folder: &Path) -> anyhow:
     Ok(folder.join(host).join("release/fuzz"))
 }
 
-/// Whether nothing was found.
+/// Fuzzes one target; returns true if nothing was found.
 fn try_one(
     program: &Path,
     folder: &Path,

@@ -33,7 +33,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyho
     Ok(ExitCode::SUCCESS)
 }
 
-/// `~` is the home, since the default has one and no shell sees it.
+/// Expands a leading `~`: the default prefix has one, and passes through no shell.
 fn expand(prefix: &Path) -> anyhow::Result<PathBuf> {
     match prefix.strip_prefix("~") {
         Ok(rest) => Ok(PathBuf::from(env::var_os("HOME").context("HOME is not set; use --prefix")?).join(rest)),

@@ -45,7 +45,7 @@ impl Interrupt {
     }
 }
 
-/// Gives this process over to `command`.
+/// Replaces this process with `command`.
 pub fn replace(mut command: Command) -> anyhow::Result<ExitCode> {
     let error = command.exec();
     Err(error).with_context(|| format!("can't run {}", command.get_program().display()))
@@ -95,11 +95,11 @@ fn progress(line: &str) -> Option<(&str, &str)> {
 /// What a program said, and its exit code if no signal ended it.
 #[derive(Debug)]
 pub struct Captured {
-    /// None: a signal.
+    /// The exit code; `None` if a signal ended the program.
     pub code: Option<i32>,
-    /// All of it.
+    /// The whole standard output.
     pub stdout: String,
-    /// All of it.
+    /// The whole standard error.
     pub stderr: String,
 }
 
@@ -181,7 +181,7 @@ impl Group {
         })
     }
 
-    /// None: it runs longer than it may.
+    /// Waits for the exit status; `None` if `limit` passes first.
     fn status(&mut self, interrupt: &Interrupt, limit: Option<Duration>) -> anyhow::Result<Option<ExitStatus>> {
         let start = Instant::now();
         loop {

@@ -1,4 +1,4 @@
-//! Python: environments of its own for what is installed and run here, so that the machine's stay as they are.
+//! Virtual environments for Python, so that the system's packages stay untouched.
 
 use std::{
     env, fs,
@@ -16,10 +16,10 @@ use crate::{
 /// Interpreters that will do, the newest first.
 pub const INTERPRETERS: [&str; 5] = ["python3.13", "python3.12", "python3.11", "python3.10", "python3"];
 
-/// What the functions that are called make use of.
+/// Libraries that the benchmarked functions use.
 const LIBRARIES: [&str; 3] = ["numpy", "pandas", "scikit-learn"];
 
-/// Beside what Millgrid is compared with.
+/// The packages that Millgrid is compared with.
 const PEERS: [&str; 3] = ["ray", "dask", "distributed"];
 
 /// An environment with pip.
@@ -29,7 +29,7 @@ pub struct Environment {
 }
 
 impl Environment {
-    /// The one in `folder`; a new one, of the newest Python that is here, if there is none.
+    /// Opens the environment in `folder`, or creates it with the newest available Python.
     pub fn open(folder: &Path, interrupt: &Interrupt) -> anyhow::Result<Self> {
         let mut tried = String::new();
         for name in INTERPRETERS {
@@ -42,20 +42,21 @@ impl Environment {
         bail!("no Python from 3.10 on can make an environment; install python3 with venv and pip{tried}");
     }
 
-    /// The one in `folder`; a new one of this interpreter if there is none; nothing if that isn't on the PATH.
+    /// Opens the environment in `folder`, or creates it with `interpreter`; `None` if that is needed and not on the
+    /// PATH.
     pub fn of(folder: &Path, interpreter: &str, interrupt: &Interrupt) -> anyhow::Result<Option<Self>> {
         let python = folder.join("bin/python");
         if python.exists() {
             return Ok(Some(Self { python }));
         }
         let Some(program) = on_path(interpreter) else { return Ok(None) };
-        // A half-made one from an earlier try would be taken for whole.
+        // A partial environment from an earlier try would be taken for complete.
         if folder.exists() {
             fs::remove_dir_all(folder).with_context(|| format!("can't remove {}", folder.display()))?;
         }
         let mut venv = Command::new(program);
         venv.args(["-c", "import sys, venv; assert sys.version_info >= (3, 10), sys.version; venv.main()"]);
-        // pyenv has one command for all of its versions, and starts this one only where it is told to.
+        // pyenv's shims start a version only if it is selected.
         if let Some(version) = interpreter.strip_prefix("python").filter(|version| version.contains('.')) {
             venv.env("PYENV_VERSION", version);
         }
@@ -89,7 +90,7 @@ impl Environment {
     }
 }
 
-/// `cargo xtask bench python`: calls of functions beside the same calls of others.
+/// `cargo xtask bench python`: compares function calls on Millgrid with other frameworks.
 pub fn bench(workspace: &Workspace, interrupt: &Interrupt, name: &str, output: &str) -> anyhow::Result<ExitCode> {
     workspace.build_binaries(interrupt)?;
     let package = workspace.root.join("python");

@@ -37,7 +37,7 @@ pub struct Options {
 pub struct Tally {
     /// Tests and checks that held.
     pub passed: u64,
-    /// Those that did not.
+    /// Tests and checks that failed.
     pub failed: u64,
 }
 

@@ -43,7 +43,7 @@ impl fmt::Display for Broken {
 pub struct Source {
     /// From the root, with `/`.
     pub path: String,
-    /// All of it.
+    /// The file's content.
     pub text: String,
 }
 

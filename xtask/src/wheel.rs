@@ -26,7 +26,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow:
     Ok(ExitCode::SUCCESS)
 }
 
-/// The command that builds both of programs that are there already.
+/// The command that builds both wheels, from programs that are already built.
 pub fn build(workspace: &Workspace, environment: &Environment, into: &Path) -> Command {
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
     build.arg(into).args(packages(workspace));

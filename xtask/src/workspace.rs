@@ -49,18 +49,18 @@ pub struct Dependency {
 /// What a dependency is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Of the crate itself.
+    /// A dependency of the crate itself.
     Normal,
-    /// Of its tests.
+    /// A dependency of its tests.
     Dev,
-    /// Of its build script.
+    /// A dependency of its build script.
     Build,
 }
 
 impl Workspace {
     /// Reads the repository's metadata.
     pub fn open() -> anyhow::Result<Self> {
-        // Cargo says where the sources are now; what was compiled in is where they were.
+        // The run-time variable comes first, because the repository may have moved since this program was compiled.
         let manifest = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
         let manifest = manifest.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")));
         let root = manifest.parent().context("xtask has no folder above it")?.to_owned();

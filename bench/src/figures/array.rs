@@ -24,7 +24,7 @@ const CANCEL: Bar = Bar::at_most("array_cancel_ms", "ms", 300.0, 50.0);
 /// What this measures.
 pub const BARS: [Bar; 4] = [ACCEPT, TASK, MEMORY, CANCEL];
 
-/// Rounds of each; the one in the middle counts.
+/// Rounds of each measurement; times are reported as their median.
 const ROUNDS: usize = 5;
 /// Tasks of one array.
 const TASKS: u64 = 10_000_000;
@@ -35,7 +35,7 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let (leader, pid) = grid.leader()?;
     let (accepts, cancels, memories) = carry(async {
         let client = clients::connect(&grid, 1).await?.remove(0);
-        // What the first one touches for the first time is no cost of an array.
+        // A small array warms the grid up, so that one-time costs are not counted.
         let (first, _) = submit(client.clone(), "first", 100).await?;
         let (mut accepts, mut cancels, mut memories) = (vec![], vec![], vec![]);
         let mut acknowledged = vec![(first.id, first.name)];
@@ -59,7 +59,7 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
         Ok::<_, anyhow::Error>((accepts, cancels, memories))
     })?;
     ensure!(grid.grid.leader() == leader, "the leader changed");
-    // The first is the one that grows the process; later ones may find its memory free.
+    // Only the first round is sure to grow the process; later rounds may reuse its memory.
     let first = memories[0];
     Ok(vec![
         ACCEPT.measured(&accepts),

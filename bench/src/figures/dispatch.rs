@@ -35,7 +35,7 @@ const IN_A_SUBMIT: u64 = 100;
 /// Tasks that are queued when there are few, and when there are many.
 const SHALLOW: u64 = 10_000;
 const DEEP: u64 = 10_000_000;
-/// Of each depth.
+/// Measurement windows at each queue depth.
 const WINDOWS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3);
 
@@ -57,7 +57,7 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let deep = queue.windows(&fleet, leader, DEEP).await?;
     eprintln!("  {DEEP} queued: {deep}");
 
-    // Nothing more is granted, and what was ends.
+    // Draining stops new grants and lets the granted tasks end.
     fleet.drain(grid).await?;
     let done = fleet.quiet(PATIENCE).await?;
     ensure!(done.fenced == 0 && done.lost == 0, "sessions were lost: {done:?}");

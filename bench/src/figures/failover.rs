@@ -51,7 +51,7 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<f64>> {
     let fleet = Fleet::start(&grid.authority, &grid.endpoints, SESSIONS, SLOTS, PATIENCE).await?;
     let client = grid.client()?;
     let (mut seconds, mut acknowledged) = (Vec::new(), Vec::new());
-    // One stream of submits goes through all of it.
+    // One stream of submits stays open through all the kills.
     let over = Arc::new(AtomicBool::new(false));
     let streamed = tokio::spawn(stream(client.clone(), Arc::clone(&over)));
     for round in 0..KILLS {

@@ -12,7 +12,7 @@ use crate::figure::{Bar, Figure};
 /// What this measures.
 pub const START: Bar = Bar::at_most("grid_start_ms", "ms", 1500.0, 800.0);
 
-/// The one in the middle counts.
+/// Rounds to measure; the median counts.
 const ROUNDS: usize = 5;
 
 /// From the start of `millgrid dev --ephemeral` to the end of the first `submit` that is accepted.

@@ -29,7 +29,7 @@ pub const BARS: [Bar; 2] = [START, END];
 
 /// Jobs of each kind, one after the other.
 const ROUNDS: usize = 100;
-/// Between two of them, so that the grid is idle.
+/// The pause between two jobs, so that the grid is idle.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// Each round submits a program that does nothing but write down when it runs, and then `/bin/true`, both through one
@@ -63,7 +63,7 @@ async fn run(grid: &Loaded, program: &Path) -> anyhow::Result<Vec<Figure>> {
         let name = format!("true-{round}");
         let (id, end) = submit_and_watch(client, clients::job(name.clone())).await?;
         acknowledged.push((id, name));
-        // The first ones find everything cold.
+        // The first rounds are warm-up.
         if round >= 6 {
             starts.push(start);
             ends.push(milliseconds(end));

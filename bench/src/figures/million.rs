@@ -38,7 +38,7 @@ const BATCH: u64 = 1_000;
 /// Jobs in a call while the pauses are measured: taking in a call is a pause too, and one of a thousand jobs isn't the
 /// snapshot's.
 const SMALL_BATCH: u64 = 100;
-/// Jobs before these: what is kept of the newest changes, whatever there is in all, is full then.
+/// Jobs submitted before measuring, to fill the bounded buffers of recent changes.
 const FIRST: u64 = 250_000;
 /// Calls under way.
 const CALLS: usize = 4;
@@ -100,7 +100,7 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (replaced, waits) = replace(grid, lost).await?;
     acknowledged += waits.len() as u64;
     let waited = percentile(waits, 99);
-    // Those from before broke with what was restarted.
+    // The earlier connections broke with the restarts.
     let mut client = clients::connect(grid, 1).await?.remove(0);
     let last = client.get_job(GetJobRequest { job_id: acknowledged, last: false }).await;
     last.context("the newest job is lost")?;
@@ -208,7 +208,7 @@ async fn voters(grid: &Loaded, number: usize) -> anyhow::Result<BTreeSet<u64>> {
     Ok(voters.map(|member| member.id).collect())
 }
 
-/// The value that so many of a hundred don't exceed.
+/// The percentile `hundredths` of the values.
 fn percentile(mut values: Vec<f64>, hundredths: usize) -> f64 {
     values.sort_by(f64::total_cmp);
     let worst = values.last().copied().unwrap_or_default();
@@ -216,7 +216,7 @@ fn percentile(mut values: Vec<f64>, hundredths: usize) -> f64 {
     values[values.len() * hundredths / 100]
 }
 
-/// Whether a process has anything left; one that nobody has waited for has nothing.
+/// Whether a process exists and is not a zombie.
 fn is_there(pid: Pid) -> bool {
     let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
     status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))

@@ -26,7 +26,7 @@ const SESSIONS: u64 = 10_000;
 /// Ten thousand handshakes with certificates on both sides take a while on a small machine.
 const PATIENCE: Duration = Duration::from_secs(180);
 const WINDOWS: usize = 3;
-/// Three of the renewals' own.
+/// Three renewal intervals.
 const WINDOW: Duration = Duration::from_secs(9);
 
 /// Each worker has a certificate, a connection and a session of its own, and renews it every 3 s.
@@ -40,7 +40,7 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let fleet = Fleet::start(&grid.authority, &grid.endpoints, SESSIONS as usize, 1, PATIENCE).await?;
     eprintln!("  {SESSIONS} sessions opened in {:.1} s", start.elapsed().as_secs_f64());
     let (name, leader) = grid.leader()?;
-    // Until each has renewed once.
+    // Every worker renews once before the measurement begins.
     sleep(Duration::from_secs(4)).await;
     let mut cores = Vec::new();
     for _ in 0..WINDOWS {

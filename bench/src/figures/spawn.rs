@@ -33,7 +33,7 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     Ok(vec![RATIO.against(&[grid], (before + after) / 2.0), SANDBOXED.against(sandboxed.as_slice(), grid)])
 }
 
-/// Processes a second.
+/// The rate of the bare loop, in processes per second.
 fn bare(program: &Path) -> anyhow::Result<f64> {
     let output = Command::new(program).arg(TASKS.to_string()).output().context("can't run the bare loop")?;
     ensure!(output.status.success(), "the bare loop failed");

@@ -91,7 +91,7 @@ async fn stream(grid: &Loaded, acknowledged: &mut Vec<(u64, String)>) -> anyhow:
         }
         let count = (acknowledged.len() - before) as f64;
         accepted += count;
-        // The first one finds everything cold.
+        // The first window is warm-up.
         if window > 0 {
             rates.push(count / start.elapsed().as_secs_f64());
         }

@@ -48,7 +48,7 @@ pub async fn ends(grid: &Loaded, client: Jobs, acknowledged: u64) -> anyhow::Res
     Ok(())
 }
 
-/// The same after changes of leader: an end whose acknowledgement was lost with one counts too.
+/// Like `ends`, after changes of leader: there may be more successes, since acknowledgements can be lost.
 pub async fn ends_at_least(grid: &Loaded, client: Jobs, acknowledged: u64) -> anyhow::Result<()> {
     let jobs = all_jobs(client).await?;
     let succeeded: u64 = jobs.iter().filter_map(|job| job.tasks.as_ref()).map(|tasks| tasks.succeeded).sum();

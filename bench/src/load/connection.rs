@@ -18,7 +18,7 @@ use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tonic::{body::Body, codegen::Service};
 
-/// Of each stream, and of all of a connection.
+/// The HTTP/2 flow-control windows of a stream and of a connection, in bytes.
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 
@@ -42,7 +42,7 @@ impl Connection {
             .handshake(stream)
             .await
             .context("no HTTP/2")?;
-        // Its end is seen by whoever calls.
+        // If the connection fails, its calls report the error.
         tokio::spawn(connection);
         Ok(Self { requests })
     }

@@ -6,7 +6,7 @@ use anyhow::Context;
 
 use crate::figure::median;
 
-/// Appends of which the one in the middle counts.
+/// Appends to measure; the median counts.
 const SYNCS: usize = 300;
 /// Bytes of each: about what one submit takes in a log.
 const BYTES: usize = 512;

@@ -96,7 +96,7 @@ impl Fleet {
         }
     }
 
-    /// Has every worker get nothing more.
+    /// Drains every worker, so that it gets no more tasks.
     pub async fn drain(&self, grid: &Loaded) -> anyhow::Result<()> {
         let client = grid.client()?;
         let drain = |number| {
@@ -114,7 +114,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until nothing that was granted is without its acknowledged end, for a while.
+    /// Waits until every granted task has an acknowledged end, and no new grants arrive.
     pub async fn quiet(&self, patience: Duration) -> anyhow::Result<Snapshot> {
         let started = Instant::now();
         let mut before = self.now();

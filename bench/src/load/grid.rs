@@ -25,13 +25,13 @@ pub struct Loaded {
     /// URLs of all coordinators.
     pub endpoints: Vec<String>,
     client: ClientTlsConfig,
-    /// The same for connections without a client library.
+    /// The client's TLS configuration for bare connections.
     tls: Arc<ClientConfig>,
     settings: client::Settings,
 }
 
 impl Loaded {
-    /// Starts one, with so many real workers of two cpus.
+    /// Starts a grid with this many real workers of two cpus.
     pub fn start(workers: u32) -> anyhow::Result<Self> {
         let grid = Grid::start(Options { workers, cpus: 2, ..Options::default() });
         let authority = Authority::read(&grid.state().join("ca"))?;
@@ -61,7 +61,7 @@ impl Loaded {
         endpoint.connect().await.context("no connection")
     }
 
-    /// The same with nothing around it, and the URL of its other end.
+    /// A bare HTTP/2 connection to the coordinator of this number, and its URL.
     pub async fn connection(&self, number: usize) -> anyhow::Result<(Connection, http::Uri)> {
         let url = &self.endpoints[number % self.endpoints.len()];
         let address = url.trim_start_matches("https://");
@@ -103,8 +103,8 @@ impl Loaded {
     }
 }
 
-/// Carries a measurement to its end, which has to come in time, and tells of an error at once: the grid that it happened
-/// on is compared and stopped before anybody else hears of it, and may have a word of its own to say.
+/// Runs a measurement within `LIMIT`. An error is printed at once, because dropping the grid compares its replicas,
+/// which may panic before the caller sees the error.
 pub fn carry<T>(measurement: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     let limited = async { timeout(LIMIT, measurement).await.context("it doesn't come to an end")? };
     runtime()?.block_on(limited).inspect_err(|error| eprintln!("error: {error:#}"))
@@ -123,8 +123,7 @@ fn client_tls(ca_pem: &str, cert_pem: &str, key_pem: &str) -> anyhow::Result<Cli
     Ok(config)
 }
 
-/// The runtime of a load program: one thread carries it, and two would only wake and rob one another on the cores that
-/// the grid needs.
+/// The load program's runtime. One thread is enough; more would compete for the cores that the grid needs.
 fn runtime() -> anyhow::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build().context("no runtime")
 }

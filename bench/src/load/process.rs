@@ -37,7 +37,7 @@ impl Meter {
         Ok(Self { names: processes, before })
     }
 
-    /// What each has used since for one of so many calls, microseconds.
+    /// Each process's cpu time since the start, in microseconds per call.
     pub fn each(&self, calls: f64) -> anyhow::Result<String> {
         let mut texts = Vec::new();
         for ((name, pid), before) in self.names.iter().zip(&self.before) {

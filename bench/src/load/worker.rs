@@ -25,9 +25,9 @@ use tonic::{
     transport::{Channel, ClientTlsConfig, Endpoint},
 };
 
-/// What an agent does with a stream that has been silent for so long.
+/// A stream that is silent this long is given up, as a real agent does.
 const UNANSWERED: Duration = Duration::from_secs(7);
-/// Between two tries to connect, doubling up to the second.
+/// The first and the longest pause before reconnecting; the pause doubles.
 const RECONNECT: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 /// Items of one report, as an agent has it.
 const REPORT_ITEMS: usize = 1_000;
@@ -41,7 +41,7 @@ pub struct Tally {
     pub granted: AtomicU64,
     /// Ends that were acknowledged and accepted.
     pub accepted: AtomicU64,
-    /// Ends that were acknowledged as somebody else's.
+    /// Ends that were acknowledged but fenced, because the session no longer held the attempt.
     pub fenced: AtomicU64,
     /// Renewals answered.
     pub renewed: AtomicU64,
@@ -74,7 +74,7 @@ pub struct Worker {
     instructions_index: u64,
     /// Highest sequence that was acknowledged.
     acknowledged: u64,
-    /// Ends behind it.
+    /// Ends that are not acknowledged yet, in order.
     unacknowledged: VecDeque<ReportItem>,
     nonce: u64,
     /// The epoch in which that nonce was sent, and the last one that this worker was counted in.
@@ -88,7 +88,7 @@ pub struct Worker {
 enum End {
     /// The coordinator is well; the leader behind it has changed.
     Leader,
-    /// Somewhere else, after a pause.
+    /// The worker tries another coordinator after a pause.
     Elsewhere,
     /// The session is over.
     Session,
@@ -154,7 +154,7 @@ impl Worker {
     async fn carry(&mut self, channel: &Channel) -> End {
         let (up, messages) = mpsc::unbounded_channel();
         let mut client = WorkerSessionServiceClient::new(channel.clone()).max_decoding_message_size(64 << 20);
-        // Nobody takes it any more when the stream is gone, which the stream says itself.
+        // A send fails only if the stream is gone, which the stream reports itself.
         let _ = up.send(self.open());
         let mut down = match client.session(UnboundedReceiverStream::new(messages)).await {
             Ok(response) => response.into_inner(),
@@ -273,7 +273,7 @@ impl Worker {
         for key in instructions.grants.iter().filter_map(|grant| grant.attempt) {
             self.unacknowledged.push_back(ended(key, now_ms));
         }
-        // A task that was to be killed has ended already: there is nothing to say to it.
+        // Orders to kill are ignored: every task ends at once.
         self.settings.tally.granted.fetch_add((self.unacknowledged.len() - known) as u64, Ordering::Relaxed);
         self.send_from(known, up);
     }

@@ -77,7 +77,7 @@ pub struct Digester {
     checksums: ChecksumHasher,
 }
 
-/// What a body was.
+/// The digests of a complete body.
 pub struct Digests {
     pub md5: [u8; 16],
     pub checksums: Checksums,

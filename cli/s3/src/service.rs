@@ -38,8 +38,8 @@ async fn blocking<T: Send + 'static>(call: impl FnOnce() -> Result<T, Error> + S
     }
 }
 
-/// The key of a request that looks for an object: one that can't be stored doesn't exist. One that tries to
-/// leave the bucket is told so.
+/// Parses the key of a lookup. A key that can't be stored gives `NoSuchKey`; a key that tries to leave the bucket, or
+/// has a zero byte, is refused as invalid.
 fn existing_key(key: &str) -> Result<Key, Error> {
     Key::parse(key).map_err(|unusable| match unusable {
         Unusable::Dots(_) | Unusable::Zero => Error::Key(unusable),

@@ -58,7 +58,7 @@ pub struct Store {
     temporary_directory: OwnedFd,
     names: AtomicU64,
     key_locks: Locks,
-    /// Taken before those of keys.
+    /// An upload's lock is taken before a key's lock.
     upload_locks: Locks,
     /// Holds the advisory lock for as long as the process lives.
     _lock: File,
@@ -193,7 +193,7 @@ impl Store {
     }
 }
 
-/// One lock for each of many things, some of which share one.
+/// Striped locks: each value maps to one of a fixed number of mutexes.
 struct Locks(Vec<Mutex<()>>);
 
 impl Locks {

@@ -67,11 +67,11 @@ impl Members {
             return Ok(());
         }
         let cluster_id = match members.iter().find(|member| !member.cluster_id.is_empty()) {
-            // A bootstrap that was cut short told some of them.
+            // An interrupted bootstrap reached only some members: its cluster id is used again.
             Some(told) if members.iter().all(|member| told.members.iter().any(|known| known.id == member.id)) => {
                 told.cluster_id.clone()
             }
-            // One has lost its disk, and joins the others by itself.
+            // A member has lost its disk, and joins the others by itself.
             Some(_) => return Ok(()),
             None => random_hex(16)?,
         };
@@ -117,7 +117,7 @@ impl Members {
                 let request = ListWorkersRequest { page_size: 1000, ..Default::default() };
                 let answer = WorkerServiceClient::new(channel).list_workers(request).await.ok()?.into_inner();
                 let ready = answer.workers.into_iter().filter(|worker| {
-                    // With a full disk it has joined all the same, and says what is wrong.
+                    // A worker with a full disk counts as joined; it reports the problem itself.
                     matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
                 });
                 Some(ready.map(|worker| worker.name).collect())

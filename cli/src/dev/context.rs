@@ -6,7 +6,7 @@ use crate::{
     terminal::tell,
 };
 
-/// Writes `[context.dev]`. A file that can't be changed is its user's to mend: the grid is there all the same.
+/// Writes `[context.dev]`. A configuration file that can't be changed doesn't fail the start of the grid.
 pub fn write(state: &State, record: &Record) {
     let file = |name: &str| state.ca().join(name);
     let context = contexts::Written {

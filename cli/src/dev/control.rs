@@ -18,9 +18,9 @@ use super::{
 use crate::terminal::tell;
 
 const POLL: Duration = Duration::from_millis(5);
-/// How long a process that was killed or stopped may take to be so.
+/// How long SIGKILL or SIGSTOP may take to have an effect.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long one that is restarted may take to end by itself: a leader hands over first.
+/// How long a process may take to exit before its restart: a leader hands over leadership first.
 const GRACE: Duration = Duration::from_secs(2);
 /// How long a restarted process may take to listen.
 const LISTENING: Duration = Duration::from_secs(20);
@@ -76,7 +76,7 @@ pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Fai
         return Err(Failure::Dead(target.member.name.clone()));
     }
     if let (Kind::Worker, Some(agent)) = (target.member.kind, &target.main) {
-        // First, or it would start another keeper.
+        // The agent is killed first, or it would start another keeper.
         agent.signal(Signal::KILL);
     }
     done(&target, tree::kill_all(find, PATIENCE).await, "killed")
@@ -90,7 +90,7 @@ pub async fn lose(state: &State, name: &str) -> Result<(), Failure> {
         return Err(Failure::NoDisk(target.member.name));
     }
     if let (Kind::Worker, Some(agent)) = (target.member.kind, &target.main) {
-        // First, or it would start another keeper.
+        // The agent is killed first, or it would start another keeper.
         agent.signal(Signal::KILL);
     }
     let left = tree::kill_all(|| target.processes(), PATIENCE).await;
@@ -158,7 +158,7 @@ async fn wait_until_up(state: &State, record: &Record, target: &Target, started:
         for port in &ports {
             up = up && listens(*port).await;
         }
-        // Looked at last: who listens must be the new one.
+        // Checked after the port, because the listener must be the new process.
         started.check(state)?;
         if up {
             return Ok(());
@@ -183,7 +183,7 @@ async fn leader(state: &State, record: &Record) -> Result<String, Failure> {
     }
 }
 
-/// Says what was done, to whom; an error for what is left.
+/// Reports what was done to the target; fails if processes are `left` that did not react.
 fn done(target: &Target, left: Vec<ProcessId>, what: &str) -> Result<(), Failure> {
     if !left.is_empty() {
         let pids: Vec<String> = left.iter().map(|id| id.pid.to_string()).collect();

@@ -21,7 +21,7 @@ use super::{
     tree,
 };
 
-/// Of a log, what is shown when its process ended.
+/// How much of the end of a log is shown when its process has exited.
 const TAIL_BYTES: usize = 2_000;
 
 /// A process that we started and may wait for.
@@ -54,7 +54,7 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<Started,
         Kind::Keeper => return Err(Failure::Keeper(name.clone())),
     };
     if member.kind == Kind::Worker && tree::keeper(&state.disk(name)).is_none() {
-        // With the keeper gone this is another machine, of which nobody has said that it goes.
+        // Without its keeper the worker counts as a new machine, to which an old Spot notice doesn't apply.
         spot::withdraw(&state.disk(name))?;
     }
     let log = state.log(name);
@@ -64,7 +64,7 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<Started,
     command.current_dir(state.path()).stdin(Stdio::null()).stdout(output).stderr(copy);
     own_session(&mut command, record.sandbox);
     let child = command.spawn().map_err(Failure::file("start", command.get_program()))?;
-    // Nobody has waited for it, so that it is in the process table even when it ended at once.
+    // The child has not been reaped, so its pid can't have been reused even if it exited at once.
     let id = ProcessId::of(child.id() as i32).ok_or_else(|| ended(state, name, "at once".to_owned()))?;
     state.change_record(|record| {
         record.processes.insert(name.clone(), id.clone());
@@ -104,7 +104,7 @@ fn with_config(program: PathBuf, config: &Path) -> Command {
     command
 }
 
-/// What would change the meaning of our configuration files stays out.
+/// Sets the child's environment, without inherited variables that would override the configuration files.
 fn set_environment(command: &mut Command, state: &State, record: &Record) -> Result<(), Failure> {
     for (name, _) in env::vars_os() {
         let text = name.to_string_lossy();
@@ -125,13 +125,13 @@ fn set_environment(command: &mut Command, state: &State, record: &Record) -> Res
     if record.sandbox {
         command.env_remove("MILLGRID_DEV");
     } else {
-        // Tasks learn from it that they see their caller's files.
+        // This variable tells tasks that they share their submitter's file system.
         command.env("MILLGRID_DEV", "1");
     }
     Ok(())
 }
 
-/// `is_private`: others can't read what it makes.
+/// Starts the child in a new session. With `is_private`, its umask denies all access to group and others.
 #[allow(unsafe_code)]
 fn own_session(command: &mut Command, is_private: bool) {
     // SAFETY: setsid and umask are async-signal-safe, and the closure touches nothing else.

@@ -16,7 +16,7 @@ use super::{
 };
 use crate::{identity::Role, submission::build::proto_duration};
 
-/// One that has had nothing to do for so long goes: here somebody looks on.
+/// A machine that is idle this long is stopped. The time is short because a user is watching.
 const IDLE: Duration = Duration::from_secs(30);
 
 /// A pool that is wanted.
@@ -75,7 +75,7 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Fai
     }
 }
 
-/// Starts a machine, or stops it for good; what is so already stays.
+/// Starts a machine, or stops it for good. Repeating either is harmless.
 pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(), Failure> {
     let record = state.started()?;
     let is_alive = record.processes.get(name).is_some_and(|id| id.is_alive());

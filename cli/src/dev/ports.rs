@@ -8,7 +8,7 @@ use super::{failure::Failure, record::COORDINATORS};
 pub const DEFAULT_BASE: u16 = 7070;
 /// Busy ports are passed over in steps of this, so that three neighbours stay together.
 const STEP: u16 = 10;
-/// How often.
+/// The most steps that the search for free ports takes.
 const STEPS: u16 = 200;
 const PEER: u16 = 100;
 const HTTP: u16 = 1000;
@@ -19,7 +19,7 @@ const HEALTH: u16 = 3000;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Ports {
     base: u16,
-    /// What was asked for when they were found; 0 in the record of an older release.
+    /// The base port that was requested; 0 in the record of an older release.
     #[serde(default)]
     asked: u16,
 }
@@ -34,14 +34,14 @@ impl Ports {
             .ok_or(Failure::NoPorts { from: base, to: last.saturating_add(HEALTH + 2) })
     }
 
-    /// Whether they are what somebody gets who asks for `base`.
+    /// Whether these ports satisfy a request for `base`: it is their actual or their requested base.
     pub fn answer_to(&self, base: u16) -> bool {
         [self.base, self.asked].contains(&base)
     }
 
-    /// One that can't be bound now.
+    /// The first of the ports that can't be bound now.
     pub fn busy(&self) -> Option<u16> {
-        // All at once, so that two grids that look at the same time don't both find them free.
+        // All ports are held at once, so that two grids that probe at the same time don't both find them free.
         let mut bound = Vec::new();
         for port in self.all() {
             match TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {

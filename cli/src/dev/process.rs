@@ -9,7 +9,7 @@ pub struct ProcessId {
     pub pid: i32,
     /// Clock ticks from the boot to its start.
     start: u64,
-    /// Which boot: after another one the same numbers mean nothing.
+    /// The boot id: pid and start time are unique only within one boot.
     boot: String,
 }
 
@@ -46,10 +46,10 @@ impl ProcessId {
         self.stat().is_some()
     }
 
-    /// Sends a signal to this very process; whether it was there to get it.
+    /// Sends a signal, never to a later process with the same pid; returns whether it was sent.
     pub fn signal(&self, signal: Signal) -> bool {
         let Some(pid) = Pid::from_raw(self.pid) else { return false };
-        // The descriptor stands for one process: checked after it was opened, the number can't change hands.
+        // A pidfd refers to one process, so checking the identity after opening it rules out pid reuse.
         let Ok(descriptor) = rustix::process::pidfd_open(pid, PidfdFlags::empty()) else { return false };
         self.is_alive() && rustix::process::pidfd_send_signal(descriptor, signal).is_ok()
     }

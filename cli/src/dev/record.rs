@@ -12,7 +12,7 @@ pub const S3: &str = "s3";
 /// What a grid is made of, and which processes it has now.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
-    /// The bootstrapped members know one another by these, so that they stay.
+    /// The ports stay fixed, because bootstrapped members reach one another by them.
     pub ports: Ports,
     pub workers: u32,
     pub worker_cpus: u32,
@@ -22,10 +22,10 @@ pub struct Record {
     /// Workers that pools have now.
     #[serde(default)]
     pub machines: BTreeSet<String>,
-    /// The most that these may be.
+    /// The maximum number of machines in all pools.
     #[serde(default)]
     pub most_machines: u32,
-    /// How long one takes to start.
+    /// How long a machine of a pool takes to start.
     #[serde(default)]
     pub boot_ms: u64,
     /// Whether the folder is removed when the grid is stopped.

@@ -27,7 +27,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
     let listener = listener.map_err(|error| Failure::Other(format!("can't listen on {}: {error}", args.listen)))?;
     let mut terminate =
         signal(SignalKind::terminate()).map_err(|error| Failure::Other(format!("no signals: {error}")))?;
-    // Heard and not heeded: it ends with its grid.
+    // SIGHUP is ignored: the server ends with its grid.
     let _hangup = signal(SignalKind::hangup());
     let shutdown = async move {
         terminate.recv().await;

@@ -19,7 +19,7 @@ const ZONES: [&str; 3] = ["dev-a", "dev-b", "dev-c"];
 const INSTANCE_TYPE: &str = "dev";
 /// Below it are the grid's own objects.
 const GRID_PREFIX: &str = "s3://dev/.millgrid/";
-/// Ended jobs wait so long for company before they move to the history: whoever tries it wants to see it.
+/// How long ended jobs are batched before they move to the history; short, so that a user can watch it happen.
 const HISTORY_PAUSE: &str = "1s";
 /// Any region will do for the endpoint.
 pub const REGION: &str = "us-east-1";
@@ -76,7 +76,7 @@ fn text(path: PathBuf) -> Result<String, Failure> {
     path.into_os_string().into_string().map_err(|path| Failure::Other(format!("{} is no UTF-8", path.display())))
 }
 
-/// What a worker is told.
+/// The configuration of a worker.
 pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number: usize) -> Result<Value, Failure> {
     let file = |ending: &str| text(state.ca().join(format!("{name}.{ending}")));
     let mut worker = json!({
@@ -89,7 +89,7 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
         "state_dir": text(state.disk(name))?,
         "cpus": record.worker_cpus,
         "memory": format!("{}M", share.memory_mib),
-        // Never nothing, which would be no size.
+        // At least 1 MiB, since zero is not a valid size.
         "scratch_size": format!("{}M", share.free_disk_mib.max(1)),
         "s3_endpoint": record.s3_url(),
         "s3_region": REGION,
@@ -120,11 +120,11 @@ pub fn write_one(state: &State, name: &str, content: &Value) -> Result<(), Failu
 
 /// What each worker has of the machine beside its cpus: equal parts, so that together they promise no more than there is.
 pub struct Share {
-    /// Of the memory.
+    /// The share of memory.
     pub memory_mib: u64,
-    /// Of the disk, used space included: no task could ever get more.
+    /// The share of the disk, used space included: no task could ever get more.
     disk_mib: u64,
-    /// Of what is free on the disk now.
+    /// The share of the disk space that is free now.
     pub free_disk_mib: u64,
 }
 
@@ -143,7 +143,7 @@ impl Share {
     }
 }
 
-/// Of the machine, or of the cgroup when that is less.
+/// The memory of the machine, or the cgroup's limit if that is less.
 fn memory_mib() -> Result<u64, Failure> {
     let path = "/proc/meminfo";
     let text = fs::read_to_string(path).map_err(Failure::file("read", path))?;

@@ -29,11 +29,11 @@ use crate::{
     view::worker::memory,
 };
 
-/// Between two looks whether something is there yet.
+/// The polling interval while waiting for a process or the grid to come up.
 const POLL: Duration = Duration::from_millis(10);
-/// A grid that isn't there by then won't be.
+/// The timeout for the whole start.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// Between two looks whether a process ended.
+/// The interval between checks for processes that have exited.
 const REAP: Duration = Duration::from_millis(200);
 
 /// Starts a grid; in the foreground it also waits until it is to end.
@@ -59,7 +59,7 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
     let (processes, leader) = match started {
         Ok(up) => up,
         Err(failure) => {
-            // Half a grid helps nobody; its logs do, unless the folder is temporary.
+            // A partly started grid is stopped. Its logs are kept, unless an ephemeral start was interrupted.
             stop::everything(&state, &state.started()?).await?;
             if args.ephemeral && matches!(failure, Failure::Interrupted) {
                 state.remove()?;
@@ -128,7 +128,7 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, Failure> {
     issue_certificates(state, &record)?;
     state.s3_credentials()?;
     settings::write(state, &record)?;
-    // Last: once it is there, `dev env` says what can be used.
+    // The record is written last: once it exists, `dev env` hands out the files made above.
     state.write_record(&record)?;
     if args.sandbox {
         state.let_tasks_through()?;
@@ -139,7 +139,7 @@ fn prepare(state: &State, args: &StartArgs) -> Result<Record, Failure> {
 /// The authority stays; the certificates are new at every start, so that none ever expires in use.
 fn issue_certificates(state: &State, record: &Record) -> Result<(), Failure> {
     let ca = state.ca();
-    // One that an earlier release made has no issuers below it.
+    // An authority from an earlier release has no issuing certificates, and is replaced.
     if !ca.join("ca.pem").exists() || !ca.join("c1-issuer.pem").exists() {
         let _ = fs::remove_dir_all(&ca);
         identity::init_ca(&ca)?;
@@ -156,7 +156,7 @@ fn issue_certificates(state: &State, record: &Record) -> Result<(), Failure> {
 
 /// A new certificate in the place of the one that there was.
 pub fn issue(ca: &Path, role: Role, name: &str, file: &str) -> Result<(), Failure> {
-    // Several may be made at one time.
+    // Each certificate has its own staging folder, since several may be issued at once.
     let fresh = ca.join(format!("new-{file}"));
     let _ = fs::remove_dir_all(&fresh);
     let issued = identity::issue_cert(ca, role, name, &[], &fresh)?;
@@ -190,7 +190,7 @@ async fn bring_up(state: &State, record: &Record) -> Result<(Vec<Started>, Strin
     for port in COORDINATORS.iter().map(|name| record.ports.grpc(name)).chain([record.ports.s3()]) {
         wait.until(&mut processes, "not all processes listen", async || listens(port).await.then_some(())).await?;
     }
-    // Workers find coordinators that listen: one that found none would wait before it looked again.
+    // Workers start after the coordinators listen, or they would back off before connecting again.
     for member in of(Kind::Worker) {
         processes.push(launch::start(state, record, &member)?);
     }
@@ -210,14 +210,14 @@ async fn bring_up(state: &State, record: &Record) -> Result<(Vec<Started>, Strin
     Ok((processes, led.leader))
 }
 
-/// Patience for the whole start.
+/// The deadline of the whole start.
 struct Wait<'a> {
     state: &'a State,
     until: Instant,
 }
 
 impl Wait<'_> {
-    /// Looks until there is something, or a process ended, or the patience did.
+    /// Polls `look` until it returns a value; fails when a process exits or the deadline passes.
     async fn until<T>(
         &mut self,
         processes: &mut [Started],
@@ -289,7 +289,7 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     lines.join("\n") + "\n"
 }
 
-/// With `~` for the home folder.
+/// The path with `~` for the home folder.
 fn shortened(path: &Path) -> String {
     let home = env::var_os("HOME").filter(|home| home.len() > 1);
     match home.and_then(|home| path.strip_prefix(home).ok()) {
@@ -315,7 +315,7 @@ async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
     }
 }
 
-/// What asks a program in the foreground to end.
+/// The signals that stop a grid in the foreground.
 struct Signals([Signal; 3]);
 
 impl Signals {

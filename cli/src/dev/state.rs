@@ -10,7 +10,7 @@ use rustix::fs::FlockOperation;
 
 use super::{failure::Failure, record::Record};
 
-/// What is in a folder before its record is.
+/// Entries that a start may create in the folder before it writes the record.
 const MADE_FIRST: [&str; 8] = ["lock", "record.lock", "dev.json.new", "ca", "config", "log", "s3", "s3-credentials"];
 
 /// The folder of one grid.
@@ -55,12 +55,12 @@ impl State {
         Ok(Self { path: resolved(made.map_err(Failure::file("make a folder in", parent))?.keep())? })
     }
 
-    /// Whether it is the one that is meant when none is named.
+    /// Whether this is the default state folder.
     pub fn is_default(&self) -> bool {
         default_path().and_then(resolved).is_ok_and(|path| path == self.path)
     }
 
-    /// Makes the folder. One that has other things in it is refused: `reset` would delete them.
+    /// Creates the folder. A folder with unrelated files is refused: `reset` would delete them.
     pub fn create(&mut self) -> Result<(), Failure> {
         let made = fs::DirBuilder::new().recursive(true).mode(0o700).create(&self.path);
         made.map_err(Failure::file("make", &self.path))?;
@@ -81,13 +81,13 @@ impl State {
         }
     }
 
-    /// Keys are in it, and what jobs and their environments say.
+    /// Closes the folder to other users: it holds keys, and the specs and environments of jobs.
     fn keep_private(&self) -> Result<(), Failure> {
         let private = fs::Permissions::from_mode(0o700);
         fs::set_permissions(&self.path, private).map_err(Failure::file("keep others out of", &self.path))
     }
 
-    /// Whether tasks that are other users can come to what is theirs: refuses where a folder on the way is closed.
+    /// Fails if other users can't traverse a parent folder: sandboxed tasks could not reach their directories.
     pub fn check_way(&self) -> Result<(), Failure> {
         let is_closed =
             |folder: &&Path| fs::metadata(folder).is_ok_and(|found| found.permissions().mode() & 0o001 == 0);
@@ -101,7 +101,7 @@ impl State {
     pub fn let_tasks_through(&self) -> Result<(), Failure> {
         let set = |path: &Path, mode| fs::set_permissions(path, fs::Permissions::from_mode(mode));
         let close = || -> io::Result<()> {
-            // Made when it is first needed otherwise, and whoever can open it can hold it.
+            // The lock file is created now so that it is made private too: any user who can open it can hold it.
             File::create(self.path.join("record.lock"))?;
             for entry in fs::read_dir(&self.path)? {
                 let entry = entry?;
@@ -116,7 +116,7 @@ impl State {
         close().map_err(Failure::file("close to tasks what is in", &self.path))
     }
 
-    /// Held as long as the result lives; `None` when another process has it.
+    /// Locks the folder until the returned file is dropped; `None` if another process holds the lock.
     pub fn lock(&self) -> Result<Option<File>, Failure> {
         let path = self.path.join("lock");
         let file = File::create(&path).map_err(Failure::file("write", &path))?;
@@ -239,7 +239,7 @@ impl State {
     }
 }
 
-/// Without links: the processes are recognized by the paths on their command lines.
+/// The path with symbolic links resolved: processes are recognized by the paths on their command lines.
 fn resolved(path: PathBuf) -> Result<PathBuf, Failure> {
     match fs::canonicalize(&path) {
         Ok(path) => Ok(path),

@@ -61,7 +61,7 @@ pub fn print(state: &State, json: bool) -> Result<(), Failure> {
 pub fn print_env(state: &State, user: &Files) -> Result<(), Failure> {
     let record = state.started()?;
     let credentials = state.s3_credentials()?;
-    // As on any grid whose tasks don't see their caller's files; but there is a place for what goes through S3.
+    // Sandboxed tasks don't see their submitter's files, so clients get a prefix on S3 to pass data through.
     let kind = if record.sandbox { ("MILLGRID_STORE", "s3://dev/.calls/") } else { ("MILLGRID_DEV", "1") };
     let variables = [
         ("MILLGRID_ENDPOINT", record.endpoints().join(",")),
@@ -107,7 +107,7 @@ fn process(state: &State, record: &Record, member: &Member) -> Process {
     }
 }
 
-/// As a POSIX shell reads it back.
+/// Quotes a text for a POSIX shell.
 pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

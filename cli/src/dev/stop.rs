@@ -64,7 +64,7 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
         .collect();
     for process in &others {
         process.signal(Signal::TERM);
-        // One that was paused hears it only now.
+        // A paused process handles the signal only once it is continued.
         process.signal(Signal::CONT);
     }
     if record.sandbox {
@@ -83,7 +83,7 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
     state.change_record(|record| record.stopped = true).map(drop)
 }
 
-/// Waits until the processes are gone; those that aren't in time.
+/// Waits until the processes have exited; returns those still alive after `patience`.
 pub async fn gone(mut processes: Vec<ProcessId>, patience: Duration) -> Vec<ProcessId> {
     let until = Instant::now() + patience;
     loop {

@@ -1,4 +1,4 @@
-//! The processes of a worker: its agent, its keeper, and all that the tasks made of themselves.
+//! The processes of a worker: its agent, its keeper, its tasks and their descendants.
 
 use std::{
     collections::BTreeSet,
@@ -39,9 +39,9 @@ pub fn of_workers(workers: &[Worker]) -> Vec<ProcessId> {
         found.extend(worker.agent.iter().filter(|agent| agent.is_alive()).map(|agent| agent.pid));
         found.extend(all.iter().filter(|stat| is_keeper(stat, &worker.disk)).map(|stat| stat.pid));
     }
-    // In their sessions, and the children of all these, however deep.
+    // The members of their sessions and all their descendants belong to the workers too.
     add_descendants(&all, &mut found);
-    // What left both was still started as a task of such a worker.
+    // A process that left both the session and the tree is recognized by its environment.
     let markers: Vec<Vec<u8>> = workers.iter().map(|worker| scratch_marker(&worker.disk)).collect();
     let escaped = all.iter().filter(|stat| !found.contains(&stat.pid) && has_entry(&stat.environment(), &markers));
     let escaped: Vec<i32> = escaped.map(|stat| stat.pid).collect();

@@ -1,4 +1,4 @@
-//! Users of a local grid beside the one who started it, to try with what others may do.
+//! Additional users of a local grid, for trying out roles.
 
 use std::fs;
 
@@ -10,7 +10,7 @@ use crate::{
     verbs::role::Role,
 };
 
-/// Whoever started the grid, who may do everything.
+/// The certificate and key of the user who started the grid, who may do everything.
 pub fn owner(state: &State) -> Files {
     let ca = state.ca();
     Files { cert: ca.join("client.pem"), key: ca.join("client.key") }
@@ -30,7 +30,7 @@ pub async fn find(state: &State, name: &str, role: Role) -> Result<Files, Failur
     Ok(files)
 }
 
-/// The grid, as whoever started it.
+/// A client with the identity of the user who started the grid.
 pub fn grid(state: &State) -> Result<client::Grid, client::Error> {
     let read = |path| fs::read(path).unwrap_or_default();
     let endpoints = state.started().map(|record| record.endpoints()).unwrap_or_default();

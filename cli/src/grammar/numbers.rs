@@ -65,7 +65,7 @@ pub fn time_limit(text: &str) -> Result<Duration, Malformed> {
     if lifts(text) { Ok(Duration::ZERO) } else { duration::parse(text) }
 }
 
-/// A span of time that may be zero, with or without a unit then.
+/// A span of time that may be zero; `0` needs no unit.
 pub fn span(text: &str) -> Result<Duration, Malformed> {
     if text == "0" { Ok(Duration::ZERO) } else { duration::or_zero(text) }
 }

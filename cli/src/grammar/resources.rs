@@ -4,7 +4,7 @@ use proto::sizes::{self, decimal};
 
 use super::Malformed;
 
-/// Most cpus that are well-formed; more than any pool has is the grid's to say.
+/// The most cpus that the parser accepts; the grid checks whether any pool has that many.
 const MAX_CPUS: u128 = proto::limits::CPU_MILLI as u128 / 1_000;
 
 /// Cpus, in thousandths: `0.001` and up; a finer fraction is rounded up.

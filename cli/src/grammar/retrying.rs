@@ -23,9 +23,9 @@ pub struct RetryOn(pub Vec<RetryRule>);
 /// How long the next attempt is put off, doubling from the first to the second.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
-    /// After the first failure.
+    /// The delay after the first failure.
     pub min: Duration,
-    /// After many.
+    /// The longest delay.
     pub max: Duration,
 }
 
@@ -34,7 +34,7 @@ pub struct Backoff {
 pub struct Growth {
     /// In thousandths: 1500 is half as much again.
     pub factor_milli: u32,
-    /// Not beyond this; 0: no bound.
+    /// The upper bound of the memory; 0: no bound.
     pub max_mib: u64,
 }
 
@@ -105,7 +105,7 @@ pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
 
 /// `1.5..32G`, or the factor alone.
 pub fn growth(text: &str) -> Result<Growth, Malformed> {
-    // A fraction's point is one, so that two of them end the factor.
+    // A single point is a decimal point; two points end the factor.
     let (factor, max) = text.split_once("..").map_or((text, None), |(factor, max)| (factor, Some(max)));
     let factor_milli = resources::factor_milli(factor)?;
     let max_mib = max.map_or(Ok(0), resources::mib)?;

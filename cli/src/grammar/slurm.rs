@@ -70,11 +70,11 @@ pub fn gpus(text: &str) -> Result<u32, Malformed> {
 /// A signal that a job gets before its time is over.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Signal {
-    /// To the script itself, and not to its steps.
+    /// Whether the signal goes to the batch script instead of its steps.
     pub batch: bool,
     /// As `kill` knows it: `USR2`, or a number.
     pub name: String,
-    /// So long before.
+    /// How long before the time limit the signal is sent.
     pub seconds: u64,
 }
 

@@ -11,14 +11,14 @@ use super::{Malformed, array, duration, selector::JobRef};
 pub enum Staged {
     /// Fetched by the worker.
     Fetched(v1::Input),
-    /// A file of the caller's that travels along.
+    /// A local file that is uploaded with the job.
     Local {
         /// Where it is here.
         file: PathBuf,
         /// Where it will be, below the task's directory.
         path: String,
     },
-    /// Only in job files: one that travelled along with a job of before, at the same path.
+    /// Only in job files: a file that was uploaded with an earlier job, at the same path.
     Former {
         /// That job.
         job: u64,
@@ -45,7 +45,7 @@ pub fn input(text: &str) -> Result<Staged, Malformed> {
 /// What is fetched from `source`, and lies at `path`; if that is empty, at the source's base name.
 pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
     let scheme = scheme(source);
-    // What each task has a value of its own for may begin with anything; a local file is the same for all.
+    // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
     let first = proto::template::placeholders(source).into_iter().next();
     let begins_with_placeholder = first.is_some_and(|name| source.starts_with(&format!("{{{name}}}")));
     let mut rest = &source[scheme.len()..];

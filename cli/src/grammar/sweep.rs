@@ -6,13 +6,13 @@ use super::Malformed;
 
 /// Digits behind the point of a range.
 const MAX_DECIMALS: usize = 9;
-/// What every task has a value for.
+/// The names of the built-in placeholders, which a sweep can't use.
 const TAKEN: [&str; 3] = ["index", "job", "attempt"];
 
-/// One name, and what it is in turn.
+/// A parameter of a sweep, and its values.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Axis {
-    /// What stands in the braces.
+    /// The name of its placeholder.
     pub name: String,
     /// At least one.
     pub values: Values,
@@ -63,7 +63,7 @@ pub fn axis(text: &str) -> Result<Axis, Malformed> {
     Ok(Axis { name: name.to_owned(), values: values_of(values)? })
 }
 
-/// Whether a name can stand in braces, and means nothing else there.
+/// Checks that a name is a valid placeholder, and not a built-in one.
 pub fn check_name(name: &str) -> Result<(), Malformed> {
     if proto::template::placeholders(&format!("{{{name}}}")) != [name] {
         let rule = "a name has letters, digits, `_` and `.`, and begins with a letter";
@@ -75,7 +75,7 @@ pub fn check_name(name: &str) -> Result<(), Malformed> {
     Ok(())
 }
 
-/// What stands behind the name.
+/// Parses the text after `NAME=`.
 pub fn values_of(text: &str) -> Result<Values, Malformed> {
     if text.starts_with('[') {
         let list: Value = text
@@ -107,7 +107,7 @@ pub fn listed(values: Vec<Value>) -> Result<Values, Malformed> {
     Ok(Values::List(values))
 }
 
-/// A word is a number where JSON would write that alike, so that no digit of it is lost.
+/// A word becomes a number only if JSON prints that number identically, so that no digit is lost.
 fn word_value(word: &str) -> Value {
     let number = word.parse::<Value>().ok().filter(|value| value.is_number() && format!("{value}") == word);
     number.unwrap_or_else(|| Value::String(word.to_owned()))
@@ -151,7 +151,7 @@ fn number(text: &str) -> Option<(i64, usize)> {
     Some((if text.starts_with('-') { -value } else { value }, fraction.len()))
 }
 
-/// Without zeros that say nothing.
+/// Formats a fixed-point number without trailing zeros.
 fn decimal(value: i64, decimals: usize) -> String {
     if decimals == 0 {
         return value.to_string();

@@ -1,4 +1,4 @@
-//! The lower-case words of states, causes and reasons: those of the enums without their prefix. What was meant by another.
+//! Lower-case names of states, causes and reasons (the enums' names without prefix), and suggestions for typos.
 
 use proto::v1::{Cause, DependencyCondition, JobState, Placement, TaskState, WaitReason, WorkerState};
 

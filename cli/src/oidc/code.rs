@@ -26,15 +26,15 @@ use tokio::{
 use super::{Browser, Login, Problem};
 use crate::failure::Failure;
 
-/// To find one's telephone, and the password.
+/// The time that the user has to sign in.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// Browsers open some ahead. Others of this machine may open more, and wait then.
+/// Connections served at once; further ones wait. Browsers open some speculatively.
 const MOST_CONNECTIONS: usize = 16;
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What the provider is given along, to be told again with the code.
+/// The values that the provider's redirect is checked against.
 #[derive(Debug)]
 pub struct Expected {
     pub state: String,
@@ -55,7 +55,7 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
     match browser {
         Browser::Here(program) => {
             (login.tell)(&format!("Sign in in your browser. If none opens, go to {url}"));
-            // Whatever becomes of it, the address is there to be opened by hand.
+            // If the browser doesn't start, the user can still open the address by hand.
             let quiet = || Stdio::null();
             let _ = Command::new(program).arg(&url).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
         }
@@ -89,7 +89,7 @@ fn random() -> String {
     BASE64.encode(random)
 }
 
-/// What proves later that the code is ours.
+/// The PKCE challenge (S256), which binds the code to the holder of the verifier.
 pub fn challenge(verifier: &str) -> String {
     BASE64.encode(Sha256::digest(verifier))
 }
@@ -112,7 +112,7 @@ fn address(login: &Login<'_>, redirect: &str, state: &str, challenge: &str) -> R
 }
 
 impl Expected {
-    /// The answer in the query of an address, if it is one to our question: any page can send a browser here.
+    /// Parses the query of a redirect; `None` unless it answers our request, since any page can redirect here.
     pub fn read(&self, query: &str) -> Option<Answer> {
         let field = |name: &str| {
             let mut fields = form_urlencoded::parse(query.as_bytes());
@@ -173,7 +173,7 @@ async fn serve(stream: TcpStream, expected: Arc<Expected>) -> Option<Answer> {
 
 async fn pasted(expected: &Expected, login: &Login<'_>) -> Answer {
     let (sender, mut lines) = mpsc::channel(1);
-    // It stays behind if the answer comes another way, until the process ends.
+    // If the answer arrives by the redirect, this thread stays blocked until the process ends.
     thread::spawn(move || {
         for line in io::stdin().lines().map_while(Result::ok) {
             if sender.blocking_send(line).is_err() {

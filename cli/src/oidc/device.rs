@@ -8,10 +8,10 @@ use tokio::time::sleep;
 use super::{Login, NoToken};
 use crate::failure::Failure;
 
-/// Codes may be good for longer than anybody waits.
+/// The longest wait for a sign-in, even if the code is valid for longer.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// From one question to the next, unless the provider says something else.
+/// The polling interval, unless the provider names another.
 const INTERVAL_S: u64 = 5;
 
 const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
@@ -22,7 +22,7 @@ struct Code {
     user_code: String,
     #[serde(alias = "verification_url")]
     verification_uri: String,
-    /// With the code in it.
+    /// The verification address with the user code included.
     verification_uri_complete: Option<String>,
     expires_in: u64,
     interval: Option<u64>,
@@ -56,7 +56,7 @@ async fn ask(login: &Login<'_>, code: &Code) -> Result<String, Failure> {
     }
 }
 
-/// When to ask again: RFC 8628, section 3.5. An error if it is no use.
+/// The interval until the next poll (RFC 8628, section 3.5); an error if polling should stop.
 pub fn next(interval: Duration, reason: NoToken) -> Result<Duration, Failure> {
     match reason {
         NoToken::Said(problem) => match problem.error.as_str() {

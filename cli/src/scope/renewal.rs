@@ -9,11 +9,11 @@ use crate::{config::Config, failure::Failure, terminal, verbs::login::write_own}
 
 /// A command waits no longer than this for a certificate.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Looks at the certificate within the time in which it is due: each is a try, until one succeeds.
+/// Checks per renewal window; each check tries to renew, until one succeeds.
 const LOOKS: u32 = 20;
-/// Between two looks, at most: timers stand still while a laptop sleeps, and a certificate's life doesn't.
+/// The longest interval between checks: timers stop while a laptop sleeps, but the certificate still ages.
 const LONGEST_PAUSE: Duration = Duration::from_secs(60);
-/// Between two looks, at least.
+/// The shortest interval between checks.
 const SHORTEST_PAUSE: Duration = Duration::from_millis(250);
 
 /// Renews the certificate if it is due, and goes on doing so in the background.

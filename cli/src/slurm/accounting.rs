@@ -29,11 +29,11 @@ const LONG: &str =
 /// How the cells of a line are joined.
 enum Join {
     Aligned,
-    /// By the delimiter, and whether it stands behind the last one too.
+    /// Joined by a delimiter; the flag says whether it also follows the last cell.
     By(String, bool),
 }
 
-/// Lists.
+/// Runs `sacct`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     if given.flag("helpformat") {
@@ -63,7 +63,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let selectors = selectors.map_err(|problem| Failure::usage("", problem))?;
     let (names, partitions) = (list("name"), list("partition"));
     let mut users = list("user");
-    // Without more it is one's own jobs, of today.
+    // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
         users.push(super::own_name());
     }
@@ -101,7 +101,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     for line in &lines {
         write(&cells, &join, |(_, column)| match column {
-            // That of the steps, which are measured.
+            // Slurm reports used memory on the lines of steps only.
             Column::MemoryUsed => String::new(),
             _ => columns::value(line, column, Manner::Accounting),
         })?;
@@ -112,7 +112,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// The script of a job, which is a step of its own there.
+/// A cell of the `.batch` line: Slurm lists a job's script as a step of its own.
 fn step(line: &Line, column: Column) -> String {
     match column {
         Column::Id => format!("{}.batch", line.id()),
@@ -126,7 +126,7 @@ type Field = (&'static str, Column);
 
 fn field(name: &str) -> Option<(Field, usize, bool)> {
     let found = columns::ACCOUNTING.iter().find(|(one, ..)| one.eq_ignore_ascii_case(name));
-    // The job's number alone stands on the left.
+    // Only job ids are left-aligned.
     found.map(|(name, width, column)| ((*name, *column), *width, !name.starts_with("JobID")))
 }
 

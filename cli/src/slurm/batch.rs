@@ -48,7 +48,7 @@ pub const SYNTAX: Syntax = Syntax {
         tmp= tres-bind= tres-per-task= uid= use-min-nodes verbose,v wait,W wait-all-nodes= wckey= wrap=",
 };
 
-/// Submits.
+/// Runs `sbatch`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let script = script::read(&mut given)?;
@@ -88,7 +88,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     Ok(exit_code(Outcome::of_job(&ended)))
 }
 
-/// Slurm has no codes of its own for what no script ended by itself.
+/// The script's own exit code up to 123, and 1 for any other failure: Slurm has no special codes for those.
 fn exit_code(outcome: Outcome) -> u8 {
     match outcome {
         Outcome::Own(code) if code <= 123 => code,
@@ -111,7 +111,7 @@ fn lines(script: &Script) -> Result<Given, Failure> {
     Ok(given)
 }
 
-/// The job with the files that travel along.
+/// Builds the job, with the files that are uploaded with it.
 pub fn build(asked: Asked, script: Script, scope: &Scope) -> Result<Built, Failure> {
     let words = Words { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;

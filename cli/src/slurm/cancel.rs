@@ -26,7 +26,7 @@ const SYNTAX: Syntax = Syntax {
         qos,q= quiet,Q reservation,R= signal,s= sibling= state,t= user,u= verbose,v wckey=",
 };
 
-/// Cancels. What has ended stays as it is.
+/// Runs `scancel`. Jobs that have ended stay as they are.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let named = given.words.iter().flat_map(|word| word.split(',')).map(slurm::selector).collect::<Result<Vec<_>, _>>();
@@ -50,7 +50,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     // All of a job is ended at once, its script and its steps.
     given.pass(&["batch", "full", "verbose", "ctld", "hurry"]);
-    // What can't narrow the choice would make it too wide.
+    // Unsupported options are refused: ignoring a filter would cancel too many jobs.
     if let Some(remark) = given.remark() {
         return Err(Failure::usage("", remark).hint("nothing was cancelled"));
     }
@@ -60,7 +60,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     let grid = scope.grid()?;
     if filtered {
-        // Without a name of somebody else it is one's own.
+        // Without users or job ids, only the caller's jobs are selected.
         if users.is_empty() && selectors.is_empty() {
             users.push(super::own_name());
         }
@@ -88,7 +88,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         let request = CancelJobRequest { job_id, ranges: tasks, ..CancelJobRequest::default() };
         match grid.jobs().cancel(request).await {
             Ok(_) => {}
-            // As there: whoever ends what isn't there has what he wants.
+            // As in Slurm, cancelling an unknown job is no error.
             Err(error) if error.code() == Code::NotFound => {
                 if !quiet {
                     tell!("scancel: {}", crate::terminal::one_line(&error.to_string()));

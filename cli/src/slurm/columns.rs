@@ -141,7 +141,7 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let label = |name: &str| job.labels.get(name).cloned();
     let span = |time| span(time, manner);
     let nodes = || task.map(|task| task.worker.clone()).filter(|worker| !worker.is_empty());
-    // What is known of why it waits is told for what waits, and why it ended for what has ended.
+    // A pending job shows why it waits; an ended job shows why it ended.
     let reason = if state == state::PENDING { line.reason } else { state.reason };
     let limit =
         spec.and_then(|spec| spec.time_limit.as_ref()).map(|limit| Duration::from_secs(limit.seconds.max(0) as u64));
@@ -220,7 +220,7 @@ fn exit_code(line: &Line) -> String {
         Some(task) => (task.exit_code, task.signal, task.cause()),
         None => (line.job.exit_code, line.job.signal, line.job.cause()),
     };
-    // What never ran failed all the same.
+    // A task that could not be launched has no exit code, and is shown with 1.
     let launched =
         !matches!(cause, Cause::StageIn | Cause::CommandNotFound | Cause::CommandNotExecutable | Cause::Infeasible);
     format!("{}:{signal}", code.unwrap_or(i32::from(!launched)))

@@ -24,7 +24,7 @@ const SYNTAX: Syntax = Syntax {
     options: "all,a clusters,M= details,d federation,F future hide local oneliner,o quiet,Q sibling uid,u= verbose,v json yaml",
 };
 
-/// Obeys.
+/// Runs `scontrol`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let one_line = given.flag("oneliner");
@@ -53,7 +53,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
 }
 
-/// Holds, releases, starts again.
+/// Holds, releases or requeues jobs.
 async fn change(verb: &str, jobs: &[String], scope: &Scope) -> Result<u8, Failure> {
     if jobs.is_empty() {
         return Err(Failure::usage("", format!("too few arguments for keyword:{verb}")));
@@ -101,7 +101,7 @@ fn is_self(text: &str) -> bool {
     ["SLURM_JOB_ID", "SLURM_JOBID"].iter().any(|name| std::env::var(name).is_ok_and(|id| id == text))
 }
 
-/// The script's surroundings start it again when it has ended.
+/// Asks the wrapper script to have the job restarted once the batch script has ended.
 fn ask_for_requeue() -> Result<(), Failure> {
     let Some(path) = std::env::var_os(REQUEUE) else {
         return Err(Failure::conflict("this job can't be started again from within")

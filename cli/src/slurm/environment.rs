@@ -10,7 +10,7 @@ use proto::secrets::is_variable;
 
 use crate::grammar::Malformed;
 
-/// What of it travels: the value of `--export`.
+/// Which variables are passed to the job: the value of `--export`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     all: bool,
@@ -41,7 +41,7 @@ impl Default for Export {
     }
 }
 
-/// Variables that belong to the place where they were set. Those of the grid say who somebody is, and how to reach it.
+/// Whether a variable is left out of `ALL`: the shell's own, Slurm's, and Millgrid's identity and endpoints.
 fn stays(name: &OsStr) -> bool {
     let name = name.as_bytes();
     let theirs = |prefix: &&[u8]| name.starts_with(prefix);
@@ -74,9 +74,9 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
             [before, b"export ", name.as_bytes(), b"=", &quoted, after, b"\n"].concat()
         };
         match name.to_str().filter(|name| is_variable(name)) {
-            // Programs of the worker are found behind the submitter's.
+            // The worker's `PATH` is appended to the submitter's.
             Some("PATH") => lines.extend(set(b"", "PATH", b"\"${PATH:+:$PATH}\"")),
-            // Where these folders aren't there, the worker's own are.
+            // If the submitter's folder doesn't exist on the worker, the worker's value is kept.
             Some(name @ ("HOME" | "TMPDIR")) => {
                 lines.extend(set(&[b"[ ! -d ".as_slice(), &quoted, b" ] || "].concat(), name, b""));
             }
@@ -96,7 +96,7 @@ fn write(variables: &[(OsString, OsString)]) -> Vec<u8> {
     lines
 }
 
-/// One word of `sh`. An environment has no zero bytes, for which alone there is none.
+/// Quotes a word for `sh`. Only zero bytes can't be quoted, and an environment has none.
 fn quoted(value: &[u8]) -> Vec<u8> {
     shlex::bytes::try_quote(value).map(std::borrow::Cow::into_owned).unwrap_or_default()
 }

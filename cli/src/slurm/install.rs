@@ -38,7 +38,7 @@ pub fn run(args: &Args, scope: &Scope) -> Result<u8, Failure> {
     let program =
         std::env::current_exe().map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
     fs::create_dir_all(directory).map_err(|error| Failure::file("make the folder", directory, &error))?;
-    // All or none: what somebody else put there stays.
+    // All paths are checked before any link is made; other programs' files are never replaced.
     let strange = names.clone().map(|name| directory.join(name)).find(|path| !is_free(path, &program));
     if let Some(path) = strange {
         return Err(Failure::conflict(format!("`{}` is there already, and not ours", path.display()))

@@ -4,21 +4,21 @@ use std::iter::repeat_n;
 
 use crate::{failure::Failure, output};
 
-/// A cell: what it tells, and its room.
+/// A cell of a line: its column, width and alignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cell<T> {
-    /// What it tells.
+    /// The column whose value is shown.
     pub column: T,
     /// Characters; 0: as many as it takes.
     pub width: usize,
-    /// Whether the room is left of it.
+    /// Whether the text is right-aligned.
     pub right: bool,
 }
 
 impl<T> Cell<T> {
-    /// The text in its room. One that is too long is cut; with `mark` a last `+` tells so.
+    /// Pads or truncates the text to the width; with `mark`, truncated text ends in `+`.
     pub fn write(&self, text: &str, mark: bool) -> String {
-        // Names are others' to choose.
+        // Names are chosen by other users, and may hold control characters.
         let text = crate::terminal::one_line(text);
         let length = text.chars().count();
         if self.width == 0 {
@@ -37,7 +37,7 @@ impl<T> Cell<T> {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Letters<T>(Vec<(Cell<T>, String)>, String);
 
-/// Widths beyond this are no one's.
+/// The largest width of a cell.
 const MAX_WIDTH: usize = 4096;
 
 impl<T: Copy> Letters<T> {
@@ -59,7 +59,7 @@ impl<T: Copy> Letters<T> {
         Ok(Self(parts.map(cell).collect::<Result<_, Failure>>()?, before))
     }
 
-    /// What is told, in order.
+    /// The columns, in order.
     pub fn columns(&self) -> impl Iterator<Item = T> {
         self.0.iter().map(|(cell, _)| cell.column)
     }
@@ -69,7 +69,7 @@ impl<T: Copy> Letters<T> {
         output::line(&self.write(value))
     }
 
-    /// The text of one.
+    /// Formats one line.
     pub fn write(&self, value: impl Fn(T) -> String) -> String {
         let cells = self.0.iter().map(|(cell, text)| cell.write(&value(cell.column), false) + text);
         self.1.clone() + &cells.collect::<String>()

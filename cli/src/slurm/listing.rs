@@ -22,15 +22,15 @@ use crate::{
     view::times::moment,
 };
 
-/// Jobs that are asked after at once.
+/// Jobs that are fetched concurrently.
 const PARALLEL: usize = 16;
-/// Lines of one listing. Who wants more asks for part of an array.
+/// The most lines in one listing; a larger array must be listed in parts.
 const MAX_LINES: usize = 1_000_000;
 /// Pages of an array's waiting elements that are read to say which they are; what lies behind is `...`, as in Slurm.
 const PENDING_PAGES: usize = 20;
-/// Waiting jobs of which it is asked why; the others wait behind them.
+/// The most waiting jobs whose reason is fetched; the others show `Priority`.
 const EXPLAINED: usize = 20;
-/// Of jobs that have ended, those are looked through that were submitted so long before the time that was asked for.
+/// Ended jobs are searched among those submitted up to this long before the requested time.
 const LONGEST: Duration = Duration::from_secs(2 * 86_400);
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
@@ -42,13 +42,13 @@ pub struct Filter {
     pub selectors: Vec<Selector>,
     /// In these states.
     pub states: States,
-    /// Names of users; empty: everyone.
+    /// Names of users; empty: all users.
     pub users: Vec<String>,
     /// Names of jobs; empty: all.
     pub names: Vec<String>,
     /// Partitions; empty: all.
     pub partitions: Vec<String>,
-    /// Ended jobs alone that ended since.
+    /// Jobs that ended before this time are left out.
     pub ended_since: Timestamp,
     /// A line for each waiting element, too.
     pub spread: bool,
@@ -59,7 +59,7 @@ pub struct Filter {
 /// One line.
 #[derive(Debug, Clone)]
 pub struct Line {
-    /// With its spec.
+    /// The job, with its spec.
     pub job: Arc<Job>,
     /// Which part of it.
     pub part: Part,
@@ -114,7 +114,7 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
     let (own, me) = (super::own_name(), caller(grid).await);
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
     let user = |job: &Job| if is_mine(job) && !own.is_empty() { own.clone() } else { job.owner.clone() };
-    // Those of one's own can be asked for as such.
+    // If only the caller's jobs are wanted, the grid can do the filtering.
     let mine = !filter.users.is_empty() && filter.users.iter().all(|user| *user == own || Some(user) == me.as_ref());
     let chosen = jobs(grid, filter, mine).await?;
     let wanted = |(job, _): &(Job, Vec<_>)| {
@@ -145,7 +145,7 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
     Ok(lines)
 }
 
-/// The caller's name to the grid. Where it can't be had, nothing is the caller's.
+/// The caller's name in the grid. If the call fails, no job counts as the caller's.
 async fn caller(grid: &client::Grid) -> Option<String> {
     grid.identities().caller(GetCallerRequest {}).await.ok().map(|caller| caller.name)
 }
@@ -159,7 +159,7 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
             let JobRef::Id(id) = selector.job else { continue };
             match named.entry(id) {
                 Entry::Vacant(new) => _ = new.insert(selector.tasks.clone()),
-                // The whole job, named once, is all of it.
+                // A selector for the whole job overrides selectors for some of its tasks.
                 Entry::Occupied(known) if selector.tasks.is_empty() || known.get().is_empty() => {
                     known.into_mut().clear();
                 }
@@ -189,7 +189,7 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
         found.extend(ended.into_iter().filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)));
     }
     found.sort_by_key(|job| job.id);
-    // One that ended between the two is in both.
+    // A job that ended between the two listings is in both.
     found.dedup_by_key(|job| job.id);
     Ok(found.into_iter().map(|job| (job, Vec::new())).collect())
 }
@@ -274,7 +274,7 @@ fn ranges(indexes: impl Iterator<Item = u64>) -> String {
     runs.iter().map(run).collect::<Vec<_>>().join(",")
 }
 
-/// Says why the first ones wait. What can't be told keeps nobody from the listing.
+/// Fills in why the first pending jobs wait. A failed call doesn't fail the listing.
 async fn explain(grid: &client::Grid, lines: &mut [Line]) {
     let waiting = lines.iter_mut().filter(|line| line.state() == state::PENDING);
     let asked = waiting.enumerate().map(|(position, line)| async move {

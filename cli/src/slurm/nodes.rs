@@ -25,7 +25,7 @@ struct Row<'a> {
     workers: Vec<&'a Worker>,
 }
 
-/// Lists.
+/// Runs `sinfo`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let (by_node, summary) = (given.flag("Node"), given.flag("summarize"));
@@ -57,7 +57,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     if headers {
         letters.line(|letter| header(letter).to_owned())?;
     }
-    // One that says nothing else is told of all workers.
+    // A summary, or a format without per-node columns, does not split a queue's workers by state.
     let whole =
         letters.columns().all(|letter| !matches!(letter, 't' | 'T' | 'N' | 'n' | 'c' | 'm' | 'C' | 'O')) || summary;
     for queue in queues.iter().filter(|queue| among(&partitions, &queue.name)) {
@@ -77,7 +77,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// What Slurm calls it.
+/// Slurm's name for the state of a worker.
 pub fn state(worker: &Worker) -> &'static str {
     match worker.state() {
         WorkerState::Ready if worker.running == 0 => "idle",

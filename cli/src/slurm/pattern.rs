@@ -11,10 +11,10 @@ pub enum Piece {
 
 /// Letters that stand for something.
 const LETTERS: &str = "AaJjNnstux";
-/// Slurm takes no more zeros either.
+/// The widest zero padding, as in Slurm.
 const MAX_WIDTH: usize = 10;
 
-/// The pieces of a name. Behind a backslash nothing stands for anything.
+/// Splits a pattern into pieces. A backslash anywhere turns off all substitution.
 pub fn pieces(name: &str) -> Vec<Piece> {
     if name.contains('\\') {
         return vec![Piece::Text(name.replace('\\', ""))];

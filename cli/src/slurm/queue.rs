@@ -33,7 +33,7 @@ enum Table {
     Names(Vec<layout::Cell<(Column, &'static str)>>),
 }
 
-/// Lists.
+/// Runs `squeue`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let selectors = given.take("jobs");

@@ -1,4 +1,4 @@
-//! States as Slurm names them, by what they mean there to those who read them.
+//! Maps Millgrid's states to Slurm's.
 
 use proto::v1::{Cause, JobState, TaskState, WaitReason};
 
@@ -38,7 +38,7 @@ const DEADLINE: State = state("DEADLINE", "DL", "DeadLine");
 const ALL: [State; 10] =
     [PENDING, RUNNING, COMPLETED, CANCELLED, FAILED, TIMEOUT, OUT_OF_MEMORY, NODE_FAIL, PREEMPTED, DEADLINE];
 
-/// States of Slurm in which nothing is ever here.
+/// Slurm states that never occur in Millgrid.
 const NEVER: [(&str, &str); 14] = [
     ("BOOT_FAIL", "BF"),
     ("CONFIGURING", "CF"),
@@ -56,7 +56,7 @@ const NEVER: [(&str, &str); 14] = [
     ("SUSPENDED", "S"),
 ];
 
-/// Of an element.
+/// The Slurm state of an array element.
 pub fn of_task(state: TaskState, cause: Cause) -> State {
     match state {
         TaskState::Unspecified | TaskState::Waiting | TaskState::Queued => PENDING,
@@ -68,7 +68,7 @@ pub fn of_task(state: TaskState, cause: Cause) -> State {
     }
 }
 
-/// Of a job with one task.
+/// The Slurm state of a job with one task.
 pub fn of_job(state: JobState, cause: Cause) -> State {
     match state {
         JobState::Unspecified | JobState::Waiting | JobState::Queued => PENDING,

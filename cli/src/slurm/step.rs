@@ -33,8 +33,8 @@ const SYNTAX: Syntax = Syntax {
         use-min-nodes verbose,v wait,W= wckey= whole x11?",
 };
 
-/// Within a job all that it was given is there for each of its steps, and nothing is kept from them: what only divides it among
-/// them changes nothing.
+/// Options that are ignored within a job. Most divide its resources among steps, but here each step may use all of the
+/// job's resources.
 const DIVISION: [&str; 27] = [
     "cpu-bind",
     "cpus-per-task",
@@ -69,7 +69,7 @@ const DIVISION: [&str; 27] = [
 pub enum Ran {
     /// It was a step, which has ended.
     Ended(u8),
-    /// This is no job; its words are for the grid.
+    /// The call is not inside a job; its arguments are returned, to be submitted as a new job.
     NotInside(Vec<String>),
 }
 

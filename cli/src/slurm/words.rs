@@ -16,19 +16,19 @@ pub struct Syntax {
     pub command_follows: bool,
 }
 
-/// Where the words stand that are no options.
+/// The clap id of the positional arguments.
 const WORDS: &str = " words";
 
 /// What was given: each option once, the last one of its name.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Given {
     values: BTreeMap<&'static str, String>,
-    /// What is no option.
+    /// The positional arguments.
     pub words: Vec<String>,
 }
 
 impl Given {
-    /// The value of an option, which is dealt with thereby; empty for one without a value.
+    /// Removes an option and returns its value, which is empty for a flag.
     pub fn take(&mut self, name: &str) -> Option<String> {
         self.values.remove(name)
     }
@@ -43,7 +43,7 @@ impl Given {
         self.values.retain(|name, _| !names.contains(name));
     }
 
-    /// These, with `others` where nothing was said here.
+    /// Merges two sets of options; `self` takes precedence.
     pub fn over(mut self, others: Self) -> Self {
         for (name, value) in others.values {
             self.values.entry(name).or_insert(value);
@@ -51,7 +51,7 @@ impl Given {
         self
     }
 
-    /// What nobody dealt with: it has no meaning here, and its caller is to be told.
+    /// A warning that names the options that were never taken, and so have no effect.
     pub fn remark(&self) -> Option<String> {
         let names: Vec<String> = self.values.keys().map(|name| format!("--{name}")).collect();
         (!names.is_empty()).then(|| format!("these options have no meaning here: {}", names.join(", ")))
@@ -86,7 +86,7 @@ impl Syntax {
     /// What the environment says: `SBATCH_PARTITION`, and the like.
     pub fn environment(&self, prefix: &str) -> Given {
         let value = |name: &'static str| {
-            // These have names of their own.
+            // The variables for these two options have irregular names.
             let variable = match name {
                 "array" => "ARRAY_INX".to_owned(),
                 "time" => "TIMELIMIT".to_owned(),
@@ -118,7 +118,7 @@ fn argument(name: &'static str, letter: Option<char>, takes: Option<char>) -> Ar
     match takes {
         Some('=') => argument.num_args(1).allow_hyphen_values(true),
         Some(_) => argument.num_args(0..=1).require_equals(true).default_missing_value(""),
-        // A text like the others, and not a yes or no of clap's.
+        // A flag is stored as an empty string, not as a bool, so that all options are read alike.
         None => argument.action(ArgAction::Set).num_args(0).default_missing_value(""),
     }
 }

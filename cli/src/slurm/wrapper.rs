@@ -7,7 +7,7 @@ pub const SCRIPT: &str = "slurm_script";
 /// See [`super::environment`].
 pub const ENVIRONMENT: &str = "slurm_environment";
 
-/// The most that such a file may have, as others that travel with a job.
+/// The size limit of these files, as of any file uploaded with a job.
 pub const MAX_FILE_BYTES: usize = 1 << 20;
 
 /// Where a script runs, and where its streams go.
@@ -17,11 +17,11 @@ pub struct Surroundings {
     pub directory: String,
     /// Pattern of the file for standard output; empty: the grid's log.
     pub output: String,
-    /// That for standard error; empty: with standard output.
+    /// Pattern of the file for standard error; empty: merged with standard output.
     pub error: String,
-    /// That for standard input; empty: nothing to read.
+    /// Pattern of the file for standard input; empty: nothing to read.
     pub input: String,
-    /// Whether files keep what they had.
+    /// Whether output files are appended to instead of truncated.
     pub append: bool,
     /// Seconds before the time limit, and the signal that the script gets then.
     pub warning: Option<(u64, String)>,
@@ -29,11 +29,11 @@ pub struct Surroundings {
     pub requeue: bool,
 }
 
-/// Names the file that asks for it.
+/// The variable with the path of the file by which a script requests a requeue.
 pub const REQUEUE: &str = "SLURM_REQUEUE_FILE";
-/// The exit code that has the grid start it again.
+/// The exit code that makes the grid restart the task.
 pub const REQUEUE_CODE: u32 = 219;
-/// How often at most.
+/// The most requeues of one task.
 pub const REQUEUES: u32 = 1000;
 
 impl Surroundings {
@@ -118,7 +118,7 @@ fn file(name: &str) -> String {
         Piece::Value(letter, width) => {
             let value = match letter {
                 'A' => "$SLURM_ARRAY_JOB_ID",
-                // What Slurm has for no element.
+                // Slurm's value for a job that is not an array.
                 'a' => "${SLURM_ARRAY_TASK_ID:-4294967294}",
                 'j' | 'J' => "$SLURM_JOB_ID",
                 'N' => "${SLURMD_NODENAME%%.*}",

@@ -24,7 +24,7 @@ use crate::{
     },
 };
 
-/// A local file that travels along is at most so large.
+/// The size limit of a local file that is uploaded with a job.
 const MAX_LOCAL_FILE_BYTES: u64 = 1 << 20;
 
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
@@ -32,11 +32,11 @@ const MAX_LOCAL_FILE_BYTES: u64 = 1 << 20;
 pub struct Built {
     /// Complete but for `after` on the caller's newest job.
     pub spec: JobSpec,
-    /// To be stored before.
+    /// Data to upload before the job is submitted.
     pub chunks: Chunks,
-    /// On the caller's newest job, whose number is missing in them.
+    /// Dependencies on the caller's newest job, whose number is not filled in yet.
     pub after_last: Vec<Dependency>,
-    /// What jobs of before have, and this one gets, too.
+    /// Rows and files that are reused from earlier jobs.
     pub former: Former,
     /// The first rows, as JSON, if it has such.
     pub first_rows: Vec<String>,
@@ -49,7 +49,7 @@ pub struct Built {
 pub struct Former {
     /// The job whose rows they are.
     pub rows: Option<u64>,
-    /// Jobs, and the paths of the files that travelled along with them.
+    /// Earlier jobs, and the paths of files that were uploaded with them.
     pub files: Vec<(u64, String)>,
 }
 
@@ -70,7 +70,7 @@ pub fn build(mut options: Options, mut words: Words, queue: Option<&str>) -> Res
     assemble(options, script, command, queue)
 }
 
-/// Builds a job of options that stand above those of its script. `command` are the script's arguments, if there is one.
+/// Builds a job; `options` override the script's. With a script, `command` holds its arguments.
 pub fn assemble(
     mut options: Options,
     mut script: Option<Script>,
@@ -175,7 +175,7 @@ pub fn assemble(
     let mut first_rows = Vec::new();
     match &source {
         None => placeholders::check(&spec, &[])?,
-        // What they have is known when the grid was asked.
+        // The rows of an earlier job are filled in later, from the grid.
         Some(Source::Former(job)) => former.rows = Some(*job),
         Some(source) => {
             let table = rows::read(source, &spec, &mut chunks)?;

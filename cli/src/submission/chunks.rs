@@ -1,4 +1,4 @@
-//! What travels along with a job, rows and small files, in pieces that are stored before it is submitted.
+//! The rows and small files of a job, in chunks that are uploaded before it is submitted.
 
 use std::{
     collections::BTreeSet,
@@ -13,14 +13,14 @@ use crate::failure::Failure;
 
 /// Largest piece that the grid stores under one hash.
 pub const CHUNK_BYTES: usize = proto::limits::BLOB_BYTES;
-/// What is more than this waits in a temporary file, which has no name and goes with the process.
+/// Content beyond this size spills to an unnamed temporary file.
 const IN_MEMORY_BYTES: usize = 4 << 20;
 
 /// Pieces of at most [`CHUNK_BYTES`], each once.
 #[derive(Debug)]
 pub struct Chunks {
     content: SpooledTempFile,
-    /// In the order of the content.
+    /// The length of each chunk, in the order of `content`.
     lengths: Vec<usize>,
     hashes: BTreeSet<[u8; 32]>,
 }

@@ -13,11 +13,11 @@ const DIRECTIVES_BYTES: usize = 32 << 10;
 /// What the lines of a script come to.
 #[derive(Debug)]
 pub struct Asked {
-    /// Those of `#MILLGRID` stand above those of `#SBATCH`.
+    /// The options; `#MILLGRID` lines override `#SBATCH` lines.
     pub options: Options,
-    /// Of `#SBATCH` lines, if there are any.
+    /// The `#SBATCH` settings that depend on the final options, if there are such lines.
     pub slurm: Option<sbatch::Rest>,
-    /// What is left out of them.
+    /// A warning about `#SBATCH` options that are ignored.
     pub note: Option<String>,
 }
 
@@ -48,7 +48,7 @@ fn parse(name: &str, head: &str) -> Result<Options, Failure> {
 
 fn options(words: &[String]) -> Result<Options, (String, String)> {
     let command = clap::Command::new(MARK).no_binary_name(true).disable_help_flag(true);
-    // The environment stands above a script, so that it has no say here.
+    // Environment variables override a script's options later, so they are not read here.
     let command = Options::augment_args(command).mut_args(|argument| argument.env(Resettable::Reset));
     let matches = command.try_get_matches_from(words).and_then(|matches| Options::from_arg_matches(&matches));
     matches.map_err(|error| diagnosis::of(&error))

@@ -24,7 +24,7 @@ pub struct Image {
 }
 
 impl Image {
-    /// These options, with the script's where nothing was said here.
+    /// Merges these options with the script's; these take precedence.
     pub fn over(self, script: Self) -> Self {
         Self {
             reference: self.reference.or(script.reference),

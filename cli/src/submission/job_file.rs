@@ -34,9 +34,9 @@ use crate::{failure::Failure, grammar::Malformed};
 
 /// What a file may say, as a JSON Schema.
 pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
-/// What the first line says.
+/// The version of the file format, which a job file declares.
 const SCHEMA: &str = "millgrid/v1";
-/// More than any such file has: scripts of 10,000 jobs.
+/// The size limit of a job file, enough for the scripts of 10,000 jobs.
 const MAX_BYTES: u64 = 64 << 20;
 /// Jobs of one submit.
 const MAX_JOBS: usize = proto::limits::JOBS_IN_A_SUBMIT;
@@ -61,11 +61,11 @@ fn variable(text: &str) -> Result<(String, String), Malformed> {
 /// Jobs that are submitted together.
 #[derive(Debug)]
 pub struct Flow {
-    /// Each behind those that it waits for.
+    /// The jobs in dependency order: each follows the jobs that it waits for.
     pub jobs: Vec<Built>,
-    /// Between them, by their positions.
+    /// The dependencies, by positions in `jobs`.
     pub edges: Vec<Edge>,
-    /// Where each job of the file is among them.
+    /// For each job of the file, its position in `jobs`.
     pub positions: Vec<usize>,
     /// The name of this request, if the file has one.
     pub request_id: Option<String>,
@@ -134,7 +134,7 @@ fn of_text(
     Ok(Flow { jobs, edges, positions, request_id: top.request_id })
 }
 
-/// `vars`, and what was set above them.
+/// The file's `vars`, overridden by `--set`.
 fn variables(document: Document<'_>, table: &DeTable<'_>, set: &[(String, String)]) -> Result<Vars, Failure> {
     let (mut vars, none) = (Vars::default(), Vars::default());
     for entry in entries(table, document, "", &none).iter().filter(|entry| entry.key == "vars") {
@@ -147,7 +147,7 @@ fn variables(document: Document<'_>, table: &DeTable<'_>, set: &[(String, String
     Ok(vars)
 }
 
-/// What stands in front of the jobs, and they themselves.
+/// The top-level settings of a file, and its jobs.
 struct Top<'d> {
     jobs: Vec<job::Job<'d>>,
     declared: Vec<String>,

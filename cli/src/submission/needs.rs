@@ -27,7 +27,7 @@ pub struct Needs {
 }
 
 impl Needs {
-    /// These, with `script`'s where nothing was said here.
+    /// Merges these options with the script's; these take precedence.
     pub fn over(self, script: Self) -> Self {
         Self {
             constraint: if self.constraint.is_empty() { script.constraint } else { self.constraint },

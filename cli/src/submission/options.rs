@@ -140,7 +140,7 @@ impl Options {
         self.array.is_some() || self.each_line.is_some() || self.sweeping.is_given()
     }
 
-    /// These, with `script`'s where nothing was said here. Labels and variables are joined by name.
+    /// Merges these options with the script's; these take precedence. Labels and variables are merged by name.
     pub fn over(self, mut script: Self) -> Self {
         // An array here replaces a sweep there, and the other way round.
         let sweeps = self.is_array();

@@ -23,7 +23,7 @@ pub struct Retrying {
 }
 
 impl Retrying {
-    /// These, with `script`'s where nothing was said here.
+    /// Merges these options with the script's; these take precedence.
     pub fn over(self, script: Self) -> Self {
         Self {
             retry_on: if self.retry_on.is_empty() { script.retry_on } else { self.retry_on },

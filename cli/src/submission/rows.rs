@@ -29,7 +29,7 @@ use crate::failure::Failure;
 
 /// Chunks of one job: 1 GiB.
 const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
-/// Rows of which a plan shows what they become.
+/// The number of rows that are kept for the preview of `--plan`.
 const FIRST: usize = 3;
 
 /// What the rows of a job come to.
@@ -43,7 +43,7 @@ pub struct Table {
     pub notes: Vec<String>,
 }
 
-/// Reads all rows. `spec` is the job that they are for: what it names in braces must be there in each.
+/// Reads all rows. Each row must have a value for every placeholder of `spec` that is not built in.
 pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Table, Failure> {
     let mut writer = Writer::new(source.option(), chunks);
     let (names, notes) = match source {
@@ -155,7 +155,7 @@ impl Input {
         if begin.starts_with(b"\xff\xfe") || begin.starts_with(b"\xfe\xff") {
             return Err(not_utf8(option, &name, "it is UTF-16 text"));
         }
-        // The mark that some editors put in front of a file is no part of its first row.
+        // A UTF-8 byte order mark is no part of the first row.
         let mark = if begin.starts_with(b"\xef\xbb\xbf") { 3 } else { 0 };
         content.consume(mark);
         Ok(Self { option, name, content: Box::new(content), line: 0 })
@@ -206,7 +206,7 @@ fn names_of(column: &str) -> Vec<String> {
     [format!("row.{column}"), column.to_owned()].into_iter().filter(can_stand).collect()
 }
 
-/// Says of which columns the names stand in braces that stay as they are.
+/// Warns of columns that the job names in braces, but whose names are not valid placeholders.
 fn remark<'c>(spec: &JobSpec, columns: impl Iterator<Item = &'c str>) -> Vec<String> {
     let unusable = columns.filter(|column| !column.is_empty() && names_of(column).is_empty());
     let meant = unusable.filter(|column| {

@@ -17,14 +17,14 @@ use crate::{
 
 const MARK: &str = "#SBATCH";
 
-/// What the lines come to.
+/// The result of reading the `#SBATCH` lines.
 #[derive(Debug)]
 pub struct Theirs {
-    /// Which they set.
+    /// The options that the lines set.
     pub options: Options,
     /// What depends on all options of the job.
     pub rest: Rest,
-    /// Names what has no meaning here, if there is such.
+    /// A warning that names the ignored options, if there are any.
     pub note: Option<String>,
 }
 
@@ -82,8 +82,8 @@ fn given(name: &str, value: impl ToString) -> Variable {
     Variable::Given(name.to_owned(), value.to_string())
 }
 
-/// What tells tasks apart. Each element of an array has an id of its own in Slurm, after which scripts name what is theirs
-/// alone, and by which they ask for themselves: here it is `42_7`.
+/// Slurm's variables that identify a task. Scripts name files and query themselves by `SLURM_JOB_ID`, so each array
+/// element needs its own: here it has the form `42_7`.
 fn numbers(options: &Options) -> Vec<Variable> {
     if !options.is_array() {
         return vec![given("SLURM_JOB_ID", "{job}")];
@@ -159,7 +159,7 @@ impl Reader {
         Ok(())
     }
 
-    /// Sets one; false if it has no meaning here.
+    /// Applies one option; returns false if it is unsupported.
     fn option(&mut self, option: &str, value: Option<&str>) -> Result<bool, Malformed> {
         let needed = || value.ok_or_else(|| Malformed::new("it has no value"));
         let options = &mut self.options;

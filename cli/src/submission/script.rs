@@ -1,4 +1,4 @@
-//! A script that travels along.
+//! A script that is sent with its job.
 
 use std::{
     fs::File,
@@ -17,11 +17,11 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 pub struct Script {
     /// For messages and as the job's name.
     pub name: String,
-    /// As it runs.
+    /// The content that is run.
     pub body: Vec<u8>,
-    /// From its lines.
+    /// The options from the script's directives.
     pub options: Options,
-    /// Where it was written for Slurm.
+    /// Present if the script has `#SBATCH` lines.
     pub slurm: Option<sbatch::Rest>,
     /// What its submitter should know.
     pub notes: Vec<String>,
@@ -84,15 +84,15 @@ pub fn too_large(name: &str) -> Failure {
         .hint("let tables and programs travel along with `--in`, or install them on the workers")
 }
 
-/// Just enough to see that it is too much.
+/// Reads at most one byte past the limit, enough to detect a script that is too large.
 fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     source.take(proto::limits::SPEC_BYTES as u64 + 1).read_to_end(&mut body)?;
     Ok(body)
 }
 
-/// The text with a newline alone at each line's end; `None` if its first line ends so already. The carriage return
-/// would be part of the interpreter's name, and of each command's last word. In a script of Unix it is meant.
+/// Converts CRLF to LF; `None` if the first line has no CRLF, since later carriage returns are then deliberate. A
+/// carriage return would become part of the interpreter's name, and of each command's last word.
 fn with_unix_line_ends(body: &[u8]) -> Option<Vec<u8>> {
     let first = body.iter().position(|byte| *byte == b'\n').unwrap_or(body.len());
     if !body[..first].ends_with(b"\r") {

@@ -39,7 +39,7 @@ fn named(request_id: Option<String>) -> Result<String, Failure> {
     }
 }
 
-/// Fills in the number of the caller's newest job, and what jobs of before have.
+/// Fills in the number of the caller's newest job, and the rows and files reused from earlier jobs.
 pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Failure> {
     let (mut last, mut specs) = (None, BTreeMap::new());
     for built in jobs {
@@ -61,7 +61,7 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
     Ok(())
 }
 
-/// Rows and files of jobs of before.
+/// Copies references to rows and files of earlier jobs into `spec`.
 fn take_over(spec: &mut JobSpec, former: &super::build::Former, specs: &BTreeMap<u64, JobSpec>) -> Result<(), Failure> {
     if let Some(job) = former.rows {
         let array = specs.get(&job).and_then(|spec| spec.array.clone()).filter(|array| array.rows.is_some());

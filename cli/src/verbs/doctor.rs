@@ -21,11 +21,11 @@ use crate::{
     },
 };
 
-/// For each question to one coordinator.
+/// The timeout of each call to one coordinator.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// A clock that is further off is spoken of: certificates and times of jobs go by it.
+/// A larger clock skew is reported: certificates and the times of jobs depend on the clock.
 const CLOCK: Duration = Duration::from_secs(5);
-/// A way to a coordinator that takes longer is spoken of.
+/// A higher latency to a coordinator is reported.
 const SLOW: Duration = Duration::from_millis(200);
 /// Where something changed, a backup is made every five minutes by default.
 const BACKUP: Duration = Duration::from_secs(3_600);
@@ -38,7 +38,7 @@ pub async fn run(scope: &Scope) -> Result<u8, Failure> {
     Ok(u8::from(is_wrong))
 }
 
-/// All that was looked at.
+/// Runs all checks.
 pub async fn findings(scope: &Scope) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     match scope.config.settings() {
@@ -125,7 +125,7 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         return Finding::wrong(endpoint, format!("{name} answers, and belongs to no grid"), advice);
     }
     let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
-    // Its clock was read between the question and now.
+    // The coordinator read its clock between the request and now.
     let off = theirs.map(|theirs| {
         let (before, after) = (asked.duration_since(theirs), theirs.duration_since(SystemTime::now()));
         before.or(after).unwrap_or_default()

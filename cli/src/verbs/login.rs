@@ -43,7 +43,7 @@ pub struct Args {
     aws: bool,
 }
 
-/// The context of whoever names none.
+/// The default name of the context that `login` writes.
 const CONTEXT: &str = "grid";
 
 /// The files of a context that `login` made.
@@ -65,7 +65,7 @@ impl Folder {
     }
 }
 
-/// How somebody comes in: where the grid is, whom to believe there, and what shows who they are.
+/// What a login needs: the grid's endpoints, the authority to trust, and a proof of identity.
 struct Way {
     endpoints: Vec<String>,
     ca_pem: String,
@@ -108,13 +108,13 @@ pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// What was given to show who somebody is.
+/// The credential that the user gave.
 enum Shown {
     Token(JoinToken),
-    /// Of a CI system, for this grid.
+    /// An id token that a CI system issued for this grid.
     IdToken(String),
     Aws,
-    /// Nothing: they sign in where the grid sends them.
+    /// No credential: the user signs in at the grid's identity provider.
     Nothing,
 }
 
@@ -137,7 +137,7 @@ impl Shown {
     }
 }
 
-/// By the word of somebody whom the grid trusts. Where that is has to be known.
+/// Prepares a login through a third party that the grid trusts. Endpoints and authority must be configured.
 async fn by_others(
     scope: &Scope,
     key: &str,
@@ -196,7 +196,7 @@ pub async fn whoami(scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// Writes a file that is its owner's alone, whole or not at all.
+/// Atomically writes a file that only its owner can read.
 pub fn write_own(path: &Path, text: &str) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::file("write", path, &error);
     let folder = path.parent().unwrap_or(Path::new("."));

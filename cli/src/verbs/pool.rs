@@ -143,7 +143,7 @@ impl Change {
 /// Lists, shows and changes pools.
 pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let (change, create) = match args.verb {
-        // It may need no grid.
+        // A simulation may run without a grid.
         Verb::Simulate(args) => return simulate::run(*args, scope).await,
         Verb::Ls => {
             let answer = scope.grid()?.workers().pools(ListPoolsRequest {}).await?;

@@ -64,7 +64,7 @@ pub async fn mirror(
     takes_input: bool,
     scope: &Scope,
 ) -> Result<u8, Failure> {
-    // An array's tasks would each want all of it.
+    // Arrays get no standard input: each task would need all of it.
     let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
     built.spec.takes_input = takes_input;
     let grid = scope.grid()?;
@@ -104,7 +104,7 @@ pub async fn mirror(
     submit::finish(&ended, scope)
 }
 
-/// What is sent to the task; given up with the value.
+/// The background task that forwards standard input; aborted on drop.
 struct Sending(tokio::task::JoinHandle<()>);
 
 impl Drop for Sending {

@@ -95,7 +95,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     if job.duplicate {
         scope.note(&format!("this request was accepted before, as job {}", job.id));
     }
-    // Last, when whoever writes into a pipe has had time to.
+    // Checked last, so that the writer of a pipe has had time to write.
     if !reads_stdin && stdin::is_given() {
         scope.note(STDIN);
     }

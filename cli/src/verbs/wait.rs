@@ -130,7 +130,7 @@ async fn wait(
     }
 }
 
-/// None while it hasn't ended.
+/// The outcome of the selected job or tasks; `None` until they have ended.
 async fn outcome_of(grid: &client::Grid, selector: &Selector, job: Option<&Job>) -> Result<Option<Outcome>, Failure> {
     let Some(job) = job else { return Ok(None) };
     if selector.tasks.is_empty() {
@@ -219,7 +219,7 @@ pub async fn interrupt() {
     }
 }
 
-/// The end of `--timeout` is told as what it means for a job.
+/// Rewords an expired `--timeout` to say that the jobs go on.
 pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) => {

@@ -1,4 +1,4 @@
-//! Who may come in, and do what.
+//! Views of roles, secrets, tokens and the caller.
 
 use proto::v1::{self, UserRole};
 use serde::Serialize;
@@ -13,7 +13,7 @@ pub fn word(role: UserRole) -> String {
     role.as_str_name().trim_start_matches("USER_ROLE_").to_lowercase()
 }
 
-/// Something that is bound to a name or a group.
+/// A role that is bound to a name or a group.
 #[derive(Debug, Serialize)]
 pub struct Binding {
     name: Option<String>,
@@ -28,7 +28,7 @@ impl From<&v1::RoleBinding> for Binding {
 }
 
 impl Binding {
-    /// As a sentence has it.
+    /// The role and its queue, as a phrase for a message.
     pub fn phrase(&self) -> String {
         let queue = self.queue.as_ref().map_or("in all queues".to_owned(), |queue| format!("in queue {queue}"));
         format!("{} {queue}", self.role)
@@ -68,7 +68,7 @@ impl From<&v1::SecretGrant> for Secret {
 }
 
 impl Secret {
-    /// Those who may, as a sentence has them.
+    /// The jobs that may use the secret, as a phrase for a message.
     pub fn whose(&self) -> String {
         let jobs = self.owner.as_ref().map_or("all jobs".to_owned(), |owner| format!("jobs of {owner}"));
         self.queue.as_ref().map_or(jobs.clone(), |queue| format!("{jobs} in queue {queue}"))
@@ -160,7 +160,7 @@ impl Row for Token {
     }
 }
 
-/// Something that isn't believed any more.
+/// A subject that has been revoked.
 #[derive(Debug, Serialize)]
 pub struct Revoked {
     subject: String,
@@ -212,12 +212,12 @@ impl From<&v1::CallerInfo> for Caller {
 }
 
 impl Caller {
-    /// As certificates have it.
+    /// The caller's name, as in its certificate.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// For people.
+    /// The human-readable form.
     pub fn screen(&self) -> String {
         let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
         let roles = list(self.roles.iter().map(Binding::phrase).collect());

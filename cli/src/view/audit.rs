@@ -1,4 +1,4 @@
-//! Something that somebody did.
+//! An entry of the audit log.
 
 use serde::{Deserialize, Serialize};
 

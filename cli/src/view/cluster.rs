@@ -37,7 +37,7 @@ pub struct Member {
     release: Option<String>,
     /// `voter`, `joining` or `removed`.
     state: Option<String>,
-    /// Entries behind the one that is furthest.
+    /// How many entries this member is behind the most advanced one.
     lag: Option<u64>,
 }
 

@@ -1,4 +1,4 @@
-//! Why something is where it is.
+//! Why a job or a task is in its current state.
 
 use proto::v1;
 use serde::Serialize;
@@ -23,7 +23,7 @@ pub struct Explanation {
     position: Option<u64>,
     ahead: Option<u64>,
     estimated_start_time: Moment,
-    /// Of the task that failed, or of the first of the job's that did.
+    /// The attempts of the failed task, or of the job's first failed task.
     attempts: Vec<Task>,
     /// The last lines that the last failed attempt wrote; null when there are none, or they can't be read.
     pub log_tail: Option<String>,

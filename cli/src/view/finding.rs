@@ -4,26 +4,26 @@ use serde::Serialize;
 
 use super::Row;
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Debug, Serialize)]
 pub struct Finding {
     name: String,
-    /// How it is.
+    /// The verdict.
     pub judgement: Judgement,
     detail: String,
     /// What to do; empty where nothing is to be done.
     advice: String,
 }
 
-/// How a thing is.
+/// The verdict of a check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Judgement {
-    /// As it should be.
+    /// The check passed.
     Good,
-    /// It works, and somebody should know.
+    /// The check passed with a warning.
     Doubtful,
-    /// It doesn't work.
+    /// The check failed.
     Wrong,
 }
 
@@ -32,17 +32,17 @@ impl Finding {
         Self { name: name.to_owned(), judgement, detail: detail.into(), advice: advice.into() }
     }
 
-    /// As it should be.
+    /// A check that passed.
     pub fn good(name: &str, detail: impl Into<String>) -> Self {
         Self::new(Judgement::Good, name, detail, "")
     }
 
-    /// It works, and somebody should know.
+    /// A check that passed with a warning.
     pub fn doubtful(name: &str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::new(Judgement::Doubtful, name, detail, advice)
     }
 
-    /// It doesn't work.
+    /// A check that failed.
     pub fn wrong(name: &str, detail: impl Into<String>, advice: impl Into<String>) -> Self {
         Self::new(Judgement::Wrong, name, detail, advice)
     }

@@ -1,4 +1,4 @@
-//! What a pool would have meant.
+//! The result of simulating a pool.
 
 use std::time::Duration;
 

@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::times;
 use crate::grammar::duration;
 
-/// Rules that know no history.
+/// The rules version that has no history yet.
 const WITHOUT_HISTORY: u32 = 1;
 
 /// The history as JSON has it.
@@ -37,7 +37,7 @@ impl From<&v1::History> for History {
 }
 
 impl History {
-    /// For people.
+    /// The human-readable form.
     pub fn screen(&self) -> String {
         let Self { keep_jobs, settled_segments, rules_version, .. } = self;
         let span = duration::exact(Duration::from_secs_f64(self.keep_seconds));

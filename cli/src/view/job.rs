@@ -186,7 +186,7 @@ impl Job {
     }
 }
 
-/// A job of which one looks at the cost.
+/// A job that is listed with its cost.
 #[derive(Debug, Serialize)]
 #[serde(transparent)]
 pub struct Priced(pub Job);

@@ -25,7 +25,7 @@ impl Row for License {
     }
 
     fn cells(&self, _wide: bool) -> Vec<String> {
-        // What runs keeps what it has when there are fewer than before.
+        // Running tasks keep their licenses when the total is lowered, so `used` may exceed it.
         let free = self.total.saturating_sub(self.used);
         vec![self.name.clone(), self.total.to_string(), self.used.to_string(), free.to_string()]
     }

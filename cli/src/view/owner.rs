@@ -1,4 +1,4 @@
-//! Who has how much.
+//! What each owner holds in the grid.
 
 use proto::v1;
 use serde::Serialize;
@@ -31,7 +31,7 @@ impl Row for Owner {
     fn cells(&self, _: bool) -> Vec<String> {
         let mib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
         vec![
-            // Of streams and blobs from before owners were counted.
+            // Streams and blobs from before owners were tracked have no owner's name.
             if self.name.is_empty() { "-".to_owned() } else { self.name.clone() },
             self.unended_tasks.to_string(),
             self.jobs.to_string(),

@@ -24,9 +24,9 @@ pub struct Plan {
     /// Whether it waits for other jobs first.
     waits: bool,
     estimated_start_time: Moment,
-    /// Of all tasks together, if each runs for an hour.
+    /// The cost of all tasks together, if each runs for an hour.
     cost_per_hour: Option<f64>,
-    /// Of all tasks together, if each runs once, to its time limit.
+    /// The cost of all tasks together, if each runs once, to its time limit.
     estimated_cost: Option<f64>,
     first_tasks: Vec<FirstTask>,
     #[serde(skip)]

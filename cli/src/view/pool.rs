@@ -106,7 +106,7 @@ impl Pool {
         self.groups.iter().map(each).collect::<Vec<_>>().join("; ")
     }
 
-    /// For people.
+    /// The human-readable form.
     pub fn screen(&self) -> String {
         let Self { name, min, max, needed, present, starting, draining, .. } = self;
         let mut text = format!(

@@ -24,7 +24,7 @@ pub struct Queue {
     uses: Vec<Use>,
 }
 
-/// What one owner may have; without a name: each who has no quota of their own.
+/// The quota of one owner; without a name, the default quota.
 #[derive(Debug, Serialize)]
 struct Quota {
     owner: Option<String>,
@@ -147,7 +147,7 @@ impl Queue {
     }
 }
 
-/// `3 of 10`, or what there is of it.
+/// `3 of 10`, or whichever of the two numbers is known.
 fn of<T: ToString>(used: Option<T>, limit: Option<T>) -> String {
     match (used, limit) {
         (Some(used), Some(limit)) => format!("{} of {}", used.to_string(), limit.to_string()),
@@ -188,7 +188,7 @@ impl Row for Owner {
 /// A queue that is gone, as JSON has it.
 #[derive(Debug, Serialize)]
 pub struct Deleted {
-    /// As it was.
+    /// The name of the deleted queue.
     pub name: String,
 }
 
@@ -224,7 +224,7 @@ impl From<&v1::FairShare> for FairShare {
 }
 
 impl FairShare {
-    /// For people.
+    /// The human-readable form.
     pub fn screen(&self) -> String {
         if self.half_life == 0.0 {
             return "only what is in use now counts".to_owned();

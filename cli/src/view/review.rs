@@ -14,7 +14,7 @@ const BAR: usize = 40;
 /// What is known of a job beyond its record.
 #[derive(Debug, Default)]
 pub struct Review {
-    /// Of tasks that succeeded.
+    /// The resource usage of the tasks that succeeded.
     pub usage: Usage,
     /// The last lines of some failed tasks, by index.
     pub samples: BTreeMap<u64, Vec<String>>,

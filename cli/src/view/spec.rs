@@ -20,7 +20,7 @@ pub struct Spec {
     alternatives: Vec<Resources>,
     constraints: Vec<Constraint>,
     licenses: BTreeMap<String, u32>,
-    /// Where they are kept, by variable.
+    /// The source of each secret, by environment variable.
     secrets: BTreeMap<String, String>,
     time_limit: Option<f64>,
     queue_time_limit: Option<f64>,

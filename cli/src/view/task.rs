@@ -25,7 +25,7 @@ pub struct Task {
     seconds: Option<f64>,
     cpu_seconds: Option<f64>,
     max_memory_mib: Option<u64>,
-    /// Of a task that ran in an image.
+    /// The digest of the image, if the task ran in one.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_digest: Option<String>,
     /// With `--attempts`.

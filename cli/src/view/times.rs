@@ -9,7 +9,7 @@ use crate::grammar::duration;
 /// A moment, null when the API has none.
 pub type Moment = Option<Timestamp>;
 
-/// Reads a moment; one that can't be is none.
+/// Converts a timestamp of the API; `None` if it is missing or out of range.
 pub fn moment(time: Option<prost_types::Timestamp>) -> Moment {
     time.and_then(|time| Timestamp::new(time.seconds, time.nanos).ok())
 }
@@ -35,10 +35,10 @@ pub fn date(time: SystemTime) -> String {
     Timestamp::try_from(time).map_or("-".to_owned(), |time| time.strftime("%Y-%m-%d").to_string())
 }
 
-/// A certificate that ends within this time is spoken of.
+/// A certificate that expires within this time gets a warning.
 pub const SOON: Duration = Duration::from_secs(14 * 86_400);
 
-/// What is to be said of somebody whose certificate ends then.
+/// A warning if a certificate with this end has expired or expires soon.
 pub fn certificate_remark(end: Moment) -> Option<String> {
     let end = end?;
     match between(Timestamp::now(), end) {

@@ -24,7 +24,7 @@ pub struct Worker {
     join_time: Moment,
     reason: Option<String>,
     certificate_expire_time: Moment,
-    /// Nobody has to look after it.
+    /// Whether the certificate is renewed automatically.
     #[serde(skip)]
     renewed: bool,
 }

@@ -12,8 +12,8 @@ const ASKED_MEMORY: usize = 9;
 const USED_MEMORY: usize = 6;
 const FIELDS: usize = 18;
 
-/// A job's processors are tasks of one cpu each: machines of a grid have what its tasks ask for together, and a job there spreads
-/// over nodes. Jobs that never ran are left out.
+/// Reads a log. Each processor of a job becomes a task of one cpu, because an SWF job may span nodes and a task can't.
+/// Jobs that never ran are left out.
 pub fn read(text: &[u8]) -> Result<Vec<Job>, Malformed> {
     let mut jobs = Vec::new();
     for (line, text) in (1..).zip(text.split(|byte| *byte == b'\n')) {

@@ -25,7 +25,7 @@ impl World<'_> {
         if self.terms.spot_loss > 0.0 && self.policy != Policy::Always {
             let mean_ms = HOUR_MS / -(1.0 - self.terms.spot_loss).ln();
             let lost_ms = boot_ms + NOTICE_MS + self.chance.wait(mean_ms) as u64;
-            // It is gone when it would have renewed: so its session ends as soon after that as it would in a grid.
+            // The loss comes just before a renewal, so that the session expires as soon after it as in a real grid.
             let lost_ms = (self.now_ms - BEGIN_MS + lost_ms).next_multiple_of(RENEW_MS) - 1 - (self.now_ms - BEGIN_MS);
             self.after(lost_ms - NOTICE_MS, Event::Notice(number));
             self.after(lost_ms - STOPPED_MS, Event::Reclaim(number));
@@ -60,7 +60,8 @@ impl World<'_> {
     pub(super) fn ordered(&mut self, order: FleetOrder) {
         let term = self.leader.term();
         if self.faults.loses_leader(&mut self.chance) {
-            // What it decided is in the log, and nobody was told. An election for each lost order would multiply without end.
+            // The decision is in the log, but the fleet never gets it. Only this term is deposed: an election for each
+            // lost order would multiply without end.
             return self.after(0, Event::Depose(term));
         }
         if self.faults.repeats(&mut self.chance) {
@@ -86,8 +87,8 @@ impl World<'_> {
         self.after(late_ms, Event::Done(FleetDone { order, result }, term));
     }
 
-    /// What was started isn't started again. In a group, AWS knows a launch again by its token, even when it has ended since; and
-    /// it names the instance.
+    /// Starts a machine; idempotent. In a group, AWS recognizes a repeated launch by its token, even after the instance
+    /// has ended, and AWS names the instance.
     fn start(&mut self, order: &FleetOrder) -> Vec<String> {
         let is_in_group = !order.group.is_empty();
         let known = self.machines.values().find(|machine| machine.name == order.machine);
@@ -108,7 +109,7 @@ impl World<'_> {
         vec![worker]
     }
 
-    /// What is gone is stopped.
+    /// Stops a machine; a machine that is already gone counts as stopped.
     fn stop(&mut self, order: &FleetOrder) -> Vec<String> {
         let is_meant = |machine: &Machine| match &*order.group {
             "" => machine.name == order.machine,

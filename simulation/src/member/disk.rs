@@ -1,4 +1,4 @@
-//! A member's disk: how it begins, how it is lost, and how the next one begins behind a snapshot of the leader's.
+//! A member's disk: its creation, its loss, and its replacement from a snapshot of the leader's.
 
 use std::collections::BTreeMap;
 
@@ -8,9 +8,9 @@ use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume
 use super::{CLUSTER, Member};
 use crate::random::Random;
 
-/// A newcomer is as far as the others with so many entries less; the server's number.
+/// A learner counts as caught up within this many entries, as in the server.
 const CLOSE: u64 = 1_000;
-/// Between the ids of two disks of one member.
+/// The step between the ids of a member's successive disks.
 const NEXT_DISK: u64 = 100;
 
 impl Member {
@@ -49,7 +49,7 @@ impl Member {
         owner(self.id)
     }
 
-    /// Whether it has begun: one with an empty disk runs no replica.
+    /// Whether the disk is initialized: a member with an empty disk runs no replica.
     pub(crate) fn has_begun(&self) -> bool {
         self.process.is_some() || self.log.is_some()
     }
@@ -84,7 +84,7 @@ impl Member {
         self.lost_segments.clear();
     }
 
-    /// Begins behind a snapshot of the leader's that counts this disk as a member's.
+    /// Initializes an empty disk from a snapshot of the leader's that lists it as a member.
     pub(crate) fn begin(&mut self, announced: &SnapshotMetadata, content: &[u8]) {
         let mut snapshots = MemorySnapshots::open(MemoryVolume::new()).expect("memory opens");
         let mut incoming = snapshots.receive(announced).expect("memory takes it");
@@ -96,12 +96,12 @@ impl Member {
         self.snapshots = Some(snapshots.into_volume());
     }
 
-    /// A coordinator asks this one to take part; nothing if no process is there to answer.
+    /// Handles another coordinator's request to join; `None` if this process is down.
     pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<Place, Unchanged>> {
         Some(self.process.as_mut()?.replica.join(asks, ready))
     }
 
-    /// The newest snapshot here that counts a disk as a newcomer's.
+    /// The newest local snapshot that lists this disk as a learner.
     pub(crate) fn snapshot_for(&self, id: u64) -> Option<(SnapshotMetadata, Vec<u8>)> {
         let snapshots = &self.process.as_ref()?.snapshots;
         let counts = |metadata: &&SnapshotMetadata| {
@@ -111,12 +111,12 @@ impl Member {
         Some((metadata.clone(), snapshots.load(metadata).expect("what was stored is sound")))
     }
 
-    /// How others know it.
+    /// This member's entry in the membership.
     pub(crate) fn record(&self) -> v1::Member {
         record(self.id, self.name)
     }
 
-    /// Whether its disk has a vote, and the change that gave it is over, as far as it applied.
+    /// Whether this member's applied membership has it as a voter, with no joint change under way.
     pub(crate) fn votes(&self) -> bool {
         self.process.as_ref().is_some_and(|process| {
             let members = process.replica.configuration();
@@ -133,7 +133,7 @@ impl Member {
         })
     }
 
-    /// How it stands, in words.
+    /// The member's state as text, for reports of failures.
     pub(crate) fn describe(&self) -> String {
         let Some(process) = &self.process else { return format!("{} with disk {} is down", self.name, self.id) };
         let (status, members) = (process.replica.status(), process.replica.configuration());

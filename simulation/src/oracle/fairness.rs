@@ -12,16 +12,16 @@ use worker_core::Key;
 
 use crate::workload::Saturation;
 
-/// Over so long shares are compared, by steps of so much.
+/// Shares are compared over a sliding window of this length, which advances by `STEP_MS`.
 const WINDOW_MS: u64 = 60_000;
 const STEP_MS: u64 = 5_000;
-/// Attempts of each queue that must have ended in it.
+/// Attempts of each queue that must have ended within a window.
 const ENDS: u64 = 100;
 /// A lease that is held for longer is stuck on a machine that is paused, cut off or gone: shares can't be mended with
 /// what doesn't end. Staging and running take three seconds at most.
 const STUCK_US: u64 = 4_000_000;
 
-/// What the saturated queues had.
+/// The usage of the saturated queues.
 #[derive(Debug)]
 pub(crate) struct Fairness {
     accounts: Vec<Account>,
@@ -29,7 +29,7 @@ pub(crate) struct Fairness {
     leases: BTreeMap<Key, (usize, u64)>,
     /// Log time up to which everything is counted.
     counted_ms: u64,
-    /// The last minute's, the newest at the back; all of a time in which nothing was stuck.
+    /// Samples of the last minute, the newest at the back; cleared when a lease is stuck.
     looks: VecDeque<Look>,
     over: bool,
 }
@@ -56,9 +56,9 @@ struct Look {
 pub(crate) enum Verdict {
     /// There is no whole minute to look at.
     Unknown,
-    /// Each queue had its part.
+    /// Each queue got its share.
     Fair,
-    /// Queues owed each other, and owe no more now.
+    /// The minute began with an imbalance, which has not grown beyond the tolerance.
     Repaid,
     Unfair(String),
 }
@@ -102,7 +102,7 @@ impl Fairness {
         }
     }
 
-    /// Its capacity is free again.
+    /// Notes that an attempt has released its capacity.
     pub(crate) fn released(&mut self, key: Key, now_us: u64) {
         let Some((at, since_us)) = self.leases.remove(&key) else { return };
         self.accounts[at].held -= 1;
@@ -112,7 +112,7 @@ impl Fairness {
         }
     }
 
-    /// Not saturated any more.
+    /// Ends the check, because the queues are no longer saturated.
     pub(crate) fn end(&mut self) {
         self.over = true;
     }

@@ -21,7 +21,7 @@ impl World {
         request: call_request::Request,
     ) -> Option<CallId> {
         let process = self.members[front].process.as_ref()?;
-        // Whoever answers it: the front itself, if any coordinator may.
+        // The front often answers itself if any coordinator may; otherwise it relays to the leader.
         let leader = if answered_anywhere(&request) && self.random.chance(700) {
             front
         } else {
@@ -44,7 +44,7 @@ impl World {
         Some(call)
     }
 
-    /// Sends along an open connection; what gets lost breaks it.
+    /// Sends a message towards the leader; a lost message breaks the connection.
     pub(super) fn send_up(&mut self, id: CallId, up: Up) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let origin = place(call.origin);

@@ -28,7 +28,7 @@ impl World {
                     }
                 }
             }
-            // From the moment it is asked for: an answer that got lost doesn't undo it.
+            // A job counts as retried from the request on: the retry may take effect though its answer is lost.
             if let Some(call_request::Request::RetryJob(request)) =
                 self.clients[client].operation.as_ref().map(|operation| &operation.request)
                 && let Some(facts) = self.known.get_mut(&request.job_id)
@@ -56,7 +56,7 @@ impl World {
         }
     }
 
-    /// Asks again, elsewhere, until patience ends.
+    /// Retries the operation at the next coordinator, until `PATIENCE_US` has passed.
     pub(super) fn repeat(&mut self, client: usize, delay_us: u64) {
         let now_us = self.now_us;
         let one = &mut self.clients[client];
@@ -146,7 +146,7 @@ impl World {
         }
     }
 
-    /// What was said of the tasks of a job that has moved is what the log says of them.
+    /// Checks an answer about the tasks of a job in the history against the committed log.
     fn check_tasks(&mut self, job: u64, tasks: &[Task]) {
         if self.oracle.state.gone(job).is_none() {
             return;

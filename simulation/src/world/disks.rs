@@ -12,7 +12,7 @@ use replication::{Configuration, Place, RaftRole, Unchanged};
 use super::{Event, World};
 use crate::network::Place as At;
 
-/// A coordinator without a vote asks for it so often.
+/// The interval at which a coordinator without a vote asks to join.
 const AGAIN_US: u64 = 200_000;
 
 /// How a disk is lost, and another one takes its place.
@@ -22,14 +22,14 @@ pub(crate) enum Renewal {
     Lost { member: usize },
     /// A coordinator that has no vote asks for one, with this disk.
     Asks { member: usize, id: u64 },
-    /// The snapshot that it begins with has arrived.
+    /// The snapshot that initializes the new disk has arrived.
     Begins { member: usize, boot: u64, metadata: SnapshotMetadata, content: Vec<u8> },
-    /// The leader goes at the moment at which members change.
+    /// The leader crashes during a change of membership.
     LeaderDies { member: usize, boot: u64 },
 }
 
 impl Renewal {
-    /// Whose doing it is, if a pause of it holds it up.
+    /// The member whose pause delays this event, if any.
     pub(super) fn member(&self) -> Option<usize> {
         match self {
             Self::Asks { member, .. } | Self::Begins { member, .. } => Some(*member),
@@ -43,7 +43,7 @@ impl World {
         match event {
             Renewal::Lost { member } => self.lose_disk(member),
             Renewal::Asks { member, id } if self.members[member].id == id => self.ask_for_vote(member),
-            // Another disk is in its place, and asks for itself.
+            // That disk has been replaced too, and its successor sends its own requests.
             Renewal::Asks { .. } => {}
             Renewal::Begins { member, boot, metadata, content } => {
                 if self.members[member].boot == boot && !self.members[member].has_begun() {
@@ -78,8 +78,9 @@ impl World {
         self.after(empty_us, Event::Renewal(Renewal::Asks { member, id }));
     }
 
-    /// Whether the others can go on by themselves: either it is this disk that they miss already, or their disks know that all
-    /// three vote. Who knows only of a change under way needs a majority of those before it too, and one of them is gone.
+    /// Whether the other two members can go on without this disk: they already lack its vote, or their disks know that
+    /// all three vote. A member that knows only a joint configuration also needs a majority of the old voters, of which
+    /// one is gone.
     fn bears_loss_of(&self, member: usize) -> bool {
         let (disks, settled) = (self.disks(), self.oracle.state.settled_segments());
         let others = || self.members.iter().enumerate().filter(|(other, _)| *other != member).map(|(_, other)| other);
@@ -88,7 +89,7 @@ impl World {
             && others().all(|other| other.holds(settled))
     }
 
-    /// Whether the present disks vote, and no others, as somebody has applied.
+    /// Whether some running member has applied a membership in which exactly the present disks vote.
     pub(super) fn is_whole(&self) -> bool {
         let disks = self.disks();
         let mut running = self.members.iter().filter_map(|member| member.process.as_ref());
@@ -105,13 +106,13 @@ impl World {
             return self.members[member].replaced();
         }
         let id = self.members[member].id;
-        // One that is down asks when it is back.
+        // A member that is down asks again after its restart.
         let asks = self.members[member].process.is_some() || !self.members[member].has_begun();
         let transfer_us = if asks { self.ask_others(member) } else { None };
         self.after(transfer_us.unwrap_or(0) + AGAIN_US, Event::Renewal(Renewal::Asks { member, id }));
     }
 
-    /// Asks all that it reaches, of whom one may lead. How long the snapshot takes that it is sent, if it is sent one.
+    /// Asks the reachable members to join. Returns the transfer time in microseconds if a snapshot is sent.
     fn ask_others(&mut self, member: usize) -> Option<u64> {
         let (record, ready) = (self.members[member].record(), self.members[member].has_all());
         for other in (0..3).filter(|other| *other != member) {

@@ -9,14 +9,14 @@ use scheduler::{Archive, Segment, Segments};
 use super::{Event, World};
 use crate::{member::Member, network::Place, plant::Plant};
 
-/// What becomes of segments.
+/// An event about segments of the history.
 #[derive(Debug)]
 pub(crate) enum Segmental {
-    /// It is on the disk.
+    /// A segment has reached the disk.
     Stored { member: usize, boot: u64, number: u32, data: Bytes },
-    /// One that a member misses is fetched from another.
+    /// A member fetches a missing segment from another member.
     Fetch { member: usize, boot: u64, number: u32, segment: Segment },
-    /// A read of some.
+    /// A member reads segments.
     Read { member: usize, boot: u64, ticket: u64, segments: Vec<(u32, Segment)> },
 }
 
@@ -34,13 +34,13 @@ impl World {
         if self.plant == Some(Plant::SegmentsUnstored) {
             self.hold(member, number, number);
         }
-        // With that bug the disk takes its time, since nobody waits for it.
+        // With this planted bug the disk is slow, which widens the window in which the segment can be lost.
         let slow = if self.plant == Some(Plant::SegmentsUnstored) { 20 } else { 1 };
         let delay_us = slow * (100 + self.random.skewed(4 * self.members[member].sync_us));
         self.after(delay_us, Event::Segmental(Segmental::Stored { member, boot, number, data }));
     }
 
-    /// Says which of them are there, and fetches the others.
+    /// Tells the core which segments are on the disk, and fetches the others.
     pub(super) fn keep_segments(&mut self, member: usize, segments: &Segments) {
         let boot = self.members[member].boot;
         for (number, segment) in (1..).zip(segments) {
@@ -132,8 +132,8 @@ impl World {
         self.members.iter().all(|member| member.holds(count))
     }
 
-    /// Whether what has left the state is on most disks, as it was cut: from the moment at which an entry says so. A disk
-    /// that was lost counts until another one votes in its place.
+    /// Checks that each settled segment is intact on a majority of disks. A lost disk counts until its replacement
+    /// votes.
     pub(super) fn check_segments(&mut self) {
         let settled = self.oracle.state.settled_segments();
         for (number, segment) in (1..=settled).zip(self.oracle.state.segments().clone()) {

@@ -40,7 +40,7 @@ impl World {
         self.drive_member(member);
     }
 
-    /// One that has just voted goes, and is back while others still ask for votes.
+    /// Crashes a member that has just voted, and restarts it while the election is still going on.
     pub(super) fn voter_dies(&mut self, member: usize) {
         self.count("voter died");
         self.crash_member(member, false);
@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    /// Does everything that a member wants, until it wants nothing more.
+    /// Runs a member until it is idle, and carries out its effects.
     pub(crate) fn drive_member(&mut self, member: usize) {
         let wishes = self.members[member].drive(self.plant, self.now_us);
         let (id, boot) = (self.members[member].id, self.members[member].boot);
@@ -122,7 +122,7 @@ impl World {
         }
     }
 
-    /// With that bug planted the replicas have to find it themselves.
+    /// Checks a digest against the oracle's, except under `DifferingRecord`, which the replicas must find themselves.
     fn oracle_compares(&mut self, member: u64, index: u64, digest: [u8; 32]) {
         if self.plant != Some(Plant::DifferingRecord) {
             self.oracle.digest_of_all(member, index, digest, &mut self.figures);

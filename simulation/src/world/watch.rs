@@ -9,21 +9,20 @@ use super::{Event, World};
 use crate::member::Member;
 
 const LOOK_US: u64 = 100_000;
-/// Nothing may have been wrong with coordinators or a worker for so long: by then it is connected and has renewed.
+/// How long coordinators and a worker must be free of faults before a check: by then the worker has renewed.
 const SETTLED_US: u64 = 10_000_000;
 /// A worker is idle for so long at most while something may start there.
 const IDLE_US: u64 = 2_000_000;
-/// A new leader waits so long for sessions that it doesn't hear of, and a settled one so long. A tick, a round and an
-/// entry come on top.
+/// How long a new leader, and a settled one, may keep a silent session, with a margin for a tick, a round and an entry.
 const FAILOVER_US: u64 = 62_000_000;
 const EXPIRY_US: u64 = 37_000_000;
-/// What is left when a deadline passes is killed at once.
+/// The tolerance for killing processes after their session's deadline.
 const LATE_MS: u64 = 100;
 
-/// Since when all has been as it should.
+/// Since when the coordinators and each worker have been free of faults.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
-    /// The leader whose calm it is, as (member, boot, term).
+    /// The leader of the current fault-free period, as (member, boot, term).
     leader: Option<(usize, u64, u64)>,
     calm_since_us: u64,
     workers: Vec<Observed>,
@@ -31,10 +30,10 @@ pub(super) struct Watch {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Observed {
-    /// When a renewal of it last came to a leader, or the opening of a stream, which is as good.
+    /// When a leader last received a renewal from this worker, or the opening of its stream.
     renewed_us: u64,
     well_since_us: u64,
-    /// It has had nothing since, though something might have started there at each look.
+    /// Since when the worker has been idle although a task could have started on it at every check.
     idle_since_us: u64,
 }
 
@@ -71,7 +70,7 @@ impl World {
         self.check_deadlines();
     }
 
-    /// I4: whoever has the task next relies on it that nothing of this one runs any more.
+    /// I4: no process outlives its session's deadline; the task's next attempt relies on that.
     fn check_deadlines(&mut self) {
         for one in self.workers.iter().filter(|one| one.machine_paused_until_us < self.now_us) {
             let Some(standing) = one.keeper.standing() else { continue };
@@ -83,7 +82,7 @@ impl World {
         }
     }
 
-    /// The leader, if no coordinator has anything to excuse itself with.
+    /// The leader, if no fault affects any coordinator.
     fn calm_leader(&self) -> Option<(usize, u64, u64)> {
         let calm = |member: &Member| {
             member.process.is_some() && member.paused_until_us <= self.now_us && member.sync_us <= 1_000
@@ -98,7 +97,7 @@ impl World {
         Some((leader, member.boot, term(member)))
     }
 
-    /// Whether a worker has nothing to excuse itself with: it runs, is connected and may be granted tasks.
+    /// Whether no fault affects a worker: it runs, is connected and may be granted tasks.
     fn is_well(&self, worker: usize, leader: usize) -> bool {
         let one = &self.workers[worker];
         let paused = one.agent_paused_until_us.max(one.machine_paused_until_us) > self.now_us;
@@ -109,7 +108,7 @@ impl World {
         one.agent.is_some() && !paused && connected && accepts && self.network.reaches_all_members(worker)
     }
 
-    /// L3: whoever holds leases has renewed.
+    /// L3: every session that holds leases has renewed in time.
     fn check_renewing(&mut self) {
         if self.now_us < self.watch.calm_since_us + FAILOVER_US {
             return;
@@ -132,7 +131,7 @@ impl World {
         }
     }
 
-    /// L4: nobody idles while something may start.
+    /// L4: no worker idles while a task could start on it.
     fn check_idle(&mut self) {
         for worker in 0..self.workers.len() {
             let standing = self.watch.workers[worker];
@@ -188,7 +187,7 @@ impl World {
 fn holds_up(reason: &Reason) -> bool {
     match reason.reason() {
         WaitReason::FairShare => false,
-        // Of workers it is said where room is kept for somebody.
+        // This reason counts workers only where their room is reserved for another job.
         WaitReason::Priority => reason.workers > 0,
         _ => true,
     }

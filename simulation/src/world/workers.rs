@@ -1,4 +1,4 @@
-//! Workers, their keepers and processes, and those that nobody waits for any more.
+//! Workers, their keepers and processes, and reports from sessions that have ended.
 
 use std::sync::Arc;
 
@@ -18,7 +18,7 @@ use crate::{
     worker::{Process, Worker},
 };
 
-/// Between asking a process to end and killing it: not enough for some.
+/// The time between asking a process to end and killing it; too short for some processes.
 const GRACE_MS: u64 = 2_000;
 
 impl World {
@@ -188,7 +188,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
                 self.after(delay_us, Event::Tell { worker, incarnation, input });
             }
             Wanted::Forget { keys } => self.tell_keeper(worker, |keeper, _| keeper.forget(keys)),
-            // Its processes write nothing.
+            // The simulation ignores these effects: its processes have no logs, input or files to clean up.
             Wanted::ProveLogs { .. }
             | Wanted::BreakOff { .. }
             | Wanted::BreakOffPublish { .. }
@@ -292,7 +292,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
             Some(load) => (i32::from(self.random.chance(10)), self.random.between(load.run_us.0, load.run_us.1)),
             None => {
                 let exit_code = if self.random.chance(150) { self.random.between(1, 5) as i32 } else { 0 };
-                // Now and then one outlives its session, if its keeper lets it.
+                // A few processes run longer than a session lasts, so that the keeper must enforce the deadline.
                 let long = self.random.chance(5);
                 let run_us =
                     if long { self.random.between(40_000_000, 90_000_000) } else { self.random.skewed(6_000_000) };
@@ -340,7 +340,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
         });
     }
 
-    /// Someone whose session is over still says how its attempt ended.
+    /// Reports the end of an attempt from a session that is over.
     pub(super) fn ghost(&mut self, session: u64, key: AttemptKey) {
         let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
         let Some(leader) = self.members.iter().position(leads) else { return };

@@ -79,7 +79,7 @@ impl<'a> Grid<'a> {
         status["leader"].as_str().map(str::to_owned).context("there is no leader")
     }
 
-    /// Waits until so many tasks of a job have succeeded: how many it were then. Some must be left.
+    /// Waits until `enough` tasks of a job have succeeded, and returns the count. Some tasks must be left to run.
     pub fn wait_for_progress(&self, job: &str, enough: u64, limit: Duration) -> anyhow::Result<u64> {
         let start = Instant::now();
         loop {
@@ -110,7 +110,7 @@ impl<'a> Grid<'a> {
         Ok((tasks, attempts))
     }
 
-    /// Stops everything; what was left all the same, which is killed.
+    /// Stops the grid; kills and returns any processes that are left.
     pub fn down(mut self) -> anyhow::Result<Vec<String>> {
         self.stop()
     }
@@ -131,7 +131,7 @@ impl<'a> Grid<'a> {
     fn stop(&mut self) -> anyhow::Result<Vec<String>> {
         self.down = true;
         let mut command = self.command();
-        // Not `dev`: after a Ctrl-C this must run all the same.
+        // `Self::dev` is not used, because this must run after Ctrl-C too.
         let output = command.args(["dev", "down", "--state"]).arg(self.state()).output();
         let left = leftovers::kill(self.folder.path())?;
         let output = output.context("can't run `millgrid dev down`")?;

@@ -27,17 +27,17 @@ impl Counts {
         lines.collect::<anyhow::Result<_>>().map(Self)
     }
 
-    /// All of them.
+    /// The number of words, repeats included.
     pub fn total(&self) -> u64 {
         self.0.values().sum()
     }
 
-    /// Without repeats.
+    /// The number of distinct words.
     pub fn different(&self) -> usize {
         self.0.len()
     }
 
-    /// The first word whose count is another one there.
+    /// The first word whose count differs from `expected`.
     pub fn difference(&self, expected: &Self) -> Option<String> {
         let count = |counts: &Self, word: &str| counts.0.get(word).copied().unwrap_or_default();
         let words = self.0.keys().chain(expected.0.keys());

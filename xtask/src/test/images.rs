@@ -5,7 +5,7 @@ use std::{fs, os::unix::fs::MetadataExt};
 use super::{infrastructure::made, steps::Surroundings};
 use crate::python::on_path;
 
-/// The machine's own lists of packages may be empty.
+/// Unpacks the tools. It fetches its own package lists, because the machine's may be empty.
 const TOOLS: &str = r#"mkdir -p lists/partial
 lists="-o Dir::State::Lists=$PWD/lists"
 apt-get -qq $lists update
@@ -13,7 +13,7 @@ apt-get -qq $lists download debootstrap docker-registry
 for package in *.deb; do dpkg-deb --extract "$package" .; done
 rm -r lists *.deb"#;
 
-/// The namespaces take what debootstrap mounts with them, however it ends.
+/// Builds the root. The namespaces remove debootstrap's mounts however it ends.
 const ROOT: &str = r#"tools="$PWD/../image-tools"
 export DEBOOTSTRAP_DIR="$tools/usr/share/debootstrap"
 unshare --mount --pid --kill-child "$tools/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;

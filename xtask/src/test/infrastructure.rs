@@ -47,7 +47,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let home = workspace.target.join(HOME);
     let environment = Environment::open(&home.join("python"), interrupt)?;
     let sources = workspace.root.join("terraform/offline");
-    // Each waits for another server.
+    // The downloads come from different servers, so they run in parallel.
     let (installed, bindings, debian) = thread::scope(|scope| {
         let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS));
         let debian = scope.spawn(|| made(surroundings, &home.join("debian"), DEBIAN));
@@ -59,7 +59,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     }
     let bindings = bindings.ok().context("the provider's bindings can't be unpacked")??;
     let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]);
-    // Half of them wait for terraform, half for packer.
+    // Two processes run the tests, which mostly wait for terraform or packer.
     tests.args(["-n", "2", "--dist", "loadfile"]).args(surroundings.filter.map(|filter| format!("-k={filter}")));
     tests.arg(&sources).arg(workspace.root.join("packer/tests"));
     tests
@@ -124,7 +124,7 @@ fn counted(surroundings: &Surroundings, mut tests: Command) -> anyhow::Result<Ta
     Ok(tally)
 }
 
-/// A folder that a script fills, once; whole, or not there.
+/// Creates a folder with a script unless it exists. The folder appears complete or not at all.
 pub fn made(surroundings: &Surroundings, folder: &Path, script: &str) -> anyhow::Result<PathBuf> {
     if folder.exists() {
         return Ok(folder.to_owned());

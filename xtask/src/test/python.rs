@@ -53,7 +53,7 @@ fn pytest(surroundings: &Surroundings, environment: &Environment, package: &Path
     tests.current_dir(package);
     let (ended, output, mut tally) = watched(surroundings, "python-pytest", tests)?;
     tally.add(&count(&output));
-    // A run that can't be counted is none.
+    // A run without any passed test counts as a failure.
     if ended != Ended::Success || count(&output).passed == 0 {
         tally.failed = tally.failed.max(1);
         show(surroundings, "python-pytest", ended, &output);
@@ -75,7 +75,7 @@ fn others(surroundings: &Surroundings, tested: &Environment, package: &Path) -> 
     let wheel = only_file(wheels.path())?;
     for name in INTERPRETERS.into_iter().filter(|name| name.contains('.') && *name != tested_name.trim()) {
         let folder = surroundings.workspace.target.join("xtask").join(name);
-        // Not every version need be here, nor be whole.
+        // Versions that are missing or broken are skipped.
         let Ok(Some(environment)) = Environment::of(&folder, name, surroundings.interrupt) else { continue };
         println!("   {name}");
         let mut needs = environment.pip(["install"]);

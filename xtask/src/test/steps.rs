@@ -23,15 +23,15 @@ pub struct Surroundings<'a> {
 
 /// A step.
 pub struct Step {
-    /// As for `--only`.
+    /// The step's name for `--only`.
     pub name: &'static str,
-    /// What it shows.
+    /// A description of what the step checks.
     pub about: &'static str,
-    /// Does it. An error is a failure.
+    /// Runs the step. An error counts as a failure.
     pub run: fn(&Surroundings) -> anyhow::Result<Tally>,
 }
 
-/// In the order of how soon they tell something. One runs at a time: tests of real processes measure times.
+/// All steps, those with quick results first. They run one at a time: tests of real processes measure times.
 pub const STEPS: &[Step] = &[
     Step { name: "tidy", about: "layers, purity, length, leftovers", run: tidy },
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },

@@ -6,7 +6,7 @@ use super::{Broken, Source};
 
 const FOLDER: &str = "coordinator/core/src/";
 
-/// The files that are in a circle. What a file shares with its own folder, by `super`, makes none.
+/// The files in an import cycle. Imports by `super`, within a file's own folder, don't count.
 pub fn check(sources: &[Source]) -> Vec<Broken> {
     let name = |source: &Source| Some(source.path.strip_prefix(FOLDER)?.strip_suffix(".rs")?.replace('/', "::"));
     let files: Vec<(String, &str)> =
@@ -14,7 +14,7 @@ pub fn check(sources: &[Source]) -> Vec<Broken> {
     let names: BTreeSet<&str> = files.iter().map(|(name, _)| name.as_str()).collect();
     let mut left: Vec<(&str, BTreeSet<&str>)> =
         files.iter().map(|(name, text)| (name.as_str(), imports(text, &names))).collect();
-    // Whoever imports none of those that are left, or is imported by none of them, is in no circle.
+    // A module that imports none of the remaining ones, or is imported by none of them, is in no cycle.
     loop {
         let importing: BTreeSet<&str> = left.iter().map(|(name, _)| *name).collect();
         let imported: BTreeSet<&str> = left.iter().flat_map(|(_, imports)| imports.iter().copied()).collect();

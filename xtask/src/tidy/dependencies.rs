@@ -1,4 +1,4 @@
-//! What is built of others': from where it comes, under which licences, and that programs and tests share it.
+//! Checks of third-party crates: their source, their licences, and that programs and tests share their builds.
 
 use anyhow::Context;
 use serde_json::Value;
@@ -17,7 +17,7 @@ const LICENCES: [&str; 11] = [
     "ISC",
     "MIT",
     "MIT-0",
-    // Of files that aren't changed here.
+    // Its copyleft applies to modified files, and none is modified here.
     "MPL-2.0",
     "Unicode-3.0",
     "Zlib",

@@ -2,7 +2,7 @@
 
 use super::{Broken, Source};
 
-/// Past this many lines there is a seam.
+/// A longer file must be split.
 const MOST_LINES: usize = 800;
 
 /// Files that may be longer, each with its reason.
@@ -12,7 +12,7 @@ const LONG: [(&str, &str); 0] = [];
 const COMMANDS: [&str; 5] =
     ["cargo xtask demo", "cargo xtask test", "cargo xtask install", "millgrid dev", "millgrid submit"];
 
-/// Sources that can't be read at one sitting.
+/// Source files with more than `MOST_LINES` lines.
 pub fn long(sources: &[Source]) -> Vec<Broken> {
     let code = |source: &&Source| [".rs", ".py", ".proto"].iter().any(|ending| source.path.ends_with(ending));
     let excused = |source: &Source| LONG.iter().any(|(path, _)| *path == source.path);

@@ -20,9 +20,9 @@ struct Layer {
 
 /// Crates from elsewhere.
 enum Others {
-    /// The pure ones and these.
+    /// Only the crates of `PURE` and these are allowed.
     Pure(&'static [&'static str]),
-    /// All but these.
+    /// All crates but these are allowed.
     Not(&'static [&'static str]),
 }
 
@@ -132,7 +132,7 @@ impl Layer {
             }
             return None;
         }
-        // What compiles or tests a crate is not in it.
+        // Build and dev dependencies are not linked into the crate.
         if dependency.kind != Kind::Normal {
             return None;
         }

@@ -4,7 +4,7 @@ use super::{Broken, Source};
 
 /// Folders of crates that must give the same result for the same input, on every machine, in every run.
 const PURE: [Pure; 6] = [
-    // Placement may weigh with floats, and people are shown seconds; what the log means may not.
+    // Planning and views may use floats; the code that applies the log may not.
     Pure { folder: "scheduler/src/", files: &[], floats: &["scheduler/src/plan", "scheduler/src/view"] },
     // The log and the snapshot store are the only ones here that know files.
     Pure {
@@ -33,7 +33,7 @@ struct Pure {
     floats: &'static [&'static str],
 }
 
-/// Each with the reason that the error shows.
+/// Words that pure crates must not use, each with the reason that the error shows.
 const IMPURE: [(&str, &str); 18] = [
     ("Instant", "time comes in with the input"),
     ("SystemTime", "time comes in with the input"),

@@ -28,7 +28,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 /// How many pieces of a body may wait for the disk.
 const WAITING: usize = 8;
 
-/// What a caller says about the body it sends, some of it only behind the body.
+/// The checksums that a caller declares for a body, in headers or in trailers.
 pub struct Expected {
     pub content_md5: Option<String>,
     pub checksums: Checksums,
@@ -66,7 +66,7 @@ impl Expected {
         })
     }
 
-    /// Takes what came behind the body; then everything is known.
+    /// Reads the checksums from the trailers, once the body has ended.
     fn take_trailers(&mut self) {
         let Some(headers) = self.trailers.take().and_then(|trailers| trailers.take()) else { return };
         for (name, value) in &headers {
@@ -113,7 +113,7 @@ pub async fn receive(
         let Some(mut body) = body else { return Ok::<(), S3Error>(()) };
         while let Some(bytes) = body.next().await {
             let bytes = bytes.map_err(broken_off)?;
-            // The writer failed: it says why.
+            // A closed channel means that the writer failed; its error is returned below.
             if sender.send(bytes).await.is_err() {
                 break;
             }

@@ -58,7 +58,7 @@ impl Store {
                 entries.push(Entry::Prefix(prefix.to_owned()));
                 continue;
             }
-            // One that vanished since its folder was read is not there.
+            // A file that was deleted since its folder was read is skipped.
             let Ok(stat) = rustix::fs::statat(&folder, &name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
             if is_file(&stat) {
                 let record = Box::new(self.record(bucket, &key, &stat));
@@ -149,7 +149,7 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// The names of files and folders in a folder, the first one last. What is no text is no key.
+/// The names of files and folders in a folder, in reverse order. Names that are not UTF-8 are skipped.
 fn names(folder: &OwnedFd) -> Result<Vec<String>> {
     let mut names = Vec::new();
     for entry in Dir::read_from(folder)? {

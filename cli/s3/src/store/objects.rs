@@ -45,7 +45,7 @@ impl Store {
         Ok(Opened { file: file.into(), record: self.record(bucket, key.as_str(), &stat) })
     }
 
-    /// Makes a synced body the object of `key`. When this returns, it is that after a crash too.
+    /// Stores a body as the object of `key`. The object is durable when this returns.
     pub fn put(
         self: &Arc<Self>,
         bucket: &str,
@@ -159,7 +159,7 @@ fn place(bucket: &OwnedFd, folders: Option<&str>, name: &str, spooled: &mut Spoo
         match placed {
             Ok(()) => return Ok(()),
             Err(Errno::NOENT) => last = Errno::NOENT,
-            // An empty folder is no object: it may stand in the way of none.
+            // An empty folder is no object, and must not block a key of the same name.
             Err(Errno::ISDIR) => {
                 let parent = open_parent(bucket, folders)?;
                 rustix::fs::unlinkat(&parent, name, AtFlags::REMOVEDIR)?;

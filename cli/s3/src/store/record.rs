@@ -49,7 +49,7 @@ pub struct Record {
 }
 
 impl Record {
-    /// Of a file that was put there by hand, or edited since.
+    /// The record of a file that was put into the bucket by hand, or edited since.
     pub fn by_hand(stat: &Stat) -> Self {
         let mut record = Self {
             inode: stat.st_ino,

@@ -101,7 +101,7 @@ impl Store {
         self.check_bucket(bucket)?;
         let mut uploads = Vec::new();
         for entry in fs::read_dir(self.private("uploads"))? {
-            // One that ended since the folder was read is not listed.
+            // An upload that ended since the folder was read is not listed.
             if let Some(upload) = read_json::<Upload>(&entry?.path().join("upload.json"))? {
                 uploads.push(upload);
             }
@@ -173,7 +173,7 @@ impl Store {
             if completed.bucket != bucket || completed.key != key.as_str() {
                 return Err(Error::NoSuchUpload);
             }
-            // A crash may have come between remembering and forgetting.
+            // A crash may have come after recording the completion and before removing the upload.
             self.forget_upload(&folder)?;
             return Ok(completed);
         }
@@ -209,7 +209,7 @@ impl Store {
         for entry in entries.flatten() {
             let age = entry.metadata().and_then(|metadata| metadata.modified()).ok().and_then(|at| at.elapsed().ok());
             if age.is_some_and(|age| age > REMEMBERED) {
-                // It is asked for again at the next start.
+                // A failed removal is retried at the next start.
                 let _ = fs::remove_file(entry.path());
             }
         }
@@ -254,7 +254,7 @@ impl Store {
         Ok(record)
     }
 
-    /// The parts that the caller names, if they are what it takes them for.
+    /// The parts that the caller lists, checked against the stored parts.
     fn chosen_parts(&self, upload: &Upload, completion: &Completion) -> Result<Vec<Part>> {
         if completion.parts.is_empty() {
             return Err(Error::NoParts);

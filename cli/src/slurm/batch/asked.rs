@@ -1,4 +1,4 @@
-//! What the options of `sbatch` and `srun` come to here.
+//! Translates the options of `sbatch` and `srun` into Millgrid's.
 
 use proto::{
     template,
@@ -30,13 +30,13 @@ const LABEL_BYTES: usize = proto::limits::LABEL_BYTES;
 /// A job as it was asked for.
 #[derive(Debug)]
 pub struct Asked {
-    /// In the grid's words.
+    /// The equivalent Millgrid options.
     pub options: Options,
-    /// What is around its script.
+    /// The script's directory, redirections and signals.
     pub surroundings: Surroundings,
     /// What of its submitter's environment it gets.
     pub export: Export,
-    /// Processes that it has room for, if it said so.
+    /// The number of processes, if one was requested.
     pub processes: Option<u64>,
 }
 
@@ -130,7 +130,7 @@ fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
     options.array = read(given, "array", array::parse)?;
     options.time = read(given, "time", slurm::time_limit)?.flatten();
     options.hold = given.flag("hold");
-    // What may not be started a second time isn't, whatever happens to its machine.
+    // A job with `--no-requeue` never starts twice, even if its machine is lost.
     options.at_most_once = given.flag("no-requeue");
     options.queue = given.take("partition");
     if let Some(dependencies) = read(given, "dependency", slurm::dependencies)? {
@@ -151,7 +151,7 @@ fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What is only there to be found again.
+/// Turns options that are only metadata into labels.
 fn labels(given: &mut Given) -> Vec<(String, String)> {
     let label = |name: &str| {
         let mut value = given.take(name).filter(|value| !value.is_empty())?;
@@ -185,7 +185,7 @@ fn surroundings(
         Some(other) => return Err(Failure::usage("", format!("Invalid --open-mode specification: {other}"))),
     };
     let signal = read(given, "signal", slurm::signal)?;
-    // Those who want to be warned save what they have, and ask to be started again.
+    // `--signal` implies `--requeue`: a warned script typically saves its work and asks to be restarted.
     let requeue = (given.flag("requeue") | signal.is_some()) && !options.at_most_once;
     let (warning, steps) = match signal {
         Some(signal) if signal.batch => (Some((signal.seconds, signal.name)), None),

@@ -9,18 +9,18 @@ use std::{
 use super::super::{words::Given, wrapper};
 use crate::failure::Failure;
 
-/// A script, and what its job is called unless somebody says more.
+/// A script, and the default name of its job.
 #[derive(Debug)]
 pub struct Script {
     /// The file's name.
     pub name: String,
-    /// As it runs.
+    /// The content that is run.
     pub body: Vec<u8>,
     /// Its arguments.
     pub arguments: Vec<String>,
 }
 
-/// Reads it.
+/// Reads the script from `--wrap`, a file or standard input.
 pub fn read(given: &mut Given) -> Result<Script, Failure> {
     let mut words = std::mem::take(&mut given.words).into_iter();
     if let Some(command) = given.take("wrap") {
@@ -62,7 +62,7 @@ fn check(body: &[u8]) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Just enough to see that it is too much.
+/// Reads at most one byte past the limit, enough to detect a script that is too large.
 fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
     let mut body = Vec::new();
     source.take(wrapper::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut body)?;

@@ -13,7 +13,7 @@ use crate::{failure::Failure, grammar::slurm, output, scope::Scope, view::times:
 /// Names that one list of hosts may stand for.
 const MAX_HOSTS: usize = 65_536;
 
-/// Shows something.
+/// Runs `scontrol show`.
 pub async fn run(words: &[String], one_line: bool, scope: &Scope) -> Result<u8, Failure> {
     let mut words = words.iter().map(String::as_str);
     let (what, name) = (words.next().unwrap_or_default().to_ascii_lowercase(), words.next());
@@ -64,7 +64,7 @@ async fn jobs(name: Option<&str>, one_line: bool, scope: &Scope) -> Result<u8, F
     Ok(0)
 }
 
-/// A job as it is shown there, without what has no counterpart here.
+/// A job as Slurm shows it, without the fields that have no counterpart in Millgrid.
 fn job(line: &Line) -> String {
     let tell = |column| match value(line, column, Manner::Accounting) {
         empty if empty.is_empty() => "(null)".to_owned(),

@@ -19,7 +19,7 @@ use crate::{failure::Failure, grammar::slurm, terminal::tell};
 pub fn run(step: &Step) -> Result<u8, Failure> {
     let warning = warning();
     if step.count == 1 && !step.label && warning.is_none() {
-        // Nothing is left to do but to be that program.
+        // A single process without labels or a warning signal needs no supervision, and replaces this one.
         let (mut command, _) = process(step, 0)?;
         return Ok(not_started(step, &command.exec()));
     }
@@ -106,7 +106,7 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
 /// Sends a signal to whoever still runs.
 fn tell(running: &[Option<Pid>], signal: Signal) {
     for process in running.iter().flatten() {
-        // One that has just ended needs none.
+        // The error for a process that has just exited is harmless.
         let _ = kill_process(*process, signal);
     }
 }
@@ -127,7 +127,7 @@ fn exit_code(rank: u32, status: ExitStatus) -> u8 {
     }
 }
 
-/// Says why, and exits as Slurm's does.
+/// Reports why the program could not start; returns the errno as the exit code, as Slurm's `srun` does.
 fn not_started(step: &Step, error: &io::Error) -> u8 {
     tell!("srun: error: execve(): {}: {error}", step.command[0]);
     error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)

@@ -19,9 +19,9 @@ const SHOWN: usize = 110;
 /// The text of a file, and what it is called.
 #[derive(Debug, Clone, Copy)]
 pub struct Document<'t> {
-    /// As its user named it.
+    /// The file's name as the user gave it.
     pub name: &'t str,
-    /// All of it.
+    /// The file's content.
     pub text: &'t str,
 }
 
@@ -65,7 +65,7 @@ pub struct Field<'d> {
     pub name: String,
     /// The value itself.
     pub value: &'d Spanned<DeValue<'d>>,
-    /// Of the whole file.
+    /// The variables of the whole file.
     pub vars: &'d Vars,
 }
 
@@ -82,7 +82,7 @@ impl<'d> Field<'d> {
         (format!("{place}: `{}`", self.name), excerpt)
     }
 
-    /// One that is about a name within it.
+    /// The failure for an unknown key in this table.
     pub fn unknown(&self, key: &str, span: &Range<usize>, known: &[&str]) -> Failure {
         unknown(self.document, &format!("{}.{key}", self.name), key, span, known)
     }
@@ -110,7 +110,7 @@ impl<'d> Field<'d> {
         }
     }
 
-    /// By the grammar of the option that means the same.
+    /// Parses the value with the grammar of the equivalent command-line option.
     pub fn parsed<T>(&self, grammar: impl FnOnce(&str) -> Result<T, Malformed>) -> Result<T, Failure> {
         grammar(&self.word()?).map_err(|problem| self.wrong(problem))
     }
@@ -172,7 +172,7 @@ pub fn entries<'d>(table: &'d DeTable<'d>, document: Document<'d>, prefix: &str,
     entries
 }
 
-/// A name that means nothing here.
+/// The failure for an unknown field.
 pub fn unknown(document: Document<'_>, name: &str, key: &str, span: &Range<usize>, known: &[&str]) -> Failure {
     let (place, excerpt) = document.show(span);
     let failure = Failure::usage("", format!("{place}: there is no field `{name}`")).excerpt(excerpt);

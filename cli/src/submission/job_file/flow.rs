@@ -14,8 +14,8 @@ use crate::{
     submission::options::Options,
 };
 
-/// The jobs' numbers in the file, each behind those that it waits for and else as they stand there; and what is between
-/// them, by their places in that order. Jobs of the grid are put among the options.
+/// Sorts the jobs topologically, otherwise keeping the file's order. Returns their indexes in the file, and the edges
+/// by positions in the new order. Dependencies on existing jobs are added to each job's options.
 pub fn order(document: Document<'_>, jobs: &mut [Job<'_>]) -> Result<(Vec<usize>, Vec<Edge>), Failure> {
     let mut ids = BTreeMap::new();
     for (number, job) in jobs.iter().enumerate() {
@@ -56,7 +56,7 @@ pub fn order(document: Document<'_>, jobs: &mut [Job<'_>]) -> Result<(Vec<usize>
     Ok((order, edges))
 }
 
-/// Always the first in the file whose turn it can be.
+/// A topological sort that always takes the first ready job in the file.
 fn sorted(waits: &[Vec<(usize, After<'_>)>]) -> Result<Vec<usize>, Failure> {
     let mut left: Vec<usize> = waits.iter().map(Vec::len).collect();
     let mut followers = vec![Vec::new(); waits.len()];
@@ -85,7 +85,7 @@ fn sorted(waits: &[Vec<(usize, After<'_>)>]) -> Result<Vec<usize>, Failure> {
 fn circle(waits: &[Vec<(usize, After<'_>)>], left: &[usize]) -> Failure {
     let next = |job: usize| waits[job].iter().find(|(other, _)| left[*other] > 0);
     let mut at = left.iter().position(|left| *left > 0).unwrap_or_default();
-    // So many steps lead into the circle, wherever they begin.
+    // As many steps as there are jobs end inside the cycle, wherever they begin.
     for _ in 0..waits.len() {
         at = next(at).map_or(at, |(other, _)| *other);
     }

@@ -26,7 +26,7 @@ use crate::{
 pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "after"];
 const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
-/// Options by the names that they have here; a longer one stands before its beginning.
+/// Options and their field names in a job file. An option precedes any option that is a prefix of it.
 const WORDS: [(&str, &str); 25] = [
     ("each-line", "array.lines"),
     ("each-csv", "array.csv"),
@@ -55,15 +55,15 @@ const WORDS: [(&str, &str); 25] = [
     ("out", "outputs"),
 ];
 
-/// A job, but for what it has of the command line.
+/// A job of the file, before command-line options are applied.
 pub struct Job<'d> {
     /// Its name within the file.
     pub id: Option<&'d str>,
     /// What it asks for.
     pub options: Options,
-    /// In place of a command.
+    /// The script, if the job has one instead of a command.
     pub script: Option<Script>,
-    /// Or the script's arguments.
+    /// The command, or the script's arguments.
     pub command: Vec<String>,
     /// What it waits for.
     pub after: Vec<After<'d>>,
@@ -79,19 +79,19 @@ pub struct After<'d> {
     pub field: Field<'d>,
     /// Which end it needs.
     pub condition: DependencyCondition,
-    /// With EXIT_CODE.
+    /// The accepted exit codes, for the condition `EXIT_CODE`.
     pub exit_codes: Vec<u32>,
 }
 
 /// Where the fields of a job stand.
 pub struct Place<'d> {
     job: Field<'d>,
-    /// Its own ones first.
+    /// The job's own entries, then the shared ones.
     entries: Vec<Entry<'d>>,
 }
 
 impl Place<'_> {
-    /// File, line and field of what an option is called here, and its line.
+    /// The position of the field that corresponds to an option, and an excerpt that shows it.
     pub fn of(&self, document: Document<'_>, option: &str) -> (String, Vec<String>) {
         let word = WORDS.iter().find(|(known, _)| *known == option).map_or(option, |(_, word)| word);
         let key = word.split('.').next().unwrap_or_default();
@@ -105,13 +105,13 @@ impl Place<'_> {
     }
 }
 
-/// A sentence about options, about fields of the file.
+/// Replaces the names of options in a message by the names of the file's fields.
 pub fn in_its_words(text: &str) -> String {
     WORDS.iter().fold(text.to_owned(), |text, (option, word)| text.replace(&format!("--{option}"), word))
 }
 
 impl<'d> Job<'d> {
-    /// Reads it over what the file says of all jobs.
+    /// Reads a job; its fields override the file's defaults in `options`.
     pub fn read(
         field: &Field<'d>,
         mut options: Options,

@@ -1,4 +1,4 @@
-//! Variables of a job file: `vars`, and `--set` above them.
+//! Variables of a job file: `vars`, overridden by `--set`.
 
 use std::{cell::RefCell, collections::BTreeMap, collections::BTreeSet};
 

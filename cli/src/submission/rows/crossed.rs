@@ -40,7 +40,7 @@ pub(super) fn read(
         }
         row.push('}');
         writer.add(&row, || format!("combination {number}"))?;
-        // The last one goes on, and takes along the one before it when it begins anew.
+        // The axes count like an odometer, the last one fastest. With `zip`, all advance together.
         for axis in (0..axes.len()).rev() {
             positions[axis] = (positions[axis] + 1) % counts[axis];
             parts[axis] = part(axis, positions[axis]);

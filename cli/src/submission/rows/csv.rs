@@ -18,7 +18,7 @@ use crate::{
     submission::{chunks::CHUNK_BYTES, placeholders},
 };
 
-/// Stands behind the file as a row of its own. Where a quote isn't closed it is part of the last field instead.
+/// A sentinel row appended to the file. After an unclosed quote it becomes part of the last field instead.
 const END: &str = "\n\0end\n";
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
@@ -58,7 +58,7 @@ pub(super) fn read(
 
 struct Column {
     name: String,
-    /// As it begins in JSON.
+    /// The column's key, encoded for JSON.
     key: String,
 }
 
@@ -104,7 +104,7 @@ impl Header {
         wrong.hint(format!("nothing is there for {missing}; an empty field needs its comma, too"))
     }
 
-    /// Whoever misses a column in a table of one may have another separator than a comma.
+    /// Adds a hint to the failure if the table has one column whose name suggests another separator than a comma.
     fn separated_otherwise(&self, name: &str, failure: Failure) -> Failure {
         let [Some(only)] = self.columns.as_slice() else { return failure };
         match only.name.chars().find(|letter| matches!(letter, ';' | '\t' | '|')) {
@@ -137,7 +137,7 @@ impl Records {
         Ok(Self { name: input.name, reader: builder.from_reader(content), begun, dos })
     }
 
-    /// False behind the last.
+    /// Reads the next record; returns false at the end of the file.
     fn next(&mut self, record: &mut StringRecord) -> Result<bool, Failure> {
         self.begun.set(self.reader.position().byte());
         match self.reader.read_record(record) {
@@ -150,7 +150,7 @@ impl Records {
             return Ok(false);
         }
         if last.ends_with(END) {
-            // Nothing ends it, so that it has all newlines up to here.
+            // The unterminated record holds every newline from its start to here.
             let line = self.reader.position().line() - newlines(record);
             let problem = format!("{}:{line}: a quote is opened here and never closed", self.name);
             return Err(Failure::usage("each-csv", problem)
@@ -193,7 +193,7 @@ fn newlines(record: &StringRecord) -> u64 {
     record.iter().map(|field| field.matches('\n').count() as u64).sum()
 }
 
-/// A file that is read no further than a row may go: without its closing quote, one would have all that follows.
+/// A reader that limits the size of a row: an unclosed quote would otherwise swallow the rest of the file.
 struct Bounded {
     content: Chain<Box<dyn BufRead>, &'static [u8]>,
     read: u64,

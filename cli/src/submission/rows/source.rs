@@ -36,7 +36,7 @@ impl Sweeping {
     }
 }
 
-/// What has a task for each row.
+/// A source of rows, with one task for each row.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Source {
     /// `--each-line`.
@@ -52,12 +52,12 @@ pub enum Source {
         /// Pairs instead of combinations.
         zip: bool,
     },
-    /// The grid has them, as those of this job.
+    /// The rows of an earlier job, which the grid already has.
     Former(u64),
 }
 
 impl Source {
-    /// The one that was given. `array`: whether `--array` was, too.
+    /// The source that the options name, if any. `array` says whether `--array` was given.
     pub fn of(array: bool, each_line: Option<PathBuf>, given: Sweeping) -> Result<Option<Self>, Failure> {
         let Sweeping { each_csv, each_jsonl, sweep, zip, rows_of } = given;
         if zip && sweep.len() < 2 {

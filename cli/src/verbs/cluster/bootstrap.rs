@@ -16,8 +16,8 @@ struct Answered<'a> {
     members: Vec<&'a str>,
 }
 
-/// Asks each coordinator who it is, and tells all of them who all are. Safe to repeat: who was told keeps the same
-/// content. What belongs to a grid already is never made part of another one.
+/// Asks each coordinator for its identity, and sends the member list to all. Safe to repeat: a member that has the list
+/// keeps it. A member of one grid is never made part of another.
 pub async fn run(single: bool, scope: &Scope) -> Result<u8, Failure> {
     let settings = scope.config.settings()?;
     match (single, settings.endpoints.len()) {
@@ -44,7 +44,7 @@ pub async fn run(single: bool, scope: &Scope) -> Result<u8, Failure> {
     for url in &settings.endpoints {
         one(&settings, url, timeout)?.cluster().bootstrap(request.clone()).await?;
     }
-    // It is done all the same.
+    // The bootstrap has succeeded even if the cluster id can't be saved locally.
     if let Err(failure) = remember(&settings, &cluster_id) {
         scope.note(&failure.to_string());
     }
@@ -77,7 +77,7 @@ pub async fn accept(scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-/// The cluster that some of them were told of already in the same words; an error if one of them belongs elsewhere.
+/// The cluster id of an earlier bootstrap with the same members; an error if a member belongs to another grid.
 fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
     let mut names = BTreeSet::new();
     if let Some(twice) = members.iter().find(|member| !names.insert(member.name.as_str())) {
@@ -124,7 +124,7 @@ async fn members(settings: &client::Settings, timeout: Duration) -> Result<Vec<M
     Ok(members)
 }
 
-/// One coordinator alone, whatever was behind its address before: these calls are never relayed.
+/// A client for a single coordinator, which skips the check of the known cluster: these calls are never relayed.
 fn one(settings: &client::Settings, url: &str, timeout: Duration) -> Result<client::Grid, Failure> {
     let endpoints = vec![url.to_owned()];
     let settings = client::Settings { endpoints, timeout, known_clusters: None, ..settings.clone() };

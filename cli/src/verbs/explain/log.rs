@@ -18,7 +18,7 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// or when that can't be read now.
 pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<String> {
     let failed = explanation.attempts.iter().filter(|one| one.state() == TaskState::Failed);
-    // One that never started wrote nothing.
+    // An attempt that never started has no log.
     let last = failed.filter(|one| one.stdout_bytes + one.stderr_bytes > 0).max_by_key(|one| one.number)?;
     let request = ReadLogsRequest {
         copies: true,

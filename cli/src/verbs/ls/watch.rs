@@ -25,7 +25,7 @@ use crate::{
     view::Row,
 };
 
-/// Between two drawings of the table.
+/// The interval between redraws of the table.
 const FRAME: Duration = Duration::from_millis(250);
 /// Between two checks that the grid answers: a stream without changes looks like one that is being reopened.
 const PROBE: Duration = Duration::from_secs(3);

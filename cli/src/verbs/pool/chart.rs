@@ -5,12 +5,12 @@ use std::fmt::Write;
 use forecast::{Moment, Outcome};
 
 const WIDTH: usize = 900;
-/// Of each of both parts.
+/// The height of each of the two panels.
 const HEIGHT: f64 = 180.0;
 const LEFT: f64 = 60.0;
 const TOP: f64 = 40.0;
 const GAP: f64 = 50.0;
-/// One for each outcome; told apart by people who see few colours too.
+/// One colour for each outcome, distinguishable with colour blindness too.
 const COLOURS: [&str; 2] = ["#0b7285", "#e8590c"];
 
 /// What is drawn of each moment.
@@ -47,7 +47,7 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
     svg
 }
 
-/// The most in each column; where nothing was noted, it stayed as it was.
+/// The maximum in each pixel column; a column without samples repeats the last value.
 fn columns(moments: &[Moment], end_ms: u64, value: Value) -> Vec<u64> {
     let mut columns = Vec::with_capacity(WIDTH);
     let (mut moments, mut last) = (moments.iter().peekable(), 0);

@@ -38,10 +38,10 @@ pub async fn trace(grid: &Grid, since: Duration) -> Result<Trace, Failure> {
     Trace::new(jobs).map_err(|malformed| Failure::usage("history", malformed))
 }
 
-/// None of whose tasks ran: none.
+/// One job of the trace; `None` if none of its tasks ran.
 async fn one(grid: &Grid, id: u64, begin: Timestamp) -> Result<Option<Job>, Failure> {
     let job = grid.jobs().get(GetJobRequest { job_id: id, ..GetJobRequest::default() }).await?;
-    // The first ones speak for all of a long array.
+    // The first page of tasks is taken as a sample of a long array.
     let tasks = grid.jobs().list_tasks(ListTasksRequest { job_id: id, ..ListTasksRequest::default() }).await?.tasks;
     let ran: Vec<f64> = tasks.iter().map(|task| task.seconds).filter(|seconds| *seconds > 0.0).collect();
     if ran.is_empty() {

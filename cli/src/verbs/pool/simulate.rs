@@ -82,7 +82,7 @@ pub struct Args {
 /// Plays a trace, and shows what came of it.
 pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let pool = match &args.pool {
-        // Nothing is left to ask for.
+        // The options describe the pool, so the grid is not asked.
         Some(_) if args.max.is_some() && args.cpus.is_some() => None,
         Some(name) => Some(scope.grid()?.workers().pool(GetPoolRequest { name: name.clone() }).await?),
         None => None,
@@ -161,7 +161,7 @@ fn terms(args: &Args, pool: Option<&v1::Pool>) -> Result<Terms, Failure> {
     })
 }
 
-/// That of the type which joined last.
+/// The hourly price of the first group whose instance type has one.
 fn price(pool: &v1::Pool) -> Option<f64> {
     let of_type = |name: &str| pool.prices.iter().find(|price| price.instance_type == name);
     let price = pool.groups.iter().find_map(|group| of_type(&group.instance_type))?;

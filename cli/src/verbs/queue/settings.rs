@@ -57,7 +57,7 @@ pub struct Quota {
 }
 
 impl Quota {
-    /// What was named.
+    /// The quota settings that were given, as a message of the API.
     pub fn message(&self) -> QuotaSettings {
         QuotaSettings {
             max_running: self.max_running,
@@ -79,7 +79,7 @@ enum Where {
 }
 
 impl Settings {
-    /// What was named.
+    /// The queue settings that were given, as a message of the API.
     pub fn message(&self) -> QueueSettings {
         let placement = self.placement.map(|placement| match placement {
             Where::Spread => Placement::Spread,

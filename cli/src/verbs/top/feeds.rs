@@ -16,7 +16,7 @@ const TASKS: usize = 500;
 const TASK_PAGES: usize = 50;
 /// A log is read from so many bytes before the end of each stream.
 const LOG_BYTES: i64 = 64 << 10;
-/// Between two reads.
+/// The polling interval.
 const PAUSE: Duration = Duration::from_secs(2);
 
 /// Everyone's jobs that the caller may see.
