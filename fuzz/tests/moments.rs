@@ -1,11 +1,11 @@
-//! Each target for a moment, from one seed, so that a change has one verdict.
+//! Runs each target briefly, from a fixed seed, so that results are reproducible.
 #![allow(clippy::unwrap_used)]
 
 use std::time::{Duration, Instant};
 
 use mutatis::Session;
 
-/// Of each target.
+/// How long each target runs.
 const TIME: Duration = Duration::from_secs(3);
 /// No input may take longer.
 const SLOW: Duration = Duration::from_secs(1);

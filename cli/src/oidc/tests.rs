@@ -80,7 +80,7 @@ async fn people_sign_in_at_a_certified_provider() {
     let token = sign_in(issuer, "millgrid", "5f2d", browser.clone(), quiet).await.unwrap();
     assert!(has_nonce(&token, "5f2d") && !has_nonce(&token, "5f2e"));
 
-    // Whoever is told an address opens it on a telephone.
+    // The simulated user opens the printed address on another device.
     let telephone: Tell<'_> = &|line| {
         if let Some((_, url)) = line.split_once(": http").filter(|_| line.contains('?')) {
             let url = format!("http{url}");
@@ -106,7 +106,7 @@ struct Certified {
 }
 
 impl Certified {
-    /// Nothing where it can't run; only a CI that has Node.js must run it.
+    /// Starts the provider; `None` where it cannot run. Only a CI that has Node.js must run it.
     fn start() -> Option<Self> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/oidc/provider.mjs");
         // What npm installs is kept beside what cargo builds: this is `release/deps/cli-...`.

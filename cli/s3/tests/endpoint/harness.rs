@@ -20,7 +20,7 @@ const ACCESS_KEY: &str = "MILLGRID";
 const SECRET_KEY: &str = "a secret of the tests";
 const ROOT_VARIABLE: &str = "DEV_S3_TEST_ROOT";
 
-/// A served folder that vanishes with this.
+/// A served folder, which is deleted when this is dropped.
 pub struct Endpoint {
     pub client: Client,
     pub address: SocketAddr,
@@ -77,9 +77,9 @@ impl Victim {
     }
 }
 
-/// What the victim does.
+/// Runs in the victim process: serves the folder that the parent test names.
 pub async fn serve_root_of_parent() {
-    // Whoever asks for ignored tests by hand is no parent.
+    // The variable is missing when ignored tests are run by hand.
     let Some(root) = std::env::var_os(ROOT_VARIABLE).map(PathBuf::from) else { return };
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     println!("serving {}", listener.local_addr().unwrap());

@@ -56,7 +56,7 @@ async fn a_key_below_another_objects_key_is_refused_clearly() {
     }
     assert_eq!(get(&endpoint, "a").await, b"object");
     assert_eq!(get(&endpoint, "b/c").await, b"object");
-    // A folder that holds no object is in nobody's way.
+    // An empty folder does not block a key of the same name.
     fs::create_dir(endpoint.file("d")).unwrap();
     put(&endpoint, "d", b"object").await;
 }

@@ -292,7 +292,7 @@ proptest! {
 
     #[test]
     fn an_exported_job_is_submitted_as_it_was(spec in spec()) {
-        // Nothing runs an interpreter's line of its own, or options.
+        // Scripts with `#` are left out: it could begin an interpreter line or a directive.
         prop_assume!(!spec.script.starts_with(b"#") && !spec.script.contains(&b'#') && !spec.command[0].is_empty());
         let text = export::write(42, &spec).unwrap();
         let flow = read_text(&text, &[]).map_err(|failure| TestCaseError::fail(format!("{failure}\n{text}")))?;
