@@ -47,7 +47,7 @@ pub const MEASUREMENTS: [Measurement; 13] = [
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];
 
-/// For what must come to an end at all; the figures say how soon.
+/// A generous timeout against hangs; the figures have the real bounds.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 fn milliseconds(time: Duration) -> f64 {

@@ -1,4 +1,4 @@
-//! What tasks write, as they write it: both streams, each to ours.
+//! Streams the stdout and stderr of tasks to those of this process.
 
 use std::{
     collections::BTreeSet,
@@ -73,7 +73,7 @@ struct Part {
 }
 
 impl Printer {
-    /// Of one task: `several` puts its name in front of each line.
+    /// A printer for one task; with `several`, each line begins with the task's name.
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
         Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default() }

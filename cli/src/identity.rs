@@ -75,7 +75,7 @@ pub enum Problem {
     /// No certificate could be made.
     #[error("the certificate can't be made: {0}")]
     Certificate(#[from] rcgen::Error),
-    /// The system said no.
+    /// A file can't be read or written.
     #[error("can't {what} `{path}`: {source}")]
     File {
         /// To read or to write.
@@ -273,7 +273,7 @@ fn check_name(name: &str) -> Result<(), Problem> {
     let good = (1..=MAX_NAME_BYTES).contains(&name.len())
         && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'))
         && name.as_bytes()[0].is_ascii_alphanumeric()
-        // Its files would be those of the authority.
+        // The files of a certificate named `ca` would collide with the authority's.
         && name != "ca";
     if good { Ok(()) } else { Err(Problem::Name(name.to_owned())) }
 }

@@ -22,7 +22,7 @@ use crate::{
 /// that safe.
 const TRY_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Who waits is told after so long that nobody answers.
+/// A warning is logged when no coordinator has answered for this long.
 const SILENCE_TO_TELL: Duration = Duration::from_secs(5);
 
 /// Calls and streams that wait at the same time share one notice; the next comes after so long at the earliest.
@@ -37,7 +37,7 @@ pub struct Grid {
     last_notice: Arc<Mutex<Option<Instant>>>,
 }
 
-/// The most telling thing that is known when the time of a call runs out; later variants tell more.
+/// The most informative failure so far, reported when a call times out. Later variants take precedence.
 enum Best {
     /// Nobody was reached.
     Nobody(String),
@@ -199,7 +199,7 @@ impl Grid {
     {
         let started = Instant::now();
         let mut pauses = self.pauses();
-        // Endpoints that are another's, by their certificate or their cluster: when all are, waiting is of no use.
+        // Endpoints with a certificate or cluster mismatch. Once that is all of them, retrying is useless.
         let mut strangers = BTreeSet::new();
         let (mut told, mut left_out) = (false, false);
         let mut best = Best::Nobody(format!("{}: not tried yet", self.connections.url(self.connections.good())));

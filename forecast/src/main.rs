@@ -10,7 +10,7 @@ use clap::Parser;
 use forecast::{Outcome, Policy, Terms, Trace, play, storm};
 use proto::v1::Capacity;
 
-/// Of target tracking's mean wait a pool has at most this share, at no more machine hours.
+/// A pool's mean wait may be at most this fraction of target tracking's, at no more machine hours.
 const MOST_WAIT: f64 = 0.7;
 
 /// Compares pools with target tracking, or plays days on which everything goes wrong

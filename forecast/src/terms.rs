@@ -19,17 +19,17 @@ pub struct Terms {
     pub machine: Capacity,
     /// Which share of the machines is taken back within an hour, 0 to below 1.
     pub spot_loss: f64,
-    /// What chance is drawn from.
+    /// The seed of the random numbers.
     pub seed: u64,
 }
 
-/// Who says how many machines there are.
+/// What decides the number of machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     /// The grid's own pool.
     Pool,
     /// An Auto Scaling group with target tracking on the backlog per instance.
     Tracking,
-    /// Nobody: all of them are there from the beginning, and none is lost.
+    /// No scaling: all machines run from the beginning, and none is lost.
     Always,
 }

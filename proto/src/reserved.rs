@@ -22,7 +22,7 @@ fn split(url: &str) -> Option<(&str, &str)> {
     Some(location.split_once('/').unwrap_or((location, "")))
 }
 
-/// A key as a path without `.`, `..` and empty parts. What names a folder ends in a slash.
+/// Normalizes a key as a path without `.`, `..` and empty parts. A folder's path ends in a slash.
 fn tidy(key: &[u8]) -> Vec<u8> {
     let mut parts: Vec<&[u8]> = Vec::new();
     let mut folder = true;

@@ -106,7 +106,7 @@ impl Oracle {
         self.applied
     }
 
-    /// The first one counts; what comes after may be its consequence.
+    /// Records a violation. Only the first is kept, since later ones may be its consequences.
     pub(crate) fn violated(&mut self, invariant: &'static str, detail: String) {
         self.violation.get_or_insert(Violation { invariant, detail });
     }
@@ -119,7 +119,7 @@ impl Oracle {
         }
     }
 
-    /// A replica hands an entry to its state. The sessions that it grants something, when it is the first to do so.
+    /// Notes that a replica applies an entry. The first time, returns the sessions that the entry grants tasks to.
     pub(crate) fn committed(
         &mut self,
         now_us: u64,
@@ -258,7 +258,7 @@ impl Oracle {
         granted.collect()
     }
 
-    /// Who holds what, for the shares of the queues.
+    /// Passes grants and releases to the fairness check.
     fn account(&mut self, event: &Event, now_us: u64) {
         let Some(fairness) = &mut self.fairness else { return };
         match event {
@@ -339,7 +339,7 @@ impl Oracle {
         }
     }
 
-    /// The state with all that has left it.
+    /// The state with all jobs of the history restored.
     pub(crate) fn everything(&self) -> State {
         self.state.with_archives(&self.archives, Detail::Tasks).expect("what was cut can be read")
     }

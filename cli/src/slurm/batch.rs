@@ -121,7 +121,7 @@ fn lines(script: &Script) -> Result<Given, Failure> {
     Ok(given)
 }
 
-/// The job with the files that travel along.
+/// Builds the job, with the files that are uploaded with it.
 pub fn build(asked: Asked, script: Script, scope: &Scope) -> Result<Built, Failure> {
     let words = Words { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;

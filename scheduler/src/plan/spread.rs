@@ -15,9 +15,9 @@ use super::{
 };
 use crate::{ask::Ask, shape::Shape};
 
-/// The workers that one shape fits, the best first. An entry that was overtaken, since other shapes took of its
-/// worker, is put back where it belongs when it comes up. (Packing, the worker would have come up earlier: it is
-/// found a little late, which costs a little of the packing and nothing else.)
+/// A heap of the workers that one shape fits, the best first. An entry goes stale when other shapes are placed on its
+/// worker, and is reinserted when popped. (When packing, such a worker is found a little late, which only makes the
+/// packing slightly worse.)
 #[derive(Debug)]
 pub(super) struct Spread {
     heap: BinaryHeap<Entry>,
@@ -125,7 +125,7 @@ impl Spread {
                 self.heap.push(Entry { share: share(worker, self.placement), leases: worker.leases, ..top });
             }
         }
-        // Runs of neighbours for each worker make the entry small.
+        // One run of consecutive tasks per worker keeps the log entry small.
         shares.sort_unstable();
         shares.dedup_by(|next, kept| {
             let same = next.0 == kept.0;

@@ -57,7 +57,7 @@ impl World {
         }
     }
 
-    /// Asks again, elsewhere, until patience ends.
+    /// Retries the operation at the next coordinator, until `PATIENCE_US` has passed.
     pub(super) fn repeat(&mut self, client: usize, delay_us: u64) {
         let now_us = self.now_us;
         let one = &mut self.clients[client];
@@ -152,7 +152,7 @@ impl World {
         }
     }
 
-    /// What was said of the tasks of a job that has moved is what the log says of them.
+    /// Checks an answer about the tasks of a job in the history against the committed log.
     fn check_tasks(&mut self, job: u64, tasks: &[Task]) {
         if self.oracle.state.gone(job).is_none() {
             return;

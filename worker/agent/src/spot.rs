@@ -19,7 +19,7 @@ use crate::{core_loop::Event, files};
 
 const FILE: &str = "spot-notice.json";
 const DONE: &str = "spot-notice.done";
-/// Bytes of changes taken at once; what they are doesn't matter.
+/// The buffer size for inotify events, whose content is ignored.
 const CHANGES: usize = 4 << 10;
 
 /// What the file says. All of AWS's actions (`hibernate`, `stop`, `terminate`) end what runs.
@@ -86,7 +86,7 @@ pub fn say_done(state_dir: &Path) {
     }
 }
 
-/// Removes what was said under a notice before this one.
+/// Removes the done file of an earlier notice.
 pub fn remove_done(state_dir: &Path) {
     delete(&state_dir.join(DONE));
 }
@@ -128,7 +128,7 @@ mod tests {
         assert_eq!(next(&mut heard).await, 1_795_372_800_000);
         remove(folder.path());
         remove(folder.path());
-        // One that can't be read is passed over.
+        // An unreadable notice is skipped.
         fs::write(&new, "{").unwrap();
         fs::rename(&new, &path).unwrap();
         fs::write(&new, r#"{"action": "stop", "time": "2026-11-22T18:40:00.5+00:00", "more": 1}"#).unwrap();

@@ -8,7 +8,7 @@ use super::{
 };
 use crate::python::on_path;
 
-/// The machine's own lists of packages may be empty.
+/// Unpacks the tools. It fetches its own package lists, because the machine's may be empty.
 const TOOLS: &str = r#"mkdir -p lists/partial
 lists="-o Dir::State::Lists=$PWD/lists"
 apt-get -qq $lists update

@@ -17,7 +17,7 @@ use crate::{
     submission::{chunks::CHUNK_BYTES, placeholders},
 };
 
-/// Stands behind the file as a row of its own. Where a quote isn't closed it is part of the last field instead.
+/// A sentinel row appended to the file. After an unclosed quote it becomes part of the last field instead.
 const END: &str = "\n\0end\n";
 const END_ROW: &str = "\0end";
 const READ_AHEAD_BYTES: usize = 64 << 10;
@@ -93,7 +93,7 @@ impl Header {
         wrong.hint(format!("nothing is there for {missing}; an empty field needs its comma, too"))
     }
 
-    /// Whoever misses a column in a table of one may have another separator than a comma.
+    /// Adds a hint to the failure if the table has one column whose name suggests another separator than a comma.
     fn separated_otherwise(&self, name: &str, failure: Failure) -> Failure {
         let [Some(only)] = self.columns.as_slice() else { return failure };
         match only.chars().find(|letter| matches!(letter, ';' | '\t' | '|')) {
@@ -126,7 +126,7 @@ impl Records {
         Ok(Self { name: input.name, reader: builder.from_reader(Box::new(content)), begun, dos })
     }
 
-    /// False behind the last.
+    /// Reads the next record; returns false at the end of the file.
     fn next(&mut self, record: &mut StringRecord) -> Result<bool, Failure> {
         self.begun.set(self.reader.position().byte());
         let Some(last) = cli_rows::read(&mut self.reader, record).map_err(|error| self.failure(error))? else {
@@ -193,7 +193,7 @@ fn newlines(record: &StringRecord) -> u64 {
     record.iter().map(|field| field.matches('\n').count() as u64).sum()
 }
 
-/// A file that is read no further than a row may go: without its closing quote, one would have all that follows.
+/// A reader that limits the size of a row: an unclosed quote would otherwise swallow the rest of the file.
 struct Bounded {
     content: Chain<Box<dyn BufRead>, &'static [u8]>,
     read: u64,

@@ -49,7 +49,7 @@ impl ClusterService for Front {
         let settled = running.roster().configuration();
         let mark = mark(&running).await;
         let own = running.own_status(mark.unwrap_or(0)).await?;
-        // Without a leader: the newest digest that this member knows, of all.
+        // Without a leader, all members are compared at this member's newest digest.
         let index = mark.unwrap_or(own.digest_index);
         let members = running.members();
         let members = members.iter().map(|member| member_status(&running, member, index, &own));
@@ -228,7 +228,7 @@ impl Front {
     }
 }
 
-/// What one asks after backups without a place for them, or with trouble there.
+/// The status for a failed call about backups.
 fn no_backup(trouble: &NotMade) -> Status {
     let (code, reason, hint) = match trouble {
         NotMade::Bucket(Trouble::NoBucket) => {
@@ -261,7 +261,7 @@ async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline
     }
 }
 
-/// An index of now, at which every member that is up to date notes its digest. `None` without a leader.
+/// Commits a mark, at which every member notes its digest, and returns its index. `None` without a leader.
 pub async fn mark(running: &Running) -> Option<u64> {
     let identity = Identity::of_coordinator(running.name_of(running.id()));
     let deadline = Instant::now() + MEMBER_TIMEOUT;
@@ -276,8 +276,8 @@ pub async fn mark(running: &Running) -> Option<u64> {
     tokio::time::timeout_at(deadline, asked).await.ok().flatten()
 }
 
-/// What a disk is among the members, in a word. `members` are those from before a mark was committed: that entry has put
-/// them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
+/// A member's state: voter, joining or removed. `members` are those from before a mark was committed: that entry has
+/// put them on the disks of a majority, so a grid that is shown as whole bears the loss of any disk, the leader's too.
 fn state(members: &Configuration, id: u64) -> &'static str {
     let (votes, voted) = (members.voters.contains(&id), members.voters_outgoing.contains(&id));
     if votes && (voted || members.voters_outgoing.is_empty()) {
@@ -285,7 +285,7 @@ fn state(members: &Configuration, id: u64) -> &'static str {
     } else if voted || members.removed.contains(&id) {
         "removed"
     } else {
-        // It is awaited, gets the log, or the change that gives it a vote isn't over.
+        // The member is awaited, is catching up, or its promotion to voter isn't complete.
         "joining"
     }
 }

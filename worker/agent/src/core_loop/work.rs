@@ -22,7 +22,7 @@ use crate::{
     vault::Vault,
 };
 
-/// So many small files are written, and so many globs looked at, sooner than another thread wakes up.
+/// Up to this many small files or globs are handled inline, which is faster than waking another thread.
 const QUICK_FILES: usize = 8;
 
 impl Agent {
@@ -98,8 +98,8 @@ impl Agent {
         }
     }
 
-    /// Has this done, on the threads for staging if it has to wait for anything; `quick`: what comes before that may be
-    /// done here, since it takes less than the way to another thread and back.
+    /// Runs `work` on the staging threads. With `quick` it is polled here first and moves only if it has to wait, which
+    /// saves the round trip to another thread.
     pub(super) fn work_on(
         &mut self,
         key: Key,
@@ -269,7 +269,7 @@ impl Agent {
         }
     }
 
-    /// Deletes what attempts left that nobody knows any more.
+    /// Deletes the directories of attempts that this agent doesn't know.
     pub(super) fn sweep_leftovers(&self) {
         let names: std::collections::BTreeSet<String> =
             self.records.keys().chain(self.lingering.keys()).map(Key::to_string).collect();

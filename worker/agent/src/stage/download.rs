@@ -28,7 +28,7 @@ use super::{
 };
 use crate::staging;
 
-/// A body may break off, and an object may be replaced while it is read: so often in all it is tried.
+/// The most tries when a body breaks off, or an object is replaced while it is read.
 const TRIES: u32 = 4;
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// A body that is silent so long has broken off.
@@ -115,10 +115,10 @@ impl Stage {
         }
     }
 
-    /// Fetches an object that nobody replaces into an empty file, past the cache.
+    /// Fetches an immutable object into an empty file, bypassing the cache.
     pub(super) async fn fetch_into(&self, object: &ObjectUrl, file: &Arc<File>) -> Result<(), StageFailure> {
         let (url, head) = (object.to_string(), self.head(object, None).await?);
-        // The file is unpacked beside itself.
+        // The archive and its unpacked content both need room.
         check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
         staging::expect(head.size);
         match self.fill(object, &head, file).await {
@@ -269,7 +269,7 @@ impl Part {
 }
 
 enum Broken {
-    /// It is another version now.
+    /// The object was replaced during the download.
     Changed,
     Failed(StageFailure),
 }

@@ -96,7 +96,7 @@ struct Wanted {
 }
 
 enum Source {
-    /// With the ETag of the only version that will do.
+    /// An S3 object, with its ETag if the version is pinned.
     Object(ObjectUrl, Option<String>),
     /// Found below a prefix.
     Listed(ObjectUrl, Option<Head>),
@@ -122,7 +122,7 @@ impl Wanted {
     }
 }
 
-/// A link in the way, a folder where a file should be, a name that is too long: the same anywhere.
+/// Whether an error would recur on any worker: a link or a folder in the way, or an invalid name.
 fn is_about_the_path(error: &std::io::Error) -> bool {
     use std::io::ErrorKind::{InvalidFilename, InvalidInput, IsADirectory, NotADirectory};
     matches!(error.kind(), NotADirectory | IsADirectory | InvalidInput | InvalidFilename)

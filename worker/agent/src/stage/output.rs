@@ -1,4 +1,4 @@
-//! Outputs out of a task's directory: uploaded, seen by nobody yet.
+//! Uploads a task's outputs without making them visible yet.
 
 use std::path::Path;
 

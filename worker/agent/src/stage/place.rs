@@ -1,4 +1,4 @@
-//! Files below a directory, and nowhere else.
+//! File access that is confined to one directory.
 
 use std::{
     fs::{self, File},
@@ -13,7 +13,7 @@ use worker_core::outputs::parts;
 
 use crate::files;
 
-/// Mode of an input: where the file system can't share blocks, its bytes are the cache's own.
+/// Inputs are read-only: without reflinks they are hard links to the cache's files.
 const INPUT_MODE: Mode = Mode::from_raw_mode(0o444);
 
 /// Places cached files, and remembers whether the file system shares blocks: each try costs a file that is made and deleted.
@@ -89,7 +89,7 @@ pub(super) fn open_beneath(directory: &Path, path: &str) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_MAGICLINKS;
     match openat2(&folder, path, flags, Mode::empty(), resolve) {
-        // Absolute links count as leading out, wherever they lead.
+        // `RESOLVE_BENEATH` rejects every absolute link, even one that stays inside.
         Err(rustix::io::Errno::XDEV) if leads_inside(directory, &directory.join(path))? => {
             let real = fs::canonicalize(directory.join(path))?;
             let inside = real.strip_prefix(directory).map_err(io::Error::other)?;

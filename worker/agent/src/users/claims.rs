@@ -11,19 +11,19 @@ use rustix::fs::{FlockOperation, flock};
 
 use super::Range;
 
-/// Of this machine.
+/// The folder of claims, shared by all workers of the machine.
 pub const FOLDER: &str = "/var/lib/millgrid-task-users";
-/// So many users has a worker that wants no certain ones.
+/// The size of the range for a worker that configures none.
 const SHARE: u32 = 1_000_000;
 
-/// Takes users for the worker with this state directory: those that it wants, else those that it had, else the first that are
-/// free. Those of a worker whose state directory is gone are free.
+/// Claims a range of ids for the worker with this state directory: `wanted`, else its previous range, else the first
+/// free one. The range of a worker whose state directory is gone is free.
 pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Result<Range> {
     let named = |error: io::Error| {
         let problem = format!("can't note in `{}` which users this worker's tasks have: {error}", folder.display());
         io::Error::new(error.kind(), problem)
     };
-    // Whoever could open it could hold up all workers.
+    // The folder is private, since any user who could open it could lock it and block all workers.
     DirBuilder::new().recursive(true).mode(0o700).create(folder).map_err(named)?;
     let alone = File::open(folder).map_err(named)?;
     flock(&alone, FlockOperation::LockExclusive).map_err(io::Error::from).map_err(named)?;
@@ -77,7 +77,7 @@ mod tests {
         let within = Range { first: second.first + 5, last: second.first + 5_000 };
         let problem = of("3", Some(within)).unwrap_err().to_string();
         assert!(problem.contains(&within.to_string()) && problem.contains("task_users"), "{problem}");
-        // It wants others now, and the first ones are free.
+        // Worker 2 now wants another range, which frees its old one.
         let wanted = Range { first: 200_000, last: 265_535 };
         assert_eq!(of("2", Some(wanted)).unwrap(), wanted);
         assert_eq!(of("3", Some(within)).unwrap(), within);
@@ -90,7 +90,7 @@ mod tests {
         let root = tempfile::tempdir().unwrap();
         let folder = root.path().join("claims");
         fs::create_dir(&folder).unwrap();
-        // Of workers that are gone, for all to find.
+        // Stale claims of removed workers, which all starting workers will find.
         let shares = (Range::OURS.first..Range::OURS.last).step_by(SHARE as usize).take(40);
         for first in shares {
             symlink("/no/such/worker", folder.join(Range { first, last: first + SHARE - 1 }.to_string())).unwrap();
