@@ -45,7 +45,7 @@ const GONE: Duration = Duration::from_secs(5);
 const ELECTED: Duration = Duration::from_secs(15);
 
 /// Where the processes of a cluster are.
-pub enum Place {
+pub enum Hosting {
     /// On the loopback interface, each coordinator with an address of its own.
     Loopback,
     /// On hosts `c1`, `c2`, `c3`, `worker-1` and `client`, and others that have nothing but `millgrid`.
@@ -55,7 +55,7 @@ pub enum Place {
 /// Three coordinators, at most one worker, and the way to call `millgrid`. Whatever becomes of the test, its
 /// processes end with it.
 pub struct Cluster {
-    place: Place,
+    place: Hosting,
     addresses: BTreeMap<String, Ipv4Addr>,
     moved: BTreeSet<String>,
     environments: BTreeMap<String, Vec<(String, String)>>,
@@ -67,12 +67,12 @@ pub struct Cluster {
 impl Cluster {
     /// Creates certificates and configuration files; nothing runs yet.
     #[track_caller]
-    pub fn prepare(place: Place) -> Self {
+    pub fn prepare(place: Hosting) -> Self {
         let folder = tempfile::Builder::new().prefix("cluster-").tempdir().unwrap();
         let addresses = COORDINATORS.iter().map(|name| {
             let address = match &place {
-                Place::Loopback => next_loopback(),
-                Place::Network(network) => network.address(name),
+                Hosting::Loopback => next_loopback(),
+                Hosting::Network(network) => network.address(name),
             };
             ((*name).to_owned(), address)
         });
@@ -273,8 +273,8 @@ impl Cluster {
     #[track_caller]
     pub fn network(&self) -> &Network {
         match &self.place {
-            Place::Network(network) => network,
-            Place::Loopback => panic!("it is not on a network of its own"),
+            Hosting::Network(network) => network,
+            Hosting::Loopback => panic!("it is not on a network of its own"),
         }
     }
 
@@ -409,12 +409,12 @@ cpu_milli = 2000
     }
 }
 
-impl Place {
+impl Hosting {
     /// Runs `act` in the network namespace of `host`, if there is one.
     fn on<T: Send>(&self, host: &str, act: impl FnOnce() -> T + Send) -> T {
         match self {
-            Place::Loopback => act(),
-            Place::Network(network) => network.on(host, act),
+            Hosting::Loopback => act(),
+            Hosting::Network(network) => network.on(host, act),
         }
     }
 }

@@ -23,7 +23,7 @@ mod transcript;
 mod wait;
 
 pub use auto_scaling::{AutoScaling, Change};
-pub use cluster::{Cluster, Place};
+pub use cluster::{Cluster, Hosting};
 pub use document::{check_fields, text, whole};
 pub use event_bridge::{EventBridge, Received};
 pub use grid::{Grid, Options, Test};

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, FleetOrder, Input, Output, Settings};
+use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
 use proto::internal::{Caller, call_request::Request, call_response::Response};
 use proto::v1::{AttemptKey, CoordinatorMessage, Role, coordinator_message::Message};
 use scheduler::State;
@@ -115,25 +115,25 @@ impl Leader {
         self.step(Input::Committed { index: self.index, term: self.term, data });
     }
 
-    fn obey(&mut self, output: Output) -> Option<Told> {
+    fn obey(&mut self, output: Effect) -> Option<Told> {
         match output {
-            Output::Propose { data, .. } => self.commit(data),
-            Output::Read { context } => self.step(Input::ReadReady { context, index: self.index }),
-            Output::StoreSegment { number, .. } => self.stored.push_back(number),
-            Output::Fleet(order) => return Some(Told::Fleet(order)),
-            Output::Finish { call, result } => {
+            Effect::Propose { data, .. } => self.commit(data),
+            Effect::Read { context } => self.step(Input::ReadReady { context, index: self.index }),
+            Effect::StoreSegment { number, .. } => self.stored.push_back(number),
+            Effect::Fleet(order) => return Some(Told::Fleet(order)),
+            Effect::Finish { call, result } => {
                 return Some(Told::Finished(call, result.err().map(|refusal| refusal.message)));
             }
-            Output::Respond { call, response } => return answer(call, response),
-            Output::Halt { reason } => unreachable!("the core reads what it wrote itself: {reason}"),
-            Output::Applied { .. }
-            | Output::Snapshot { .. }
-            | Output::Digest { .. }
-            | Output::KeepSegments { .. }
-            | Output::ReadHistory { .. }
-            | Output::Audit(_)
-            | Output::Report(_)
-            | Output::Split { .. } => {}
+            Effect::Respond { call, response } => return answer(call, response),
+            Effect::Halt { reason } => unreachable!("the core reads what it wrote itself: {reason}"),
+            Effect::Applied { .. }
+            | Effect::Snapshot { .. }
+            | Effect::Digest { .. }
+            | Effect::KeepSegments { .. }
+            | Effect::ReadHistory { .. }
+            | Effect::Audit(_)
+            | Effect::Report(_)
+            | Effect::Split { .. } => {}
         }
         None
     }

@@ -1,7 +1,7 @@
 //! Calls of clients and messages of workers, put to a coordinator's core that leads alone.
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, Input, Output, Settings, allows};
+use coordinator_core::{CallId, Core, Effect, Input, Settings, allows};
 use prost::Message;
 use proto::{
     internal::{
@@ -78,13 +78,13 @@ impl Grid {
             self.now_ms += 10;
             for output in self.core.flush(self.now_ms, self.now_ms as i64) {
                 match output {
-                    Output::Propose { data, .. } => {
+                    Effect::Propose { data, .. } => {
                         assert!(data.len() <= proto::entry::MAX_BYTES, "an entry of {} bytes", data.len());
                         self.commit(data);
                     }
-                    Output::Read { context } => self.tell(Input::ReadReady { context, index: self.index }),
-                    Output::Halt { reason } => panic!("the core halts: {reason}"),
-                    Output::Respond { response: Response::Coordinator(message), .. } => {
+                    Effect::Read { context } => self.tell(Input::ReadReady { context, index: self.index }),
+                    Effect::Halt { reason } => panic!("the core halts: {reason}"),
+                    Effect::Respond { response: Response::Coordinator(message), .. } => {
                         if let Some(coordinator_message::Message::Opened(opened)) = message.message {
                             self.session = opened.session;
                         }

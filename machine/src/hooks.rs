@@ -28,7 +28,7 @@ pub enum Passage {
 
 /// Where a machine is relative to a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum LifeCycle {
     /// The machine has not reached the hook.
     Before,
     /// Held by a hook.
@@ -61,12 +61,12 @@ struct Hook {
 
 impl Passage {
     /// Reads a state of the life cycle, as `DescribeAutoScalingInstances` has it.
-    fn place(self, state: &str) -> Place {
+    fn place(self, state: &str) -> LifeCycle {
         match (self, state) {
-            (Self::In, "Pending:Wait") | (Self::Out, "Terminating:Wait") => Place::Held,
-            (Self::In, "Pending") => Place::Before,
-            (Self::In, _) | (Self::Out, "Terminating:Proceed" | "Terminated") => Place::Behind,
-            (Self::Out, _) => Place::Before,
+            (Self::In, "Pending:Wait") | (Self::Out, "Terminating:Wait") => LifeCycle::Held,
+            (Self::In, "Pending") => LifeCycle::Before,
+            (Self::In, _) | (Self::Out, "Terminating:Proceed" | "Terminated") => LifeCycle::Behind,
+            (Self::Out, _) => LifeCycle::Before,
         }
     }
 
@@ -85,9 +85,9 @@ impl Hooks {
     }
 
     /// Completes the life cycle actions if a hook holds the machine; returns where the machine was before.
-    pub async fn release(&self, passage: Passage) -> Result<Place, Failure> {
+    pub async fn release(&self, passage: Passage) -> Result<LifeCycle, Failure> {
         let (group, place) = self.look(passage).await?;
-        if place == Place::Held {
+        if place == LifeCycle::Held {
             for hook in self.of(&group, passage).await? {
                 let call = self.client.complete_lifecycle_action().auto_scaling_group_name(&group);
                 let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
@@ -105,7 +105,7 @@ impl Hooks {
             return Ok(());
         }
         let (group, place) = self.look(passage).await?;
-        if place != Place::Held {
+        if place != LifeCycle::Held {
             return Ok(());
         }
         let mut patience = USUAL;
@@ -120,11 +120,11 @@ impl Hooks {
     }
 
     /// The machine's group, and where it is. Outside of any group nothing holds it.
-    async fn look(&self, passage: Passage) -> Result<(String, Place), Failure> {
+    async fn look(&self, passage: Passage) -> Result<(String, LifeCycle), Failure> {
         let asked = self.client.describe_auto_scaling_instances().instance_ids(&self.instance).send().await;
         let answer = asked.map_err(|error| failure("DescribeAutoScalingInstances", &error))?;
         let found = answer.auto_scaling_instances().first();
-        Ok(found.map_or((String::new(), Place::Behind), |found| {
+        Ok(found.map_or((String::new(), LifeCycle::Behind), |found| {
             let group = found.auto_scaling_group_name().unwrap_or_default().to_owned();
             (group, passage.place(found.lifecycle_state().unwrap_or_default()))
         }))
@@ -161,14 +161,14 @@ mod tests {
     #[test]
     fn a_state_says_where_a_machine_is() {
         for (state, through_in, through_out) in [
-            ("Pending", Place::Before, Place::Before),
-            ("Pending:Wait", Place::Held, Place::Before),
-            ("Pending:Proceed", Place::Behind, Place::Before),
-            ("InService", Place::Behind, Place::Before),
-            ("Terminating", Place::Behind, Place::Before),
-            ("Terminating:Wait", Place::Behind, Place::Held),
-            ("Terminating:Proceed", Place::Behind, Place::Behind),
-            ("Terminated", Place::Behind, Place::Behind),
+            ("Pending", LifeCycle::Before, LifeCycle::Before),
+            ("Pending:Wait", LifeCycle::Held, LifeCycle::Before),
+            ("Pending:Proceed", LifeCycle::Behind, LifeCycle::Before),
+            ("InService", LifeCycle::Behind, LifeCycle::Before),
+            ("Terminating", LifeCycle::Behind, LifeCycle::Before),
+            ("Terminating:Wait", LifeCycle::Behind, LifeCycle::Held),
+            ("Terminating:Proceed", LifeCycle::Behind, LifeCycle::Behind),
+            ("Terminated", LifeCycle::Behind, LifeCycle::Behind),
         ] {
             assert_eq!((Passage::In.place(state), Passage::Out.place(state)), (through_in, through_out), "{state}");
         }

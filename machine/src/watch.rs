@@ -17,7 +17,7 @@ use tokio::time::sleep;
 use self::worker::{NotTold, Worker};
 use crate::{
     files,
-    hooks::{Hooks, Passage, Place},
+    hooks::{Hooks, LifeCycle, Passage},
     host::{Call, Host},
     metadata::{Metadata, NoMetadata},
     user_data::Role,
@@ -95,7 +95,7 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
             let end = read(&metadata).await?;
             if !is_in && end == End::Unknown {
                 // This program runs only after `prepare`, so the machine may enter service.
-                is_in = hooks.release(Passage::In).await? == Place::Behind;
+                is_in = hooks.release(Passage::In).await? == LifeCycle::Behind;
             }
             if let (End::Unknown, Occupant::Worker(worker)) = (end, &mut occupant) {
                 let heeds_rebalance = began.elapsed().as_secs() >= options.rebalance_after;
@@ -105,7 +105,7 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
             }
             if end != End::Unknown && !is_out {
                 if occupant.is_gone(end).await? {
-                    is_out = hooks.release(Passage::Out).await? != Place::Before;
+                    is_out = hooks.release(Passage::Out).await? != LifeCycle::Before;
                 } else {
                     hooks.hold(Passage::Out).await?;
                 }

@@ -229,7 +229,7 @@ impl From<Malformed> for Unselected {
 /// The ordinals of the selected indexes that the array has, as ranges sorted by their start, with no task twice.
 pub fn select(ranges: &[IndexRange], selection: &[IndexRange]) -> Result<Vec<OrdinalRange>, Unselected> {
     let mut effort = Effort::of_a_request();
-    let array = Places::of(ranges);
+    let array = RangeIndex::of(ranges);
     let (mut runs, mut rows) = (Vec::new(), Vec::new());
     for wanted in selection {
         let missing = Unselected::Missing(wanted.first);
@@ -298,12 +298,12 @@ fn join(runs: &mut Vec<Progression>) {
 }
 
 /// The ranges of an array sorted by first index, to find the ranges that a selection intersects.
-struct Places {
-    places: Vec<Place>,
+struct RangeIndex {
+    places: Vec<PlacedRange>,
     tasks: u64,
 }
 
-struct Place {
+struct PlacedRange {
     row: Progression,
     /// The number of tasks in the ranges written before this range.
     before: u64,
@@ -311,12 +311,12 @@ struct Place {
     reach: u64,
 }
 
-impl Places {
+impl RangeIndex {
     fn of(ranges: &[IndexRange]) -> Self {
         let mut tasks = 0;
         let mut places = Vec::with_capacity(ranges.len());
         for row in ranges.iter().filter_map(Progression::of) {
-            places.push(Place { row, before: tasks, reach: 0 });
+            places.push(PlacedRange { row, before: tasks, reach: 0 });
             tasks += row.count();
         }
         places.sort_by_key(|place| place.row.first);

@@ -7,7 +7,7 @@ use scheduler::{Instruction, State};
 
 use crate::{
     member::Member,
-    network::Place,
+    network::Node,
     plant::Plant,
     workload::Faults,
     world::{Event, World},
@@ -72,9 +72,9 @@ impl World {
             7 => {
                 self.count("cut worker");
                 for member in 0..3 {
-                    self.network.cut(Place::Worker(worker), Place::Member(member));
+                    self.network.cut(Node::Worker(worker), Node::Member(member));
                     if self.random.chance(700) {
-                        self.network.cut(Place::Member(member), Place::Worker(worker));
+                        self.network.cut(Node::Member(member), Node::Worker(worker));
                     }
                 }
                 self.after(brief_us * 6, Event::Heal);
@@ -155,20 +155,20 @@ impl World {
         let style = self.random.below(4);
         for other in (0..3).filter(|other| *other != member) {
             if style != 1 {
-                self.network.cut(Place::Member(member), Place::Member(other));
+                self.network.cut(Node::Member(member), Node::Member(other));
             }
             if style != 2 {
-                self.network.cut(Place::Member(other), Place::Member(member));
+                self.network.cut(Node::Member(other), Node::Member(member));
             }
         }
         if style == 3 {
             for worker in 0..self.workers.len() {
-                self.network.cut(Place::Member(member), Place::Worker(worker));
-                self.network.cut(Place::Worker(worker), Place::Member(member));
+                self.network.cut(Node::Member(member), Node::Worker(worker));
+                self.network.cut(Node::Worker(worker), Node::Member(member));
             }
             for client in 0..self.clients.len() {
-                self.network.cut(Place::Member(member), Place::Client(client));
-                self.network.cut(Place::Client(client), Place::Member(member));
+                self.network.cut(Node::Member(member), Node::Client(client));
+                self.network.cut(Node::Client(client), Node::Member(member));
             }
         }
     }

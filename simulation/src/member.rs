@@ -5,7 +5,7 @@ mod disk;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use coordinator_core::{Core, Input, Output, Settings};
+use coordinator_core::{Core, Effect, Input, Settings};
 use prost::Message;
 use proto::internal::{Configuration, MemberReport, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
 use replication::{
@@ -130,7 +130,7 @@ pub(crate) enum Wish {
         data: Bytes,
     },
     /// An output of the core, such as a response, with the core's applied index at that time.
-    Core(Output, u64),
+    Core(Effect, u64),
 }
 
 impl Member {
@@ -377,36 +377,36 @@ impl Process {
 
     fn take_core_output(
         &mut self,
-        output: Output,
+        output: Effect,
         plant: Option<Plant>,
         now_ms: u64,
         wall_ms: i64,
         wishes: &mut Vec<Wish>,
     ) {
         match output {
-            Output::Propose { sequence, data } => {
+            Effect::Propose { sequence, data } => {
                 let data = crate::faults::tamper(plant, &data, self.core.state()).unwrap_or(data);
                 let _ = self.replica.step(replication::Input::Propose(Proposal { id: sequence, data }));
             }
-            Output::Read { context } if self.answers_unasked(plant) => {
+            Effect::Read { context } if self.answers_unasked(plant) => {
                 let index = self.core.applied_index();
                 self.core.step(Input::ReadReady { context, index }, now_ms, wall_ms);
             }
-            Output::Read { context } => {
+            Effect::Read { context } => {
                 let _ = self.replica.step(replication::Input::Read { context });
             }
-            Output::Applied { index } => {
+            Effect::Applied { index } => {
                 let _ = self.replica.step(replication::Input::Applied { index });
             }
-            Output::Snapshot { index, term, state } => wishes.push(Wish::Store { index, term, state }),
-            Output::Digest { index, state } => wishes.push(Wish::Digest { index, state }),
-            Output::StoreSegment { number, data } => wishes.push(Wish::StoreSegment { number, data }),
-            Output::KeepSegments { segments } => wishes.push(Wish::KeepSegments(segments)),
-            Output::ReadHistory { ticket, segments } => wishes.push(Wish::ReadHistory { ticket, segments }),
-            Output::Report(report) => wishes.push(Wish::Report(report)),
+            Effect::Snapshot { index, term, state } => wishes.push(Wish::Store { index, term, state }),
+            Effect::Digest { index, state } => wishes.push(Wish::Digest { index, state }),
+            Effect::StoreSegment { number, data } => wishes.push(Wish::StoreSegment { number, data }),
+            Effect::KeepSegments { segments } => wishes.push(Wish::KeepSegments(segments)),
+            Effect::ReadHistory { ticket, segments } => wishes.push(Wish::ReadHistory { ticket, segments }),
+            Effect::Report(report) => wishes.push(Wish::Report(report)),
             // Audit lines and fleet orders are not simulated.
-            Output::Audit(_) | Output::Fleet(_) => {}
-            Output::Respond { .. } | Output::Finish { .. } | Output::Halt { .. } | Output::Split { .. } => {
+            Effect::Audit(_) | Effect::Fleet(_) => {}
+            Effect::Respond { .. } | Effect::Finish { .. } | Effect::Halt { .. } | Effect::Split { .. } => {
                 wishes.push(Wish::Core(output, self.core.applied_index()))
             }
         }

@@ -6,7 +6,7 @@ use crate::random::Random;
 
 /// A place that messages leave from and arrive at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum Node {
     Member(usize),
     Worker(usize),
     Client(usize),
@@ -16,7 +16,7 @@ pub(crate) enum Place {
 #[derive(Debug, Default)]
 pub(crate) struct Network {
     /// The links that are cut, as (from, to).
-    cut: BTreeSet<(Place, Place)>,
+    cut: BTreeSet<(Node, Node)>,
     /// Messages between members that are lost, and duplicated, per thousand.
     pub(crate) loss_permille: u64,
     pub(crate) repeat_permille: u64,
@@ -29,7 +29,7 @@ impl Network {
         *self = Self { delay_us: 2_000, repeat_permille: 0, loss_permille: 0, cut: BTreeSet::new() };
     }
 
-    pub(crate) fn cut(&mut self, from: Place, to: Place) {
+    pub(crate) fn cut(&mut self, from: Node, to: Node) {
         self.cut.insert((from, to));
     }
 
@@ -37,19 +37,19 @@ impl Network {
         self.cut.clear();
     }
 
-    pub(crate) fn reaches(&self, from: Place, to: Place) -> bool {
+    pub(crate) fn reaches(&self, from: Node, to: Node) -> bool {
         from == to || !self.cut.contains(&(from, to))
     }
 
     /// Whether coordinators reach each other, quickly and without loss.
     pub(crate) fn is_calm_among_members(&self) -> bool {
-        let of_members = |(from, to): &(Place, Place)| matches!((from, to), (Place::Member(_), Place::Member(_)));
+        let of_members = |(from, to): &(Node, Node)| matches!((from, to), (Node::Member(_), Node::Member(_)));
         self.loss_permille == 0 && self.delay_us <= 2_000 && !self.cut.iter().any(of_members)
     }
 
     /// Whether a worker reaches every coordinator, and they it.
     pub(crate) fn reaches_all_members(&self, worker: usize) -> bool {
-        !self.cut.iter().any(|(from, to)| [from, to].contains(&&Place::Worker(worker)))
+        !self.cut.iter().any(|(from, to)| [from, to].contains(&&Node::Worker(worker)))
     }
 
     /// How long a message is under way.

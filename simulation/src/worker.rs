@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use coordinator_core::CallId;
 use proto::v1::{Capacity, Machine};
 use worker_core::{
-    Adopted, Core, Input, Key, Output, Settings, Task,
+    Adopted, Core, Effect, Input, Key, Settings, Task,
     keeper::{self, Now, Table},
 };
 
@@ -142,9 +142,9 @@ impl Worker {
         }
     }
 
-    pub(crate) fn outputs(&mut self, now_us: u64) -> Vec<Output> {
+    pub(crate) fn effects(&mut self, now_us: u64) -> Vec<Effect> {
         let now_ms = self.now_ms(now_us);
-        self.agent.as_mut().map(|agent| agent.outputs(now_ms)).unwrap_or_default()
+        self.agent.as_mut().map(|agent| agent.effects(now_ms)).unwrap_or_default()
     }
 }
 

@@ -24,7 +24,7 @@ use crate::{
     client::{Client, Known},
     figures::Figures,
     member::{Member, wall},
-    network::{Network, Place},
+    network::{Network, Node},
     oracle::{Oracle, Violation},
     plant::Plant,
     random::Random,
@@ -354,7 +354,7 @@ impl World {
             Event::SnapshotArrives { from, boot, message, content } => {
                 let Some(member) = self.member_of(message.to) else { return };
                 let to = message.to;
-                let reached = self.network.reaches(Place::Member(from), Place::Member(member));
+                let reached = self.network.reaches(Node::Member(from), Node::Member(member));
                 let delivered = reached && self.members[member].receive_snapshot(message, &content);
                 self.drive_member(member);
                 self.after(1_000, Event::SnapshotReport { member: from, boot, to, delivered });

@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use anyhow::ensure;
 use bytes::Bytes;
-use coordinator_core::{Core, Input, Output, Settings};
+use coordinator_core::{Core, Effect, Input, Settings};
 use proto::{
     internal::{Command, Entry, JobSubmission, RaiseRules, SetPool, SubmitJobs, command::Command as C},
     v1::{Capacity, IndexRange, Resources},
@@ -50,7 +50,7 @@ fn longest_batch(mut index: u64, state: State) -> anyhow::Result<f64> {
         let outputs = core.flush(now_ms, now_ms as i64);
         longest = milliseconds(began.elapsed()).max(longest);
         for output in outputs {
-            if let Output::Propose { data, .. } = output {
+            if let Effect::Propose { data, .. } = output {
                 proposed.push(data);
             }
         }

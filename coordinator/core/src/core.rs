@@ -17,7 +17,7 @@ use self::desk::{Desk, Leadership};
 pub(crate) use self::routes::need_of;
 pub use self::routes::{allows, answered_anywhere, roles_of};
 use crate::{
-    CallId, Input, Output, Settings,
+    CallId, Effect, Input, Settings,
     answers::Answers,
     audit,
     clock::Clock,
@@ -225,7 +225,7 @@ impl Core {
             Input::Open { call, caller, request } => {
                 match self.desk.calls.add(call, &caller, matches!(request, Request::TaskCall(_))) {
                     Ok(()) => self.arrived(call, Arrived::Call(caller, request)),
-                    Err(refused) => self.desk.output(Output::Finish { call, result: Err(refused) }),
+                    Err(refused) => self.desk.emit(Effect::Finish { call, result: Err(refused) }),
                 }
             }
             Input::Worker { call, message } => self.arrived(call, Arrived::Worker(message)),
@@ -261,7 +261,7 @@ impl Core {
     }
 
     /// Ends a batch of inputs: everything that waits together goes out together.
-    pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Output> {
+    pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
         self.set_time(now_ms, wall_ms);
         let turns: &[fn(&mut Self)] = if self.leads() { LEADERS_TURNS } else { FOLLOWERS_TURNS };
         for turn in turns {
@@ -269,7 +269,7 @@ impl Core {
             self.forget_ended();
         }
         self.snapshots.take(&mut self.desk, &self.history);
-        std::mem::take(&mut self.desk.outputs)
+        std::mem::take(&mut self.desk.effects)
     }
 
     /// The newest digest of the whole state: of which index, and what it is.
@@ -293,7 +293,7 @@ impl Core {
         if rules > newest {
             let reason =
                 format!("the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release");
-            self.desk.output(Output::Halt { reason });
+            self.desk.emit(Effect::Halt { reason });
         }
         rules <= newest
     }
@@ -330,12 +330,12 @@ impl Core {
                     }
                 }
                 Err(unreadable) => {
-                    self.desk.output(Output::Halt { reason: format!("index {index}: {unreadable}") });
+                    self.desk.emit(Effect::Halt { reason: format!("index {index}: {unreadable}") });
                     return;
                 }
             }
         }
-        self.desk.output(Output::Applied { index });
+        self.desk.emit(Effect::Applied { index });
         if matches!(self.desk.leadership, Leadership::Elected { term: elected } if elected == term) {
             self.take_office(term);
         }
@@ -349,7 +349,7 @@ impl Core {
         self.figures.applied_commands += entry.commands.len() as u64;
         self.figures.rejected_commands += applied.outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
         if audit::is_of_people(&entry.commands) {
-            self.desk.output(Output::Audit(audit::read(index, entry, &applied.outcomes)));
+            self.desk.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
         }
         self.history.store_segments(&mut self.desk, &applied.events);
         self.watches.note(index, &applied.events, &self.desk.state, self.desk.now_ms);
@@ -439,7 +439,7 @@ impl Core {
         self.history.restored();
         self.snapshots.restored();
         self.check_rules();
-        self.desk.output(Output::Applied { index });
+        self.desk.emit(Effect::Applied { index });
     }
 
     fn role(&mut self, term: u64, leading: bool) {
@@ -575,14 +575,14 @@ impl Core {
         let proposer = self.desk.settings.proposer;
         while let Some((sequence, entry)) = self.desk.proposals.next_entry(proposer, time_ms, wall_ms) {
             self.figures.proposed_entries += 1;
-            self.desk.output(Output::Propose { sequence, data: proto::entry::encode(&entry) });
+            self.desk.emit(Effect::Propose { sequence, data: proto::entry::encode(&entry) });
         }
     }
 
     fn begin_round(&mut self) {
         if let Some(context) = self.desk.reads.next_round(self.desk.now_ms) {
             self.figures.read_rounds += 1;
-            self.desk.output(Output::Read { context });
+            self.desk.emit(Effect::Read { context });
         }
     }
 

@@ -16,7 +16,7 @@ use proto::v1;
 use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 
 use self::held::Held;
-use crate::{CallId, Output, calls::Asker, core::desk::Desk, limits, proposals::Waiter, refusal};
+use crate::{CallId, Effect, calls::Asker, core::desk::Desk, limits, proposals::Waiter, refusal};
 
 /// A job id that is never assigned. It is the key in `moved` of the state that a page of jobs is read from.
 const PAGE: u64 = 0;
@@ -135,7 +135,7 @@ impl History {
         for event in events {
             if let Event::SegmentCut { number, data, .. } = event {
                 self.unstored.insert(*number, *number);
-                desk.output(Output::StoreSegment { number: *number, data: data.clone() });
+                desk.emit(Effect::StoreSegment { number: *number, data: data.clone() });
             }
         }
     }
@@ -151,7 +151,7 @@ impl History {
     /// Tells the surroundings which segments this member must have.
     pub(crate) fn keep_segments(&mut self, desk: &mut Desk) {
         if !std::mem::replace(&mut self.kept, true) {
-            desk.output(Output::KeepSegments { segments: desk.state().segments().clone() });
+            desk.emit(Effect::KeepSegments { segments: desk.state().segments().clone() });
         }
     }
 
@@ -301,7 +301,7 @@ impl History {
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.reads.insert(ticket, read);
-        desk.output(Output::ReadHistory { ticket, segments });
+        desk.emit(Effect::ReadHistory { ticket, segments });
     }
 
     /// Handles the result of a segment read. Returns the call and its work to resume, or fails the call.

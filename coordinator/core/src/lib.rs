@@ -2,7 +2,7 @@
 //!
 //! A [`Core`] owns the replicated [`scheduler::State`] of one coordinator. It is fed with committed entries, calls of
 //! clients and workers, and the passing of time ([`Input`]); it answers with what its surroundings must do
-//! ([`Output`]). Whatever decides anything in a fault is in here, so that the simulator runs it and not a copy.
+//! ([`Effect`]). Whatever decides anything in a fault is in here, so that the simulator runs it and not a copy.
 //!
 //! *Invariant*: no clock, no thread, no socket, no randomness: the same inputs at the same times give the same outputs.
 //!
@@ -88,11 +88,11 @@ pub enum Input {
     /// Whether the replica knows of another leader. While it does, this follower also serves reads of the replicated
     /// state.
     Led(bool),
-    /// All entries up to `index` were committed when the round of [`Output::Read`] with this context was confirmed.
+    /// All entries up to `index` were committed when the round of [`Effect::Read`] with this context was confirmed.
     ReadReady { context: u64, index: u64 },
     /// That round will not be confirmed.
     ReadLost { context: u64 },
-    /// The proposal of [`Output::Propose`] with this sequence will never be committed.
+    /// The proposal of [`Effect::Propose`] with this sequence will never be committed.
     Dropped { sequence: u64 },
     /// A call arrives, its caller authenticated.
     Open { call: CallId, caller: Caller, request: call_request::Request },
@@ -104,7 +104,7 @@ pub enum Input {
     Taken { call: CallId, count: u32 },
     /// The caller has gone. Nothing more is to be sent.
     Hangup { call: CallId },
-    /// The snapshot asked for by [`Output::Snapshot`] is on this coordinator's disk, or could not be written.
+    /// The snapshot asked for by [`Effect::Snapshot`] is on this coordinator's disk, or could not be written.
     SnapshotEnded { index: u64, stored: bool },
     /// A follower needs a snapshot newer than the last.
     SnapshotWanted,
@@ -112,13 +112,13 @@ pub enum Input {
     DiskLow(bool),
     /// All ends of the outbox below this position were sent.
     EndsSent { position: u64 },
-    /// The digest that [`Output::Digest`] asked for, and how long it took.
+    /// The digest that [`Effect::Digest`] asked for, and how long it took.
     Digested { index: u64, digest: [u8; 32], took_ms: u64 },
     /// These segments of the history are on this coordinator's disk.
     SegmentsHeld { first: u32, last: u32 },
-    /// What [`Output::ReadHistory`] asked for, in its order; nothing when a segment can't be had now, from any member.
+    /// What [`Effect::ReadHistory`] asked for, in its order; nothing when a segment can't be had now, from any member.
     HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
-    /// What [`Output::Fleet`] asked for was done, or couldn't be.
+    /// What [`Effect::Fleet`] asked for was done, or couldn't be.
     Fleet(FleetDone),
     /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
@@ -128,7 +128,7 @@ pub enum Input {
 
 /// What a core asks for.
 #[derive(Debug)]
-pub enum Output {
+pub enum Effect {
     /// Propose this entry. Sequences rise by one.
     Propose { sequence: u64, data: Bytes },
     /// Begin a round that confirms leadership, one's own or another one's.

@@ -14,7 +14,7 @@ use proto::internal::{Mark, MarkDigests, MemberReport, Refusal, command::Command
 use scheduler::State;
 
 use self::verdict::{Verdict, compare};
-use crate::{Output, core::desk::Desk, limits, proposals::Waiter, refusal};
+use crate::{Effect, core::desk::Desk, limits, proposals::Waiter, refusal};
 
 /// The digests of one member at one index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -108,7 +108,7 @@ impl Marks {
         Err(refusal::refusal(refusal::Code::FailedPrecondition, refusal::DIVERGED, message, hint))
     }
 
-    /// The background has computed what [`Output::Digest`] asked for.
+    /// The background has computed what [`Effect::Digest`] asked for.
     pub(crate) fn digested(&mut self, index: u64, digest: [u8; 32], took_ms: u64) {
         self.computing = None;
         self.took_ms = took_ms;
@@ -143,7 +143,7 @@ impl Marks {
             && let Some((index, state)) = self.waiting.take()
         {
             self.computing = Some(index);
-            desk.output(Output::Digest { index, state });
+            desk.emit(Effect::Digest { index, state });
         }
         if desk.settings().members.len() < 2 {
             return;
@@ -154,7 +154,7 @@ impl Marks {
         if std::mem::take(&mut self.untold) || desk.now_ms() >= self.told_ms + limits::REPORT_MS {
             self.told_ms = desk.now_ms();
             let report = self.report(desk, held_segments);
-            desk.output(Output::Report(report));
+            desk.emit(Effect::Report(report));
         }
     }
 
@@ -198,14 +198,14 @@ impl Marks {
                     Verdict::Split => *split = (*split).max(Some(*index)),
                     Verdict::Alone => {
                         let reason = format!("{what} after entry {index} isn't that of a majority of the members");
-                        return desk.output(Output::Halt { reason });
+                        return desk.emit(Effect::Halt { reason });
                     }
                 }
             }
         }
         if was_split != self.is_split() {
             let index = self.split.iter().flatten().max().copied();
-            desk.output(Output::Split { index });
+            desk.emit(Effect::Split { index });
         }
     }
 

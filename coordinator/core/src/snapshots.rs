@@ -1,13 +1,13 @@
 //! When the next snapshot of the state is due.
 
-use crate::{Output, core::desk::Desk, history::History};
+use crate::{Effect, core::desk::Desk, history::History};
 
 /// How much was applied since the last snapshot, and what delays the next.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     running: bool,
     /// A snapshot that waits until the segments up to this number are on the disk.
-    waiting: Option<(u32, Output)>,
+    waiting: Option<(u32, Effect)>,
     wanted: bool,
     bytes: u64,
     commands: u64,
@@ -43,12 +43,12 @@ impl Snapshots {
         let due = self.bytes >= settings.snapshot_bytes || self.commands >= settings.snapshot_commands || self.wanted;
         if due && !self.running && self.term > 0 {
             let (index, term) = (desk.applied_index(), self.term);
-            let snapshot = Output::Snapshot { index, term, state: Box::new(state.clone()) };
+            let snapshot = Effect::Snapshot { index, term, state: Box::new(state.clone()) };
             let waiting = Some((state.segments().len() as u32, snapshot));
             *self = Self { running: true, waiting, term, ..Self::default() };
         }
         if let Some((_, snapshot)) = self.waiting.take_if(|(through, _)| history.has_stored(*through)) {
-            desk.output(snapshot);
+            desk.emit(snapshot);
         }
     }
 }

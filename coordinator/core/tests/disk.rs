@@ -6,7 +6,7 @@ use proto::internal::{Caller, call_request::Request};
 use proto::v1::{self, Role};
 use scheduler::State;
 
-use coordinator_core::{CallId, Core, Input, Output, Settings, refusal};
+use coordinator_core::{CallId, Core, Effect, Input, Settings, refusal};
 
 /// A leader that has applied the first entry of its term.
 fn leader() -> Core {
@@ -29,8 +29,8 @@ fn ask(core: &mut Core, call: u64, request: Request) -> Result<bool, (i32, Strin
     let mut proposed = false;
     for output in core.flush(0, 0) {
         match output {
-            Output::Propose { .. } => proposed = true,
-            Output::Finish { result: Err(refused), .. } => {
+            Effect::Propose { .. } => proposed = true,
+            Effect::Finish { result: Err(refused), .. } => {
                 return Err((refused.code, refused.reason, refused.message));
             }
             _ => {}
@@ -87,7 +87,7 @@ fn whoever_repeats_an_accepted_submit_is_answered_on_a_full_disk_too() {
     let caller = Caller { role: Role::Client as i32, name: "ada".to_owned(), ..Caller::default() };
     core.step(Input::Open { call: CallId(1), caller, request: submit() }, 0, 0);
     let proposed = core.flush(0, 0).into_iter().find_map(|output| match output {
-        Output::Propose { data, .. } => Some(data),
+        Effect::Propose { data, .. } => Some(data),
         _ => None,
     });
     core.step(Input::Committed { index: 2, term: 1, data: proposed.unwrap() }, 0, 0);

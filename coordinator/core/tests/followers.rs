@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, Input, Output, Settings, answered_anywhere, refusal};
+use coordinator_core::{CallId, Core, Effect, Input, Settings, answered_anywhere, refusal};
 use proto::internal::{Caller, Refusal, call_request::Request};
 use proto::v1::{CancelJobRequest, ListQueuesRequest, Role};
 use scheduler::State;
@@ -37,16 +37,16 @@ impl Follower {
         self.core.step(input, now_ms, 0);
         for output in self.core.flush(now_ms, 0) {
             match output {
-                Output::Read { context } => self.asked = Some(context),
-                Output::Respond { call, .. } => self.answered.push(call),
-                Output::Finish { call, result: Err(refusal) } => self.refused.push((call, refusal)),
-                Output::Finish { result: Ok(()), .. }
-                | Output::Applied { .. }
-                | Output::Fleet(_)
-                | Output::Report(_)
-                | Output::KeepSegments { .. } => {}
+                Effect::Read { context } => self.asked = Some(context),
+                Effect::Respond { call, .. } => self.answered.push(call),
+                Effect::Finish { call, result: Err(refusal) } => self.refused.push((call, refusal)),
+                Effect::Finish { result: Ok(()), .. }
+                | Effect::Applied { .. }
+                | Effect::Fleet(_)
+                | Effect::Report(_)
+                | Effect::KeepSegments { .. } => {}
                 // The upkeep of a new leader.
-                Output::Propose { .. } => {}
+                Effect::Propose { .. } => {}
                 other => panic!("{other:?}"),
             }
         }

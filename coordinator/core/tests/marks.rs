@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, Input, Output, Settings};
+use coordinator_core::{CallId, Core, Effect, Input, Settings};
 use proto::internal::{Caller, Command, Entry, Mark, MarkDigests, MemberReport, call_request, command};
 use proto::v1::{JobSpec, Role, SubmitJobRequest};
 use scheduler::State;
@@ -23,13 +23,13 @@ fn mark(core: &mut Core, index: u64) -> MarkDigests {
     let data = proto::entry::encode(&Entry { proposer: 7, sequence: index, time_ms: 0, wall_ms: 0, commands });
     core.step(Input::Committed { index, term: 1, data }, 0, 0);
     let asked = core.flush(0, 0).into_iter().find_map(|output| match output {
-        Output::Digest { index, state } => Some((index, state.digest_of_all(|| {}))),
+        Effect::Digest { index, state } => Some((index, state.digest_of_all(|| {}))),
         _ => None,
     });
     let (index, digest) = asked.expect("a mark of the whole state asks for its digest");
     core.step(Input::Digested { index, digest, took_ms: 1 }, 0, 0);
     let told = core.flush(0, 0).into_iter().find_map(|output| match output {
-        Output::Report(report) => report.marks.iter().find(|mark| mark.index == index).cloned(),
+        Effect::Report(report) => report.marks.iter().find(|mark| mark.index == index).cloned(),
         _ => None,
     });
     told.expect("what was computed is told")
@@ -45,7 +45,7 @@ fn hear(core: &mut Core, from: u64, said: &MarkDigests) -> bool {
         ..MemberReport::default()
     };
     core.step(Input::Reported(Box::new(report)), 0, 0);
-    core.flush(0, 0).iter().any(|output| matches!(output, Output::Halt { .. }))
+    core.flush(0, 0).iter().any(|output| matches!(output, Effect::Halt { .. }))
 }
 
 fn submit(core: &mut Core) -> Result<(), String> {
@@ -54,7 +54,7 @@ fn submit(core: &mut Core) -> Result<(), String> {
     let request = call_request::Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() });
     core.step(Input::Open { call: CallId(1), caller, request }, 0, 0);
     let refused = core.flush(0, 0).into_iter().find_map(|output| match output {
-        Output::Finish { result: Err(refused), .. } => Some(refused.reason),
+        Effect::Finish { result: Err(refused), .. } => Some(refused.reason),
         _ => None,
     });
     refused.map_or(Ok(()), Err)
@@ -122,5 +122,5 @@ fn what_is_heard_is_not_answered_with_a_report() {
         MemberReport { cluster_id: "c".to_owned(), from: 2, boot: 2, marks: vec![digests], ..MemberReport::default() };
     core.step(Input::Reported(Box::new(report)), 0, 0);
     let outputs = core.flush(0, 0);
-    assert!(!outputs.iter().any(|output| matches!(output, Output::Report(_))), "{outputs:?}");
+    assert!(!outputs.iter().any(|output| matches!(output, Effect::Report(_))), "{outputs:?}");
 }

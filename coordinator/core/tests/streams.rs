@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, Input, Output, Settings};
+use coordinator_core::{CallId, Core, Effect, Input, Settings};
 use proto::internal::{Caller, Refusal, StreamConnect, call_request, call_response};
 use proto::v1::{JobSpec, Role, StreamJobsRequest, StreamJobsResponse};
 use scheduler::State;
@@ -34,12 +34,12 @@ impl Leader {
         self.core.step(input, 1_000, 0);
         for output in self.core.flush(1_000, 0) {
             match output {
-                Output::Propose { data, .. } => self.proposed.push(data),
-                Output::Respond { response: call_response::Response::StreamJobs(answer), .. } => {
+                Effect::Propose { data, .. } => self.proposed.push(data),
+                Effect::Respond { response: call_response::Response::StreamJobs(answer), .. } => {
                     self.answers.push(answer);
                 }
-                Output::Finish { result, .. } => self.finished.push(result),
-                Output::Halt { reason } => panic!("{reason}"),
+                Effect::Finish { result, .. } => self.finished.push(result),
+                Effect::Halt { reason } => panic!("{reason}"),
                 _ => {}
             }
         }

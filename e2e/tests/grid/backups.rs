@@ -2,7 +2,7 @@
 
 use std::{fs, time::Duration};
 
-use e2e::{Cluster, Grid, Options, Place, Test, text, until, whole};
+use e2e::{Cluster, Grid, Hosting, Options, Test, text, until, whole};
 
 use crate::{
     SOON,
@@ -72,7 +72,7 @@ fn restore(grid: &Test, name: &str, from: &str) -> String {
 
 #[test]
 fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let first = grid.endpoint("c1");
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
@@ -101,7 +101,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     let s3 = Grid::shared();
     let folder = format!("grid-{}", std::process::id());
     let prefix = format!("s3://dev/{folder}/");
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     ALL.iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_BOOTSTRAP", "c1,c2,c3"));
     for name in ["c1", "c2", "c3", REHEARSAL] {
         grid.set(name, "MILLGRID_COORDINATOR_GRID_PREFIX", &prefix);
@@ -176,7 +176,7 @@ fn rehearse(grid: &mut Cluster, prefix: &str, job: u64) {
 
 #[test]
 fn load_balancers_hear_first_that_a_coordinator_stops_and_then_another_leads() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     for name in ALL {
         grid.set(name, "MILLGRID_COORDINATOR_STOP_PAUSE", "3s");
     }

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{Cluster, Machine, Place, Running, bare_millgrid, eventually, text, until};
+use e2e::{Cluster, Hosting, Machine, Running, bare_millgrid, eventually, text, until};
 use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
 
 use crate::SOON;
@@ -15,7 +15,7 @@ const ALL: [&str; 3] = ["c1", "c2", "c3"];
 
 /// A cluster whose coordinators issue certificates that live so long, their own too.
 pub fn issuing(life: &str) -> Cluster {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let ca = grid.certificates();
     for name in ALL {
         grid.issue(&ca, "renewer", name);

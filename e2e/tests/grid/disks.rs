@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use e2e::{Cluster, Output, Place, until};
+use e2e::{Cluster, Hosting, Output, until};
 
 use crate::SOON;
 
@@ -69,7 +69,7 @@ fn check_others(grid: &Cluster, without: &str) {
 
 #[test]
 fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let library = grid.file("failing-sync.so");
     compile(FAILING_SYNC, &library);
     let switch = |name: &str| format!("{}-sync-fails", library.display()) + name;
@@ -106,7 +106,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
 
 #[test]
 fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     grid.start();
     let mut acknowledged = submit(&grid, 20);
     grid.check_replicas();
@@ -141,7 +141,7 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
 
 #[test]
 fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     if !grid.limit_disk("c1", 64) {
         return;
     }
@@ -231,7 +231,7 @@ fn record_at(segment: &[u8], byte: usize) -> (usize, usize) {
 
 #[test]
 fn a_member_that_lost_its_disk_is_no_second_grid() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     // Until it takes the place of its lost disk.
     ["c1", "c2", "c3"].into_iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "10m"));
     grid.start();
@@ -251,7 +251,7 @@ fn a_member_that_lost_its_disk_is_no_second_grid() {
 
 #[test]
 fn a_client_keeps_to_the_grid_that_it_knows() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     grid.start();
     submit(&grid, 1);
     let known = grid.file("../home/.local/state/millgrid/clusters");

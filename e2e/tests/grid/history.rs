@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{Cluster, Grid, Options, Place, check_fields, text, until, whole};
+use e2e::{Cluster, Grid, Hosting, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
 use crate::SOON;
@@ -156,7 +156,7 @@ fn lead(name: &str, millgrid: impl Fn([&str; 3]) -> e2e::Output) {
 
 /// A cluster that moves ended jobs at once, and forgets its log soon.
 fn hasty() -> Cluster {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     for name in ["c1", "c2", "c3"] {
         grid.set(name, "MILLGRID_COORDINATOR_HISTORY_PAUSE", "100ms");
         grid.set(name, "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "100");

@@ -2,7 +2,7 @@
 
 use std::{fs, time::Instant};
 
-use e2e::{Cluster, Grid, Options, Output, Place, text, until, whole};
+use e2e::{Cluster, Grid, Hosting, Options, Output, text, until, whole};
 use serde_json::Value;
 
 use super::SOON;
@@ -31,7 +31,7 @@ fn whoever_tries_it_loses_a_coordinator_and_starts_another() {
 #[test]
 fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is() {
     let s3 = Grid::shared();
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let mut endpoints = ALL.map(|name| grid.endpoint(name)).to_vec();
     for name in ALL {
         grid.move_elsewhere(name);
@@ -89,7 +89,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
 
 #[test]
 fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_back() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let join = ["c1", "c2", "c3"].map(|name| grid.endpoint(name)).join(",");
     for name in ["c1", "c2", "c3"] {
         grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "2s");
@@ -118,7 +118,7 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
 
 #[test]
 fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let first = grid.endpoint("c1");
     for name in ["c2", "c3"] {
         grid.set(name, "MILLGRID_COORDINATOR_JOIN", &first);

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use e2e::{Cluster, Place, text, until, whole};
+use e2e::{Cluster, Hosting, text, until, whole};
 use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
 
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 #[test]
 fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices() {
     const RULES: &str = "MILLGRID_COORDINATOR_NEWEST_RULES";
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     let join = ["c1", "c2", "c3"].map(|name| grid.endpoint(name)).join(",");
     for name in ["c1", "c2", "c3"] {
         grid.set(name, RULES, "1");
@@ -72,7 +72,7 @@ fn all_coordinators_are_upgraded_and_then_replaced_under_load_and_nobody_notices
 
 #[test]
 fn a_coordinator_whose_certificate_has_expired_comes_back_with_another() {
-    let mut grid = Cluster::prepare(Place::Loopback);
+    let mut grid = Cluster::prepare(Hosting::Loopback);
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [late, _] = grid.others(&grid.leader());

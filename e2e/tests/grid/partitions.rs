@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Cluster, Network, Output, Place, Running, text, until, whole};
+use e2e::{Cluster, Hosting, Network, Output, Running, text, until, whole};
 
 use crate::SOON;
 
@@ -12,7 +12,7 @@ const PATIENT: [&str; 3] = ["submit", "--timeout", "20s"];
 /// A grid with a worker on hosts of their own, and a second client; `None` where that isn't permitted.
 fn grid() -> Option<Cluster> {
     let network = Network::of(&["c1", "c2", "c3", "worker-1", "client", "witness"])?;
-    let mut grid = Cluster::prepare(Place::Network(network));
+    let mut grid = Cluster::prepare(Hosting::Network(network));
     grid.start_with_worker();
     Some(grid)
 }

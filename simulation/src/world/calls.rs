@@ -9,7 +9,7 @@ use proto::v1::{WorkerMessage, worker_message};
 use super::{Event, World};
 use crate::{
     call::{Call, Down, Origin, Up},
-    network::Place,
+    network::Node,
 };
 
 impl World {
@@ -48,7 +48,7 @@ impl World {
     pub(super) fn send_up(&mut self, id: CallId, up: Up) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let origin = place(call.origin);
-        let (front, leader) = (Place::Member(call.front), Place::Member(call.leader));
+        let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
         if call.broken || !self.network.reaches(origin, front) || !self.network.reaches(front, leader) {
             call.broken = true;
             return;
@@ -62,7 +62,7 @@ impl World {
     pub(super) fn send_down(&mut self, id: CallId, down: Down) {
         let Some(call) = self.calls.by_id.get_mut(&id) else { return };
         let origin = place(call.origin);
-        let (front, leader) = (Place::Member(call.front), Place::Member(call.leader));
+        let (front, leader) = (Node::Member(call.front), Node::Member(call.leader));
         if call.broken || !self.network.reaches(leader, front) || !self.network.reaches(front, origin) {
             call.broken = true;
             return;
@@ -148,9 +148,9 @@ impl World {
     }
 }
 
-fn place(origin: Origin) -> Place {
+fn place(origin: Origin) -> Node {
     match origin {
-        Origin::Client { client, .. } => Place::Client(client),
-        Origin::Worker { worker, .. } => Place::Worker(worker),
+        Origin::Client { client, .. } => Node::Client(client),
+        Origin::Worker { worker, .. } => Node::Worker(worker),
     }
 }

@@ -7,10 +7,10 @@ use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::internal::SnapshotMetadata;
-use replication::{Configuration, Place, RaftRole, Unchanged};
+use replication::{Configuration, Node, RaftRole, Unchanged};
 
 use super::{Event, World};
-use crate::network::Place as At;
+use crate::network::Node as At;
 
 /// The interval at which a coordinator without a vote asks to join.
 const AGAIN_US: u64 = 200_000;
@@ -123,7 +123,7 @@ impl World {
                 continue;
             }
             let Some(answer) = self.members[other].join(&record, ready) else { continue };
-            let begins = answer == Ok(Place::Learner) && !self.members[member].has_begun();
+            let begins = answer == Ok(Node::Learner) && !self.members[member].has_begun();
             match answer {
                 Ok(_) | Err(Unchanged::NotLeading | Unchanged::Busy | Unchanged::NameInUse { .. }) => {}
                 Err(refused) => {

@@ -7,7 +7,7 @@ use coordinator_core::Input;
 use scheduler::{Archive, Segment, Segments};
 
 use super::{Event, World};
-use crate::{member::Member, network::Place, plant::Plant};
+use crate::{member::Member, network::Node, plant::Plant};
 
 /// An event about segments of the history.
 #[derive(Debug)]
@@ -112,7 +112,7 @@ impl World {
     /// A segment, as another member that can be reached has it.
     fn of_another(&self, member: usize, number: u32) -> Option<Bytes> {
         (0..3).filter(|other| *other != member).find_map(|other| {
-            let (here, there) = (Place::Member(member), Place::Member(other));
+            let (here, there) = (Node::Member(member), Node::Member(other));
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
             let runs = self.members[other].process.is_some() && self.members[other].paused_until_us <= self.now_us;
             (reached && runs).then(|| self.members[other].segments.get(&number).cloned())?

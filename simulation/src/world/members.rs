@@ -1,6 +1,6 @@
 //! What coordinators do: they run, crash and come back, and their outputs are carried out.
 
-use coordinator_core::{CallId, Output};
+use coordinator_core::{CallId, Effect};
 use proto::internal::{MemberReport, PeerMessage, call_response};
 use proto::v1::coordinator_message;
 use scheduler::NEWEST_RULES;
@@ -9,7 +9,7 @@ use super::{Event, TICK_US, World};
 use crate::{
     call::Down,
     member::{Member, Wish},
-    network::Place,
+    network::Node,
     plant::Plant,
     worker::Worker,
 };
@@ -131,7 +131,7 @@ impl World {
 
     fn send_report(&mut self, from: usize, report: &MemberReport) {
         for to in (0..3).filter(|to| *to != from) {
-            let reaches = self.network.reaches(Place::Member(from), Place::Member(to));
+            let reaches = self.network.reaches(Node::Member(from), Node::Member(to));
             if reaches && !self.random.chance(self.network.loss_permille) {
                 let delay_us = self.network.delay(&mut self.random);
                 self.after(delay_us, Event::Report { to, report: Box::new(report.clone()) });
@@ -186,8 +186,7 @@ impl World {
 
     fn send_peer(&mut self, from: usize, message: PeerMessage) {
         let Some(to) = self.member_of(message.to) else { return };
-        if !self.network.reaches(Place::Member(from), Place::Member(to))
-            || self.random.chance(self.network.loss_permille)
+        if !self.network.reaches(Node::Member(from), Node::Member(to)) || self.random.chance(self.network.loss_permille)
         {
             let unreachable = replication::Input::Unreachable { to: message.to };
             if self.random.chance(300) {
@@ -204,15 +203,15 @@ impl World {
         self.at(at_us, Event::Peer { to, message });
     }
 
-    fn core_output(&mut self, member: usize, output: Output, applied: u64) {
+    fn core_output(&mut self, member: usize, output: Effect, applied: u64) {
         match output {
-            Output::Respond { call, response } => {
+            Effect::Respond { call, response } => {
                 self.check_renewal(member, call, &response);
                 self.check_read(member, call, applied);
                 self.send_down(call, Down::Response(response));
             }
-            Output::Finish { call, result } => self.send_down(call, Down::Finish(result)),
-            Output::Halt { reason } => self.oracle.violated("I8", format!("a replica stopped: {reason}")),
+            Effect::Finish { call, result } => self.send_down(call, Down::Finish(result)),
+            Effect::Halt { reason } => self.oracle.violated("I8", format!("a replica stopped: {reason}")),
             _ => {}
         }
     }

@@ -13,7 +13,7 @@ use super::{Event, World, object_name};
 use crate::{
     call::{Origin, Up},
     member::Member,
-    network::Place,
+    network::Node,
     plant::Plant,
     worker::{Process, Worker},
 };
@@ -98,7 +98,7 @@ impl World {
     pub(super) fn tell_worker(&mut self, worker: usize, input: worker_core::Input) {
         self.workers[worker].tell(input, self.now_us);
         for _ in 0..100 {
-            let outputs = self.workers[worker].outputs(self.now_us);
+            let outputs = self.workers[worker].effects(self.now_us);
             if outputs.is_empty() {
                 return;
             }
@@ -108,8 +108,8 @@ impl World {
         }
     }
 
-    pub(super) fn worker_output(&mut self, worker: usize, output: worker_core::Output) {
-        use worker_core::Output as Wanted;
+    pub(super) fn worker_output(&mut self, worker: usize, output: worker_core::Effect) {
+        use worker_core::Effect as Wanted;
         let incarnation = self.workers[worker].incarnation;
         match output {
             Wanted::Connect { stream, elsewhere } => self.connect(worker, stream, elsewhere),
@@ -219,7 +219,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
         let origin = Origin::Worker { worker, incarnation, stream };
         let caller = Caller { role: Role::Worker as i32, name: self.workers[worker].name.clone(), ..Caller::default() };
         let request = call_request::Request::WorkerConnect(proto::internal::WorkerConnect::default());
-        let reached = self.network.reaches(Place::Worker(worker), Place::Member(front));
+        let reached = self.network.reaches(Node::Worker(worker), Node::Member(front));
         let call = if reached { self.open_call(origin, front, caller, request) } else { None };
         let input = match call {
             Some(call) => {

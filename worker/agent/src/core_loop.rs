@@ -25,7 +25,7 @@ use tokio::{
     task::AbortHandle,
     time::{MissedTickBehavior, sleep},
 };
-use worker_core::{Core, Failure, Input, Key, Output, Settings};
+use worker_core::{Core, Effect, Failure, Input, Key, Settings};
 use worker_keeper::{
     boottime_ms,
     protocol::{self, Welcome, from_agent},
@@ -315,12 +315,12 @@ impl Agent {
     /// Carries out what the core wants until it wants nothing more.
     fn settle(&mut self) {
         loop {
-            let outputs = self.core.outputs(boottime_ms());
-            if outputs.is_empty() {
+            let effects = self.core.effects(boottime_ms());
+            if effects.is_empty() {
                 break;
             }
-            for output in outputs {
-                self.carry_out(output);
+            for effect in effects {
+                self.carry_out(effect);
             }
             while let Some(event) = self.at_once.pop_front() {
                 self.event(event);
@@ -330,90 +330,90 @@ impl Agent {
             && let Err(error) = keeper.flush()
         {
             self.lose_keeper(&error);
-            // Losing the keeper may produce more outputs.
+            // Losing the keeper may produce more effects.
             self.settle();
         }
     }
 
-    fn carry_out(&mut self, output: Output) {
-        match output {
-            Output::Connect { stream, elsewhere } => {
+    fn carry_out(&mut self, effect: Effect) {
+        match effect {
+            Effect::Connect { stream, elsewhere } => {
                 self.stream = Some(Stream::open(stream, elsewhere, Arc::clone(&self.grid), self.events.clone()));
             }
-            Output::Disconnect { stream } => self.stream = self.stream.take().filter(|open| open.number != stream),
-            Output::Send { stream, message } => {
+            Effect::Disconnect { stream } => self.stream = self.stream.take().filter(|open| open.number != stream),
+            Effect::Send { stream, message } => {
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
                     open.send(message);
                 }
             }
-            Output::SetSession { session, connection, deadline_ms } => {
+            Effect::SetSession { session, connection, deadline_ms } => {
                 self.tell_keeper(from_agent::Message::SetSession(protocol::SetSession {
                     session,
                     connection,
                     deadline_ms,
                 }))
             }
-            Output::Prepare { task } => self.prepare(task),
-            Output::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
+            Effect::Prepare { task } => self.prepare(task),
+            Effect::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
             // The keeper treats this as a repeat, and takes all other fields from the first order.
-            Output::SpawnNow { key, session } => {
+            Effect::SpawnNow { key, session } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::Spawn(protocol::Spawn { key, session, ..Default::default() }));
             }
-            Output::Withdraw { key } => {
+            Effect::Withdraw { key } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::Withdraw(protocol::Withdraw { key }));
             }
-            Output::SetTimeLimit { key, time_limit_ms } => {
+            Effect::SetTimeLimit { key, time_limit_ms } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::SetTimeLimit(protocol::SetTimeLimit { key, time_limit_ms }));
             }
-            Output::Stop { key, immediately } => {
+            Effect::Stop { key, immediately } => {
                 let key = Some(keeper::key(key));
                 self.tell_keeper(from_agent::Message::Stop(protocol::Stop { key, immediately }));
             }
-            Output::StageOut { key } => self.stage_out(key),
-            Output::SaveCheckpoint { key } => self.save_last_checkpoint(key),
-            Output::DeleteCheckpoints { key } => self.delete_checkpoints(key),
-            Output::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),
-            Output::BreakOff { key } => {
+            Effect::StageOut { key } => self.stage_out(key),
+            Effect::SaveCheckpoint { key } => self.save_last_checkpoint(key),
+            Effect::DeleteCheckpoints { key } => self.delete_checkpoints(key),
+            Effect::ProveLogs { key, stdout_bytes, stderr_bytes } => self.prove_logs(key, stdout_bytes, stderr_bytes),
+            Effect::BreakOff { key } => {
                 if let Some(working) = self.records.get_mut(&key).and_then(|record| record.working.take()) {
                     working.abort();
                 }
             }
-            Output::Publish { key, manifest, index } => self.publish(key, manifest, index),
-            Output::BreakOffPublish { key } => {
+            Effect::Publish { key, manifest, index } => self.publish(key, manifest, index),
+            Effect::BreakOffPublish { key } => {
                 if let Some(working) = self.publishing.remove(&key) {
                     working.abort();
                 }
             }
-            Output::Forget { keys } => {
+            Effect::Forget { keys } => {
                 let keys = keys.into_iter().map(keeper::key).collect();
                 self.tell_keeper(from_agent::Message::Forget(protocol::Forget { keys }));
             }
-            Output::Discard { key, logs } => self.discard(key, logs),
-            Output::ReadLog { stream, request } => {
+            Effect::Discard { key, logs } => self.discard(key, logs),
+            Effect::ReadLog { stream, request } => {
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
                     let held = request.attempt.is_some_and(|key| self.core.holds(&key.into()));
                     self.spools.answer(request, held, open.sender());
                 }
             }
-            Output::Feed { input } => self.feed(input),
-            Output::Exec { order } => {
+            Effect::Feed { input } => self.feed(input),
+            Effect::Exec { order } => {
                 if let Some(open) = &self.stream {
                     self.staging.spawn(self.execs.step(order, open.sender()));
                 }
             }
-            Output::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {
+            Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {
                 tracing::info!(session, cluster_id, worker, "session opened");
                 self.waits = None;
                 self.stand_on(Grounds { session, cluster_id, grid_prefix, limits_folders });
                 self.session_stream = Some(stream);
                 self.want_inputs();
             }
-            Output::NameTaken { reason } => self.wait_for_name(reason),
-            Output::SessionLost { session, reason } => tracing::warn!(session, "session lost: {reason}"),
-            Output::Leave => self.leaving = true,
+            Effect::NameTaken { reason } => self.wait_for_name(reason),
+            Effect::SessionLost { session, reason } => tracing::warn!(session, "session lost: {reason}"),
+            Effect::Leave => self.leaving = true,
         }
     }
 

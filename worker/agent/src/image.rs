@@ -31,7 +31,7 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_core::Task;
 use worker_keeper::protocol;
 
-use crate::{config::Config, launch::Launch, prepare::Places, room::Room, sandbox, stage::Stage, sweeper::WORK};
+use crate::{config::Config, launch::Launch, prepare::Site, room::Room, sandbox, stage::Stage, sweeper::WORK};
 use failure::Failure;
 use manifest::Resolved;
 use pull::Pull;
@@ -105,7 +105,7 @@ impl Images {
     pub async fn prepare(
         &self,
         task: &Task,
-        places: &Places,
+        places: &Site,
         stage: &Stage,
         credentials: Option<String>,
         launch: &mut Launch,

@@ -26,7 +26,7 @@ use crate::{
 
 /// Where an attempt's things are.
 #[derive(Debug, Clone)]
-pub struct Places {
+pub struct Site {
     /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
     pub directory: PathBuf,
     /// Its scratch directory, should it ask for one.
@@ -68,7 +68,7 @@ pub fn is_plain(plan: &Plan) -> bool {
         && plan.spec().checkpoint.is_none()
 }
 
-impl Places {
+impl Site {
     /// Gives the task what was made for it, once that is complete.
     fn hand_over(&self, task: &Task) -> Result<(), Failure> {
         let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
@@ -78,7 +78,7 @@ impl Places {
 }
 
 /// Makes the directory and the script, and says how to start the task.
-pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Result<Ready, Failure> {
+pub fn make(task: &Task, plan: &Plan, places: &Site, sweeper: &Sweeper) -> Result<Ready, Failure> {
     let values = Values::new(task)?;
     let work = places.directory.join(WORK);
     let is_bare = is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
@@ -117,7 +117,7 @@ pub fn make(task: &Task, plan: &Plan, places: &Places, sweeper: &Sweeper) -> Res
 pub async fn fetch(
     task: &Task,
     plan: &Plan,
-    places: &Places,
+    places: &Site,
     stage: &Stage,
     blobs: &Blobs,
     grid: &Arc<Coordinators>,

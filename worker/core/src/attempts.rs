@@ -20,7 +20,7 @@ use proto::v1::{Cause, Ended, Grant, Instructions, ReportItem, Resources, Starte
 use limits::Limit;
 
 use crate::{
-    Adopted, Core, Exit, Failure, Key, Output, Task,
+    Adopted, Core, Effect, Exit, Failure, Key, Task,
     timing::{AHEAD_PATIENCE_MS, STARTED_AFTER_MS},
 };
 
@@ -283,7 +283,7 @@ impl Core {
         self.slots.take(&attempt.resources);
         attempt.directory = true;
         attempt.stage = AttemptState::Preparing { task: Arc::clone(&task) };
-        self.outputs.push(Output::Prepare { task });
+        self.effects.push(Effect::Prepare { task });
         true
     }
 
@@ -318,7 +318,7 @@ impl Core {
                 attempt.stage = after.map_or(AttemptState::Spawning, |after| AttemptState::Ordered { after });
                 attempt.kept = true;
                 let time_limit_ms = attempt.limit.milliseconds;
-                self.outputs.push(Output::Spawn { task, session, time_limit_ms, after });
+                self.effects.push(Effect::Spawn { task, session, time_limit_ms, after });
             }
             // Without a session there is no attempt: `lose_session` took them all.
             (Ok(()), None) => {}

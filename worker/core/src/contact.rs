@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::{
-    Adopted, Core, KeptSession, Key, Output,
+    Adopted, Core, Effect, KeptSession, Key,
     attempts::{Dying, Room},
     session::Session,
 };
@@ -65,7 +65,7 @@ impl Core {
         if self.session.is_some() {
             self.tell_keeper();
         } else {
-            self.outputs.push(Output::SetSession { session: 0, connection: 0, deadline_ms: 0 });
+            self.effects.push(Effect::SetSession { session: 0, connection: 0, deadline_ms: 0 });
         }
     }
 
@@ -87,18 +87,18 @@ impl Core {
         match process.exit {
             Some(exit) => self.exited(key, exit),
             // Orders sent on the old connection may have been lost.
-            None if self.dying.contains_key(&key) => self.outputs.push(Output::Stop { key, immediately: true }),
+            None if self.dying.contains_key(&key) => self.effects.push(Effect::Stop { key, immediately: true }),
             None => {
                 if process.after.is_none() {
                     self.started(key, process.start_time_ms);
                 } else if self.attempts.begun(&key) {
                     self.order_now(key);
                 } else if self.attempts.withdrawn(&key) {
-                    self.outputs.push(Output::Withdraw { key });
+                    self.effects.push(Effect::Withdraw { key });
                 }
                 self.repeat_time_limit(key);
                 if self.attempts.killed(&key) {
-                    self.outputs.push(Output::Stop { key, immediately: false });
+                    self.effects.push(Effect::Stop { key, immediately: false });
                 }
             }
         }
@@ -113,7 +113,7 @@ impl Core {
         for key in dead {
             if let Some(Dying { room, resources }) = self.dying.remove(&key) {
                 self.leave_room(key, room, &resources);
-                self.outputs.push(Output::Discard { key, logs: false });
+                self.effects.push(Effect::Discard { key, logs: false });
             }
         }
     }

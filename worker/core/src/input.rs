@@ -55,7 +55,7 @@ pub enum Input {
     },
     /// The keeper's own timer fired and it has killed everything.
     Expired,
-    /// The stream asked for by `Output::Connect` can carry messages now.
+    /// The stream asked for by `Effect::Connect` can carry messages now.
     StreamOpened {
         /// The number in `Connect`.
         stream: u64,
@@ -74,35 +74,35 @@ pub enum Input {
         /// What it said.
         message: CoordinatorMessage,
     },
-    /// `Output::Prepare` is done.
+    /// `Effect::Prepare` is done.
     Prepared {
         /// The attempt.
         key: Key,
         /// `Err`: the attempt ends with this failure.
         result: Result<(), Failure>,
     },
-    /// `Output::StageOut` is done.
+    /// `Effect::StageOut` is done.
     StagedOut {
         /// The attempt.
         key: Key,
         /// The uploads, or why there are none.
         result: Result<Manifest, Failure>,
     },
-    /// `Output::SaveCheckpoint` is done.
+    /// `Effect::SaveCheckpoint` is done.
     CheckpointSaved {
         /// The attempt.
         key: Key,
         /// `Err`: the previous checkpoint remains valid.
         result: Result<(), Failure>,
     },
-    /// `Output::ProveLogs` is done.
+    /// `Effect::ProveLogs` is done.
     LogsProven {
         /// The attempt.
         key: Key,
         /// Empty if the logs can't be read.
         log_proof: Bytes,
     },
-    /// `Output::Prepare` has found the outputs of an earlier task: this one succeeds without a process.
+    /// `Effect::Prepare` has found the outputs of an earlier task: this one succeeds without a process.
     Reused {
         /// Whose.
         key: Key,
@@ -121,7 +121,7 @@ pub enum Input {
         /// The transfers of the current session.
         staging: Vec<proto::v1::Staging>,
     },
-    /// `Output::Publish` is done.
+    /// `Effect::Publish` is done.
     PublishEnded {
         /// The attempt.
         key: Key,
@@ -212,7 +212,7 @@ pub struct Exit {
     pub answer: Option<Bytes>,
     /// What proves that its logs are the ones it wrote; empty when there are none.
     pub log_proof: Bytes,
-    /// Whether the logs are long and their proof is still to be computed, by `Output::ProveLogs`.
+    /// Whether the logs are long and their proof is still to be computed, by `Effect::ProveLogs`.
     pub unproven: bool,
 }
 

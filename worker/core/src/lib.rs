@@ -11,11 +11,11 @@ mod attempts;
 mod cached;
 mod contact;
 mod disks;
+mod effect;
 mod input;
 pub mod keeper;
 mod key;
 mod link;
-mod output;
 pub mod outputs;
 mod publications;
 mod recent;
@@ -41,9 +41,9 @@ use upstream::Upstream;
 
 pub use attempts::Checkpointing;
 pub use disks::{OVER_LIMIT, disk_reserve};
+pub use effect::{Effect, Task};
 pub use input::{Adopted, End, Exit, Failure, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;
-pub use output::{Output, Task};
 
 /// The agent's decisions.
 #[derive(Debug)]
@@ -74,7 +74,7 @@ pub struct Core {
     specs: Specs,
     ended: Ended,
     forget: Vec<Key>,
-    outputs: Vec<Output>,
+    effects: Vec<Effect>,
 }
 
 impl Core {
@@ -101,7 +101,7 @@ impl Core {
             specs: Specs::default(),
             ended: Ended::default(),
             forget: Vec::new(),
-            outputs: Vec::new(),
+            effects: Vec::new(),
             settings,
         }
     }
@@ -150,7 +150,7 @@ impl Core {
 
     /// What is to be done, in order. To be called once everything that was waiting has been stepped: it does what
     /// time asks for, and joins what can go together.
-    pub fn outputs(&mut self, now_ms: u64) -> Vec<Output> {
+    pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
         self.now_ms = self.now_ms.max(now_ms);
         self.fence_if_due();
         self.tend_reclaim();
@@ -168,10 +168,10 @@ impl Core {
         self.send_reports();
         if !self.forget.is_empty() {
             let keys = std::mem::take(&mut self.forget);
-            self.outputs.push(Output::Forget { keys });
+            self.effects.push(Effect::Forget { keys });
         }
         self.leave_if_due();
-        std::mem::take(&mut self.outputs)
+        std::mem::take(&mut self.effects)
     }
 
     /// When `Input::Tick` is due; `None`: never, as things stand.
@@ -231,9 +231,9 @@ impl Core {
             Message::Renewed(renewed) => self.renewed(renewed.nonce),
             Message::Acknowledged(acknowledged) => self.acknowledged(acknowledged),
             Message::Instructions(instructions) => self.instructed(instructions),
-            Message::ReadLog(request) => self.outputs.push(Output::ReadLog { stream, request }),
-            Message::Exec(order) => self.outputs.push(Output::Exec { order }),
-            Message::Input(input) => self.outputs.push(Output::Feed { input }),
+            Message::ReadLog(request) => self.effects.push(Effect::ReadLog { stream, request }),
+            Message::Exec(order) => self.effects.push(Effect::Exec { order }),
+            Message::Input(input) => self.effects.push(Effect::Feed { input }),
             Message::Ended(ended) => self.session_refused(ended),
         }
     }
@@ -243,14 +243,14 @@ impl Core {
             self.reconnect(true);
         }
         if let Some((stream, elsewhere)) = self.link.connect_if_due(self.now_ms) {
-            self.outputs.push(Output::Connect { stream, elsewhere });
+            self.effects.push(Effect::Connect { stream, elsewhere });
         }
     }
 
     /// Gives up the stream, if there is one, and plans another.
     fn reconnect(&mut self, elsewhere: bool) {
         if let Some(stream) = self.link.stream() {
-            self.outputs.push(Output::Disconnect { stream });
+            self.effects.push(Effect::Disconnect { stream });
         }
         self.link.retire(self.now_ms, elsewhere, 0);
     }
@@ -263,6 +263,6 @@ impl Core {
     }
 
     fn send(&mut self, stream: u64, message: worker_message::Message) {
-        self.outputs.push(Output::Send { stream, message: WorkerMessage { message: Some(message) } });
+        self.effects.push(Effect::Send { stream, message: WorkerMessage { message: Some(message) } });
     }
 }

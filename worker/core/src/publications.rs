@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::v1::{Manifest, PublicationFailed, Publish, Published, ReportItem, report_item::Item};
 
 use crate::{
-    Core, Key, Output, PublishFailure,
+    Core, Effect, Key, PublishFailure,
     timing::{PUBLISH_AGAIN_LEAST_MS, PUBLISH_AGAIN_MOST_MS},
 };
 
@@ -72,7 +72,7 @@ impl Core {
             has_checkpoint: publish.has_checkpoint,
         };
         self.publications.all.insert(key, publication);
-        self.outputs.push(Output::Publish { key, manifest, index: publish.task_index });
+        self.effects.push(Effect::Publish { key, manifest, index: publish.task_index });
     }
 
     pub(crate) fn publish_ended(&mut self, key: Key, result: Result<Vec<String>, PublishFailure>) {
@@ -100,7 +100,7 @@ impl Core {
     /// The grid knows that the outputs are published: their task has succeeded.
     pub(crate) fn publication_accepted(&mut self, key: Key) {
         if self.publications.all.remove(&key).is_some_and(|publication| publication.has_checkpoint) {
-            self.outputs.push(Output::DeleteCheckpoints { key });
+            self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }
 
@@ -113,7 +113,7 @@ impl Core {
             if matches!(publication.stage, PublicationState::Waiting) {
                 publication.stage = PublicationState::Working;
                 let manifest = publication.manifest.clone();
-                self.outputs.push(Output::Publish { key, manifest, index: publication.index });
+                self.effects.push(Effect::Publish { key, manifest, index: publication.index });
             }
         }
     }
@@ -122,7 +122,7 @@ impl Core {
         if let Some(publication) = self.publications.all.remove(&key)
             && matches!(publication.stage, PublicationState::Working)
         {
-            self.outputs.push(Output::BreakOffPublish { key });
+            self.effects.push(Effect::BreakOffPublish { key });
         }
     }
 }

@@ -6,7 +6,7 @@
 use proto::v1::{SpotNotice, worker_message};
 
 use crate::{
-    Core, Output,
+    Core, Effect,
     timing::{RECLAIM_GRACE_MS, RECLAIM_MARGIN_MS, RECLAIM_MARGIN_SHARE},
 };
 
@@ -96,12 +96,12 @@ impl Core {
         }
     }
 
-    /// Emits `Output::Leave` once the machine's time is up. Called last, so that all other outputs come before.
+    /// Emits `Effect::Leave` once the machine's time is up. Called last, so that all other outputs come before.
     pub(crate) fn leave_if_due(&mut self) {
         if let Some(reclaim) = self.reclaim.as_mut().filter(|reclaim| reclaim.ends_ms <= self.now_ms)
             && std::mem::replace(&mut reclaim.stage, ReclaimState::Left) != ReclaimState::Left
         {
-            self.outputs.push(Output::Leave);
+            self.effects.push(Effect::Leave);
         }
     }
 

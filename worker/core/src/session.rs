@@ -12,7 +12,7 @@ use proto::v1::{
 };
 
 use crate::{
-    Core, KeptSession, Key, Output,
+    Core, Effect, KeptSession, Key,
     link::LinkState,
     timing::{SHORT_SESSION_MS, UNANSWERED_MS},
 };
@@ -76,7 +76,7 @@ impl Core {
     pub(crate) fn lose_session(&mut self, reason: &str, least_ms: u64) {
         let Some(session) = self.session.take() else { return };
         // First, so that the keeper kills what runs even if we die in the middle of this.
-        self.outputs.push(Output::SetSession { session: 0, connection: 0, deadline_ms: 0 });
+        self.effects.push(Effect::SetSession { session: 0, connection: 0, deadline_ms: 0 });
         for key in self.attempts.keys().collect::<Vec<_>>() {
             self.abandon(key);
         }
@@ -86,10 +86,10 @@ impl Core {
         self.upstream.clear();
         self.ended.clear();
         if let Some(stream) = self.link.stream() {
-            self.outputs.push(Output::Disconnect { stream });
+            self.effects.push(Effect::Disconnect { stream });
         }
         self.link.retire(self.now_ms, false, least_ms);
-        self.outputs.push(Output::SessionLost { session: session.id, reason: reason.to_owned() });
+        self.effects.push(Effect::SessionLost { session: session.id, reason: reason.to_owned() });
     }
 
     /// The grid ended the session, or won't open one.
@@ -108,10 +108,10 @@ impl Core {
             // The coordinator is well: there is no better one to ask.
             None if wait_ms > 0 => {
                 if let Some(stream) = self.link.stream() {
-                    self.outputs.push(Output::Disconnect { stream });
+                    self.effects.push(Effect::Disconnect { stream });
                 }
                 self.link.retire(self.now_ms, false, wait_ms);
-                self.outputs.push(Output::NameTaken { reason });
+                self.effects.push(Effect::NameTaken { reason });
             }
             None => self.reconnect(true),
         }
@@ -198,7 +198,7 @@ impl Core {
         if !unknown.is_empty() {
             self.upstream.retain(|item| item.attempt.is_none_or(|key| !unknown.contains(&Key::from(key))));
         }
-        self.outputs.push(Output::SessionOpened {
+        self.effects.push(Effect::SessionOpened {
             stream,
             session: opened.session,
             cluster_id: opened.cluster_id,
@@ -283,7 +283,7 @@ impl Core {
     /// The keeper holds what a restarted agent needs, and kills by itself when the deadline passes.
     pub(crate) fn tell_keeper(&mut self) {
         if let Some(KeptSession { session, connection, deadline_ms }) = self.standing() {
-            self.outputs.push(Output::SetSession { session, connection, deadline_ms });
+            self.effects.push(Effect::SetSession { session, connection, deadline_ms });
         }
     }
 }

@@ -11,7 +11,7 @@ use proto::v1::{
     acknowledged, coordinator_message::Message, report_item::Item, worker_message,
 };
 use worker_core::{
-    Adopted, Checkpointing, Core, End, Exit, Failure, Input, KeptSession, Key, Output, PublishFailure, Settings,
+    Adopted, Checkpointing, Core, Effect, End, Exit, Failure, Input, KeptSession, Key, PublishFailure, Settings,
 };
 
 #[test]
@@ -46,7 +46,7 @@ fn play(written: &str) -> String {
             for words in words.split(" & ") {
                 core.step(player.input(words.trim()), now_ms, 1_000_000 + now_ms as i64);
             }
-            for output in core.outputs(now_ms) {
+            for output in core.effects(now_ms) {
                 writeln!(played, "    {}", player.say(output)).unwrap();
             }
             if let Some(at_ms) = core.next_timer_ms() {
@@ -202,50 +202,50 @@ impl Player {
         }
     }
 
-    fn say(&mut self, output: Output) -> String {
+    fn say(&mut self, output: Effect) -> String {
         match output {
-            Output::Connect { stream, elsewhere } => {
+            Effect::Connect { stream, elsewhere } => {
                 self.stream = stream;
                 format!("connect {stream}{}", if elsewhere { " elsewhere" } else { "" })
             }
-            Output::Disconnect { stream } => format!("disconnect {stream}"),
-            Output::Send { stream, message } => format!("{stream}> {}", say_message(message)),
-            Output::SetSession { session, connection, deadline_ms } => {
+            Effect::Disconnect { stream } => format!("disconnect {stream}"),
+            Effect::Send { stream, message } => format!("{stream}> {}", say_message(message)),
+            Effect::SetSession { session, connection, deadline_ms } => {
                 format!("keeper: session {session}/{connection} until {deadline_ms}ms")
             }
-            Output::Prepare { task } => format!("prepare {}", task.key),
-            Output::Spawn { task, session, time_limit_ms, after } => {
+            Effect::Prepare { task } => format!("prepare {}", task.key),
+            Effect::Spawn { task, session, time_limit_ms, after } => {
                 let limit = if time_limit_ms > 0 { format!(" within {time_limit_ms}ms") } else { String::new() };
                 let after = after.map(|after| format!(" after {after}")).unwrap_or_default();
                 format!("keeper: spawn {} for session {session}{limit}{after}", task.key)
             }
-            Output::SpawnNow { key, session } => format!("keeper: spawn {key} for session {session} now"),
-            Output::Withdraw { key } => format!("keeper: withdraw {key}"),
-            Output::SetTimeLimit { key, time_limit_ms: 0 } => format!("keeper: {key} without limit"),
-            Output::SetTimeLimit { key, time_limit_ms } => format!("keeper: {key} within {time_limit_ms}ms"),
-            Output::Stop { key, immediately } => {
+            Effect::SpawnNow { key, session } => format!("keeper: spawn {key} for session {session} now"),
+            Effect::Withdraw { key } => format!("keeper: withdraw {key}"),
+            Effect::SetTimeLimit { key, time_limit_ms: 0 } => format!("keeper: {key} without limit"),
+            Effect::SetTimeLimit { key, time_limit_ms } => format!("keeper: {key} within {time_limit_ms}ms"),
+            Effect::Stop { key, immediately } => {
                 format!("keeper: {} {key}", if immediately { "kill" } else { "stop" })
             }
-            Output::StageOut { key } => format!("stage out {key}"),
-            Output::SaveCheckpoint { key } => format!("save the checkpoint of {key}"),
-            Output::DeleteCheckpoints { key } => format!("delete checkpoints up to {key}"),
-            Output::ProveLogs { key, .. } => format!("prove the logs of {key}"),
-            Output::BreakOff { key } => format!("break off {key}"),
-            Output::Publish { key, .. } => format!("publish {key}"),
-            Output::BreakOffPublish { key } => format!("break off publishing {key}"),
-            Output::Forget { keys } => {
+            Effect::StageOut { key } => format!("stage out {key}"),
+            Effect::SaveCheckpoint { key } => format!("save the checkpoint of {key}"),
+            Effect::DeleteCheckpoints { key } => format!("delete checkpoints up to {key}"),
+            Effect::ProveLogs { key, .. } => format!("prove the logs of {key}"),
+            Effect::BreakOff { key } => format!("break off {key}"),
+            Effect::Publish { key, .. } => format!("publish {key}"),
+            Effect::BreakOffPublish { key } => format!("break off publishing {key}"),
+            Effect::Forget { keys } => {
                 format!("keeper: forget {}", keys.iter().map(Key::to_string).collect::<Vec<_>>().join(" "))
             }
-            Output::Discard { key, logs } => format!("discard {key}{}", if logs { "" } else { " and its logs" }),
-            Output::ReadLog { stream, request } => {
+            Effect::Discard { key, logs } => format!("discard {key}{}", if logs { "" } else { " and its logs" }),
+            Effect::ReadLog { stream, request } => {
                 format!("read log of {} for {stream}", Key::from(request.attempt.unwrap()))
             }
-            Output::Exec { order } => format!("exec {}", order.call),
-            Output::Feed { input } => format!("keeper: feed {}", Key::from(input.attempt.unwrap())),
-            Output::SessionOpened { session, .. } => format!("session {session} stands"),
-            Output::NameTaken { reason } => format!("no session: {reason}"),
-            Output::SessionLost { session, reason } => format!("session {session} lost: {reason}"),
-            Output::Leave => "leave".into(),
+            Effect::Exec { order } => format!("exec {}", order.call),
+            Effect::Feed { input } => format!("keeper: feed {}", Key::from(input.attempt.unwrap())),
+            Effect::SessionOpened { session, .. } => format!("session {session} stands"),
+            Effect::NameTaken { reason } => format!("no session: {reason}"),
+            Effect::SessionLost { session, reason } => format!("session {session} lost: {reason}"),
+            Effect::Leave => "leave".into(),
         }
     }
 }

@@ -68,7 +68,7 @@ pub struct Job<'d> {
     /// What it waits for.
     pub after: Vec<After<'d>>,
     /// Where all this stands.
-    pub place: Place<'d>,
+    pub place: JobTables<'d>,
 }
 
 /// A job to wait for, in this file or in the grid.
@@ -84,13 +84,13 @@ pub struct After<'d> {
 }
 
 /// Where the fields of a job stand.
-pub struct Place<'d> {
+pub struct JobTables<'d> {
     job: Field<'d>,
     /// The job's own entries, then the shared ones.
     entries: Vec<Entry<'d>>,
 }
 
-impl Place<'_> {
+impl JobTables<'_> {
     /// The position of the field that corresponds to an option, and an excerpt that shows it.
     pub fn of(&self, document: Document<'_>, option: &str) -> (String, Vec<String>) {
         let word = WORDS.iter().find(|(known, _)| *known == option).map_or(option, |(_, word)| word);
@@ -155,7 +155,7 @@ impl<'d> Job<'d> {
             (_, script) => script.map(|field| read_script(&field, id, folder)).transpose()?,
         };
         entries.extend(shared);
-        let place = Place { job: field.clone(), entries };
+        let place = JobTables { job: field.clone(), entries };
         Ok(Self { id, options, script, command: command.unwrap_or(arguments), after, place })
     }
 }

@@ -1,4 +1,4 @@
-//! The context that all parts of a core share: the state, the time, the open calls, and the queues for outputs,
+//! The context that all parts of a core share: the state, the time, the open calls, and the queues for effects,
 //! proposals and reads.
 //!
 //! A part borrows the desk while it runs, and keeps its own state private. Only [`super::Core`] changes the replicated
@@ -11,7 +11,7 @@ use proto::v1::{CoordinatorMessage, coordinator_message::Message};
 use scheduler::{Code, Pool, State};
 
 use crate::{
-    CallId, Output, Settings,
+    CallId, Effect, Settings,
     calls::Calls,
     clock::Clock,
     limits,
@@ -52,7 +52,7 @@ pub(crate) struct Desk {
     pub(super) ended: Vec<CallId>,
     pub(super) proposals: Proposals,
     pub(super) reads: Reads,
-    pub(super) outputs: Vec<Output>,
+    pub(super) effects: Vec<Effect>,
     pub(super) observer: Observer,
     /// The disk is almost full: no new work is accepted while this coordinator leads.
     pub(super) disk_is_low: bool,
@@ -72,7 +72,7 @@ impl Desk {
             ended: Vec::new(),
             proposals: Proposals::default(),
             reads: Reads::default(),
-            outputs: Vec::new(),
+            effects: Vec::new(),
             observer: Observer::default(),
             disk_is_low: false,
             notes: NoteBudget::default(),
@@ -177,14 +177,14 @@ impl Desk {
         self.reads.push(reader);
     }
 
-    pub(crate) fn output(&mut self, output: Output) {
-        self.outputs.push(output);
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
     }
 
     /// Sends a message to a caller who is still there.
     pub(crate) fn respond(&mut self, call: CallId, response: Response) {
         if self.calls.contains(call) {
-            self.outputs.push(Output::Respond { call, response });
+            self.effects.push(Effect::Respond { call, response });
         }
     }
 
@@ -202,7 +202,7 @@ impl Desk {
     pub(crate) fn finish(&mut self, call: CallId, result: Result<(), Refusal>) {
         if self.calls.remove(call) {
             self.ended.push(call);
-            self.outputs.push(Output::Finish { call, result });
+            self.effects.push(Effect::Finish { call, result });
         }
     }
 

@@ -7,7 +7,7 @@ use proto::v1::Capacity;
 use scheduler::MachineView;
 
 use super::{Look, PoolMetrics, Pools};
-use crate::{Output, core::desk::Desk, proposals::Waiter};
+use crate::{Effect, core::desk::Desk, proposals::Waiter};
 
 /// A fleet begins an order within so many milliseconds or not at all, and ends it within as many again.
 pub const FLEET_CALL_MS: u64 = 60_000;
@@ -263,7 +263,7 @@ impl Pools {
 pub(super) fn tell(desk: &mut Desk, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
     let known = look.terms.groups.iter().find(|one| one.name == group);
     let (name, worker) = machine.map_or((None, None), |machine| (Some(&machine.name), machine.worker.as_ref()));
-    desk.output(Output::Fleet(FleetOrder {
+    desk.emit(Effect::Fleet(FleetOrder {
         task,
         pool: look.name.clone(),
         group: group.to_owned(),

@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, Input, Output, Settings};
+use coordinator_core::{CallId, Core, Effect, Input, Settings};
 use proto::internal::{Caller, Refusal, call_request::Request, call_response::Response};
 use proto::v1::{CancelJobRequest, JobSpec, Role, SetHistoryRequest, SubmitJobRequest};
 use scheduler::{Archive, State};
@@ -92,48 +92,48 @@ impl Grid {
         }
     }
 
-    fn carry_out(&mut self, member: usize, output: Output) {
+    fn carry_out(&mut self, member: usize, output: Effect) {
         match output {
-            Output::Propose { data, .. } => self.commit(data),
-            Output::Read { context } => {
+            Effect::Propose { data, .. } => self.commit(data),
+            Effect::Read { context } => {
                 let index = self.log.len() as u64;
                 self.tell(member, Input::ReadReady { context, index });
             }
-            Output::StoreSegment { number, data } => {
+            Effect::StoreSegment { number, data } => {
                 if self.storing.contains(&member) {
                     self.store(member, number, data);
                 }
             }
-            Output::Report(report) => {
+            Effect::Report(report) => {
                 for other in (0..self.cores.len()).filter(|other| *other != member) {
                     self.tell(other, Input::Reported(Box::new(report.clone())));
                 }
             }
-            Output::ReadHistory { ticket, segments } => {
+            Effect::ReadHistory { ticket, segments } => {
                 self.reads += 1;
                 let data = |number: &u32| self.segments.iter().find_map(|segments| segments.get(number));
                 let read = |(number, _): &(u32, _)| Some(Arc::new(Archive::read(*number, data(number)?).unwrap()));
                 let archives = if self.readable { segments.iter().map(read).collect() } else { None };
                 self.tell(member, Input::HistoryRead { ticket, archives });
             }
-            Output::Snapshot { index, .. } => {
+            Effect::Snapshot { index, .. } => {
                 self.snapshots[member].push(index);
                 self.tell(member, Input::SnapshotEnded { index, stored: true });
             }
-            Output::Halt { reason } => {
+            Effect::Halt { reason } => {
                 self.halted.entry(member).or_insert(reason);
             }
-            Output::Respond { call, response } => self.answers.entry(call).or_default().push(Ok(response)),
-            Output::Finish { call, result: Err(refused) } => {
+            Effect::Respond { call, response } => self.answers.entry(call).or_default().push(Ok(response)),
+            Effect::Finish { call, result: Err(refused) } => {
                 self.answers.entry(call).or_default().push(Err(refused));
             }
-            Output::Finish { result: Ok(()), .. }
-            | Output::Applied { .. }
-            | Output::Digest { .. }
-            | Output::KeepSegments { .. }
-            | Output::Fleet(_)
-            | Output::Audit(_)
-            | Output::Split { .. } => {}
+            Effect::Finish { result: Ok(()), .. }
+            | Effect::Applied { .. }
+            | Effect::Digest { .. }
+            | Effect::KeepSegments { .. }
+            | Effect::Fleet(_)
+            | Effect::Audit(_)
+            | Effect::Split { .. } => {}
         }
     }
 

@@ -4,7 +4,7 @@
 mod grid;
 
 use bytes::Bytes;
-use coordinator_core::{Core, Input, Output};
+use coordinator_core::{Core, Effect, Input};
 use proto::{
     internal::{call_request::Request, call_response::Response},
     v1::{self, GetJobRequest, ListJobsRequest, ListTasksRequest, ReadLogsRequest, SubmitJobRequest, WatchJobsRequest},
@@ -156,7 +156,7 @@ fn a_member_that_took_a_snapshot_over_says_what_must_be_on_its_disk() {
     let mut core = Core::new(settings(3, 2), 0, State::new());
     let kept = |core: &mut Core| {
         core.flush(0, 0).into_iter().find_map(|output| match output {
-            Output::KeepSegments { segments } => Some(segments.len()),
+            Effect::KeepSegments { segments } => Some(segments.len()),
             _ => None,
         })
     };
@@ -213,9 +213,9 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     assert_eq!(reason, Some(expected));
 }
 
-fn halt(outputs: Vec<Output>) -> Option<String> {
+fn halt(outputs: Vec<Effect>) -> Option<String> {
     outputs.into_iter().find_map(|output| match output {
-        Output::Halt { reason } => Some(reason),
+        Effect::Halt { reason } => Some(reason),
         _ => None,
     })
 }

@@ -1,7 +1,7 @@
 //! A coordinator of a grid of one.
 
 use bytes::Bytes;
-use coordinator_core::{CallId, Core, FleetOrder, Input, Output, Settings};
+use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
 use proto::internal::{Caller, Refusal, WorkerConnect, call_request, call_response};
 use proto::v1::{
     AttemptKey, Capacity, CoordinatorMessage, Ended, OpenSession, Report, ReportItem, Role, WatchJobsResponse,
@@ -57,30 +57,30 @@ impl Office {
             }
             for output in outputs {
                 match output {
-                    Output::Propose { data, .. } => {
+                    Effect::Propose { data, .. } => {
                         self.log.extend_from_slice(&data);
                         self.commit(data);
                     }
-                    Output::Respond { call, response } => self.answers.push((call, response)),
-                    Output::Finish { call, result } => {
+                    Effect::Respond { call, response } => self.answers.push((call, response)),
+                    Effect::Finish { call, result } => {
                         self.finished.push(call);
                         self.refused.extend(result.err().map(|refusal| (call, refusal)));
                     }
-                    Output::Fleet(order) => self.fleet.push(order),
-                    Output::Read { context } => {
+                    Effect::Fleet(order) => self.fleet.push(order),
+                    Effect::Read { context } => {
                         let index = self.index;
                         self.core.step(Input::ReadReady { context, index }, self.now_ms, 0);
                     }
-                    Output::Applied { .. }
-                    | Output::Snapshot { .. }
-                    | Output::Digest { .. }
-                    | Output::StoreSegment { .. }
-                    | Output::KeepSegments { .. }
-                    | Output::ReadHistory { .. }
-                    | Output::Audit(_)
-                    | Output::Report(_)
-                    | Output::Split { .. } => {}
-                    Output::Halt { reason } => panic!("{reason}"),
+                    Effect::Applied { .. }
+                    | Effect::Snapshot { .. }
+                    | Effect::Digest { .. }
+                    | Effect::StoreSegment { .. }
+                    | Effect::KeepSegments { .. }
+                    | Effect::ReadHistory { .. }
+                    | Effect::Audit(_)
+                    | Effect::Report(_)
+                    | Effect::Split { .. } => {}
+                    Effect::Halt { reason } => panic!("{reason}"),
                 }
             }
         }

@@ -56,7 +56,7 @@ enum Missing {
 }
 
 /// Where one stream of one attempt lies.
-struct Place {
+struct LogLocation {
     key: String,
     begin: u64,
     /// How many bytes of it there are.
@@ -196,7 +196,7 @@ impl Stored {
         Ok(Ok(at))
     }
 
-    async fn locate(&self, log: &StoredLog, piece: &Piece) -> Result<Place, Missing> {
+    async fn locate(&self, log: &StoredLog, piece: &Piece) -> Result<LogLocation, Missing> {
         let attempt = log.attempt.unwrap_or_default();
         if log.bundle == 0 {
             let key = stream_key(log.session, &attempt, piece.stream);
@@ -210,7 +210,7 @@ impl Stored {
             };
             let hashes = hashes.map(|hashes| proven(log, piece.stream, hashes, &key)).transpose()?;
             let times = self.times(log, piece.stream).await?;
-            return Ok(Place { key, begin: 0, length: u64::MAX, hashes, times });
+            return Ok(LogLocation { key, begin: 0, length: u64::MAX, hashes, times });
         }
         let key = bundle_key(log.session, log.bundle);
         let (tail, size) = self.get_when_there(&key, &format!("bytes=-{}", bundle::TAIL)).await?;
@@ -228,7 +228,7 @@ impl Stored {
             true => None,
             false => Some(proven(log, piece.stream, bundle::hashes(&index, &attempt), &key)?),
         };
-        Ok(Place { key, begin, length, hashes, times: bundle::times(&index, &attempt, piece.stream) })
+        Ok(LogLocation { key, begin, length, hashes, times: bundle::times(&index, &attempt, piece.stream) })
     }
 
     /// The time index of one stream of a long log.

@@ -7,7 +7,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coordinator_core::{Audited, CallId, Core, Figures, FleetOrder, Input, Output};
+use coordinator_core::{Audited, CallId, Core, Effect, Figures, FleetOrder, Input};
 use proto::internal::MemberReport;
 use proto::v1::MemberStatus;
 use replication::{Input as Step, Proposal};
@@ -215,38 +215,38 @@ impl Thread {
         self.parts.published.applied.send_if_modified(|applied| std::mem::replace(applied, index) != index);
         for output in self.parts.core.flush(now, wall) {
             match output {
-                Output::Propose { sequence, data } => self.tell_replica(Step::Propose(Proposal { id: sequence, data })),
-                Output::Read { context } => self.tell_replica(Step::Read { context }),
-                Output::Respond { call, response } => self.deliver(call, Delivery::Message(Box::new(response))),
-                Output::Finish { call, result } => {
+                Effect::Propose { sequence, data } => self.tell_replica(Step::Propose(Proposal { id: sequence, data })),
+                Effect::Read { context } => self.tell_replica(Step::Read { context }),
+                Effect::Respond { call, response } => self.deliver(call, Delivery::Message(Box::new(response))),
+                Effect::Finish { call, result } => {
                     self.deliver(call, Delivery::End(result.err().map(Box::new)));
                 }
                 // The index is published above; a message would wake the replica needlessly.
-                Output::Applied { .. } => {}
-                Output::Snapshot { index, term, state } => {
+                Effect::Applied { .. } => {}
+                Effect::Snapshot { index, term, state } => {
                     self.pauses.snapshot_begun();
                     // The snapshot thread outlives this one.
                     let _ = self.parts.snapshots.send(snapshots::Message::Store { index, term, state });
                 }
-                Output::Digest { index, state } => {
+                Effect::Digest { index, state } => {
                     // The digest thread outlives this thread too.
                     let _ = self.parts.digests.send(digests::Message { index, state });
                 }
-                Output::Report(report) => {
+                Effect::Report(report) => {
                     self.parts.reports.send_replace(report);
                 }
-                Output::StoreSegment { number, data } => self.parts.history.store(number, data),
-                Output::KeepSegments { segments } => self.parts.history.keep(segments),
-                Output::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
-                Output::Fleet(order) => drop(self.parts.fleet.send(order)),
+                Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
+                Effect::KeepSegments { segments } => self.parts.history.keep(segments),
+                Effect::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
+                Effect::Fleet(order) => drop(self.parts.fleet.send(order)),
                 // The records are dropped if the disk is too slow; the other members have them.
-                Output::Audit(audited) => drop(self.parts.audit.try_send(audited)),
-                Output::Split { index: Some(index) } => error!(
+                Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
+                Effect::Split { index: Some(index) } => error!(
                     index,
                     "the replicas differ and none has a majority: no new jobs; start the coordinators that are down"
                 ),
-                Output::Split { index: None } => info!("the replicas agree again"),
-                Output::Halt { reason } => {
+                Effect::Split { index: None } => info!("the replicas agree again"),
+                Effect::Halt { reason } => {
                     error!(reason, "this replica can't go on with the others; it stops so that it misleads nobody");
                     self.parts.ending.end(Exit::Diverged);
                     return false;

@@ -13,7 +13,7 @@ use worker_keeper::protocol::{self, from_agent};
 use super::{Agent, Event};
 use crate::{
     keeper,
-    prepare::{self, Places, Ready},
+    prepare::{self, Ready, Site},
     record::{Logs, Memo, Record},
     reuse::Lookup,
     room::{self, Room},
@@ -46,7 +46,7 @@ impl Agent {
             }
         };
         let (scratch, grounds) = (self.config.scratch.join(key.to_string()), self.grounds.clone());
-        let places = Places { directory, scratch, grounds, room };
+        let places = Site { directory, scratch, grounds, room };
         let made = prepare::make(&task, &plan, &places, &self.sweeper);
         if made.is_err() || prepare::is_plain(&plan) {
             self.at_once.push_back(Event::Prepared(key, made));

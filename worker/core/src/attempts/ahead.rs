@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use proto::v1::{Resources, Returned, report_item::Item};
 
 use super::{Attempt, AttemptState, Attempts};
-use crate::{Core, Key, Output, Task};
+use crate::{Core, Effect, Key, Task};
 
 /// What an attempt occupies of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -132,7 +132,7 @@ impl Core {
                 attempt.directory = true;
                 attempt.stage = AttemptState::PreparingAhead { task: Arc::clone(&task), after };
             }
-            self.outputs.push(Output::Prepare { task });
+            self.effects.push(Effect::Prepare { task });
         }
     }
 
@@ -208,7 +208,7 @@ impl Core {
     /// Tells the keeper to start an attempt now that was ordered for later.
     pub(crate) fn order_now(&mut self, key: Key) {
         if let Some(session) = &self.session {
-            self.outputs.push(Output::SpawnNow { key, session: session.id });
+            self.effects.push(Effect::SpawnNow { key, session: session.id });
         }
     }
 
@@ -218,11 +218,11 @@ impl Core {
         match &attempt.stage {
             AttemptState::Waiting { .. } => {}
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
-                self.outputs.push(Output::BreakOff { key })
+                self.effects.push(Effect::BreakOff { key })
             }
             AttemptState::Ordered { after } => {
                 attempt.stage = AttemptState::Withdrawn { after: *after };
-                self.outputs.push(Output::Withdraw { key });
+                self.effects.push(Effect::Withdraw { key });
                 return;
             }
             AttemptState::Withdrawn { .. }

@@ -6,7 +6,7 @@
 use proto::v1::{Cause, Ended, JobSpec};
 
 use super::AttemptState;
-use crate::{Core, End, Exit, Failure, Key, Output};
+use crate::{Core, Effect, End, Exit, Failure, Key};
 
 const SIGTERM: i32 = 15;
 /// How a shell ends whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
@@ -53,7 +53,7 @@ impl Core {
 
     /// Gives up the last save of an attempt, because its machine goes.
     pub(super) fn break_off_saving(&mut self, key: Key) {
-        self.outputs.push(Output::BreakOff { key });
+        self.effects.push(Effect::BreakOff { key });
         let detail = "the last checkpoint was not saved before the machine was taken back".to_owned();
         self.checkpoint_saved(key, Err(Failure { cause: Cause::SpotReclaimed, detail, retryable: true }));
     }
@@ -63,7 +63,7 @@ impl Core {
         let publishes = ended.manifest.as_ref().is_some_and(|manifest| manifest.entry_count > 0);
         let succeeded = ended.cause() == Cause::ExitCode && ended.exit_code == 0 && !publishes;
         if succeeded && self.attempts.all.get(&key).is_some_and(|attempt| attempt.checkpoint.is_some()) {
-            self.outputs.push(Output::DeleteCheckpoints { key });
+            self.effects.push(Effect::DeleteCheckpoints { key });
         }
     }
 }

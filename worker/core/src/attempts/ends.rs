@@ -5,7 +5,7 @@ use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item}
 
 use super::{AttemptState, Dying, checkpoints::ended_in_order, stops::may_be_retried};
 use crate::{
-    Core, End, Exit, Failure, Key, Output,
+    Core, Effect, End, Exit, Failure, Key,
     timing::{DETAIL_BYTES, TINY_MS},
 };
 
@@ -14,7 +14,7 @@ impl Core {
         if let Some(Dying { room, resources }) = self.dying.remove(&key) {
             self.leave_room(key, room, &resources);
             self.forget.push(key);
-            self.outputs.push(Output::Discard { key, logs: false });
+            self.effects.push(Effect::Discard { key, logs: false });
             return;
         }
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
@@ -40,10 +40,10 @@ impl Core {
         self.attempts.tiny_job = (success && exit.run_ms <= TINY_MS).then_some(key.job);
         if success && attempt.outputs {
             attempt.stage = AttemptState::StagingOut { exit };
-            self.outputs.push(Output::StageOut { key });
+            self.effects.push(Effect::StageOut { key });
         } else if !success && attempt.checkpoint.is_some() && ended_in_order(&exit) && self.disks.full().is_empty() {
             attempt.stage = AttemptState::Saving { exit, kill };
-            self.outputs.push(Output::SaveCheckpoint { key });
+            self.effects.push(Effect::SaveCheckpoint { key });
         } else {
             self.report_exit(key, exit, kill);
         }
@@ -101,7 +101,7 @@ impl Core {
             return;
         }
         let Ended { stdout_bytes, stderr_bytes, .. } = ended;
-        self.outputs.push(Output::ProveLogs { key, stdout_bytes, stderr_bytes });
+        self.effects.push(Effect::ProveLogs { key, stdout_bytes, stderr_bytes });
         self.attempts.unproven.insert(key, ended);
     }
 
@@ -160,7 +160,7 @@ impl Core {
             self.forget.push(key);
         }
         if attempt.directory {
-            self.outputs.push(Output::Discard { key, logs });
+            self.effects.push(Effect::Discard { key, logs });
         }
     }
 
@@ -169,7 +169,7 @@ impl Core {
         let Some(attempt) = self.attempts.all.get(&key) else { return };
         if matches!(attempt.stage, AttemptState::StagingOut { .. }) {
             let (room, resources) = (attempt.stage.room(), attempt.resources);
-            self.outputs.push(Output::BreakOff { key });
+            self.effects.push(Effect::BreakOff { key });
             self.leave_room(key, room, &resources);
             self.let_go(key, true);
         }
@@ -183,23 +183,23 @@ impl Core {
         match attempt.stage {
             AttemptState::Waiting { .. } => {}
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
-                self.outputs.push(Output::BreakOff { key });
+                self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
-                self.outputs.push(Output::Discard { key, logs: false });
+                self.effects.push(Effect::Discard { key, logs: false });
             }
             AttemptState::Ordered { .. }
             | AttemptState::Withdrawn { .. }
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
                 // The slot stays occupied until the keeper reports the exit.
-                self.outputs.push(Output::Stop { key, immediately: true });
+                self.effects.push(Effect::Stop { key, immediately: true });
                 self.dying.insert(key, Dying { room, resources: attempt.resources });
             }
             AttemptState::StagingOut { .. } | AttemptState::Saving { .. } => {
-                self.outputs.push(Output::BreakOff { key });
+                self.effects.push(Effect::BreakOff { key });
                 self.leave_room(key, room, &attempt.resources);
                 self.forget.push(key);
-                self.outputs.push(Output::Discard { key, logs: false });
+                self.effects.push(Effect::Discard { key, logs: false });
             }
             AttemptState::Reported => {
                 if attempt.kept {
@@ -207,7 +207,7 @@ impl Core {
                 }
                 if attempt.directory {
                     // Its end may have been accepted, and then somebody may want to read its logs.
-                    self.outputs.push(Output::Discard { key, logs: true });
+                    self.effects.push(Effect::Discard { key, logs: true });
                 }
             }
         }

@@ -3,7 +3,7 @@
 
 use proto::v1::TimeLimit;
 
-use crate::{Core, Key, Output};
+use crate::{Core, Effect, Key};
 
 /// How long an attempt may run, counted from its start.
 #[derive(Debug, Clone, Copy, Default)]
@@ -29,7 +29,7 @@ impl Core {
         for (key, attempt) in self.attempts.all.range_mut(of_the_job) {
             attempt.limit = Limit { milliseconds: time_limit_ms, changed: true };
             if attempt.stage.has_process() {
-                self.outputs.push(Output::SetTimeLimit { key: *key, time_limit_ms });
+                self.effects.push(Effect::SetTimeLimit { key: *key, time_limit_ms });
             }
         }
     }
@@ -37,7 +37,7 @@ impl Core {
     /// Resends a changed time limit, which may have been lost with the previous connection to the keeper.
     pub(crate) fn repeat_time_limit(&mut self, key: Key) {
         if let Some(Limit { milliseconds, changed: true }) = self.attempts.all.get(&key).map(|attempt| attempt.limit) {
-            self.outputs.push(Output::SetTimeLimit { key, time_limit_ms: milliseconds });
+            self.effects.push(Effect::SetTimeLimit { key, time_limit_ms: milliseconds });
         }
     }
 }

@@ -3,7 +3,7 @@
 use proto::v1::{Cause, Kill, Resources};
 
 use super::{Attempt, AttemptState, ends::unstarted, limits::Limit};
-use crate::{Core, Failure, Key, Output};
+use crate::{Core, Effect, Failure, Key};
 
 impl Core {
     pub(super) fn kill(&mut self, kill: Kill) {
@@ -36,7 +36,7 @@ impl Core {
         match &mut attempt.stage {
             AttemptState::Waiting { .. } => self.end_with(key, failure()),
             AttemptState::Preparing { .. } | AttemptState::PreparingAhead { .. } => {
-                self.outputs.push(Output::BreakOff { key });
+                self.effects.push(Effect::BreakOff { key });
                 self.end_with(key, failure());
             }
             AttemptState::Ordered { .. }
@@ -44,12 +44,12 @@ impl Core {
             | AttemptState::Spawning
             | AttemptState::Running { .. } => {
                 if first {
-                    self.outputs.push(Output::Stop { key, immediately: false });
+                    self.effects.push(Effect::Stop { key, immediately: false });
                 }
             }
             AttemptState::StagingOut { exit } => {
                 let exit = std::mem::take(exit);
-                self.outputs.push(Output::BreakOff { key });
+                self.effects.push(Effect::BreakOff { key });
                 self.report_exit(key, exit, Some(cause));
             }
             // The save goes on: a `retry` begins from it.
@@ -64,7 +64,7 @@ impl Core {
         for key in self.attempts.with_process().collect::<Vec<_>>() {
             let Some(attempt) = self.attempts.all.get_mut(&key) else { continue };
             if *attempt.kill.get_or_insert(Cause::SpotReclaimed) == Cause::SpotReclaimed {
-                self.outputs.push(Output::Stop { key, immediately: false });
+                self.effects.push(Effect::Stop { key, immediately: false });
             }
         }
     }
@@ -78,11 +78,11 @@ impl Core {
                 | AttemptState::Withdrawn { .. }
                 | AttemptState::Spawning
                 | AttemptState::Running { .. } => {
-                    self.outputs.push(Output::Stop { key, immediately: true });
+                    self.effects.push(Effect::Stop { key, immediately: true });
                 }
                 AttemptState::StagingOut { exit } => {
                     let exit = std::mem::take(exit);
-                    self.outputs.push(Output::BreakOff { key });
+                    self.effects.push(Effect::BreakOff { key });
                     self.report_exit(key, exit, Some(Cause::SpotReclaimed));
                 }
                 AttemptState::Saving { .. } => self.break_off_saving(key),

@@ -8,7 +8,7 @@ use crate::Key;
 
 /// An order to the driver, to be carried out in the order given. Nothing is answered in the same call.
 #[derive(Debug, Clone)]
-pub enum Output {
+pub enum Effect {
     /// Open a stream to a coordinator, answered by `StreamOpened` or `StreamClosed`.
     Connect {
         /// Names the stream; rising.
