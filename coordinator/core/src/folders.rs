@@ -4,6 +4,7 @@
 
 use proto::{
     folders::Use,
+    image::{Location, Reference},
     internal::{Refusal, call_response::Response},
     v1::{Folders, GetFoldersRequest, JobSpec},
 };
@@ -107,7 +108,12 @@ pub(crate) fn check_job(patterns: &Patterns, owner: &str, spec: &JobSpec) -> Res
     let folders = patterns.of(owner, rights::queue_of(spec));
     let inputs = spec.inputs.iter().map(|input| ("inputs", Use::Read, &input.source));
     let outputs = spec.outputs.iter().map(|output| ("outputs", Use::Write, &output.prefix));
-    for (field, wanted, url) in inputs.chain(outputs).filter(|(.., url)| url.starts_with("s3://")) {
+    let layout = spec.image.as_ref().and_then(|image| match Reference::parse(&image.reference).ok()?.location {
+        Location::S3(folder) => Some(format!("{folder}/")),
+        Location::Registry { .. } | Location::Disk(_) => None,
+    });
+    let image = layout.iter().map(|folder| ("image", Use::Read, folder));
+    for (field, wanted, url) in inputs.chain(outputs).chain(image).filter(|(.., url)| url.starts_with("s3://")) {
         let possible = match url.split_once('{') {
             None => folders.allow(wanted, url),
             Some((fixed, _)) => folders.open_to(wanted).any(|one| one.starts_with(fixed) || fixed.starts_with(one)),
@@ -137,6 +143,16 @@ mod tests {
             ("${queue}", ",24,7bqueue,7d"),
         ] {
             assert_eq!(escaped(name), folder);
+        }
+    }
+
+    #[test]
+    fn an_image_on_s3_lies_in_a_folder_of_its_owner() {
+        let patterns = Patterns { read: vec!["s3://b/{owner}/".to_owned()], write: Vec::new() };
+        for (reference, allowed) in [("s3://b/ann/tool:v1", true), ("s3://b/bob/tool:v1", false), ("debian", true)] {
+            let mut spec = JobSpec::default();
+            spec.image.get_or_insert_default().reference = reference.into();
+            assert_eq!(check_job(&patterns, "ann", &spec).is_ok(), allowed, "{reference}");
         }
     }
 

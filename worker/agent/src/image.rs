@@ -31,7 +31,10 @@ use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_core::Task;
 use worker_keeper::protocol;
 
-use crate::{config::Config, launch::Launch, prepare::Site, room::Room, sandbox, stage::Stage, sweeper::WORK};
+use crate::{
+    config::Config, connection::Coordinators, launch::Launch, prepare::Site, room::Room, sandbox, stage::Stage,
+    sweeper::WORK,
+};
 use failure::Failure;
 use manifest::Resolved;
 use pull::Pull;
@@ -107,6 +110,7 @@ impl Images {
         task: &Task,
         places: &Site,
         stage: &Stage,
+        grid: &Arc<Coordinators>,
         credentials: Option<String>,
         launch: &mut Launch,
     ) -> Result<Option<Box<Pulled>>, worker_core::Failure> {
@@ -119,7 +123,10 @@ impl Images {
                 Location::Registry { host, name } => {
                     Source::Registry(Registry::new(host, name, credentials.as_deref(), &self.registries)?)
                 }
-                Location::S3(folder) => Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix },
+                Location::S3(folder) => {
+                    let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
+                    Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix }
+                }
                 Location::Disk(folder) => Source::Disk { folder, user },
             };
             let pull = Pull::new(self, source, &reference, &task.job.owner, credentials.as_deref());

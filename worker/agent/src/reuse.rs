@@ -14,6 +14,7 @@ use crate::{
     launch::{Malformed, Plan, Values},
     prepare::staging,
     stage::{InputVersion, Stage, UploadLabels},
+    standing::Grounds,
     vault::Vault,
 };
 
@@ -23,7 +24,7 @@ pub struct Lookup {
     pub task: Arc<Task>,
     /// Of its job.
     pub plan: Arc<Plan>,
-    /// Access to S3.
+    /// Access to S3; the look-up narrows it to the owner's rights.
     pub stage: Stage,
     /// Knows the outputs of other jobs, and who may have which secret.
     pub grid: Arc<Coordinators>,
@@ -31,8 +32,8 @@ pub struct Lookup {
     pub vault: Vault,
     /// For the copies of outputs.
     pub labels: UploadLabels,
-    /// Where the grid's own objects are.
-    pub grid_prefix: String,
+    /// Where the grid's own objects are, and whether owners are limited to their folders.
+    pub grounds: Grounds,
 }
 
 /// All that a task reads and that may change while its spec stays the same.
@@ -45,9 +46,16 @@ struct Versions {
 impl Lookup {
     /// Ends the attempt with recorded outputs if there are any; else runs `preparation`, and adds the key to its result.
     /// The look-up itself fails no task: a missing input is the preparation's to report.
-    pub async fn or_prepare(self, preparation: impl Future<Output = Event>) -> Event {
+    pub async fn or_prepare(mut self, preparation: impl Future<Output = Event>) -> Event {
         let attempt = self.task.key;
-        let known = self.versions().await;
+        let of_owner = self.stage.for_owner(&self.grid, &self.grounds, attempt).await;
+        let known = match of_owner {
+            Ok(stage) => {
+                self.stage = stage;
+                self.versions().await
+            }
+            Err(failure) => Err(staging(Cause::StageIn, failure)),
+        };
         let known = known.and_then(|versions| Ok((key(&self.labels.cluster, &self.task, &versions)?, versions)));
         let (key, versions) = match known {
             Ok(known) => known,
@@ -74,7 +82,7 @@ impl Lookup {
     }
 
     async fn versions(&self) -> Result<Versions, Failure> {
-        let Self { task, plan, stage, grid, vault, grid_prefix, .. } = self;
+        let Self { task, plan, stage, grid, vault, grounds: Grounds { grid_prefix, .. }, .. } = self;
         let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
         let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
         Ok(Versions { inputs, secrets: vault.open(grid, task.key, plan.spec()).await?.variables })
@@ -82,7 +90,7 @@ impl Lookup {
 
     async fn recall(&self, key: &[u8]) -> Result<Manifest, Failure> {
         let outputs = self.plan.outputs(&Values::new(&self.task)?)?;
-        let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grid_prefix).await;
+        let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grounds.grid_prefix).await;
         recalled.map_err(|failure| staging(Cause::StageOut, failure))
     }
 }

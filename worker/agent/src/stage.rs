@@ -194,7 +194,7 @@ impl Stage {
         let path = format!("/proc/self/fd/{}", file.as_raw_fd());
         let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
         let body = body.map_err(|error| StageFailure::permanent(url, error))?;
-        let request = self.client().await.put_object().bucket(bucket).key(key).body(body);
+        let request = self.own_client().await.put_object().bucket(bucket).key(key).body(body);
         request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 

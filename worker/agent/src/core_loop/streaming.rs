@@ -1,5 +1,7 @@
 //! Which attempts have outputs uploaded while they run.
 
+use std::sync::Arc;
+
 use proto::v1::Output;
 use worker_core::Key;
 
@@ -29,7 +31,9 @@ impl Agent {
             labels: self.labels(key, record.memo.index),
             grid_prefix: self.grounds.grid_prefix.clone(),
         };
-        let streamer = Streamer::start(&self.staging, self.stage.clone(), source);
+        let (stage, grid, grounds) = (self.stage.clone(), Arc::clone(&self.grid), self.grounds.clone());
+        let of_owner = async move { stage.for_owner(&grid, &grounds, key).await };
+        let streamer = Streamer::start(&self.staging, of_owner, source);
         self.records.entry(key).and_modify(|record| record.streamer = Some(streamer));
     }
 }

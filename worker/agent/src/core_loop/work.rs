@@ -68,7 +68,7 @@ impl Agent {
             let ready = async {
                 let (opened, mut ready) = (opened?, made?);
                 ready.launch.add(opened.variables);
-                ready.image = images.prepare(&task, &places, &stage, opened.registry, &mut ready.launch).await?;
+                ready.image = images.prepare(&task, &places, &stage, &grid, opened.registry, &mut ready.launch).await?;
                 Ok(ready)
             };
             let ready = ready.await;
@@ -94,7 +94,7 @@ impl Agent {
             grid: Arc::clone(&self.grid),
             vault: Vault::new(&self.config),
             labels: self.labels(task.key, task.index),
-            grid_prefix: self.grounds.grid_prefix.clone(),
+            grounds: self.grounds.clone(),
         }
     }
 

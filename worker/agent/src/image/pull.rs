@@ -122,7 +122,9 @@ impl<'a> Pull<'a> {
             draft.finish(Vec::new())
         })
         .await?;
-        for mark in marks.iter().filter(|mark| (*mark == PUBLIC) == self.credentials.is_none()) {
+        // A layout on S3 is always read with credentials, and may lie in a folder of its owner.
+        let is_public = self.credentials.is_none() && !matches!(location, Location::S3(_));
+        for mark in marks.iter().filter(|mark| (*mark == PUBLIC) == is_public) {
             files::create(&layer.folder.join(mark), 0o600)?;
         }
         tracing::info!(%digest, bytes = size, "pulled a layer");

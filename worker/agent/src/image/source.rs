@@ -25,9 +25,10 @@ const SILENCE: Duration = Duration::from_secs(60);
 
 pub enum Source<'a> {
     Registry(Registry<'a>),
+    /// Read with the rights of the job's owner.
     S3 {
         folder: &'a str,
-        stage: &'a Stage,
+        stage: Stage,
         grid_prefix: &'a str,
     },
     /// Read with the rights of the task's user.

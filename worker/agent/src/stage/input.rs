@@ -50,6 +50,7 @@ impl Stage {
         for (object, head) in self.list_with_heads(&input.source).await? {
             // What ends in a slash is a mark that stands for a folder; and a prefix may be around the grid's own folder.
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
+                self.check_folder(Use::Read, &object)?;
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
                 staging::expect(head.as_ref().map_or(0, |head| head.size));
                 found.push(Wanted::new(Source::Listed(object, head), path)?);

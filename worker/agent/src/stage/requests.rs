@@ -73,7 +73,7 @@ impl Stage {
     /// Deletes objects of the grid's own.
     pub(super) async fn delete(&self, objects: Vec<ObjectUrl>) -> Result<(), StageFailure> {
         let delete = |object: ObjectUrl| async move {
-            let request = self.client().await.delete_object().bucket(&object.bucket).key(&object.key);
+            let request = self.own_client().await.delete_object().bucket(&object.bucket).key(&object.key);
             let deleted = self.ask(|| request.clone().send()).await;
             deleted.map(drop).map_err(|error| StageFailure::of_request(&object.to_string(), &error))
         };

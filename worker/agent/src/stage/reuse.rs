@@ -5,7 +5,10 @@ use std::{collections::BTreeMap, path::Path, time::Duration};
 use aws_sdk_s3::{operation::head_object::HeadObjectOutput, primitives::DateTime};
 use futures::{StreamExt, TryStreamExt, stream};
 use prost::Message;
-use proto::v1::{Manifest, ManifestEntry, Output};
+use proto::{
+    folders::Use,
+    v1::{Manifest, ManifestEntry, Output},
+};
 use worker_core::outputs::Glob;
 
 use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, UploadLabels, object::ObjectUrl};
@@ -50,6 +53,9 @@ impl Stage {
         let mut objects = Vec::new();
         for input in inputs {
             if input.source.ends_with('/') {
+                let prefix = ObjectUrl::parse(&input.source)?;
+                prefix.check_free(grid_prefix)?;
+                self.check_folder(Use::Read, &prefix)?;
                 for object in self.list(&input.source).await? {
                     if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                         let source = object.to_string();
@@ -79,12 +85,13 @@ impl Stage {
         Ok(InputVersion { path, source, etag, written: (head.last_modified, head.version_id) })
     }
 
-    /// The ETag and the head of an object; fails unless it has the `expected` ETag.
+    /// The ETag and the head of an object; fails unless the owner may read it and it has the `expected` ETag.
     async fn inspect(
         &self,
         object: &ObjectUrl,
         expected: Option<&str>,
     ) -> Result<(String, HeadObjectOutput), StageFailure> {
+        self.check_folder(Use::Read, object)?;
         let url = object.to_string();
         let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
         let head = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
@@ -143,7 +150,7 @@ impl Stage {
 
     async fn read_record(&self, url: &str) -> Result<Record, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = self.client().await.get_object().bucket(bucket).key(key);
+        let request = self.own_client().await.get_object().bucket(bucket).key(key);
         let found = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
         if found.content_length.is_none_or(|length| length > RECORD_BYTES as i64) {
             return Err(StageFailure::permanent(url, "too long for a record"));

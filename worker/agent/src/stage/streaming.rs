@@ -78,10 +78,27 @@ pub(super) struct Begun {
 }
 
 impl Streamer {
-    /// Starts on `runtime`.
-    pub fn start(runtime: &Handle, stage: Stage, source: Source) -> Self {
-        let (stop, stopped) = watch::channel(false);
-        Self { work: runtime.spawn(stage.stream(Arc::new(source), stopped)), stop }
+    /// Starts on `runtime`, once `of_owner` has given the stage with the owner's rights. Without it nothing is streamed.
+    pub fn start(
+        runtime: &Handle,
+        of_owner: impl Future<Output = Result<Stage, StageFailure>> + Send + 'static,
+        source: Source,
+    ) -> Self {
+        let (stop, mut stopped) = watch::channel(false);
+        let work = runtime.spawn(async move {
+            let answer = tokio::select! {
+                answer = of_owner => answer,
+                _ = stopped.changed() => return Streamed::default(),
+            };
+            match answer {
+                Ok(stage) => stage.stream(Arc::new(source), stopped).await,
+                Err(failure) => {
+                    tracing::warn!(%failure, "cannot stream outputs, so they are uploaded at the task's end");
+                    Streamed::default()
+                }
+            }
+        });
+        Self { work, stop }
     }
 
     /// Begins no further part.

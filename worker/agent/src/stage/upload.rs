@@ -10,7 +10,7 @@ use aws_sdk_s3::{
 };
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
-use proto::v1;
+use proto::{folders::Use, v1};
 use rustix::{buffer::spare_capacity, io::pread};
 use tokio::sync::SemaphorePermit;
 
@@ -60,12 +60,13 @@ impl Stage {
         })
     }
 
-    /// Begins a multipart upload with a checksum of the whole.
+    /// Begins a multipart upload with a checksum of the whole; never outside the owner's folders.
     pub(super) async fn begin_upload(
         &self,
         object: &ObjectUrl,
         labels: Option<&UploadLabels>,
     ) -> Result<Upload, StageFailure> {
+        self.check_folder(Use::Write, object)?;
         if let Some(id) = self.try_begin(object, labels).await {
             return Ok(Upload { stage: self.clone(), object: object.clone(), id });
         }
