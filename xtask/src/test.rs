@@ -22,7 +22,7 @@ use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
-const NEED_PROGRAMS: [&str; 6] = ["units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
+const NEED_PROGRAMS: [&str; 7] = ["units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]
