@@ -1,5 +1,5 @@
-//! What a stranger can send to a coordinator: a load balancer's header, a certificate, and a request for one with any
-//! proof. The first byte says which.
+//! What a stranger can send to a coordinator: a load balancer's header, a certificate, a chain of them, and a request
+//! for one with any proof. The first byte says which.
 
 use std::{
     sync::LazyLock,
@@ -9,7 +9,7 @@ use std::{
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use coordinator_door::{
     id_token::{Algorithm, Settings},
-    identity::identify,
+    identity::{identify, identify_chain},
     proven::Proven,
     proxy,
     signed::Signed,
@@ -36,11 +36,12 @@ pub(crate) fn run(data: &[u8]) {
 /// Parses the input as its first byte says; `Some` if it was well-formed.
 fn read(data: &[u8]) -> Option<()> {
     let (kind, data) = data.split_first()?;
-    match kind % 4 {
+    match kind % 5 {
         0 => header(data),
         1 => certificate(data),
         2 => claims(data),
-        _ => request(data),
+        3 => request(data),
+        _ => chain(data),
     }
 }
 
@@ -55,6 +56,27 @@ fn certificate(der: &[u8]) -> Option<()> {
     let identity = identify(Some(der)).ok()?;
     assert!(identity.role != Role::Coordinator || identity.grant.is_none(), "an issuer makes no coordinator");
     check_name(&identity.name);
+    Some(())
+}
+
+/// The position of the authority that signed the holder's certificate (0: a root did), then each certificate behind its length.
+fn chain(data: &[u8]) -> Option<()> {
+    let (signer, mut rest) = data.split_first()?;
+    let mut shown: Vec<&[u8]> = Vec::new();
+    while let Some((length, more)) = rest.split_first_chunk::<2>() {
+        let (der, more) = more.split_at(usize::from(u16::from_be_bytes(*length)).min(more.len()));
+        shown.push(der);
+        rest = more;
+    }
+    let (by_root, signer) = (*signer == 0, *shown.get(usize::from(*signer))?);
+    let identity = identify_chain(shown.as_slice(), |authorities| by_root || authorities.contains(&signer)).ok()?;
+    check_name(&identity.name);
+    assert_eq!(identity.serials.len(), shown.len(), "each certificate of a chain can be revoked");
+    assert!(identity.role != Role::Coordinator || identity.grant.is_none(), "an issuer makes no coordinator");
+    if !by_root && identity.grant.is_none() {
+        let says = |text: &str| signer.windows(text.len()).any(|bytes| bytes == text.as_bytes());
+        assert!(identity.role == Role::Coordinator && says(grant::RENEWER) && says(&identity.name), "{identity:?}");
+    }
     Some(())
 }
 
@@ -130,6 +152,13 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
     let request = |proof| {
         IssueCertificateRequest { public_key: key.subject_public_key_info().into(), proof: Some(proof) }.encode_to_vec()
     };
+    let link = |unit: &str, names: &[SanType]| {
+        let mut params = params.clone();
+        params.distinguished_name.push(DnType::OrganizationalUnitName, unit);
+        params.subject_alt_names = names.to_vec();
+        let der = params.self_signed(&key).expect("the parameters are good").der().to_vec();
+        [(der.len() as u16).to_be_bytes().to_vec(), der].concat()
+    };
     let seeds = [
         (0, [&proxy::SIGNATURE[..], &[0x21, 0x11, 0, 36], &[7; 36]].concat()),
         (1, params.self_signed(&key).expect("the parameters are good").der().to_vec()),
@@ -138,6 +167,9 @@ pub(crate) fn seeds() -> Vec<Vec<u8>> {
         (3, request(Proof::Aws(aws))),
         (3, request(Proof::Oidc(OidcProof { id_token: id_token(&key, &of_ci) }))),
         (3, request(Proof::Token(TokenProof { secret: vec![7; 32].into(), name: String::new() }))),
+        (4, [vec![0], link("client", &[])].concat()),
+        (4, [vec![1], link("worker", &params.subject_alt_names), link("issuer", &[])].concat()),
+        (4, [vec![1], link("coordinator", &[]), link(grant::RENEWER, &[]), link("issuer", &[])].concat()),
     ];
     let seeds = seeds.map(|(kind, data)| [vec![kind], data].concat());
     seeds.iter().for_each(|seed| assert!(read(seed).is_some(), "a seed is refused early: {seed:?}"));
