@@ -74,7 +74,7 @@ impl Worker {
             due_ms: None,
             forgetful: false,
             processes: BTreeMap::new(),
-            follows: [worker_core::keeper::CHAIN, worker_core::keeper::CHAIN, 1, 0][number % 4],
+            follows: [keeper::CHAIN, keeper::CHAIN, 1, 0][number % 4],
         }
     }
 

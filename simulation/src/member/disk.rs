@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{internal::SnapshotMetadata, v1};
-use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume, Node, Owner, Unchanged};
+use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume, Place, Owner, Unchanged};
 
 use super::{CLUSTER, Member};
 use crate::random::Random;
@@ -97,7 +97,7 @@ impl Member {
     }
 
     /// Handles another coordinator's request to join; `None` if this process is down.
-    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<Node, Unchanged>> {
+    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<Place, Unchanged>> {
         Some(self.process.as_mut()?.replica.join(asks, ready))
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::internal::SnapshotMetadata;
-use replication::{Configuration, Node, RaftRole, Unchanged};
+use replication::{Configuration, Place, RaftRole, Unchanged};
 
 use super::{Event, World};
 use crate::network::Node as At;
