@@ -197,6 +197,10 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
         if !bind_to(birth.parent) {
             return (Step::Orphaned, errno());
         }
+        // Closing them at exec is too late: a directory or a program below `/proc/self/fd` would reach the folders that the
+        // keeper has open, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
+        let last_own = if birth.control.is_some() { CONTROL } else { libc::STDERR_FILENO };
+        libc::syscall(libc::SYS_close_range, last_own + 1, libc::c_uint::MAX, 0);
         if libc::chdir(prepared.directory.as_ptr()) != 0 {
             return (Step::Directory, errno());
         }

@@ -51,6 +51,16 @@ fn a_process_has_no_privileges_and_what_programs_expect() {
 }
 
 #[test]
+fn a_process_cannot_start_in_a_folder_that_the_keeper_has_open() {
+    let Some(mut keeper) = start() else { return };
+    for number in 3..64 {
+        let order = Spawn { directory: format!("/proc/self/fd/{number}"), ..shell(&keeper, number, USER + 5, "true") };
+        keeper.send([Message::Spawn(order)]);
+        assert_eq!(keeper.exited(key(number)).end(), End::CommandNotExecutable, "descriptor {number}");
+    }
+}
+
+#[test]
 fn signals_and_grace_are_as_outside() {
     let Some(mut keeper) = start() else { return };
     let (exited, _) = run(&mut keeper, 1, USER + 1, "kill -USR1 $$; sleep 100");
