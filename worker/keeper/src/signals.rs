@@ -70,8 +70,9 @@ extern "C" fn nothing(_: libc::c_int) {}
 extern "C" fn end(_: libc::c_int) {
     // SAFETY: only calls that are allowed in a handler.
     unsafe {
-        // A process in the making shares our memory and, for an instant, this handler.
-        if libc::getpid() != KEEPER.load(Ordering::SeqCst) {
+        // A process in the making shares our memory and, for an instant, this handler. In a sandbox, where its parent
+        // is 0, a task can arrange for it to get the keeper's process id.
+        if libc::getpid() != KEEPER.load(Ordering::SeqCst) || libc::getppid() == 0 {
             return;
         }
         ASKED_TO_END.store(true, Ordering::SeqCst);
