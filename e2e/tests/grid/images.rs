@@ -41,6 +41,7 @@ fn check_starts(grid: &Test) {
     let pinned = format!("s3://dev/tool@{}", text(&manifest, "digest"));
     let otherwise = ["--env", "LEVEL=2", "--chdir", "/etc", "--image-user", "root:5"];
     assert_eq!(run(grid, &pinned, &otherwise, "exit 3").exits(3).stdout, "0:5 /etc 2\n");
+    assert_eq!(run(grid, image, &["--entrypoint", ""], "umask").ok().stdout, "0022\n");
     grid.put("words", "one two");
     let staged = ["--entrypoint", "", "--in", "s3://dev/words", "--out", "copy=s3://dev/out/"];
     assert_eq!(run(grid, image, &staged, "cat words > copy; test -S ${MILLGRID_ENDPOINT#unix:}").ok().stdout, "");

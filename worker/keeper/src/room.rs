@@ -10,7 +10,7 @@ use rustix::fs::{Gid, Uid, fchown};
 
 use crate::{alias::Alias, protocol};
 
-/// The umask of tasks that run as a separate user. The keeper's own may be stricter.
+/// The umask of tasks that run as a separate user or in a sandbox. The keeper's own may be stricter; a cell's is 0.
 const MASK: libc::mode_t = 0o022;
 
 /// See `Room` of the protocol.
@@ -62,6 +62,10 @@ impl Room {
     /// For a child that shares its parent's memory, so it makes only system calls. Changing the user clears the
     /// parent-death signal, which the caller must set afterwards.
     pub unsafe fn enter(&self, alias: Option<&Alias>) -> bool {
+        if self.user.is_some() || self.is_sandboxed {
+            // SAFETY: a plain number; it can't fail.
+            unsafe { libc::umask(MASK) };
+        }
         let Some(user) = self.user else { return alias.is_none_or(Alias::enter) };
         let [user, group] = alias.map_or([user; 2], |alias| [alias.user, alias.group]).map(c_long::from);
         if self.is_sandboxed {
@@ -73,7 +77,7 @@ impl Room {
             }
         }
         // SAFETY: plain numbers, and no groups at a null pointer.
-        let entered = unsafe {
+        unsafe {
             libc::syscall(libc::SYS_setgroups, 0 as c_long, 0 as c_long) == 0
                 && alias.is_none_or(Alias::enter)
                 && libc::syscall(libc::SYS_setresgid, group, group, group) == 0
@@ -83,9 +87,6 @@ impl Room {
                 && libc::prctl(libc::PR_SET_DUMPABLE, 0 as c_long, 0 as c_long, 0 as c_long, 0 as c_long) == 0
                 // Setuid programs must not change the user again.
                 && libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as c_long, 0 as c_long, 0 as c_long, 0 as c_long) == 0
-        };
-        // SAFETY: a plain number. It can't fail, and leaves the error number alone.
-        unsafe { libc::umask(MASK) };
-        entered
+        }
     }
 }
