@@ -114,6 +114,31 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
 }
 
 #[test]
+fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let mut machine = Machine::start_sandboxed(&grid, "old", "", None).unwrap();
+    let layout = Layout::new(grid.folder().join("layout"));
+    layout.image(&[&layout.layer(PROGRAMS), &layout.layer("echo inside > mark")], json!({ "User": "70:80" }));
+    let script = "until [ -e go ]; do sleep 0.05; done";
+    let id = grid.submit_shell(&["--image", &layout.reference(), "--cpus", "0.5"], script);
+    until("its process runs", SOON, || grid.task(id)["state"] == "running");
+    let task = id.to_string();
+    let enter = || {
+        let beside = grid.millgrid(["task", "exec", &task, "--", "sh", "-c", "id -u; id -g; cat /mark"]);
+        assert_eq!(beside.ok().stdout, "70\n80\ninside\n");
+        grid.millgrid(["task", "exec", "-t", &task, "--", "sh", "-c", "test -t 1"]).ok();
+    };
+    enter();
+    let (keeper, program) = (machine.keeper_pid(), machine.upgrade());
+    until("the keeper runs the new program", SOON, || {
+        fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
+    });
+    enter();
+    fs::write(machine.state().join(format!("tasks/{id}.0.1/work/go")), "").unwrap();
+    grid.wait_for_state(id, "succeeded", SOON);
+}
+
+#[test]
 fn a_job_waits_for_a_worker_that_runs_images_and_says_so() {
     let grid = Grid::start(Options { workers: 0, ..Options::default() });
     let _machine = Machine::start(&grid, "plain", "labels.images = 'off'");
