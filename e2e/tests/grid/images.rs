@@ -41,6 +41,7 @@ fn check_starts(grid: &Test) {
     let pinned = format!("s3://dev/tool@{}", text(&manifest, "digest"));
     let otherwise = ["--env", "LEVEL=2", "--chdir", "/etc", "--image-user", "root:5"];
     assert_eq!(run(grid, &pinned, &otherwise, "exit 3").exits(3).stdout, "0:5 /etc 2\n");
+    assert_eq!(run(grid, image, &["--entrypoint", ""], "umask").ok().stdout, "0022\n");
     grid.put("words", "one two");
     let staged = ["--entrypoint", "", "--in", "s3://dev/words", "--out", "copy=s3://dev/out/"];
     assert_eq!(run(grid, image, &staged, "cat words > copy; test -S ${MILLGRID_ENDPOINT#unix:}").ok().stdout, "");
@@ -110,6 +111,31 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
     fs::write(work.join("go"), "").unwrap();
     grid.wait_for_state(id, "succeeded", SOON);
     assert_eq!(grid.task(id)["image_digest"], manifest["digest"]);
+}
+
+#[test]
+fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let mut machine = Machine::start_sandboxed(&grid, "old", "", None).unwrap();
+    let layout = Layout::new(grid.folder().join("layout"));
+    layout.image(&[&layout.layer(PROGRAMS), &layout.layer("echo inside > mark")], json!({ "User": "70:80" }));
+    let script = "until [ -e go ]; do sleep 0.05; done";
+    let id = grid.submit_shell(&["--image", &layout.reference(), "--cpus", "0.5"], script);
+    until("its process runs", SOON, || grid.task(id)["state"] == "running");
+    let task = id.to_string();
+    let enter = || {
+        let beside = grid.millgrid(["task", "exec", &task, "--", "sh", "-c", "id -u; id -g; cat /mark"]);
+        assert_eq!(beside.ok().stdout, "70\n80\ninside\n");
+        grid.millgrid(["task", "exec", "-t", &task, "--", "sh", "-c", "test -t 1"]).ok();
+    };
+    enter();
+    let (keeper, program) = (machine.keeper_pid(), machine.upgrade());
+    until("the keeper runs the new program", SOON, || {
+        fs::read_link(format!("/proc/{keeper}/exe")).is_ok_and(|path| path == program)
+    });
+    enter();
+    fs::write(machine.state().join(format!("tasks/{id}.0.1/work/go")), "").unwrap();
+    grid.wait_for_state(id, "succeeded", SOON);
 }
 
 #[test]
