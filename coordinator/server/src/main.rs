@@ -136,7 +136,13 @@ async fn serve(config: Config) -> Exit {
         return Exit::Failed;
     }
     info!(address = member.config().address, "serving");
-    tokio::spawn(Arc::clone(member.tls()).keep_fresh(member.config().clone()));
+    let (tls, config) = (Arc::clone(member.tls()), member.config().clone());
+    if let Err(error) =
+        std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config))
+    {
+        error!(%error, "can't start");
+        return Exit::Failed;
+    }
     tokio::spawn(Arc::clone(&member).keep_joining());
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());

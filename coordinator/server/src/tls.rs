@@ -7,7 +7,8 @@ use std::{
     ops::Range,
     path::Path,
     sync::{Arc, PoisonError, RwLock},
-    time::Duration,
+    thread::sleep,
+    time::{Duration, Instant},
 };
 
 use proto::v1::Role;
@@ -16,7 +17,6 @@ use rustls::{
     pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject},
     server::{ClientCertVerifierBuilder, WebPkiClientVerifier, danger::ClientCertVerifier},
 };
-use tokio::time::{Instant, sleep};
 use tokio_rustls::TlsAcceptor;
 use tonic::transport::{Certificate, ClientTlsConfig, Identity as TonicIdentity};
 use tracing::{error, info, warn};
@@ -138,7 +138,9 @@ impl Tls {
 
     /// Follows the files of certificate, key and authorities for as long as the process lives. Files that can't be used are
     /// logged, and the former ones stay in use.
-    pub async fn keep_fresh(self: Arc<Self>, config: Config) {
+    ///
+    /// It needs a thread of its own: on a thread of the network, a busy disk would hold up the heartbeats.
+    pub fn keep_fresh(&self, config: Config) {
         let mut refused = String::new();
         let mut warned: Option<Instant> = None;
         loop {
@@ -149,7 +151,7 @@ impl Tls {
                     warn_of_end(cert, issuer.expires_s());
                 }
             }
-            sleep(LOOK).await;
+            sleep(LOOK);
             self.renew_if_due(&config);
             let before = self.loaded();
             let changed = Pems::read(&config).and_then(|pems| {
