@@ -99,6 +99,18 @@ variable "worker_labels" {
   type        = map(map(string))
   default     = {}
   description = "For each pool the labels that the certificates of its workers name."
+
+  # A coordinator doesn't start with other labels, and that would show only when it is replaced.
+  validation {
+    condition = alltrue([
+      for labels in values(var.worker_labels) : alltrue([
+        length(labels) <= 32,
+        length(join("", keys(labels), values(labels))) <= 2048,
+        alltrue([for name, value in labels : !contains(["", "pool", "machine"], name) && max(length(name), length(value)) <= 256]),
+      ])
+    ])
+    error_message = "Give a pool at most 32 labels, none called pool or machine, with 256 characters in a name or a value and 2048 in all."
+  }
 }
 
 variable "config" {
