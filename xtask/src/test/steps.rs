@@ -114,7 +114,13 @@ fn units(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    images::prepare(surroundings)?;
+    match images::prepare(surroundings) {
+        // Only one test needs them, and a container or a machine without a network can run the others.
+        Err(error) if env::var_os("CI").is_none() => {
+            println!("   no Debian root for the test of a registry: {error:#}")
+        }
+        prepared => prepared?,
+    }
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
     let mut e2e = with_tests(surroundings.workspace, "test");
     e2e.args(["--no-fail-fast", "--test", "grid", "--test", "attacks", "--"]).args(surroundings.filter);
