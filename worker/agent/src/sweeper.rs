@@ -87,7 +87,7 @@ impl Sweeper {
         thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
             // On Linux this affects only the calling thread, so starting and ending tasks take precedence.
             let _ = rustix::process::nice(BACKGROUND);
-            let mut maker = Some(Maker::new(tasks));
+            let mut maker = Some(Maker::new(tasks.clone()));
             loop {
                 let first = match received.recv_timeout(if maker.is_some() { IDLE } else { Duration::MAX }) {
                     Ok(first) => first,
@@ -101,7 +101,11 @@ impl Sweeper {
                 thread::sleep(PAUSE);
                 for dirt in std::iter::once(first).chain(received.try_iter()) {
                     let swept = match &dirt {
-                        Dirt::Directory(directory) => sweep(directory, &kept),
+                        Dirt::Directory(directory) if directory.parent() == Some(tasks.as_path()) => {
+                            sweep(directory, &kept)
+                        }
+                        // A scratch directory belongs to its task, which can make it look like a spare.
+                        Dirt::Directory(directory) => remove(directory),
                         Dirt::Files(folder) => empty_folder(folder),
                     };
                     if let Err(error) = swept {
