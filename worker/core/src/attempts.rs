@@ -327,6 +327,7 @@ impl Core {
     }
 
     pub(crate) fn started(&mut self, key: Key, start_time_ms: i64) {
+        self.note_start(key);
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
         if matches!(attempt.stage, AttemptState::Spawning) {
             attempt.stage = AttemptState::Running { start_time_ms };

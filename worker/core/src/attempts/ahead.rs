@@ -194,15 +194,28 @@ impl Core {
 
     /// Gives a free room to an attempt that was waiting for its predecessor's.
     pub(super) fn start_now(&mut self, key: Key) {
-        let Some(attempt) = self.attempts.all.get_mut(&key) else { return };
-        let Room::Awaited(predecessor) = attempt.stage.room() else { return };
-        let ordered = matches!(attempt.stage, AttemptState::Ordered { .. });
-        self.slots.take(&attempt.resources);
-        self.attempts.successors.remove(predecessor);
-        self.succeed(key);
+        let ordered =
+            self.attempts.all.get(&key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Ordered { .. }));
+        self.take_own_room(key);
         if ordered {
             self.order_now(key);
         }
+    }
+
+    /// Notes that the keeper has started an attempt, even if the end of its predecessor is not known here.
+    pub(super) fn note_start(&mut self, key: Key) {
+        if self.attempts.all.get(&key).is_some_and(|attempt| attempt.stage.has_process()) {
+            self.take_own_room(key);
+        }
+    }
+
+    /// Lets an attempt that awaits a room hold one of its own.
+    fn take_own_room(&mut self, key: Key) {
+        let Some(attempt) = self.attempts.all.get(&key) else { return };
+        let Room::Awaited(predecessor) = attempt.stage.room() else { return };
+        self.slots.take(&attempt.resources);
+        self.attempts.successors.remove(predecessor);
+        self.succeed(key);
     }
 
     /// Tells the keeper to start an attempt now that was ordered for later.

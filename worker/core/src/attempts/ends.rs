@@ -17,6 +17,10 @@ impl Core {
             self.effects.push(Effect::Discard { key, logs: false });
             return;
         }
+        // A new connection to the keeper lists ends by key, so a successor's may come before its predecessor's.
+        if exit.end == End::ExitCode {
+            self.note_start(key);
+        }
         let Some(attempt) = self.attempts.all.get_mut(&key) else {
             self.forget.push(key);
             return;
