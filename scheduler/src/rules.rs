@@ -13,7 +13,8 @@
 //! - **6**: removal of jobs, requeues, 1,000 retries at most, workers of one queue, an outbox of ends, and for pools labels, a
 //!   backlog, metrics mode and confirmed stops.
 //! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
-//!   owner's share, confirmed stops of deleted pools, and a backlog and an automatic idle time for new pools.
+//!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
+//!   prices that don't count as new ones.
 
 use proto::internal::RaiseRules;
 
@@ -73,6 +74,8 @@ pub(crate) const POOL_LABEL_RULES: u32 = 6;
 pub(crate) const AUTO_IDLE_RULES: u32 = 7;
 /// The first version in which the stops of a deleted pool are still confirmed.
 pub(crate) const DELETED_POOL_RULES: u32 = 7;
+/// The first version in which a changed price doesn't count as another one.
+pub(crate) const CHANGED_PRICE_RULES: u32 = 7;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

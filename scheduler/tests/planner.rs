@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{
     internal::{
-        Command, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, SetHold, SetQueue, SubmitJobs, WorkerReport,
-        command::Command as C,
+        Command, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, RaiseRules, SetHold, SetPool, SetQueue,
+        SubmitJobs, WorkerReport, command::Command as C,
     },
     v1::{
-        AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, QueueSettings, Report, ReportItem, Resources,
-        report_item::Item,
+        AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, MachinePrice, QueueSettings, Report, ReportItem,
+        Resources, report_item::Item,
     },
 };
 use scheduler::{Applied, Cursor, Event, Holders, Locality, Plan, State, limits, plan, plan_near, plan_with};
@@ -262,4 +262,46 @@ fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
         let pool = Constraint { label: "pool".into(), values: vec!["other".into()], negated: false, preferred };
         assert_eq!(sessions(1, &[pool], &[&[(3, 20)]]), [4]);
     }
+}
+
+/// A grid with three machines of two processors each in the pool `cpu`.
+fn pooled() -> Grid {
+    let mut grid = Grid::new(0, 0);
+    for version in 2..=7 {
+        grid.apply(C::RaiseRules(RaiseRules { version }));
+    }
+    let capacity = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
+    grid.apply(C::SetPool(SetPool {
+        name: "cpu".into(),
+        create: true,
+        max: Some(3),
+        machine: capacity,
+        ..SetPool::default()
+    }));
+    for worker in ["a", "b", "c"].map(String::from) {
+        grid.apply(C::OpenSession(OpenSession { worker, pool: "cpu".into(), capacity, ..OpenSession::default() }));
+    }
+    grid
+}
+
+#[test]
+fn machines_of_pools_are_preferred_for_inputs_that_they_hold() {
+    let mut grid = pooled();
+    grid.submit(1, 2, |_| 1);
+    let grants = |held: &[&[(u64, u32)]]| {
+        plan_near(&grid.state, &(1..=3).collect(), &mut Held(held), &Cursor::default(), usize::MAX).grants
+    };
+    assert_eq!(grants(&[&[(2, 20), (3, 20)]]).iter().map(|run| run.session).collect::<Vec<_>>(), [2]);
+    assert_eq!(grants(&[&[], &[]]), grid.plan(&Cursor::default(), usize::MAX).grants);
+}
+
+#[test]
+fn a_full_list_of_prices_can_be_changed() {
+    let mut grid = pooled();
+    for micros_an_hour in [1, 2] {
+        let prices =
+            (0..limits::PRICES).map(|number| MachinePrice { instance_type: format!("m{number}"), micros_an_hour });
+        grid.apply(C::SetPool(SetPool { name: "cpu".into(), prices: prices.collect(), ..SetPool::default() }));
+    }
+    assert_eq!(grid.state.pool_terms("cpu").unwrap().price, Some(2));
 }

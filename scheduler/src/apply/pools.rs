@@ -12,7 +12,7 @@ use crate::{
     limits,
     outcome::SessionEnd,
     pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
-    rules::{DELETED_POOL_RULES, POOL_LABEL_RULES},
+    rules::{CHANGED_PRICE_RULES, DELETED_POOL_RULES, POOL_LABEL_RULES},
     session::About,
     shape::Shape,
 };
@@ -85,8 +85,11 @@ impl State {
             let message = format!("a pool has at most {} groups, and {} prices", limits::GROUPS, limits::PRICES);
             return Err(Rejection::invalid("groups", message));
         }
-        let known = self.pools.get(&*set.name).map_or(0, |pool| pool.prices.len());
-        if known + prices.len() > limits::PRICES {
+        let known = self.pools.get(&*set.name).map(|pool| &pool.prices);
+        let is_known =
+            |name: &str| self.rules >= CHANGED_PRICE_RULES && known.is_some_and(|known| known.contains_key(name));
+        let added = prices.iter().filter(|price| !is_known(&price.instance_type)).count();
+        if known.map_or(0, imbl::OrdMap::len) + added > limits::PRICES {
             return Err(Rejection::invalid("prices", format!("a pool has at most {} of them", limits::PRICES)));
         }
         let is_name =

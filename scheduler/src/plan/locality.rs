@@ -25,12 +25,22 @@ impl<'s> Planner<'s> {
     /// Grants up to `most` tasks of a head, in their order, for as long as their inputs matter; how many it granted.
     pub(super) fn place_near(&mut self, head: &Head<'s>, alternative: usize, most: u64) -> u64 {
         let (ask, shape) = (&*head.bucket.ask, &head.bucket.ask.shapes[alternative]);
+        let key = (&*head.bucket.queue, ask, alternative);
         let mut granted = 0;
         while granted < most
-            && let Some(holders) = self.holders_of_next(head)
+            && let Some((ordinal, holders)) = self.holders_from(head, self.next_ordinal(head))
         {
-            let wanted = if holders.of_all_tasks { most - granted } else { 1 };
-            let spread = self.spreads.get_mut(&(&*head.bucket.queue, ask, alternative)).expect("it was made");
+            let wanted = if holders.of_all_tasks {
+                most - granted
+            } else if holders.held_mib.is_empty() {
+                // Tasks whose inputs nobody holds are placed together, as those without inputs are.
+                let room = self.spreads[&key].room(&self.workers, shape, most - granted);
+                let Some(count) = self.tasks_before_held(head, ordinal, room) else { break };
+                count
+            } else {
+                1
+            };
+            let spread = self.spreads.get_mut(&key).expect("it was made");
             let mut near = spread.of_holders(&self.workers, ask, &holders.held_mib);
             let mut shares = near.take(&mut self.workers, ask, shape, wanted as usize);
             if shares.is_empty() {
@@ -45,11 +55,27 @@ impl<'s> Planner<'s> {
         granted
     }
 
-    fn holders_of_next(&mut self, head: &Head) -> Option<Holders> {
+    fn next_ordinal(&self, head: &Head) -> u32 {
+        self.taken.get(&head.turn.1).map_or(0, |taken| taken.next)
+    }
+
+    /// How many queued tasks from `ordinal` on come before one whose inputs a worker holds, if that is among the first `most`.
+    fn tasks_before_held(&mut self, head: &Head, mut ordinal: u32, most: u64) -> Option<u64> {
+        for count in 1..most {
+            let (next, holders) = self.holders_from(head, ordinal + 1)?;
+            if !holders.held_mib.is_empty() {
+                return Some(count);
+            }
+            ordinal = next;
+        }
+        None
+    }
+
+    /// The first queued task at or above `from`, and the holders of its inputs.
+    fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
         let (locality, id) = (self.locality.as_deref_mut()?, head.turn.1);
         let job = self.state.jobs.get(id)?;
-        let from = self.taken.get(&id).map_or(0, |taken| taken.next);
         let ordinal = head.grown.or_else(|| Some(job.tasks.next(from, Place::Pending)?.0))?;
-        locality.holders(id, job.text.spec(), ordinal)
+        Some((ordinal, locality.holders(id, job.text.spec(), ordinal)?))
     }
 }

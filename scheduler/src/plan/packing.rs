@@ -41,6 +41,11 @@ impl Packing {
         self.0.last().map(|room| room.liking)
     }
 
+    /// The positions of the machines among the plan's workers.
+    pub fn workers(&self) -> impl Iterator<Item = usize> {
+        self.0.iter().map(|room| room.worker)
+    }
+
     pub fn push(&mut self, room: Room) {
         self.0.insert(room);
     }

@@ -50,9 +50,9 @@ impl PartialOrd for Entry {
     }
 }
 
-/// Expected machines are filled one after the other, and last: so no more of them are started than are needed.
+/// Machines of pools are filled one after the other, and last: so no more of them are started or kept than are needed.
 fn share(worker: &Worker, placement: Placement) -> f64 {
-    if worker.tenure == Tenure::Expected || placement == Placement::Pack { -worker.share() } else { worker.share() }
+    if worker.tenure != Tenure::Fixed || placement == Placement::Pack { -worker.share() } else { worker.share() }
 }
 
 impl Spread {
@@ -81,14 +81,24 @@ impl Spread {
     /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
     /// weigh more: a holder that meets fewer of them than the best worker with room is left out.
     pub fn of_holders(&self, workers: &[Worker], ask: &Ask, held_mib: &BTreeMap<u64, u32>) -> Self {
+        let best = self.heap.peek().map(|top| top.liking).max(self.machines.liking());
         let entry = |(session, mib): (&u64, &u32)| {
             let position = workers.binary_search_by_key(session, |worker| worker.session).ok()?;
             let worker = &workers[position];
-            let suits = ask.unmet(worker.about).is_none() && ask.liking(worker.about) >= self.heap.peek()?.liking;
+            let suits = ask.unmet(worker.about).is_none() && ask.liking(worker.about) >= best?;
             let share = share(worker, self.placement);
             suits.then_some(Entry { liking: *mib as usize, share, leases: worker.leases, worker: position })
         };
-        Self { heap: held_mib.iter().filter_map(entry).collect(), ..*self }
+        Self { heap: held_mib.iter().filter_map(entry).collect(), machines: Packing::new(Vec::new()), ..*self }
+    }
+
+    /// About how many tasks still fit, counted up to `most`.
+    pub fn room(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
+        let mut positions = self.heap.iter().map(|entry| entry.worker).chain(self.machines.workers());
+        let add = |sum: u64, position: usize| {
+            Some(sum.saturating_add(shape.times(&workers[position].free).max(1))).filter(|sum| *sum < most)
+        };
+        positions.try_fold(0, add).unwrap_or(most)
     }
 
     /// Whether the shape fits no worker any more.
