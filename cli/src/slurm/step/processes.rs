@@ -36,7 +36,11 @@ fn warning() -> Option<(Signal, Duration)> {
     let asked = slurm::signal(&std::env::var(SIGNAL).ok()?).ok()?;
     let deadline: u64 = std::env::var("MILLGRID_DEADLINE").ok()?.parse().ok()?;
     let now = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).ok()?.as_secs();
-    Some((number(&asked.name)?, Duration::from_secs(deadline.saturating_sub(asked.seconds).saturating_sub(now))))
+    let Some(signal) = number(&asked.name) else {
+        tell!("srun: warning: --signal={} is not supported; no signal is sent before the time limit", asked.name);
+        return None;
+    };
+    Some((signal, Duration::from_secs(deadline.saturating_sub(asked.seconds).saturating_sub(now))))
 }
 
 fn number(name: &str) -> Option<Signal> {
@@ -50,6 +54,16 @@ fn number(name: &str) -> Option<Signal> {
         ("TERM", Signal::TERM),
         ("CONT", Signal::CONT),
         ("STOP", Signal::STOP),
+        ("ABRT", Signal::ABORT),
+        ("ALRM", Signal::ALARM),
+        ("PIPE", Signal::PIPE),
+        ("TSTP", Signal::TSTP),
+        ("TTIN", Signal::TTIN),
+        ("TTOU", Signal::TTOU),
+        ("URG", Signal::URG),
+        ("WINCH", Signal::WINCH),
+        ("XCPU", Signal::XCPU),
+        ("XFSZ", Signal::XFSZ),
     ];
     let number = name.parse::<i32>().ok();
     named.into_iter().find(|(one, signal)| *one == name || Some(signal.as_raw()) == number).map(|(_, signal)| signal)
@@ -60,7 +74,7 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
     let mut running: Vec<Option<Pid>> = Vec::new();
     let mut copies = Vec::new();
     for rank in 0..step.count {
-        let (command, labelled) = process(step, rank)?;
+        let (command, labelled) = process(step, rank).inspect_err(|_| tell(&running, Signal::KILL))?;
         let mut child = match tokio::process::Command::from(command).spawn() {
             Ok(child) => child,
             Err(error) => {
@@ -141,9 +155,10 @@ pub type Labelled = Vec<(PipeReader, Box<dyn Write + Send>)>;
 
 /// Gives a process its files.
 pub fn redirect(command: &mut Command, step: &Step, rank: u32) -> Result<Labelled, Failure> {
+    // File names are relative to the directory in which the process starts.
+    let directory = Path::new(step.directory.as_deref().unwrap_or_default());
     let open = |name: &str| {
-        // Relative to where the process starts.
-        let path = Path::new(step.directory.as_deref().unwrap_or_default()).join(step.file(name, rank));
+        let path = directory.join(step.file(name, rank));
         let mut options = OpenOptions::new();
         // Processes that share a file append to it, and only the first of them empties it.
         let is_first = rank == 0 || step.file(name, rank) != step.file(name, 0);
@@ -151,8 +166,8 @@ pub fn redirect(command: &mut Command, step: &Step, rank: u32) -> Result<Labelle
         options.open(&path).map_err(|error| Failure::file("write", &path, &error))
     };
     if !step.input.is_empty() {
-        let path = step.file(&step.input, rank);
-        let file = File::open(&path).map_err(|error| Failure::file("read", Path::new(&path), &error))?;
+        let path = directory.join(step.file(&step.input, rank));
+        let file = File::open(&path).map_err(|error| Failure::file("read", &path, &error))?;
         command.stdin(file);
     }
     let mut labelled: Labelled = Vec::new();
@@ -190,5 +205,19 @@ fn copy(from: impl Read, rank: u32, mut to: impl Write) {
             return;
         }
         line.clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_signals_are_known_by_name_and_by_number() {
+        for (name, raw) in [("XCPU", libc::SIGXCPU), ("URG", libc::SIGURG), ("ALRM", libc::SIGALRM)] {
+            assert_eq!(number(name).map(Signal::as_raw), Some(raw));
+            assert_eq!(number(&raw.to_string()), number(name));
+        }
+        assert_eq!(number("NONE"), None);
     }
 }
