@@ -53,11 +53,12 @@ token create --role viewer
 token ls
 role grant user$N viewer
 role ls
-secret ls";
+secret ls
+folders";
 
-/// Verbs that call no coordinator, that only a task may call, that need a token, or whose purpose is to report an outage.
-const OTHERS: &str =
-    "context config dev slurm cp man completions schema version logout progress notify login doctor support-bundle";
+/// Verbs that call no coordinator, that only a task may call, that need a token, or whose purpose is to report an outage;
+/// and `task`, which needs a running task and has its own tests in `exec.rs`.
+const OTHERS: &str = "context config dev slurm cp man completions schema version logout progress notify login doctor support-bundle task";
 
 fn start() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
