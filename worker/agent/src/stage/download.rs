@@ -16,7 +16,7 @@ use bytes::Bytes;
 use crc_fast::Digest;
 use futures::{StreamExt, TryStreamExt, stream};
 use rustix::fs::{FallocateFlags, fallocate};
-use tokio::time::timeout;
+use tokio::{sync::Mutex, time::timeout};
 
 use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
@@ -35,6 +35,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const SILENCE: Duration = Duration::from_secs(10);
 /// Bytes of a part that are gathered for one write.
 const BATCH_BYTES: u64 = 1 << 20;
+/// Bytes of one system call. Longer writes make the page cache ask for large blocks of memory, which virtual machines are slow
+/// to provide.
+const WRITE_BYTES: usize = 64 << 10;
 /// Chunks of one write. A short chunk may keep a long buffer of its connection alive.
 const BATCH_CHUNKS: usize = 32;
 
@@ -53,6 +56,8 @@ struct Part {
     checksum: Option<Checksum>,
     /// Of what is written.
     crc: Option<Digest>,
+    /// Held during a write. A file takes one write at a time, and the kernel lets the other writers spin.
+    turn: Arc<Mutex<()>>,
 }
 
 impl Stage {
@@ -160,8 +165,9 @@ impl Stage {
             let (file, size) = (Arc::clone(file), head.size);
             let _ = on_disk(size, move || Ok(fallocate(&file, FallocateFlags::empty(), 0, size)?)).await;
         }
+        let turn = Arc::default();
         let mut parts = stream::iter(0..head.size.div_ceil(PART_LEN))
-            .map(|number| self.part(object, head, file, number * PART_LEN))
+            .map(|number| self.part(object, head, file, number * PART_LEN, Arc::clone(&turn)))
             .buffered(MAX_TRANSFERS);
         let Some(Part { checksum, mut crc, .. }) = parts.try_next().await? else { return Ok(()) };
         while let Some(part) = parts.try_next().await? {
@@ -174,11 +180,18 @@ impl Stage {
     }
 
     /// A body that breaks off is taken up at the byte where it did.
-    async fn part(&self, object: &ObjectUrl, head: &Head, file: &Arc<File>, start: u64) -> Result<Part, Broken> {
+    async fn part(
+        &self,
+        object: &ObjectUrl,
+        head: &Head,
+        file: &Arc<File>,
+        start: u64,
+        turn: Arc<Mutex<()>>,
+    ) -> Result<Part, Broken> {
         let (url, missing) = (object.to_string(), start..head.size.min(start + PART_LEN));
         // A batch, and what the connection reads meanwhile.
         let _permit = self.transfer((missing.end - start).min(2 * BATCH_BYTES)).await;
-        let mut part = Part { missing, checksum: head.checksum.clone(), crc: None };
+        let mut part = Part { missing, checksum: head.checksum.clone(), crc: None, turn };
         let mut tries = 0;
         loop {
             tries += 1;
@@ -257,12 +270,13 @@ impl Part {
         let (file, mut offset) = (Arc::clone(file), std::mem::replace(&mut self.missing.start, end));
         let write = move || {
             check_room(&file, end - offset)?;
-            for bytes in batch {
-                file.write_all_at(&bytes, offset)?;
+            for bytes in batch.iter().flat_map(|bytes| bytes.chunks(WRITE_BYTES)) {
+                file.write_all_at(bytes, offset)?;
                 offset += bytes.len() as u64;
             }
             Ok(())
         };
+        let _turn = self.turn.lock().await;
         // Even short writes of a long download may have to wait for the disk.
         on_disk(end, write).await
     }
