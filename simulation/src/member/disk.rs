@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{internal::SnapshotMetadata, v1};
-use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume, Place, Owner, Unchanged};
+use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume, Owner, Place, Unchanged};
 
 use super::{CLUSTER, Member};
 use crate::random::Random;

@@ -10,7 +10,7 @@ use proto::internal::SnapshotMetadata;
 use replication::{Configuration, Place, RaftRole, Unchanged};
 
 use super::{Event, World};
-use crate::network::Node as At;
+use crate::network::Node;
 
 /// The interval at which a coordinator without a vote asks to join.
 const AGAIN_US: u64 = 200_000;
@@ -116,14 +116,14 @@ impl World {
     fn ask_others(&mut self, member: usize) -> Option<u64> {
         let (record, ready) = (self.members[member].record(), self.members[member].has_all());
         for other in (0..3).filter(|other| *other != member) {
-            let (here, there) = (At::Member(member), At::Member(other));
+            let (here, there) = (Node::Member(member), Node::Member(other));
             let reached = self.network.reaches(here, there) && self.network.reaches(there, here);
             let lost = self.random.chance(self.network.loss_permille);
             if !reached || lost || self.members[other].paused_until_us > self.now_us {
                 continue;
             }
             let Some(answer) = self.members[other].join(&record, ready) else { continue };
-            let begins = answer == Ok(Node::Learner) && !self.members[member].has_begun();
+            let begins = answer == Ok(Place::Learner) && !self.members[member].has_begun();
             match answer {
                 Ok(_) | Err(Unchanged::NotLeading | Unchanged::Busy | Unchanged::NameInUse { .. }) => {}
                 Err(refused) => {
