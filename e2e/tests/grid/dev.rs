@@ -23,7 +23,7 @@ fn a_grid_accepts_jobs_soon_after_its_start_and_leaves_nothing() {
     let state = folder.join("state").display().to_string();
     let start = Instant::now();
     let mut command = grid.bare_command();
-    command.args(["dev", "--ephemeral", "--state", &state, "--port-base", "14000"]);
+    command.args(["dev", "--ephemeral", "--state", &state, "--port-base", "16000"]);
     let mut dev = Running::start(&mut command);
     let environment = eventually("`dev env` knows the grid", SOON, || {
         let mut command = grid.bare_command();
@@ -135,7 +135,7 @@ fn a_hangup_ends_no_process() {
 #[test]
 fn ports_that_are_taken_are_passed_over() {
     // Far from the ports of other tests: what is passed over here could be a killed coordinator's there.
-    let grid = Grid::start(Options { workers: 1, port_base: Some(14_500), ..Options::default() });
+    let grid = Grid::start(Options { workers: 1, port_base: Some(16_500), ..Options::default() });
     let base = text(&grid.process("c1"), "address").rsplit(':').next().unwrap().to_owned();
     let other = grid.folder().join("other").display().to_string();
     let dev = |arguments: &[&str]| Running::start(grid.bare_command().arg("dev").args(arguments)).output();
