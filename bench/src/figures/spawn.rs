@@ -5,7 +5,7 @@ use std::{fs, path::Path, process::Command, time::Instant};
 use anyhow::{Context, ensure};
 use e2e::{Grid, Options};
 
-use crate::figure::{Bar, Figure};
+use crate::figure::{Bar, Figure, median};
 
 /// What this measures.
 pub const RATIO: Bar = Bar::at_least("spawn_ratio", "tasks/s", 0.6, 0.85);
@@ -14,8 +14,10 @@ pub const SANDBOXED: Bar = Bar::at_least("spawn_ratio_sandboxed", "tasks/s", 0.8
 
 /// Tasks, and processes of the bare loop.
 const TASKS: u32 = 10_000;
+/// Single runs differ by a tenth.
+const ROUNDS: usize = 5;
 
-/// The bare loop before and after the grid: the machine may have changed meanwhile.
+/// Runs the bare loop and new grids in turn, since the machine's speed may change meanwhile.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let folder = tempfile::tempdir()?;
     let program = folder.path().join("spawn");
@@ -24,13 +26,15 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let compiled = Command::new("cc").args(["-O2", "-pthread", "-o"]).arg(&program).arg(&source).status();
     ensure!(compiled.context("can't run cc")?.success(), "cc failed");
 
-    let before = bare(&program)?;
     let options = || Options { workers: 2, cpus: 1, ..Options::default() };
-    let grid = rate(&Grid::start(options()));
-    let after = bare(&program)?;
-    eprintln!("  bare {before:.0}/s, grid {grid:.0}/s, bare again {after:.0}/s");
-    let sandboxed = Grid::start_sandboxed(options()).filter(|grid| has_sandbox(grid)).map(|grid| rate(&grid));
-    Ok(vec![RATIO.against(&[grid], (before + after) / 2.0), SANDBOXED.against(sandboxed.as_slice(), grid)])
+    let (mut loops, mut plain, mut sandboxed) = (Vec::new(), Vec::new(), Vec::new());
+    for _ in 0..ROUNDS {
+        loops.push(bare(&program)?);
+        plain.push(rate(&Grid::start(options())));
+        sandboxed.extend(Grid::start_sandboxed(options()).filter(|grid| has_sandbox(grid)).map(|grid| rate(&grid)));
+    }
+    eprintln!("  a second: bare {loops:.0?}, grid {plain:.0?}, sandboxed {sandboxed:.0?}");
+    Ok(vec![RATIO.against(&plain, median(loops)), SANDBOXED.against(&sandboxed, median(plain))])
 }
 
 /// The rate of the bare loop, in processes per second.
