@@ -181,7 +181,8 @@ impl Plan {
         let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 15);
         env.extend(self.inherited.iter().cloned());
         env.extend(room.map(Room::environment).unwrap_or_default());
-        let (user, shared) = (room.map_or(0, Room::user), [&env[..], &own].concat());
+        let shared = if self.spec().fork_server.is_some() { [&env[..], &own].concat() } else { Vec::new() };
+        let user = room.map_or(0, Room::user);
         let fork_server = ForkServer::of(self.spec(), &self.job.owner, task.resources, &argv, shared, user);
         env.extend([
             entry("MILLGRID_JOB_ID", self.job.job_id.to_string().as_bytes()),
@@ -261,10 +262,10 @@ impl Launch {
         self.env = last_of_each(self.env.drain(..).chain(variables).collect());
     }
 
-    /// The environment at the moment of the start: a task with a time limit learns when it is over, in seconds since
+    /// Takes the environment at the moment of the start: a task with a time limit learns when it is over, in seconds since
     /// the Unix epoch.
-    pub fn environment_now(&self, time_limit_ms: u64) -> Vec<Bytes> {
-        let mut env = self.env.clone();
+    pub fn take_environment(&mut self, time_limit_ms: u64) -> Vec<Bytes> {
+        let mut env = std::mem::take(&mut self.env);
         if time_limit_ms > 0 {
             let deadline = (machine::wall_ms().max(0) as u64).saturating_add(time_limit_ms) / 1000;
             env.push(entry("MILLGRID_DEADLINE", deadline.to_string().as_bytes()));

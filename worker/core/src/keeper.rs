@@ -18,7 +18,7 @@ use crate::{End, Exit, KeptSession, Key};
 pub const MAX_DETAIL: usize = 512;
 
 /// The most processes that an agent orders behind a running one, each after the one before.
-pub const CHAIN: usize = 12;
+pub const CHAIN: usize = 24;
 
 /// One moment, by the two clocks of a machine.
 #[derive(Debug, Clone, Copy)]

@@ -25,9 +25,10 @@ pub(crate) struct Prepared {
 
 /// A null-terminated array of C strings.
 pub(crate) struct Strings {
-    /// Points into `owned`, whose heap blocks stay where they are.
+    /// Points into `owned`, whose heap block stays where it is.
     pointers: Vec<*const c_char>,
-    owned: Vec<CString>,
+    /// All strings with their terminators, in one allocation.
+    owned: Vec<u8>,
 }
 
 // SAFETY: the pointers lead only into `owned`, which moves with them.
@@ -35,19 +36,33 @@ pub(crate) struct Strings {
 unsafe impl Send for Strings {}
 
 impl Strings {
-    pub fn new(owned: Vec<CString>) -> Strings {
-        let pointers = owned.iter().map(|string| string.as_ptr()).chain([ptr::null()]).collect();
-        Strings { pointers, owned }
+    /// `None` if a string contains a zero byte.
+    pub fn new(strings: &[impl AsRef<[u8]>]) -> Option<Strings> {
+        let strings = || strings.iter().map(AsRef::as_ref);
+        let mut owned = Vec::with_capacity(strings().map(|string| string.len() + 1).sum());
+        for string in strings() {
+            if string.contains(&0) {
+                return None;
+            }
+            owned.extend_from_slice(string);
+            owned.push(0);
+        }
+        let mut next = owned.as_ptr();
+        let start = |string: &[u8]| {
+            let start = next;
+            next = next.wrapping_add(string.len() + 1);
+            start.cast()
+        };
+        Some(Strings { pointers: strings().map(start).chain([ptr::null()]).collect(), owned })
     }
 
     /// The first string, without its terminator; empty when there is none.
     pub fn first(&self) -> &[u8] {
-        self.owned.first().map_or(b"", |string| string.as_bytes())
+        self.owned.split(|byte| *byte == 0).next().unwrap_or_default()
     }
 
     /// The array, null-terminated.
     pub fn pointers(&self) -> &[*const c_char] {
-        debug_assert_eq!(self.pointers.len(), self.owned.len() + 1);
         &self.pointers
     }
 }
@@ -64,8 +79,8 @@ impl Prepared {
         }
         Ok(Prepared {
             programs: programs(program, &spawn.env)?,
-            arguments: Strings::new(strings(&spawn.argv, "an argument")?),
-            environment: Strings::new(strings(&spawn.env, "an environment variable")?),
+            arguments: Strings::new(&spawn.argv).ok_or_else(|| has_zero("an argument"))?,
+            environment: Strings::new(&spawn.env).ok_or_else(|| has_zero("an environment variable"))?,
             directory: string(spawn.directory.as_bytes(), "the directory")?,
             room,
             has_terminal: false,
@@ -96,12 +111,12 @@ fn programs(program: &[u8], environment: &[Bytes]) -> Result<Vec<CString>, (End,
         .collect()
 }
 
-fn strings(all: &[Bytes], what: &str) -> Result<Vec<CString>, (End, String)> {
-    all.iter().map(|bytes| string(bytes, what)).collect()
+fn string(bytes: &[u8], what: &str) -> Result<CString, (End, String)> {
+    CString::new(bytes).map_err(|_| has_zero(what))
 }
 
-fn string(bytes: &[u8], what: &str) -> Result<CString, (End, String)> {
-    CString::new(bytes).map_err(|_| (End::CommandNotExecutable, format!("{what} contains a zero byte")))
+fn has_zero(what: &str) -> (End, String) {
+    (End::CommandNotExecutable, format!("{what} contains a zero byte"))
 }
 
 #[cfg(test)]

@@ -134,11 +134,12 @@ fn replace(path: &[u8], handover: &Handover, mut passed: Passed, has_tasks: bool
     file.rewind()?;
     let own = (VARIABLE.into(), passed.add(&file).to_string().into());
     let variables = env::vars_os().filter(|(name, _)| name != VARIABLE).chain([own]);
-    let entries = variables.map(|(name, value)| CString::new([name.as_bytes(), b"=", value.as_bytes()].concat()));
-    let environment = Strings::new(entries.collect::<Result<_, _>>()?);
+    let entries: Vec<_> = variables.map(|(name, value)| [name.as_bytes(), b"=", value.as_bytes()].concat()).collect();
+    let environment = Strings::new(&entries).ok_or(io::ErrorKind::InvalidInput)?;
+    let arguments = env::args_os().skip(1).map(|argument| argument.as_bytes().to_vec());
+    let arguments: Vec<_> = [path.to_vec()].into_iter().chain(arguments).collect();
+    let arguments = Strings::new(&arguments).ok_or(io::ErrorKind::InvalidInput)?;
     let path = CString::new(path)?;
-    let arguments = env::args_os().skip(1).map(|argument| CString::new(argument.as_bytes()));
-    let arguments = Strings::new([Ok(path.clone())].into_iter().chain(arguments).collect::<Result<_, _>>()?);
 
     let _powerless = has_tasks.then(threads::Powerless::begin).transpose()?;
     passed.set_flags(0);

@@ -147,7 +147,7 @@ impl Agent {
 
     pub(super) fn spawn(&mut self, task: &Task, session: u64, time_limit_ms: u64, after: Option<Key>) {
         let Some(record) = self.records.get_mut(&task.key) else { return };
-        let Some(launch) = record.launch.take() else { return };
+        let Some(mut launch) = record.launch.take() else { return };
         let fork_server = launch.fork_server.as_ref().map(|server| server.id.clone()).unwrap_or_default();
         let group = launch.fork_server.as_ref().map(|server| server.group.clone()).unwrap_or_default();
         let known = launch.fork_server.as_ref().is_none_or(|server| !self.servers_told.insert(server.id.clone()));
@@ -157,7 +157,7 @@ impl Agent {
         let spawn = protocol::Spawn {
             key: Some(keeper::key(task.key)),
             session,
-            env: launch.environment_now(time_limit_ms),
+            env: launch.take_environment(time_limit_ms),
             argv: launch.argv,
             directory: launch.directory,
             stdout_path: path(STDOUT),
