@@ -52,6 +52,10 @@ pub(crate) struct Member {
     pub(crate) known_members: (u64, Configuration),
     /// A disk was lost, and the next one has no vote yet.
     pub(crate) awaits_vote: bool,
+    /// The last vote that was sent from this disk: term and candidate.
+    pub(crate) sent_vote: (u64, u64),
+    /// The term and the vote with which the process last started.
+    pub(crate) recovered_vote: (u64, u64),
 }
 
 /// What runs while the process lives.
@@ -166,6 +170,7 @@ impl Member {
         if plant == Some(Plant::VoteLost) {
             recovered.hard_state.vote = 0;
         }
+        self.recovered_vote = (recovered.hard_state.term, recovered.hard_state.vote);
         let (index, state) = match &recovered.snapshot {
             Some(metadata) => (metadata.index, decode(&snapshots.load(metadata)?)),
             None => (0, State::new()),

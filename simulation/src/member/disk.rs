@@ -40,6 +40,8 @@ impl Member {
                 lost_segments: BTreeMap::new(),
                 known_members: (0, configuration.clone()),
                 awaits_vote: false,
+                sent_vote: (0, 0),
+                recovered_vote: (0, 0),
             }
         };
         disks.into_iter().map(founder).collect()
@@ -76,6 +78,7 @@ impl Member {
         (self.log, self.snapshots) = (None, None);
         self.lost_segments.append(&mut self.segments);
         self.awaits_vote = true;
+        self.sent_vote = (0, 0);
     }
 
     /// The disk has a vote: the lost one counts no longer.

@@ -34,6 +34,13 @@ impl World {
             let detail = format!("member {} can't start after a crash: {failure}", self.members[member].id);
             return self.oracle.violated("promise 1", detail);
         }
+        // Two leaders in one term are too rare a consequence to wait for.
+        let (sent, recovered) = (self.members[member].sent_vote, self.members[member].recovered_vote);
+        if recovered.0 <= sent.0 && recovered != sent {
+            let detail =
+                format!("a member has sent the vote {sent:?} (term, candidate), and starts with {recovered:?}");
+            return self.oracle.violated("promise 1", detail);
+        }
         let boot = self.members[member].boot;
         let first_us = self.random.below(TICK_US);
         self.after(first_us, Event::MemberTick { member, boot });
@@ -83,6 +90,9 @@ impl World {
             match wish {
                 Wish::Send(message) => {
                     let votes = message.kind == VOTE && !message.reject;
+                    if votes {
+                        self.members[member].sent_vote = (message.term, message.to);
+                    }
                     self.send_peer(member, message);
                     if votes && !self.peaceful && self.workload.faults().of_coordinators() && self.random.chance(500) {
                         self.after(0, Event::VoterDies { member, boot });
