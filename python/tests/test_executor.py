@@ -245,6 +245,21 @@ def test_shutdown_cancels_what_has_not_begun(client: millgrid.Client, tmp_path: 
     assert not (tmp_path / "log").exists()
 
 
+def test_a_running_call_that_waits_to_be_sent_again_survives_a_cancel(client: millgrid.Client) -> None:
+    executor = client.executor()
+    assert executor.submit(add, 1).result(60) == 1
+    # The lock keeps the call in its line, like one whose task was ended by the call before it.
+    with executor._changed:
+        future = executor.submit(add, 2)
+        future.set_running_or_notify_cancel()
+        assert not future.cancel()
+    try:
+        assert future.result(20) == 2
+    finally:
+        executor._leave()
+    executor.shutdown()
+
+
 def test_the_end_of_a_with_block_waits(client: millgrid.Client) -> None:
     with client.executor() as executor:
         futures = [executor.submit(add, n) for n in range(5)]

@@ -537,7 +537,8 @@ class GridExecutor(Executor):
             self._changed.wait_for(lambda: not any(call.sending for call in calls))
             for call in calls:
                 task = call.task
-                if call.future.done() or (task is not None and task.running):
+                # A call that is sent again may be running without a task. Dropped, its future would never be settled.
+                if call.future.done() or call.future.running() or (task is not None and task.running):
                     continue
                 call.dropped = True
                 if task is None:
