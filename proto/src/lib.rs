@@ -12,6 +12,7 @@ pub mod inside;
 pub mod labels;
 pub mod limits;
 pub mod locality;
+pub mod methods;
 pub mod outputs;
 pub mod parent;
 pub mod ranges;

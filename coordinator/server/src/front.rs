@@ -4,17 +4,15 @@ pub mod cluster;
 mod identities;
 mod jobs;
 mod logs;
-mod queues;
+mod methods;
 mod sessions;
 mod stored;
 mod streams;
-mod workers;
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
 use coordinator_core::{allows, answered_anywhere, refusal};
 use futures::{Stream, stream};
-use prost::Message;
 use proto::internal::{AuditRequest, CallRequest, CheckAdminRequest, TaskCall, call_request, call_response};
 use proto::v1::{AttemptKey, GetFairShareRequest, Role};
 use tokio::time::{Instant, sleep_until, timeout_at};
@@ -31,6 +29,7 @@ use crate::{
 };
 
 use identities::Knocks;
+pub use methods::Methods;
 pub use stored::Stored;
 
 /// Without a leader a worker's stream is held for so long, and then refused.
@@ -181,8 +180,7 @@ fn account(extensions: &Extensions) -> Arc<Account> {
 }
 
 /// Charges a large answer to its caller's account until it has been sent.
-fn weighed<T: Message>(extensions: &Extensions, answer: T) -> Result<Response<T>, Status> {
-    let bytes = answer.encoded_len();
+fn weighed<T>(extensions: &Extensions, answer: T, bytes: usize) -> Result<Response<T>, Status> {
     let held = (bytes >= LARGE_ANSWER).then(|| Held::new(&account(extensions), bytes)).transpose()?;
     let mut response = Response::new(answer);
     if let Some(held) = held {
@@ -250,30 +248,3 @@ fn answers<T: Send + 'static>(call: Call, pick: fn(call_response::Response) -> O
         }
     }))
 }
-
-/// Implements a service: a row for each method that has one answer, `method(Request) as Call -> Answer(Message);`, and
-/// whatever else it has behind them.
-macro_rules! service {
-    ($service:ident:
-     $($method:ident($request:ident) as $call:ident -> $answer:ident($message:ident);)*
-     { $($others:tt)* }) => {
-        #[tonic::async_trait]
-        impl $service for $crate::front::Front {
-            $(async fn $method(
-                &self,
-                request: tonic::Request<$request>,
-            ) -> Result<tonic::Response<$message>, tonic::Status> {
-                let (_, extensions, message) = request.into_parts();
-                let request = proto::internal::call_request::Request::$call(message);
-                match self.unary(&extensions, request).await? {
-                    proto::internal::call_response::Response::$answer(answer) => {
-                        $crate::front::weighed(&extensions, answer)
-                    }
-                    _ => Err($crate::status::internal("an answer of another kind")),
-                }
-            })*
-            $($others)*
-        }
-    };
-}
-use service;

@@ -21,17 +21,18 @@ pub struct Routes {
 
 impl Routes {
     /// Adds a service under its own name.
-    pub fn with<S>(mut self, service: S) -> Self
+    pub fn with<S>(self, service: S) -> Self
     where
-        S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>
-            + NamedService
-            + Clone
-            + Send
-            + Sync
-            + 'static,
+        S: Service<http::Request<Body>, Response = http::Response<Body>, Error = Infallible>,
+        S: NamedService + Clone + Send + Sync + 'static,
         S::Future: Send + 'static,
     {
-        Arc::make_mut(&mut self.services).push((S::NAME, BoxCloneSyncService::new(service)));
+        self.named(S::NAME, BoxCloneSyncService::new(service))
+    }
+
+    /// Adds what answers the service of this name.
+    pub fn named(mut self, name: &'static str, service: Boxed) -> Self {
+        Arc::make_mut(&mut self.services).push((name, service));
         self
     }
 }

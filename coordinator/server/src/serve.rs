@@ -3,11 +3,7 @@
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use proto::internal::{peer_service_server::PeerServiceServer, relay_service_server::RelayServiceServer};
-use proto::v1::{
-    cluster_service_server::ClusterServiceServer, identity_service_server::IdentityServiceServer,
-    job_service_server::JobServiceServer, queue_service_server::QueueServiceServer,
-    worker_service_server::WorkerServiceServer, worker_session_service_server::WorkerSessionServiceServer,
-};
+use proto::v1::cluster_service_server::ClusterServiceServer;
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::transport::Server;
@@ -17,6 +13,7 @@ use tonic_health::{
     server::{HealthReporter, HealthService},
 };
 use tower::layer::util::{Identity, Stack};
+use tower::util::BoxCloneSyncService;
 use tracing::{error, warn};
 
 use crate::{
@@ -24,7 +21,7 @@ use crate::{
     channels,
     config::{Config, HEALTH},
     ending::{Ending, Exit},
-    front::{Front, Stored},
+    front::{Front, Methods, Stored},
     health, http,
     listener::{self, Connection, Terms},
     member::Member,
@@ -133,11 +130,7 @@ impl Listeners {
 /// What clients and workers reach, with health and reflection.
 fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Error> {
     let front = Front::new(Arc::clone(member), Arc::new(Stored::new(member.config())));
-    macro_rules! limited {
-        ($server:ident) => {
-            $server::new(front.clone()).max_decoding_message_size(MESSAGE_BYTES)
-        };
-    }
+    let methods = |most_bytes| BoxCloneSyncService::new(Methods { front: front.clone(), most_bytes });
     let reporter = HealthReporter::new();
     let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
     tokio::spawn(report_health(Arc::clone(member), reporter));
@@ -147,12 +140,12 @@ fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Erro
             .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
     };
     Ok(Routes::default()
-        .with(limited!(JobServiceServer))
-        .with(limited!(QueueServiceServer))
-        .with(limited!(WorkerServiceServer))
-        .with(limited!(WorkerSessionServiceServer))
-        .with(limited!(ClusterServiceServer))
-        .with(IdentityServiceServer::new(front.clone()).max_decoding_message_size(IDENTITY_BYTES))
+        .named("millgrid.v1.JobService", methods(MESSAGE_BYTES))
+        .named("millgrid.v1.QueueService", methods(MESSAGE_BYTES))
+        .named("millgrid.v1.WorkerService", methods(MESSAGE_BYTES))
+        .named("millgrid.v1.WorkerSessionService", methods(MESSAGE_BYTES))
+        .with(ClusterServiceServer::new(front.clone()).max_decoding_message_size(MESSAGE_BYTES))
+        .named("millgrid.v1.IdentityService", methods(IDENTITY_BYTES))
         .with(health)
         .with(reflection().build_v1()?)
         .with(reflection().build_v1alpha()?))

@@ -4,16 +4,13 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use proto::internal::{AdmitRequest, Caller, Grant, admit_request::Proof, call_request, call_response};
-use proto::v1::{
-    identity_service_server::IdentityService, issue_certificate_request as asked,
-    issue_certificate_request::TokenProof, *,
-};
+use proto::v1::{issue_certificate_request as asked, issue_certificate_request::TokenProof, *};
 use proto::{Timestamp, grant};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::{CALL_WAIT, Front, identity, route, service};
+use super::{CALL_WAIT, Front, identity, route};
 use crate::{
     clock,
     config::Invalid,
@@ -59,62 +56,48 @@ impl Knocks {
     }
 }
 
-service! {
-    IdentityService:
-
-    create_token(CreateTokenRequest) as CreateToken -> Token(Token);
-    list_tokens(ListTokensRequest) as ListTokens -> ListTokens(ListTokensResponse);
-    revoke_token(RevokeTokenRequest) as RevokeToken -> Token(Token);
-    list_roles(ListRolesRequest) as ListRoles -> ListRoles(ListRolesResponse);
-    set_role(SetRoleRequest) as SetRole -> Role(RoleBinding);
-    list_revocations(ListRevocationsRequest) as ListRevocations -> ListRevocations(ListRevocationsResponse);
-    set_revocation(SetRevocationRequest) as SetRevocation -> Revocation(Revocation);
-    list_secrets(ListSecretsRequest) as ListSecrets -> ListSecrets(ListSecretsResponse);
-    set_secret(SetSecretRequest) as SetSecret -> Secret(SecretGrant);
-
-    {
-        async fn get_caller(&self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
-            let (_, extensions, message) = request.into_parts();
-            match self.unary(&extensions, call_request::Request::GetCaller(message)).await? {
-                call_response::Response::Caller(caller) => {
-                    let expires_s = identity(&extensions)?.expires_s;
-                    let certificate_expire_time = Some(Timestamp { seconds: expires_s, nanos: 0 });
-                    Ok(Response::new(CallerInfo { certificate_expire_time, ..caller }))
-                }
-                _ => Err(status::internal("an answer of another kind")),
+impl Front {
+    pub(super) async fn get_caller(&self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        match self.unary(&extensions, call_request::Request::GetCaller(message)).await? {
+            call_response::Response::Caller(caller) => {
+                let expires_s = identity(&extensions)?.expires_s;
+                let certificate_expire_time = Some(Timestamp { seconds: expires_s, nanos: 0 });
+                Ok(Response::new(CallerInfo { certificate_expire_time, ..caller }))
             }
+            _ => Err(status::internal("an answer of another kind")),
         }
+    }
 
-        async fn get_folders(&self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
-            let (_, extensions, message) = request.into_parts();
-            let broker = self.broker.clone().filter(|_| message.credentials);
-            let answer = self.unary(&extensions, call_request::Request::GetFolders(message)).await?;
-            let call_response::Response::Folders(mut folders) = answer else {
-                return Err(status::internal("an answer of another kind"));
-            };
-            if let Some(broker) = broker.filter(|_| folders.limited) {
-                folders.credentials = Some(broker.credentials(&folders).await?);
+    pub(super) async fn get_folders(&self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        let broker = self.broker.clone().filter(|_| message.credentials);
+        let answer = self.unary(&extensions, call_request::Request::GetFolders(message)).await?;
+        let call_response::Response::Folders(mut folders) = answer else {
+            return Err(status::internal("an answer of another kind"));
+        };
+        if let Some(broker) = broker.filter(|_| folders.limited) {
+            folders.credentials = Some(broker.credentials(&folders).await?);
+        }
+        Ok(Response::new(folders))
+    }
+
+    pub(super) async fn issue_certificate(
+        &self,
+        request: Request<IssueCertificateRequest>,
+    ) -> Result<Response<IssuedCertificate>, Status> {
+        let (_, extensions, message) = request.into_parts();
+        let (place, front) = (self.knocks.take(&extensions)?, self.clone());
+        // In a task of its own, so that a guesser who hangs up doesn't get the place back sooner.
+        let issuing = tokio::spawn(async move {
+            let issued = front.issue(&extensions, message).await;
+            if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
+                sleep(WRONG_PROOF).await;
             }
-            Ok(Response::new(folders))
-        }
-
-        async fn issue_certificate(
-            &self,
-            request: Request<IssueCertificateRequest>,
-        ) -> Result<Response<IssuedCertificate>, Status> {
-            let (_, extensions, message) = request.into_parts();
-            let (place, front) = (self.knocks.take(&extensions)?, self.clone());
-            // In a task of its own, so that a guesser who hangs up doesn't get the place back sooner.
-            let issuing = tokio::spawn(async move {
-                let issued = front.issue(&extensions, message).await;
-                if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
-                    sleep(WRONG_PROOF).await;
-                }
-                drop(place);
-                issued
-            });
-            issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)
-        }
+            drop(place);
+            issued
+        });
+        issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)
     }
 }
 

@@ -1,14 +1,11 @@
 //! Workers' own streams.
 
 use proto::internal::{WorkerConnect, call_request, call_response};
-use proto::v1::{
-    CheckSecretsRequest, CheckSecretsResponse, CoordinatorMessage, FetchBlobRequest, FetchBlobResponse, WorkerMessage,
-    worker_session_service_server::WorkerSessionService,
-};
+use proto::v1::{CoordinatorMessage, WorkerMessage};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, identity, name_leader, service};
+use super::{Answers, Front, identity, name_leader};
 use crate::{
     calls::{Call, Way},
     status,
@@ -18,31 +15,22 @@ use crate::{
 /// Those of larger ones are spread, so that the leader has few connections.
 const FEW_SESSIONS: u64 = 64;
 
-service! {
-    WorkerSessionService:
-
-    fetch_blob(FetchBlobRequest) as FetchBlob -> FetchBlob(FetchBlobResponse);
-    check_secrets(CheckSecretsRequest) as CheckSecrets -> CheckSecrets(CheckSecretsResponse);
-
-    {
-        type SessionStream = Answers<CoordinatorMessage>;
-
-        async fn session(
-            &self,
-            request: Request<Streaming<WorkerMessage>>,
-        ) -> Result<Response<Self::SessionStream>, Status> {
-            let (_, extensions, messages) = request.into_parts();
-            let connect = WorkerConnect { certificate_expire_s: identity(&extensions)?.expires_s };
-            let call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
-            let (open, closed) = oneshot::channel();
-            tokio::spawn(forward(messages, call.way(), closed));
-            let mut response: Response<Self::SessionStream> = Response::new(downstream(call, open));
-            let running = self.running()?;
-            if running.figures().sessions <= FEW_SESSIONS {
-                name_leader(&running, &mut response);
-            }
-            Ok(response)
+impl Front {
+    pub(super) async fn session(
+        &self,
+        request: Request<Streaming<WorkerMessage>>,
+    ) -> Result<Response<Answers<CoordinatorMessage>>, Status> {
+        let (_, extensions, messages) = request.into_parts();
+        let connect = WorkerConnect { certificate_expire_s: identity(&extensions)?.expires_s };
+        let call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
+        let (open, closed) = oneshot::channel();
+        tokio::spawn(forward(messages, call.way(), closed));
+        let mut response = Response::new(downstream(call, open));
+        let running = self.running()?;
+        if running.figures().sessions <= FEW_SESSIONS {
+            name_leader(&running, &mut response);
         }
+        Ok(response)
     }
 }
 

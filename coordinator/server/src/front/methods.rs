@@ -1,0 +1,150 @@
+//! Which code answers a public method.
+//!
+//! All unary calls of the core share one handler, so a new call needs no line here. tonic's generated servers would have
+//! its machinery compiled once for each method.
+
+use std::{
+    convert::Infallible,
+    task::{Context, Poll},
+};
+
+use proto::internal::{call_request, call_response};
+use proto::methods::{Method, encode_answer};
+use proto::v1;
+use tonic::{
+    Request, Response, Status, Streaming,
+    body::Body,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codegen::{BoxFuture, http},
+    server::{Grpc, UnaryService},
+};
+use tonic_prost::ProstCodec;
+use tower::Service;
+
+use super::{Answers, Front, weighed};
+use crate::status;
+
+/// The methods of all public services but `ClusterService`.
+#[derive(Clone)]
+pub struct Methods {
+    /// What answers them.
+    pub front: Front,
+    /// The size of the largest request that is read.
+    pub most_bytes: usize,
+}
+
+impl Service<http::Request<Body>> for Methods {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { front, most_bytes } = self.clone();
+        // Streams, and methods to whose answer the front adds something, have a function of their own.
+        macro_rules! own {
+            ($shape:ident $function:ident($asked:ty) -> $answer:ty) => {{
+                struct Handler(Front);
+                impl Service<Request<$asked>> for Handler {
+                    type Response = Response<$answer>;
+                    type Error = Status;
+                    type Future = BoxFuture<Response<$answer>, Status>;
+
+                    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+                        Poll::Ready(Ok(()))
+                    }
+
+                    fn call(&mut self, asked: Request<$asked>) -> BoxFuture<Response<$answer>, Status> {
+                        let own = self.0.clone();
+                        Box::pin(async move { own.$function(asked).await })
+                    }
+                }
+                let mut grpc = Grpc::new(ProstCodec::default()).max_decoding_message_size(most_bytes);
+                Box::pin(async move { Ok(grpc.$shape(Handler(front), request).await) })
+            }};
+        }
+        let method = Method::at(request.uri().path());
+        match request.uri().path() {
+            "/millgrid.v1.JobService/StreamJobs" => {
+                own!(streaming stream_jobs(Streaming<v1::StreamJobsRequest>) -> Answers<v1::StreamJobsResponse>)
+            }
+            "/millgrid.v1.JobService/WatchJobs" => {
+                own!(server_streaming watch_jobs(v1::WatchJobsRequest) -> Answers<v1::WatchJobsResponse>)
+            }
+            "/millgrid.v1.JobService/ReadLogs" => {
+                own!(server_streaming read_logs(v1::ReadLogsRequest) -> Answers<v1::ReadLogsResponse>)
+            }
+            "/millgrid.v1.WorkerSessionService/Session" => {
+                own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
+            }
+            "/millgrid.v1.IdentityService/GetCaller" => own!(unary get_caller(v1::GetCallerRequest) -> v1::CallerInfo),
+            "/millgrid.v1.IdentityService/GetFolders" => own!(unary get_folders(v1::GetFoldersRequest) -> v1::Folders),
+            "/millgrid.v1.IdentityService/IssueCertificate" => {
+                own!(unary issue_certificate(v1::IssueCertificateRequest) -> v1::IssuedCertificate)
+            }
+            _ => Box::pin(async move {
+                let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };
+                let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
+                Ok(grpc.unary(ToCore(front, method), request).await)
+            }),
+        }
+    }
+}
+
+/// Hands a method's request to the core, and its answer back.
+struct ToCore(Front, Method);
+
+impl UnaryService<call_request::Request> for ToCore {
+    type Response = call_response::Response;
+    type Future = BoxFuture<Response<call_response::Response>, Status>;
+
+    fn call(&mut self, request: Request<call_request::Request>) -> Self::Future {
+        let (front, method) = (self.0.clone(), self.1);
+        Box::pin(async move {
+            let (_, extensions, request) = request.into_parts();
+            let answer = front.unary(&extensions, request).await?;
+            let bytes = method.answer_bytes(&answer).ok_or_else(|| status::internal("an answer of another kind"))?;
+            weighed(&extensions, answer, bytes)
+        })
+    }
+}
+
+/// Translates between a method's own messages and the core's requests and answers.
+#[derive(Clone, Copy)]
+struct CallCodec(Method);
+
+impl Codec for CallCodec {
+    type Encode = call_response::Response;
+    type Decode = call_request::Request;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        *self
+    }
+
+    fn decoder(&mut self) -> Self {
+        *self
+    }
+}
+
+impl Encoder for CallCodec {
+    type Item = call_response::Response;
+    type Error = Status;
+
+    fn encode(&mut self, answer: call_response::Response, bytes: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        encode_answer(&answer, bytes).map_err(|error| Status::internal(error.to_string()))
+    }
+}
+
+impl Decoder for CallCodec {
+    type Item = call_request::Request;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<call_request::Request>, Status> {
+        self.0.decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+}

@@ -1,0 +1,74 @@
+//! The unary methods that a coordinator's core answers, derived from the `.proto` files by `build.rs`: those whose request
+//! has a number in `CallRequest`.
+
+use bytes::{Buf, BufMut};
+use prost::{DecodeError, EncodeError, Message};
+
+use crate::internal::{call_request::Request, call_response::Response};
+
+/// Reads rows of `"path" Call -> Answer;`, and behind them all kinds of answers.
+macro_rules! methods {
+    ($($path:literal $call:ident -> $answer:ident;)* [$($kind:ident)*]) => {
+        /// A method, by the name of its call.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+        pub enum Method {
+            $($call,)*
+        }
+
+        impl Method {
+            /// The method at a gRPC path, such as `/millgrid.v1.JobService/GetJob`.
+            pub fn at(path: &str) -> Option<Self> {
+                match path {
+                    $($path => Some(Self::$call),)*
+                    _ => None,
+                }
+            }
+
+            /// Reads the method's request message.
+            pub fn decode(self, bytes: impl Buf) -> Result<Request, DecodeError> {
+                match self {
+                    $(Self::$call => Message::decode(bytes).map(Request::$call),)*
+                }
+            }
+
+            /// The encoded size of an answer; `None` if the method returns another kind of message.
+            pub fn answer_bytes(self, answer: &Response) -> Option<usize> {
+                match (self, answer) {
+                    $((Self::$call, Response::$answer(message)) => Some(message.encoded_len()),)*
+                    _ => None,
+                }
+            }
+        }
+
+        /// Writes the message inside an answer, as the method's caller expects it.
+        pub fn encode_answer(answer: &Response, bytes: &mut impl BufMut) -> Result<(), EncodeError> {
+            match answer {
+                $(Response::$kind(message) => Message::encode(message, bytes),)*
+            }
+        }
+    };
+}
+
+include!(concat!(env!("OUT_DIR"), "/methods.rs"));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::{HoldJobRequest, Job};
+
+    #[test]
+    fn a_method_reads_and_writes_the_messages_of_its_service() {
+        let method = Method::at("/millgrid.v1.JobService/HoldJob").unwrap();
+        let asked = HoldJobRequest { job_id: 7, ..HoldJobRequest::default() };
+        assert_eq!(method.decode(asked.encode_to_vec().as_slice()).unwrap(), Request::HoldJob(asked));
+        let job = Job { id: 7, ..Job::default() };
+        let (answer, mut bytes) = (Response::Job(job.clone()), Vec::<u8>::new());
+        encode_answer(&answer, &mut bytes).unwrap();
+        assert_eq!(bytes, job.encode_to_vec());
+        assert_eq!(method.answer_bytes(&answer), Some(bytes.len()));
+        assert_eq!(Method::GetQueue.answer_bytes(&answer), None);
+        for path in ["JobService/WatchJobs", "JobService/Admit", "QueueService/HoldJob"] {
+            assert_eq!(Method::at(&format!("/millgrid.v1.{path}")), None);
+        }
+    }
+}
