@@ -12,7 +12,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost_types::Timestamp;
 use proto::{
-    internal::state_jobs,
+    internal::JobTerms,
     v1::{self, AttemptKey, Cause, IndexRange, JobState, Manifest, Resources},
 };
 
@@ -52,7 +52,7 @@ pub struct Page {
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSubmissionView {
     /// The job's current terms, including changes since the submit, in the format of snapshots.
-    pub terms: state_jobs::Terms,
+    pub terms: JobTerms,
     /// Its indexes; a plain job has the index 0 alone.
     pub ranges: Vec<IndexRange>,
     /// The job's dependencies, met or not.

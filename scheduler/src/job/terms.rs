@@ -5,7 +5,7 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use proto::{
-    internal::{JobSubmission, state_jobs},
+    internal::{JobSubmission, JobTerms},
     v1::{self, Cause},
 };
 
@@ -52,9 +52,9 @@ impl Terms {
     }
 
     /// The terms as stored in snapshots and in the history.
-    pub fn message(&self) -> state_jobs::Terms {
+    pub fn message(&self) -> JobTerms {
         let ask = &self.ask;
-        state_jobs::Terms {
+        JobTerms {
             owner: self.owner.to_string(),
             queue: self.queue.to_string(),
             resources: Some((*self.shape()).into()),
@@ -127,7 +127,7 @@ macro_rules! asked {
     )*};
 }
 
-asked!(JobSubmission, state_jobs::Terms);
+asked!(JobSubmission, JobTerms);
 
 /// A kind of end that is tried again.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use imbl::OrdMap;
 use prost::Message;
 use proto::internal::{
-    StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks, state_header,
-    state_jobs, state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions, state_streams,
+    JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks, state_header,
+    state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions, state_streams,
 };
 use proto::v1::QueueLimits;
 
@@ -288,7 +288,7 @@ impl Reader {
         Ok(())
     }
 
-    fn terms(&mut self, terms: state_jobs::Terms) -> Result<Arc<Terms>, Malformed> {
+    fn terms(&mut self, terms: JobTerms) -> Result<Arc<Terms>, Malformed> {
         // The queue of a job that has ended may be gone.
         let queue = self.state.queues.get_key_value(terms.queue.as_str());
         let queue = queue.map_or_else(|| terms.queue.as_str().into(), |(name, _)| name.clone());

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use imbl::OrdMap;
 use proto::{
-    internal::{state_jobs, state_tasks},
+    internal::{JobTerms, state_jobs, state_tasks},
     v1::{Cause, DependencyCondition},
 };
 
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Decodes a job's terms, without interning them.
-pub(crate) fn read_terms(terms: &state_jobs::Terms) -> Result<Terms, Malformed> {
+pub(crate) fn read_terms(terms: &JobTerms) -> Result<Terms, Malformed> {
     if terms.resources.is_none() {
         return Err(Malformed("a job without resources"));
     }
