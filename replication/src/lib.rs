@@ -63,7 +63,7 @@ pub use self::directory::{DataDirectory, Founding, Identity};
 pub use self::failure::Failure;
 pub use self::log::{Log, LogContents, LogSettings, Owner};
 pub use self::recovered::{Recovered, recover};
-pub use self::replica::{Place, Refused, Replica, Unchanged};
+pub use self::replica::{JoinState, Refused, Replica, Unchanged};
 pub use self::settings::{Election, LogLevel, LogSink, Settings, TICK_MS, Trailing};
 pub use self::snapshots::{IncomingSnapshot, SnapshotContent, Snapshots};
 pub use self::step::{

@@ -28,7 +28,7 @@ mod timeout;
 
 pub use self::{
     guard::Refused,
-    members::{Place, Unchanged},
+    members::{JoinState, Unchanged},
 };
 
 /// In ticks; the heartbeat carries commit indexes and reads.

@@ -19,7 +19,7 @@ use tonic::transport::ClientTlsConfig;
 use crate::{
     backups::{self, Manifest},
     bucket::{Bucket, Patience, Trouble},
-    claim::{self, Claim, Place},
+    claim::{self, Claim, MemberAddress},
     clock,
     config::{Config, Invalid},
     ending::Exit,
@@ -317,7 +317,7 @@ async fn begin(
     let failed = |trouble| NotBegun::Bucket { place: bucket.url("cluster"), trouble };
     let present = if bucket.is_set() { Claim::read(&bucket).await.map_err(failed)? } else { None };
     if let Some(present) = &present {
-        let places = present.members.iter().cloned().chain(Place::read_all(&bucket).await.map_err(failed)?);
+        let places = present.members.iter().cloned().chain(MemberAddress::read_all(&bucket).await.map_err(failed)?);
         let members: Vec<Member> = places.map(Member::from).collect();
         refuse_living(&present.cluster_id, None, &members, tls).await?;
         eprintln!("looking for a leader of cluster {} ...", present.cluster_id);

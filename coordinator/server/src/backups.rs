@@ -27,7 +27,7 @@ pub use keeping::keep;
 
 use crate::{
     bucket::{Bucket, Only, Trouble},
-    claim::Place,
+    claim::MemberAddress,
     front::cluster::mark,
     member::Running,
 };
@@ -54,7 +54,7 @@ pub struct Manifest {
     /// The cluster that was backed up.
     pub cluster_id: String,
     /// The cluster's members at the time of the backup.
-    pub members: Vec<Place>,
+    pub members: Vec<MemberAddress>,
     /// When it was made, in seconds since the Unix epoch.
     pub time_s: i64,
     /// Index of the last entry in the snapshot.
@@ -181,7 +181,7 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMad
     let manifest = Manifest {
         format: FORMAT,
         release: env!("CARGO_PKG_VERSION").to_owned(),
-        members: running.members().iter().map(Place::from).collect(),
+        members: running.members().iter().map(MemberAddress::from).collect(),
         time_s: now.as_secs() as i64,
         index: stored.metadata.index,
         term: stored.metadata.term,

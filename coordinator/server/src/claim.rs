@@ -30,7 +30,7 @@ pub struct Claim {
     /// The cluster.
     pub cluster_id: String,
     /// Its first members.
-    pub members: Vec<Place>,
+    pub members: Vec<MemberAddress>,
     /// The first job id of a restored cluster. Another restore of the same state starts above it.
     #[serde(default)]
     pub first_job: u64,
@@ -41,7 +41,7 @@ pub struct Claim {
 
 /// A coordinator, and where it is reached.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
+pub struct MemberAddress {
     /// The member id, which identifies its disk.
     pub id: u64,
     /// Its name.
@@ -52,16 +52,16 @@ pub struct Place {
     pub peer_address: String,
 }
 
-impl From<&Member> for Place {
+impl From<&Member> for MemberAddress {
     fn from(member: &Member) -> Self {
         let Member { id, name, address, peer_address, .. } = member.clone();
         Self { id, name, address, peer_address }
     }
 }
 
-impl From<Place> for Member {
-    fn from(place: Place) -> Self {
-        let Place { id, name, address, peer_address } = place;
+impl From<MemberAddress> for Member {
+    fn from(place: MemberAddress) -> Self {
+        let MemberAddress { id, name, address, peer_address } = place;
         Self { id, name, address, peer_address, ..Self::default() }
     }
 }
@@ -69,7 +69,7 @@ impl From<Place> for Member {
 impl Claim {
     /// A claim for a cluster with these members.
     pub fn new(cluster_id: &str, members: &[Member]) -> Self {
-        let members = members.iter().map(Place::from).collect();
+        let members = members.iter().map(MemberAddress::from).collect();
         Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0 }
     }
 
@@ -135,7 +135,7 @@ pub async fn beats(bucket: &Bucket, within: Duration) -> Result<bool, Trouble> {
     Ok(look().await?.is_some_and(|now| now != before))
 }
 
-impl Place {
+impl MemberAddress {
     /// Publishes this coordinator's address, unless S3 already has it.
     pub async fn write(&self, bucket: &Bucket) -> Result<(), Trouble> {
         let key = format!("{MEMBERS}{}", self.name);

@@ -15,7 +15,7 @@ use crate::{
     balancer,
     http::{readiness, text},
     member::Member,
-    places::Places,
+    permits::Permits,
 };
 
 /// Concurrent connections. One address gets no more than it leaves free.
@@ -27,7 +27,7 @@ const LIFE: Duration = Duration::from_secs(60);
 
 /// Serves for as long as the process lives.
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
-    let places = Places::new(CONNECTIONS);
+    let permits = Permits::new(CONNECTIONS);
     loop {
         let (mut stream, address) = match listener.accept().await {
             Ok(accepted) => accepted,
@@ -38,7 +38,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
                 continue;
             }
         };
-        let Some(place) = places.take(&address.ip()) else { continue };
+        let Some(permit) = permits.take(&address.ip()) else { continue };
         let member = Arc::clone(&member);
         tokio::spawn(async move {
             // A load balancer that sends the header sends it with its health checks, too.
@@ -53,7 +53,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
             builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(8 << 10);
             // A malformed request or a disconnect affects only this connection.
             let _ = timeout(LIFE, builder.serve_connection(TokioIo::new(stream), service)).await;
-            drop(place);
+            drop(permit);
         });
     }
 }

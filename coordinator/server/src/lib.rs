@@ -50,7 +50,7 @@ mod listener;
 mod metrics;
 mod open_calls;
 mod peers;
-mod places;
+mod permits;
 mod relay;
 mod reports;
 mod roster;

@@ -32,7 +32,7 @@ use crate::{
     accounts::{Account, Accounts},
     balancer, clock,
     identity::{Identity, Unidentified},
-    places::{Place, Places},
+    permits::{Permit, Permits},
     tls::{Port, Tls},
 };
 
@@ -53,7 +53,7 @@ pub struct Connection {
     silence: Option<Silence>,
     /// Closed when the connection must end: its certificate expired or was revoked, or its time without one is over.
     over: oneshot::Receiver<Infallible>,
-    _place: Place<String>,
+    _place: Permit<String>,
 }
 
 /// The deadline for a connection's first bytes.
@@ -111,8 +111,8 @@ pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<C
 }
 
 async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc::Sender<Connection>) {
-    let (handshakes, places) = (Places::new(terms.most), Places::new(terms.most));
-    let strangers = Places::new(terms.most.div_ceil(STRANGERS));
+    let (handshakes, places) = (Permits::new(terms.most), Permits::new(terms.most));
+    let strangers = Permits::new(terms.most.div_ceil(STRANGERS));
     loop {
         let accepted = tokio::select! {
             accepted = tcp.accept() => accepted,
@@ -182,7 +182,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
     }
 }
 
-fn begin_handshake(handshakes: &Places<IpAddr>, address: SocketAddr) -> Option<Place<IpAddr>> {
+fn begin_handshake(handshakes: &Permits<IpAddr>, address: SocketAddr) -> Option<Permit<IpAddr>> {
     let place = handshakes.take(&network(address.ip()));
     if place.is_none() {
         debug!(%address, "connection refused: too many handshakes are under way");

@@ -50,7 +50,7 @@ pub struct Member {
     bucket: Bucket,
     /// Held while a backup is being made.
     backups: Arc<Mutex<()>>,
-    places: claiming::Places,
+    places: claiming::MemberAddresses,
     lost: Lost,
     running: OnceLock<Arc<Running>>,
     started: watch::Sender<bool>,
@@ -79,7 +79,7 @@ impl Member {
             metrics,
             bucket,
             backups: Arc::default(),
-            places: claiming::Places::default(),
+            places: claiming::MemberAddresses::default(),
             lost: Lost::default(),
             running: OnceLock::new(),
             started: watch::Sender::new(false),

@@ -33,7 +33,7 @@ const REMEMBERED: usize = 256;
 
 /// The progress of a coordinator that asked to join.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
+pub enum JoinState {
     /// A change was proposed to make the coordinator a learner, or to make way for that.
     Asked,
     /// The coordinator receives the log, but has no vote.
@@ -127,7 +127,7 @@ impl Replica {
     ///
     /// # Errors
     /// Why it can't, now or ever.
-    pub fn join(&mut self, member: &Member, ready: bool) -> Result<Place, Unchanged> {
+    pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, Unchanged> {
         let (id, name) = (member.id, member.name.clone());
         let Configuration { voters, learners, removed, members, .. } = &self.members.configuration;
         if removed.contains(&id) {
@@ -137,7 +137,7 @@ impl Replica {
             return Err(Unchanged::NotLeading);
         }
         if voters.contains(&id) {
-            return Ok(Place::Voter);
+            return Ok(JoinState::Voter);
         }
         if learners.contains(&id) {
             if self.members.predecessor(id).is_some_and(|old| self.answers(old)) {
@@ -145,7 +145,7 @@ impl Replica {
             }
             self.note_ready(id, ready);
             self.promote();
-            return Ok(Place::Learner);
+            return Ok(JoinState::Learner);
         }
         let namesakes: Vec<u64> = members.iter().filter(|other| other.name == name).map(|other| other.id).collect();
         // A namesake that is neither voter nor learner is a placeholder from the founding of this group.
@@ -161,7 +161,7 @@ impl Replica {
             Some(lost) => change(0, [(REMOVED, *lost)]),
             None => MembersChange { context: member.encode_to_vec().into(), ..change(0, [(LEARNER, id)]) },
         };
-        if self.change_members(&change) { Ok(Place::Asked) } else { Err(Unchanged::Busy) }
+        if self.change_members(&change) { Ok(JoinState::Asked) } else { Err(Unchanged::Busy) }
     }
 
     /// For the next ten minutes a coordinator with another disk may join under this name, though no member has it, or

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
-use replication::{Crash, Input, Outputs, PeerMessage, Place, Proposal, Unchanged};
+use replication::{Crash, Input, JoinState, Outputs, PeerMessage, Proposal, Unchanged};
 
 use crate::member::{Member, Plant, State};
 
@@ -254,7 +254,7 @@ impl World {
             let Some(running) = self.member(other).running.as_mut().filter(|_| !lost) else { continue };
             let (answer, seed) = (running.replica.join(&record, has_joined), self.seed);
             match answer {
-                Ok(Place::Learner) if !has_joined => {
+                Ok(JoinState::Learner) if !has_joined => {
                     let running = self.member(other).running.as_mut().unwrap();
                     match running.snapshot_for(id) {
                         Some((metadata, content)) => {
@@ -265,7 +265,7 @@ impl World {
                         None => running.snapshot(),
                     }
                 }
-                Ok(Place::Asked | Place::Learner | Place::Voter) => {}
+                Ok(JoinState::Asked | JoinState::Learner | JoinState::Voter) => {}
                 Err(Unchanged::NameInUse { .. }) => self.figures.in_use += 1,
                 Err(Unchanged::Removed { .. }) => {
                     assert!(self.member(id).is_ghost, "seed {seed}: {id} was removed, and another has its name");

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{internal::SnapshotMetadata, v1};
-use replication::{Configuration, Crash, MemoryLog, MemorySnapshots, MemoryVolume, Owner, Place, Unchanged};
+use replication::{Configuration, Crash, JoinState, MemoryLog, MemorySnapshots, MemoryVolume, Owner, Unchanged};
 
 use super::{CLUSTER, Member};
 use crate::random::Random;
@@ -100,7 +100,7 @@ impl Member {
     }
 
     /// Handles another coordinator's request to join; `None` if this process is down.
-    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<Place, Unchanged>> {
+    pub(crate) fn join(&mut self, asks: &v1::Member, ready: bool) -> Option<Result<JoinState, Unchanged>> {
         Some(self.process.as_mut()?.replica.join(asks, ready))
     }
 

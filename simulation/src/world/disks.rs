@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use coordinator_core::Input;
 use proto::internal::SnapshotMetadata;
-use replication::{Configuration, Place, RaftRole, Unchanged};
+use replication::{Configuration, JoinState, RaftRole, Unchanged};
 
 use super::{Event, World};
 use crate::network::Node;
@@ -123,7 +123,7 @@ impl World {
                 continue;
             }
             let Some(answer) = self.members[other].join(&record, ready) else { continue };
-            let begins = answer == Ok(Place::Learner) && !self.members[member].has_begun();
+            let begins = answer == Ok(JoinState::Learner) && !self.members[member].has_begun();
             match answer {
                 Ok(_) | Err(Unchanged::NotLeading | Unchanged::Busy | Unchanged::NameInUse { .. }) => {}
                 Err(refused) => {

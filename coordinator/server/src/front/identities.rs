@@ -20,7 +20,7 @@ use crate::{
         proven::{Proven, Refused},
     },
     listener::{Peer, network},
-    places::{Place, Places},
+    permits::{Permit, Permits},
     status,
 };
 
@@ -37,16 +37,16 @@ const PEOPLES_TIME_S: i64 = 7 * 86_400;
 
 /// Limits concurrent certificate requests, by address.
 #[derive(Clone)]
-pub struct Knocks(Places<IpAddr>);
+pub struct Knocks(Permits<IpAddr>);
 
 impl Default for Knocks {
     fn default() -> Self {
-        Self(Places::new(MOST_KNOCKS))
+        Self(Permits::new(MOST_KNOCKS))
     }
 }
 
 impl Knocks {
-    fn take(&self, extensions: &Extensions) -> Result<Place<IpAddr>, Status> {
+    fn take(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
         let address = extensions.get::<Peer>().map(|peer| peer.address.ip());
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
         self.0.take(&network(address)).ok_or_else(|| {
@@ -87,14 +87,14 @@ impl Front {
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssuedCertificate>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let (place, front) = (self.knocks.take(&extensions)?, self.clone());
-        // In a task of its own, so that a guesser who hangs up doesn't get the place back sooner.
+        let (permit, front) = (self.knocks.take(&extensions)?, self.clone());
+        // In a task of its own, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
             let issued = front.issue(&extensions, message).await;
             if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
                 sleep(WRONG_PROOF).await;
             }
-            drop(place);
+            drop(permit);
             issued
         });
         issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)

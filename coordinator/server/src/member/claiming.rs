@@ -16,7 +16,7 @@ use super::{Member, joining::ask_who, start::draw_cluster_id};
 use crate::{
     backups,
     bucket::Trouble,
-    claim::{self, Claim, Place},
+    claim::{self, Claim, MemberAddress},
     ending::Exit,
     status,
 };
@@ -30,7 +30,7 @@ const HOLDS: Duration = Duration::from_secs(5);
 
 /// Where coordinators said on S3 that they are, and when that was read.
 #[derive(Default)]
-pub(super) struct Places(tokio::sync::Mutex<Option<(Instant, Vec<Place>)>>);
+pub(super) struct MemberAddresses(tokio::sync::Mutex<Option<(Instant, Vec<MemberAddress>)>>);
 
 impl Member {
     /// Keeps checking the claim on S3, and ends the process if another cluster has taken it. The leader also writes the
@@ -38,7 +38,7 @@ impl Member {
     pub async fn keep_claim(self: Arc<Self>) {
         let Some(running) = self.wait_until_running().await.filter(|_| self.bucket.is_set()) else { return };
         let (mut leadership, mut troubled) = (running.leadership(), false);
-        let mut written = Place::from(&self.record()).write(&self.bucket).await;
+        let mut written = MemberAddress::from(&self.record()).write(&self.bucket).await;
         loop {
             let leads = leadership.borrow_and_update().leading;
             let looked = match Claim::read(&self.bucket).await {
@@ -53,7 +53,7 @@ impl Member {
                 Err(trouble) => Err(trouble),
             };
             if written.is_err() {
-                written = Place::from(&self.record()).write(&self.bucket).await;
+                written = MemberAddress::from(&self.record()).write(&self.bucket).await;
             }
             match looked.as_ref().and(written.as_ref()) {
                 Err(trouble) if !troubled => warn!(%trouble, "the grid's own objects on S3 can't be read or written"),
@@ -111,7 +111,7 @@ impl Member {
 
     /// The name of a coordinator that answers as a member of the cluster.
     async fn living_member(&self, claim: &Claim) -> Option<String> {
-        let places = Place::read_all(&self.bucket).await.unwrap_or_default();
+        let places = MemberAddress::read_all(&self.bucket).await.unwrap_or_default();
         let tls = self.tls.client();
         let asked = claim.members.iter().chain(&places).map(|place| ask_who(&place.address, &tls));
         let answers = join_all(asked).await.into_iter().flatten();
@@ -136,7 +136,7 @@ impl Member {
 
     /// One step of the automatic bootstrap. A crash at any step is safe, since the progress is recorded on S3.
     async fn found_together(&self) -> Result<(), Trouble> {
-        let mine = Place::from(&self.record());
+        let mine = MemberAddress::from(&self.record());
         if let Some(claim) = Claim::read(&self.bucket).await? {
             if claim.members.iter().all(|place| place.id != mine.id) {
                 return Err(Trouble::Refused(format!(
@@ -149,7 +149,7 @@ impl Member {
             return told.map(drop).map_err(|refused| Trouble::Refused(refused.message().to_owned()));
         }
         mine.write(&self.bucket).await?;
-        let places = Place::read_all(&self.bucket).await?;
+        let places = MemberAddress::read_all(&self.bucket).await?;
         let named = |name: &String| places.iter().find(|place| place.name == *name);
         let Some(places) = self.config.bootstrap.iter().map(named).collect::<Option<Vec<_>>>() else {
             debug!("not all coordinators of `bootstrap` are there yet");
@@ -158,7 +158,7 @@ impl Member {
         // Each coordinator is asked directly: its record on S3 may describe a disk that is gone.
         let tls = self.tls.client();
         let answers = join_all(places.iter().map(|place| ask_who(&place.address, &tls))).await;
-        let is_there = |(place, answer): (&&Place, &Option<v1::Member>)| {
+        let is_there = |(place, answer): (&&MemberAddress, &Option<v1::Member>)| {
             **place == mine || answer.as_ref().is_some_and(|one| one.id == place.id && one.cluster_id.is_empty())
         };
         if places.iter().zip(&answers).all(is_there) {
@@ -177,7 +177,7 @@ impl Member {
         }
         let mut places = self.places.0.lock().await;
         if places.as_ref().is_none_or(|(read, _)| read.elapsed() > HOLDS) {
-            let found = timeout(ANSWER, Place::read_all(&self.bucket)).await.ok().and_then(Result::ok);
+            let found = timeout(ANSWER, MemberAddress::read_all(&self.bucket)).await.ok().and_then(Result::ok);
             *places = Some((Instant::now(), found.unwrap_or_default()));
         }
         let known = places.iter().flat_map(|(_, places)| places).filter(|place| place.id != self.id());

@@ -5,7 +5,7 @@ use std::{pin::Pin, sync::Arc, sync::PoisonError};
 use coordinator_core::{Input as CoreInput, refusal};
 use futures::{Stream, StreamExt};
 use proto::internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk};
-use replication::{Place, SnapshotMetadata, Unchanged};
+use replication::{JoinState, SnapshotMetadata, Unchanged};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};
@@ -36,7 +36,9 @@ pub(super) async fn join(running: &Running, identity: &Identity, request: JoinRe
     check_releases(running, &member.name)?;
     let ready = request.ready;
     match running.ask_replica(move |replica| replica.join(&member, ready)).await? {
-        Ok(place) => Ok(JoinResponse { learner: place == Place::Learner, voter: place == Place::Voter, ..answer }),
+        Ok(place) => {
+            Ok(JoinResponse { learner: place == JoinState::Learner, voter: place == JoinState::Voter, ..answer })
+        }
         // Leadership has moved, or another change is in progress. The newcomer will ask again.
         Err(Unchanged::NotLeading | Unchanged::Busy) => Ok(answer),
         Err(unchanged) => Err(refused(&unchanged)),

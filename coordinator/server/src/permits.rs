@@ -1,4 +1,4 @@
-//! A fair pool of slots: no holder gets more than it leaves free, so that the next one finds a slot.
+//! A fair pool of permits: no holder gets more than it leaves free, so that the next one finds a permit.
 
 use std::{
     collections::HashMap,
@@ -8,9 +8,9 @@ use std::{
 
 use coordinator_core::share;
 
-/// A fixed number of slots, counted by holder. Clones share the slots.
+/// A fixed number of permits, counted by holder. Clones share the permits.
 #[derive(Debug)]
-pub struct Places<K>(Arc<Shared<K>>);
+pub struct Permits<K>(Arc<Shared<K>>);
 
 #[derive(Debug)]
 struct Shared<K> {
@@ -24,34 +24,34 @@ struct Taken<K> {
     by_name: HashMap<K, usize>,
 }
 
-/// A place that is taken until this is dropped.
+/// A permit that is taken until this is dropped.
 #[derive(Debug)]
-pub struct Place<K: Eq + Hash> {
-    places: Places<K>,
+pub struct Permit<K: Eq + Hash> {
+    permits: Permits<K>,
     name: K,
 }
 
-impl<K> Clone for Places<K> {
+impl<K> Clone for Permits<K> {
     fn clone(&self) -> Self {
         Self(Arc::clone(&self.0))
     }
 }
 
-impl<K> Places<K> {
+impl<K> Permits<K> {
     fn lock(&self) -> MutexGuard<'_, Taken<K>> {
         // Poisoning is harmless: no code panics while the counts are inconsistent.
         self.0.taken.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl<K: Eq + Hash + Clone> Places<K> {
-    /// So many places, all free.
+impl<K: Eq + Hash + Clone> Permits<K> {
+    /// So many permits, all free.
     pub fn new(most: usize) -> Self {
         Self(Arc::new(Shared { most, taken: Mutex::new(Taken { all: 0, by_name: HashMap::new() }) }))
     }
 
-    /// Takes a slot, unless `name` has its share. A name that holds none may take the last free slot.
-    pub fn take(&self, name: &K) -> Option<Place<K>> {
+    /// Takes a permit, unless `name` has its share. A name that holds none may take the last free permit.
+    pub fn take(&self, name: &K) -> Option<Permit<K>> {
         let mut taken = self.lock();
         let mine = taken.by_name.get(name).copied().unwrap_or_default();
         let others = taken.all - mine;
@@ -61,13 +61,13 @@ impl<K: Eq + Hash + Clone> Places<K> {
         taken.all += 1;
         taken.by_name.insert(name.clone(), mine + 1);
         drop(taken);
-        Some(Place { places: self.clone(), name: name.clone() })
+        Some(Permit { permits: self.clone(), name: name.clone() })
     }
 }
 
-impl<K: Eq + Hash> Drop for Place<K> {
+impl<K: Eq + Hash> Drop for Permit<K> {
     fn drop(&mut self) {
-        let mut taken = self.places.lock();
+        let mut taken = self.permits.lock();
         taken.all -= 1;
         if let Some(mine) = taken.by_name.get_mut(&self.name) {
             *mine -= 1;
@@ -83,17 +83,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nobody_takes_all_places_and_each_is_free_again() {
-        let places = Places::new(16);
+    fn nobody_takes_all_permits_and_each_is_free_again() {
+        let permits = Permits::new(16);
         let mut held = Vec::new();
         let mut count = |name: &'static str| {
             let before = held.len();
-            held.extend(std::iter::from_fn(|| places.take(&name)));
+            held.extend(std::iter::from_fn(|| permits.take(&name)));
             held.len() - before
         };
         assert_eq!(["eve", "bob", "cem", "ann", "eve"].map(&mut count), [8, 4, 2, 1, 0]);
         drop(held);
-        assert!(places.lock().all == 0 && places.lock().by_name.is_empty());
-        assert!(Places::new(1).take(&"ann").is_some());
+        assert!(permits.lock().all == 0 && permits.lock().by_name.is_empty());
+        assert!(Permits::new(1).take(&"ann").is_some());
     }
 }
