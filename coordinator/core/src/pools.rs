@@ -19,8 +19,7 @@ mod need;
 mod stuck;
 mod words;
 
-pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask};
-pub use metrics::PoolMetrics;
+pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
 
 /// Interval between evaluations of all pools.
 const LOOK_MS: u64 = 500;

@@ -381,7 +381,7 @@ impl Sessions {
             limits_folders: desk.settings().folders.limit(),
         };
         if let Some(Stream::Opening { machine, .. }) = self.streams.insert(call, Stream::Attached { session }) {
-            standing.notes.machine = machine;
+            standing.notes.attached(machine);
         }
         self.renewed(session, desk.now_ms(), desk.settings());
         if let Some(older) = older {

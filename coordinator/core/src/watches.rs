@@ -11,28 +11,23 @@ use std::{
     sync::Arc,
 };
 
-use bytes::Bytes;
-use prost::Message;
-use proto::internal::{Refusal, call_response};
-use proto::v1::{self, WatchJobsRequest, WatchJobsResponse, watch_jobs_request::Owners};
+use proto::internal::Refusal;
+use proto::v1::{WatchJobsRequest, watch_jobs_request::Owners};
 use scheduler::{Event, Sight, State};
 
-use self::watcher::{Change, Wanted, Watcher, split_ranges};
+use self::watcher::{Change, Wanted, Watcher, resume_index};
 use crate::{
     CallId,
     answers::Answers,
     calls::{Asker, share},
     core::desk::Desk,
-    history::{History, detail_of},
+    history::History,
     limits,
     observer::Work,
     refusal::{self, invalid},
     rights::{Deed, Need, Rights},
     submission::duration_ms,
 };
-
-/// About how many bytes a message has for each task, its answer not counted.
-const TASK_BYTES: usize = 200;
 
 /// Watches by labels, indexed by the name and value of their first label.
 type ByLabel = BTreeMap<String, BTreeMap<String, BTreeSet<CallId>>>;
@@ -162,7 +157,7 @@ impl Watches {
         for (name, value) in labels {
             for call in self.by_label.get(name).and_then(|values| values.get(value)).into_iter().flatten() {
                 if let Some(watcher) = self.watchers.get_mut(call)
-                    && watcher.wanted.includes(change.job(), state)
+                    && watcher.wanted().includes(change.job(), state)
                 {
                     watcher.note(change, state, now_ms);
                 }
@@ -174,7 +169,7 @@ impl Watches {
         let whose = state.whose(change.job());
         for call in &self.by_owner {
             let Some(watcher) = self.watchers.get_mut(call) else { continue };
-            match (&watcher.wanted, whose) {
+            match (watcher.wanted(), whose) {
                 (_, None) => watcher.begin_anew(now_ms),
                 (Wanted::Labels(_, Some(sight)), Some((owner, queue))) if !sight.includes(owner, queue) => {}
                 _ => watcher.note(change, state, now_ms),
@@ -196,8 +191,8 @@ impl Watches {
     }
 
     fn add(&mut self, call: CallId, watcher: Watcher) {
-        *self.by_caller.entry(watcher.caller.clone()).or_default() += watcher.wanted.size();
-        match &watcher.wanted {
+        *self.by_caller.entry(watcher.caller().clone()).or_default() += watcher.wanted().size();
+        match watcher.wanted() {
             Wanted::Jobs(jobs) => jobs.iter().for_each(|job| _ = self.by_job.entry(*job).or_default().insert(call)),
             Wanted::Labels(labels, _) => {
                 if let Some((name, value)) = labels.first_key_value() {
@@ -217,13 +212,13 @@ impl Watches {
 
     pub(crate) fn remove(&mut self, call: CallId) {
         let Some(watcher) = self.watchers.remove(&call) else { return };
-        if let Some(watched) = self.by_caller.get_mut(&watcher.caller) {
-            *watched -= watcher.wanted.size();
+        if let Some(watched) = self.by_caller.get_mut(watcher.caller()) {
+            *watched -= watcher.wanted().size();
             if *watched == 0 {
-                self.by_caller.remove(&watcher.caller);
+                self.by_caller.remove(watcher.caller());
             }
         }
-        match watcher.wanted {
+        match watcher.wanted() {
             Wanted::Jobs(jobs) => jobs.iter().for_each(|job| leave(&mut self.by_job, job, call)),
             Wanted::Labels(labels, _) => {
                 self.by_owner.remove(&call);
@@ -247,21 +242,21 @@ impl Watches {
 
     pub(crate) fn taken(&mut self, call: CallId, count: u32, now_ms: u64) {
         if let Some(watcher) = self.watchers.get_mut(&call) {
-            watcher.untaken.taken(count, now_ms);
+            watcher.taken(count, now_ms);
         }
     }
 
     /// Resets the watches with the most pending changes until all are within the limits.
     fn bound_notes(&mut self, now_ms: u64) {
-        let notes = self.watchers.values().map(|watcher| watcher.notes);
+        let notes = self.watchers.values().map(|watcher| watcher.notes());
         let (mut all, most) = notes.fold((0, 0), |(all, most), notes| (all + notes, notes.max(most)));
         if all <= limits::NOTES && most <= limits::NOTES_OF_A_WATCH {
             return;
         }
-        while let Some(most) = self.watchers.values_mut().max_by_key(|watcher| watcher.notes)
-            && (all > limits::NOTES || most.notes > limits::NOTES_OF_A_WATCH)
+        while let Some(most) = self.watchers.values_mut().max_by_key(|watcher| watcher.notes())
+            && (all > limits::NOTES || most.notes() > limits::NOTES_OF_A_WATCH)
         {
-            all -= most.notes;
+            all -= most.notes();
             most.forget(now_ms);
         }
     }
@@ -288,12 +283,9 @@ impl Watches {
         let caller = desk.calls().caller(call).cloned().unwrap_or_else(|| "".into());
         self.admit(&caller, &wanted)?;
         let mut watcher = Watcher::new(wanted, caller, request.tasks, patience_ms);
-        match known.and_then(|index| self.missed(desk, &watcher.wanted, index)) {
+        match known.and_then(|index| self.missed(desk, watcher.wanted(), index)) {
             Some(missed) => missed.into_iter().for_each(|change| watcher.note(change, desk.state(), desk.now_ms())),
-            None => {
-                let bytes = send_reset(desk, history, call, &watcher.wanted, self.noted);
-                watcher.untaken.sent(bytes, desk.now_ms());
-            }
+            None => watcher.send_reset(desk, history, call, self.noted),
         }
         self.add(call, watcher);
         Ok(())
@@ -323,107 +315,8 @@ impl Watches {
         for (call, watcher) in self.watchers.iter_mut().filter(|(_, one)| due(one)) {
             let call = *call;
             desk.begin(Work::Call(call));
-            if watcher.is_forgotten(now_ms) {
-                desk.finish(call, Err(refusal::not_read()));
-                continue;
-            }
-            if let Some(job) = removed_untold(watcher, desk.state()) {
-                desk.finish(call, Err(refusal::job_not_found(job)));
-                continue;
-            }
-            // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
-            if watcher.changed_jobs.iter().any(|job| desk.state().was_removed(*job)) {
-                watcher.forget(now_ms);
-            }
-            if std::mem::take(&mut watcher.anew) {
-                let bytes = send_reset(desk, history, call, &watcher.wanted, index);
-                watcher.untaken.sent(bytes, now_ms);
-            }
-            if !watcher.has_news() {
-                watcher.due_ms = None;
-                continue;
-            }
-            if desk.state().moved_jobs() > 0 {
-                // A job that has ended may have moved to the history before the reader had room to hear of it.
-                let changed = watcher.changed_jobs.iter().chain(watcher.changed_tasks.keys()).copied();
-                let (changed, detail): (Vec<u64>, _) = (changed.collect(), detail_of(watcher.tasks));
-                if !history.has_or_fetches(desk, call, changed, detail) {
-                    continue;
-                }
-            }
-            let mut tasks = Vec::new();
-            while tasks.len() < limits::PAGE_SIZE
-                && let Some((job, ranges)) = watcher.changed_tasks.pop_first()
-            {
-                let room = limits::PAGE_SIZE - tasks.len();
-                let (now, later) = split_ranges(ranges, room);
-                if !later.is_empty() {
-                    watcher.changed_tasks.insert(job, later);
-                }
-                let ordinals = now.iter().flat_map(|range| range.first..range.first + range.count);
-                let state = history.state_for(desk, call, job);
-                tasks.extend(ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))));
-            }
-            held.tell(&mut tasks, limits::TOLD_ANSWERS_BYTES);
-            let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
-            let answers = tasks.iter().filter_map(|task| task.answer.as_ref()).map(Bytes::len).sum::<usize>();
-            let (mut jobs, mut job_bytes) = (Vec::new(), 0);
-            // A job's end is told last: whoever sees it has seen its tasks.
-            while watcher.changed_tasks.is_empty()
-                && job_bytes < limits::TOLD_JOBS_BYTES
-                && let Some(job) = watcher.changed_jobs.pop_first()
-            {
-                let state = history.state_for(desk, call, job);
-                jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
-            }
-            watcher.count_notes();
-            // A partial message gets no token: resuming from it would skip the unsent changes.
-            let whole = !watcher.has_news();
-            if whole {
-                watcher.due_ms = None;
-                // Jobs in the history don't change any more: those fetched for this watch are shown, and not needed again.
-                history.remove(call);
-            }
-            watcher.untaken.sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
-            let resume_token = if whole { resume_token(desk, index) } else { String::new() };
-            let response = WatchJobsResponse { resume_token, index, reset: false, jobs, tasks };
-            desk.respond(call, call_response::Response::WatchJobs(response));
+            watcher.feed(desk, history, held, call, index);
         }
         desk.begin(Work::Upkeep);
     }
-}
-
-/// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
-fn removed_untold(watcher: &Watcher, state: &State) -> Option<u64> {
-    let Wanted::Jobs(all) = &watcher.wanted else { return None };
-    let untold = if watcher.anew { all } else { &watcher.changed_jobs };
-    untold.iter().copied().find(|job| state.was_removed(*job))
-}
-
-/// Sends a reset, with the current state of jobs watched by number. Returns its approximate size in bytes.
-fn send_reset(desk: &mut Desk, history: &History, call: CallId, wanted: &Wanted, index: u64) -> usize {
-    let jobs: Vec<v1::Job> = match wanted {
-        Wanted::Jobs(jobs) => jobs.iter().filter_map(|job| history.state_for(desk, call, *job).job(*job)).collect(),
-        Wanted::Labels(..) => Vec::new(),
-    };
-    let resume_token = resume_token(desk, index);
-    let bytes = jobs.iter().map(Message::encoded_len).sum();
-    let reset = WatchJobsResponse { resume_token, index, reset: true, jobs, tasks: Vec::new() };
-    desk.respond(call, call_response::Response::WatchJobs(reset));
-    bytes
-}
-
-fn resume_token(desk: &Desk, index: u64) -> String {
-    format!("{}:{index}", desk.settings().cluster_id)
-}
-
-fn resume_index(desk: &Desk, token: &str) -> Result<Option<u64>, ()> {
-    if token.is_empty() {
-        return Ok(None);
-    }
-    let (cluster, index) = token.rsplit_once(':').ok_or(())?;
-    if cluster != desk.settings().cluster_id {
-        return Err(());
-    }
-    index.parse().map(Some).map_err(|_| ())
 }

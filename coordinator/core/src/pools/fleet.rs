@@ -6,7 +6,7 @@ use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use proto::v1::Capacity;
 use scheduler::MachineView;
 
-use super::{Look, PoolMetrics, Pools};
+use super::{Look, Pools};
 use crate::{Effect, core::desk::Desk, proposals::Waiter};
 
 /// A fleet begins an order within so many milliseconds or not at all, and ends it within as many again.
@@ -59,6 +59,17 @@ pub enum FleetTask {
     List,
     /// Hands the metrics of a pool to the scaling policy of its group.
     Publish(PoolMetrics),
+}
+
+/// What is published of a pool.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PoolMetrics {
+    /// Machines that the pool should have, within its bounds.
+    pub needed: u32,
+    /// Machines that it has. Those that boot are included, so that a policy doesn't start them twice.
+    pub present: u32,
+    /// Queued tasks that its machines could run.
+    pub queued: u64,
 }
 
 /// What became of an order.

@@ -2,22 +2,11 @@
 //!
 //! New instances are found in the group's list. They are retired and stopped by the grid, as in any other pool.
 
-use super::{FleetTask, Look, Pools, fleet::tell};
+use super::{FleetTask, Look, PoolMetrics, Pools, fleet::tell};
 use crate::core::desk::Desk;
 
 /// CloudWatch's shortest period for an alarm.
 const PERIOD_MS: u64 = 10_000;
-
-/// What is published of a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PoolMetrics {
-    /// Machines that the pool should have, within its bounds.
-    pub needed: u32,
-    /// Machines that it has. Those that boot are included, so that a policy doesn't start them twice.
-    pub present: u32,
-    /// Queued tasks that its machines could run.
-    pub queued: u64,
-}
 
 impl Pools {
     /// Notes how many machines the next metrics ask for.

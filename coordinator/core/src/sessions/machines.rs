@@ -19,7 +19,7 @@ impl Sessions {
         let machine = open.machine.as_ref()?;
         let (session, holder) = desk.state().session_of(&open.worker)?;
         // Until a new grid's rules are raised, the leader knows the session's machine but the state doesn't.
-        let heard = self.standings.get(&session).and_then(|standing| standing.notes.machine.as_ref());
+        let heard = self.standings.get(&session).and_then(|standing| standing.notes.machine());
         if holder.is_none() && heard.is_some_and(|heard| heard.id != machine.id) {
             let reason = "has a session already, on another machine; this one joins when that session is over";
             return Some(format!("worker `{}` {reason}", open.worker));

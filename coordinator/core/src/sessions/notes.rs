@@ -21,7 +21,7 @@ pub(super) struct Notes {
     /// Host name of another machine that asks for its name, and when it asked last: local time.
     rival: Option<(String, u64)>,
     /// The worker's machine, as reported on the attached stream.
-    pub(super) machine: Option<Machine>,
+    machine: Option<Machine>,
     noted_ms: u64,
 }
 
@@ -34,6 +34,14 @@ impl Notes {
             machine: None,
             noted_ms: 0,
         }
+    }
+
+    pub(super) fn machine(&self) -> Option<&Machine> {
+        self.machine.as_ref()
+    }
+
+    pub(super) fn attached(&mut self, machine: Option<Machine>) {
+        self.machine = machine;
     }
 
     /// Whether the worker has a full disk, and so can't run tasks.

@@ -5,10 +5,23 @@ use std::{
     sync::Arc,
 };
 
-use proto::internal::OrdinalRange;
+use bytes::Bytes;
+use prost::Message;
+use proto::internal::{OrdinalRange, call_response};
+use proto::v1::{self, WatchJobsResponse};
 use scheduler::{Sight, State};
 
-use crate::{limits, untaken::Untaken};
+use crate::{
+    CallId,
+    answers::Answers,
+    core::desk::Desk,
+    history::{History, detail_of},
+    limits, refusal,
+    untaken::Untaken,
+};
+
+/// About how many bytes a message has for each task, its answer not counted.
+const TASK_BYTES: usize = 200;
 
 /// A change that a watch may show.
 #[derive(Debug, Clone, Copy)]
@@ -74,21 +87,21 @@ impl Wanted {
 
 #[derive(Debug)]
 pub(super) struct Watcher {
-    pub wanted: Wanted,
-    pub tasks: bool,
+    wanted: Wanted,
+    tasks: bool,
     /// The name of the watch's caller.
-    pub caller: Arc<str>,
-    pub untaken: Untaken,
-    pub changed_jobs: BTreeSet<u64>,
-    pub changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
+    caller: Arc<str>,
+    untaken: Untaken,
+    changed_jobs: BTreeSet<u64>,
+    changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
     /// The number of jobs in `changed_jobs` plus ranges in `changed_tasks`.
-    pub notes: usize,
+    notes: usize,
     /// How long changes other than ends may be delayed for batching.
-    pub patience_ms: u64,
+    patience_ms: u64,
     /// When the pending changes must be sent, local time.
-    pub due_ms: Option<u64>,
+    due_ms: Option<u64>,
     /// Changes were lost, so the next message is a reset.
-    pub anew: bool,
+    anew: bool,
 }
 
 impl Watcher {
@@ -107,6 +120,22 @@ impl Watcher {
         }
     }
 
+    pub fn wanted(&self) -> &Wanted {
+        &self.wanted
+    }
+
+    pub fn caller(&self) -> &Arc<str> {
+        &self.caller
+    }
+
+    pub fn notes(&self) -> usize {
+        self.notes
+    }
+
+    pub fn taken(&mut self, count: u32, now_ms: u64) {
+        self.untaken.taken(count, now_ms);
+    }
+
     pub fn note(&mut self, change: Change, state: &State, now_ms: u64) {
         match change {
             Change::Job(job) => self.notes += usize::from(self.changed_jobs.insert(job)),
@@ -123,12 +152,12 @@ impl Watcher {
         self.due_ms = Some(self.due_ms.map_or(due_ms, |due| due.min(due_ms)));
     }
 
-    pub fn has_news(&self) -> bool {
+    fn has_news(&self) -> bool {
         !self.changed_jobs.is_empty() || !self.changed_tasks.is_empty()
     }
 
     /// Recounts the pending changes after some were sent.
-    pub fn count_notes(&mut self) {
+    fn count_notes(&mut self) {
         self.notes = self.changed_jobs.len() + self.changed_tasks.values().map(Vec::len).sum::<usize>();
     }
 
@@ -152,6 +181,109 @@ impl Watcher {
     pub fn is_forgotten(&self, now_ms: u64) -> bool {
         self.due_ms.is_some() && self.untaken.is_forgotten(now_ms)
     }
+
+    /// Sends the next message, which shows the state at `index`, or ends a watch that can't go on.
+    pub fn feed(&mut self, desk: &mut Desk, history: &mut History, held: &Answers, call: CallId, index: u64) {
+        let now_ms = desk.now_ms();
+        if self.is_forgotten(now_ms) {
+            desk.finish(call, Err(refusal::not_read()));
+            return;
+        }
+        if let Some(job) = self.removed_untold(desk.state()) {
+            desk.finish(call, Err(refusal::job_not_found(job)));
+            return;
+        }
+        // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
+        if self.changed_jobs.iter().any(|job| desk.state().was_removed(*job)) {
+            self.forget(now_ms);
+        }
+        if std::mem::take(&mut self.anew) {
+            self.send_reset(desk, history, call, index);
+        }
+        if !self.has_news() {
+            self.due_ms = None;
+            return;
+        }
+        if desk.state().moved_jobs() > 0 {
+            // A job that has ended may have moved to the history before the reader had room to hear of it.
+            let changed = self.changed_jobs.iter().chain(self.changed_tasks.keys()).copied();
+            let (changed, detail): (Vec<u64>, _) = (changed.collect(), detail_of(self.tasks));
+            if !history.has_or_fetches(desk, call, changed, detail) {
+                return;
+            }
+        }
+        let mut tasks = Vec::new();
+        while tasks.len() < limits::PAGE_SIZE
+            && let Some((job, ranges)) = self.changed_tasks.pop_first()
+        {
+            let room = limits::PAGE_SIZE - tasks.len();
+            let (now, later) = split_ranges(ranges, room);
+            if !later.is_empty() {
+                self.changed_tasks.insert(job, later);
+            }
+            let ordinals = now.iter().flat_map(|range| range.first..range.first + range.count);
+            let state = history.state_for(desk, call, job);
+            tasks.extend(ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))));
+        }
+        held.tell(&mut tasks, limits::TOLD_ANSWERS_BYTES);
+        let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
+        let answers = tasks.iter().filter_map(|task| task.answer.as_ref()).map(Bytes::len).sum::<usize>();
+        let (mut jobs, mut job_bytes) = (Vec::new(), 0);
+        // A job's end is told last: whoever sees it has seen its tasks.
+        while self.changed_tasks.is_empty()
+            && job_bytes < limits::TOLD_JOBS_BYTES
+            && let Some(job) = self.changed_jobs.pop_first()
+        {
+            let state = history.state_for(desk, call, job);
+            jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
+        }
+        self.count_notes();
+        // A partial message gets no token: resuming from it would skip the unsent changes.
+        let whole = !self.has_news();
+        if whole {
+            self.due_ms = None;
+            // Jobs in the history don't change any more: those fetched for this watch are shown, and not needed again.
+            history.remove(call);
+        }
+        self.untaken.sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
+        let resume_token = if whole { resume_token(desk, index) } else { String::new() };
+        let response = WatchJobsResponse { resume_token, index, reset: false, jobs, tasks };
+        desk.respond(call, call_response::Response::WatchJobs(response));
+    }
+
+    /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
+    fn removed_untold(&self, state: &State) -> Option<u64> {
+        let Wanted::Jobs(all) = &self.wanted else { return None };
+        let untold = if self.anew { all } else { &self.changed_jobs };
+        untold.iter().copied().find(|job| state.was_removed(*job))
+    }
+
+    /// Sends a reset, with the current state of jobs watched by number.
+    pub fn send_reset(&mut self, desk: &mut Desk, history: &History, call: CallId, index: u64) {
+        let jobs: Vec<v1::Job> = match &self.wanted {
+            Wanted::Jobs(jobs) => jobs.iter().filter_map(|job| history.state_for(desk, call, *job).job(*job)).collect(),
+            Wanted::Labels(..) => Vec::new(),
+        };
+        let resume_token = resume_token(desk, index);
+        self.untaken.sent(jobs.iter().map(Message::encoded_len).sum(), desk.now_ms());
+        let reset = WatchJobsResponse { resume_token, index, reset: true, jobs, tasks: Vec::new() };
+        desk.respond(call, call_response::Response::WatchJobs(reset));
+    }
+}
+
+fn resume_token(desk: &Desk, index: u64) -> String {
+    format!("{}:{index}", desk.settings().cluster_id)
+}
+
+pub(super) fn resume_index(desk: &Desk, token: &str) -> Result<Option<u64>, ()> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let (cluster, index) = token.rsplit_once(':').ok_or(())?;
+    if cluster != desk.settings().cluster_id {
+        return Err(());
+    }
+    index.parse().map(Some).map_err(|_| ())
 }
 
 /// Adds a range to ascending ones that don't touch.
@@ -167,7 +299,7 @@ fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
 }
 
 /// The first `room` ordinals, and the rest.
-pub(super) fn split_ranges(ranges: Vec<OrdinalRange>, room: usize) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
+fn split_ranges(ranges: Vec<OrdinalRange>, room: usize) -> (Vec<OrdinalRange>, Vec<OrdinalRange>) {
     let (mut now, mut later, mut left) = (Vec::new(), Vec::new(), u32::try_from(room).unwrap_or(u32::MAX));
     for range in ranges {
         let count = range.count.min(left);
