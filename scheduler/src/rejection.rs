@@ -1,5 +1,7 @@
 //! What the rules answer when they say no.
 
+use proto::internal::Refusal;
+
 /// The canonical kind of a rejection; numbers are gRPC's.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Code {
@@ -15,6 +17,8 @@ pub enum Code {
     ResourceExhausted = 8,
     /// The thing isn't in a state in which this can be done.
     FailedPrecondition = 9,
+    /// The call may succeed later or elsewhere. Coordinators refuse with it; the rules never do.
+    Unavailable = 14,
 }
 
 /// An answer, the same on every replica: the command changed nothing, and why.
@@ -31,6 +35,12 @@ pub struct Rejection {
     pub message: String,
     /// The way out; may be empty.
     pub hint: String,
+}
+
+impl From<Rejection> for Refusal {
+    fn from(Rejection { code, reason, field, message, hint }: Rejection) -> Self {
+        Self { code: code as i32, reason: reason.to_owned(), message, hint, field: field.to_owned() }
+    }
 }
 
 impl Rejection {

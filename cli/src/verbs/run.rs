@@ -1,13 +1,10 @@
 //! `millgrid run`
 
-use proto::v1::LogStream;
-
 use super::submit;
 use crate::{
     failure::Failure,
-    follow::{self, Selection},
     input,
-    scope::{self, Scope},
+    scope::Scope,
     submission::{
         build::{self, Built, Words},
         image,
@@ -85,19 +82,7 @@ pub async fn mirror(
     if job.held {
         scope.note(&format!("job {0} is held; let it go with `millgrid job release {0}`", job.id));
     }
-    let selection = Selection {
-        stream: LogStream::Unspecified,
-        attempt: 0,
-        // With a format asked for, stdout is for the job's own record.
-        all_to_stderr: scope.output.asked().is_some(),
-        quiet: scope.globals.quiet,
-        ..Selection::default()
-    };
-    let following = async {
-        let ended = follow::job(&grid, &job, &selection, |_| {}).await?;
-        scope::job(&grid, ended.id).await
-    };
-    let ended = submit::interruptible(&job, &grid, scope, following).await.map_err(|failure| match failure {
+    let ended = submit::follow_to_end(&job, &grid, scope).await.map_err(|failure| match failure {
         // Everything else is the job's own end, or tells that the grid is gone.
         Failure::Interrupted { .. } | Failure::Said(_) if takes_input => failure.hint(format!(
             "job {} loses its standard input, and is cancelled when its task has waited a minute for the rest; it would go \

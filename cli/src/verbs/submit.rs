@@ -115,18 +115,7 @@ async fn settle(job: &Job, waits: bool, follows: bool, scope: &Scope, grid: &cli
         _ => announce(job, scope)?,
     }
     let ended = if follows {
-        let selection = Selection {
-            stream: LogStream::Unspecified,
-            attempt: 0,
-            all_to_stderr: scope.output.asked().is_some(),
-            quiet: scope.globals.quiet,
-            ..Selection::default()
-        };
-        interruptible(job, grid, scope, async {
-            let ended = follow::job(grid, job, &selection, |_| {}).await?;
-            scope::job(grid, ended.id).await
-        })
-        .await?
+        follow_to_end(job, grid, scope).await?
     } else {
         let mut progress = Progress::new(!scope.globals.quiet);
         tokio::select! {
@@ -169,6 +158,23 @@ pub fn finish(job: &Job, scope: &Scope) -> Result<u8, Failure> {
         }
     }
     Ok(outcome.exit_code())
+}
+
+/// Prints a job's output while it runs, and returns the job as it has ended.
+pub async fn follow_to_end(job: &Job, grid: &client::Grid, scope: &Scope) -> Result<Job, Failure> {
+    let selection = Selection {
+        stream: LogStream::Unspecified,
+        attempt: 0,
+        // With a format asked for, stdout is for the job's own record.
+        all_to_stderr: scope.output.asked().is_some(),
+        quiet: scope.globals.quiet,
+        ..Selection::default()
+    };
+    interruptible(job, grid, scope, async {
+        let ended = follow::job(grid, job, &selection, |_| {}).await?;
+        scope::job(grid, ended.id).await
+    })
+    .await
 }
 
 /// Waits for the end; Ctrl-C ends the waiting alone.

@@ -13,7 +13,6 @@ pub struct Fake {
 }
 
 type Answer<T> = Result<Response<T>, Status>;
-type Later<'a, T> = std::pin::Pin<Box<dyn Future<Output = Answer<T>> + Send + 'a>>;
 type Messages<T> = std::pin::Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn messages<T: Send + 'static>(items: Vec<Result<T, Status>>) -> Response<Messages<T>> {
@@ -25,36 +24,11 @@ pub fn log(stream: &str, attempt: u32) -> String {
     format!("{stream} of attempt {attempt:>5}\n")
 }
 
-/// As `async_trait` would write it: the attribute doesn't look into macros.
-macro_rules! unimplemented {
-    ($($name:ident($request:ident) -> $response:ident),*) => {
-        $(fn $name<'a, 'b>(&'a self, _: Request<$request>) -> Later<'b, $response>
-        where
-            'a: 'b,
-            Self: 'b,
-        {
-            Box::pin(async { Err(Status::unimplemented("the fake has no such method")) })
-        })*
-    };
-}
-
 #[tonic::async_trait]
 impl JobService for Fake {
     type WatchJobsStream = Messages<WatchJobsResponse>;
     type ReadLogsStream = Messages<ReadLogsResponse>;
     type StreamJobsStream = Messages<StreamJobsResponse>;
-
-    async fn stream_jobs(&self, _: Request<tonic::Streaming<StreamJobsRequest>>) -> Answer<Self::StreamJobsStream> {
-        Err(Status::unimplemented("the fake has no such method"))
-    }
-
-    async fn exec_task(&self, _: Request<ExecTaskRequest>) -> Answer<ExecTaskResponse> {
-        Err(Status::unimplemented("the fake has no such method"))
-    }
-
-    async fn write_input(&self, _: Request<WriteInputRequest>) -> Answer<WriteInputResponse> {
-        Err(Status::unimplemented("the fake has no such method"))
-    }
 
     async fn submit_job(&self, request: Request<SubmitJobRequest>) -> Answer<Job> {
         Mind::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
@@ -102,7 +76,10 @@ impl JobService for Fake {
         Ok(messages(items))
     }
 
-    unimplemented! {
+    unused! {
+        stream_jobs(tonic::Streaming<StreamJobsRequest>) -> Self::StreamJobsStream,
+        exec_task(ExecTaskRequest) -> ExecTaskResponse,
+        write_input(WriteInputRequest) -> WriteInputResponse,
         submit_jobs(SubmitJobsRequest) -> SubmitJobsResponse,
         plan_jobs(PlanJobsRequest) -> PlanJobsResponse,
         upload_blob(UploadBlobRequest) -> UploadBlobResponse,

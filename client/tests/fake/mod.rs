@@ -16,6 +16,20 @@ use tonic::{
 };
 use tonic_types::{ErrorDetails, StatusExt};
 
+/// Methods that no test calls, as `async_trait` would write them: the attribute doesn't look into macros.
+macro_rules! unused {
+    ($($name:ident($request:ty) -> $response:ty),*) => {
+        $(fn $name<'a, 'b>(&'a self, _: Request<$request>)
+            -> std::pin::Pin<Box<dyn Future<Output = Result<Response<$response>, Status>> + Send + 'b>>
+        where
+            'a: 'b,
+            Self: 'b,
+        {
+            Box::pin(async { Err(Status::unimplemented("the fake has no such method")) })
+        })*
+    };
+}
+
 mod cluster;
 mod jobs;
 pub use jobs::log;

@@ -140,7 +140,7 @@ fn use_token(desk: &mut Desk, asker: &Asker, secret_hash: Bytes, key_hash: &Byte
     let request = Some(Request { owner, id, payload_hash, from: asker.caller.address.clone() });
     let command = Command::UseToken(UseToken { request, secret_hash });
     let command = proto::internal::Command { command: Some(command) };
-    desk.state().check_command(&command).map_err(|rejection| refusal::rejected(&rejection))?;
+    desk.state().check_command(&command)?;
     let command = command.command.expect("it was made above");
     desk.propose(command, Waiter::Write(asker.call))
 }

@@ -71,7 +71,7 @@ fn store_parts(desk: &mut Desk, owner: &str, submit: &mut SubmitJobs) -> Result<
     // this submit stored are not counted.
     let missing = parts.iter().filter(|(_, hash)| desk.state().blob(hash.as_bytes()).is_none());
     let bytes = missing.map(|(data, _)| data.len() as u64).sum();
-    desk.state().check_blobs(owner, bytes).map_err(|rejection| refusal::rejected(&rejection))?;
+    desk.state().check_blobs(owner, bytes)?;
     for (data, hash) in parts {
         submit.parts.push(Bytes::copy_from_slice(hash.as_bytes()));
         let put = desk.propose(put_blob(desk.state(), owner, data), Waiter::Nobody);

@@ -1,20 +1,7 @@
 //! How a call is refused: a canonical code, a stable reason, and a way out.
 
 use proto::internal::Refusal;
-use scheduler::Rejection;
-
-/// Canonical codes, as gRPC numbers them.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[repr(i32)]
-pub enum Code {
-    InvalidArgument = 3,
-    NotFound = 5,
-    AlreadyExists = 6,
-    PermissionDenied = 7,
-    ResourceExhausted = 8,
-    FailedPrecondition = 9,
-    Unavailable = 14,
-}
+pub use scheduler::Code;
 
 /// A reason that every front knows: the callee doesn't lead (any more), another member should be asked.
 pub const NOT_LEADER: &str = "NOT_LEADER";
@@ -92,14 +79,4 @@ pub fn not_read() -> Refusal {
 
 pub(crate) fn overloaded(what: &str) -> Refusal {
     refusal(Code::ResourceExhausted, "OVERLOADED", format!("too many {what} are waiting"), "call again in a second")
-}
-
-pub(crate) fn rejected(rejection: &Rejection) -> Refusal {
-    Refusal {
-        code: rejection.code as i32,
-        reason: rejection.reason.to_owned(),
-        message: rejection.message.clone(),
-        hint: rejection.hint.clone(),
-        field: rejection.field.to_owned(),
-    }
 }

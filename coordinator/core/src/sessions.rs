@@ -329,7 +329,7 @@ impl Sessions {
             Ok(_) => desk.finish(call, Err(refusal::leader_changed())),
             // Two machines asked for the name at once, and the other one has it.
             Err(rejection) if rejection.reason == NAME_TAKEN => self.ask_to_wait(desk, call, sentence(&rejection)),
-            Err(rejection) => desk.finish(call, Err(refusal::rejected(&rejection))),
+            Err(rejection) => desk.finish(call, Err(rejection.into())),
         }
     }
 

@@ -148,7 +148,7 @@ pub(crate) fn decided(desk: &mut Desk, call: CallId, closing: bool, outcome: Res
     let (last, whole, decided) = match outcome {
         Ok(Outcome::Streamed { last, whole, decided }) => (last, whole, decided),
         Ok(_) => return desk.finish(call, Err(refusal::leader_changed())),
-        Err(rejection) => return desk.finish(call, Err(refusal::rejected(&rejection))),
+        Err(rejection) => return desk.finish(call, Err(rejection.into())),
     };
     // Closing is idempotent: a stream that is gone was closed by an earlier copy of this message.
     if closing && decided.is_empty() {

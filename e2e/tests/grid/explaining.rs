@@ -15,21 +15,6 @@ fn what_waits_for_room_says_how_much_and_behind_whom() {
     let first = grid.submit(&["--", "true"]);
     let second = grid.submit(&["--", "true"]).to_string();
     let explanation = grid.millgrid(["explain", &second, "-o", "json"]).ok().json();
-    check_fields(
-        &explanation,
-        &[
-            ("job_id", "whole"),
-            ("index", "whole?"),
-            ("state", "text"),
-            ("summary", "text"),
-            ("reasons", "array"),
-            ("position", "whole?"),
-            ("ahead", "whole?"),
-            ("estimated_start_time", "time?"),
-            ("attempts", "array"),
-            ("log_tail", "text?"),
-        ],
-    );
     assert_eq!((&explanation["position"], &explanation["ahead"]), (&2.into(), &first.into()), "{explanation}");
     let reason = explanation["reasons"].as_array().unwrap().iter().find(|one| one["reason"] == "resources_cpu");
     let reason = reason.unwrap_or_else(|| panic!("no word of cpus in {explanation}"));

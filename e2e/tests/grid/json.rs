@@ -147,6 +147,8 @@ fn an_explanation_has_all_its_fields() {
             ("position", "whole?"),
             ("ahead", "whole?"),
             ("estimated_start_time", "time?"),
+            ("attempts", "array"),
+            ("log_tail", "text?"),
         ],
     );
     let reasons = explanation["reasons"].as_array().unwrap();

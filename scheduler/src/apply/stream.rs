@@ -71,11 +71,11 @@ impl Step<'_> {
                             stream.decide(Answer::Jobs(id));
                             continue;
                         }
-                        Err(rejection) => refusal_of(rejection),
+                        Err(rejection) => Refusal::from(rejection),
                     }
                 }
                 Some(Item::Refusal(refusal)) => refusal.clone(),
-                None => refusal_of(Rejection::invalid("specs", "there is no job under this number")),
+                None => Refusal::from(Rejection::invalid("specs", "there is no job under this number")),
             };
             let refusal = if self.state.has_shares() { clipped(refusal) } else { refusal };
             stream.decide(Answer::Refused(Arc::new(refusal)));
@@ -97,16 +97,6 @@ fn clipped(refusal: Refusal) -> Refusal {
     let clip = |text: String| cut(&text, limits::REFUSAL_BYTES).to_owned();
     let Refusal { code, reason, message, hint, field } = refusal;
     Refusal { code, reason: clip(reason), message: clip(message), hint: clip(hint), field: clip(field) }
-}
-
-fn refusal_of(rejection: Rejection) -> Refusal {
-    Refusal {
-        code: rejection.code as i32,
-        reason: rejection.reason.to_owned(),
-        message: rejection.message,
-        hint: rejection.hint,
-        field: rejection.field.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -145,14 +145,14 @@ impl Desk {
     /// A caller's command that is too new for a member, malformed or beyond a limit is refused here and never replicated.
     /// Other rejections depend on entries that may still be on their way, so the log decides them.
     pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
-        self.state.admit_kind(&command).map_err(|rejection| refusal::rejected(&rejection))?;
+        self.state.admit_kind(&command)?;
         // A command that is too large for an entry is refused for its size, with a better hint.
         if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_))
             && let Err(rejection) = self.state.admit(&command)
             && rejection.code == Code::InvalidArgument
             && command.encoded_len() <= limits::COMMAND_BYTES
         {
-            return Err(refusal::rejected(&rejection));
+            return Err(rejection.into());
         }
         self.proposals.push(command, waiter).map_err(|()| refusal::overloaded("writes"))
     }

@@ -24,7 +24,7 @@ impl Core {
             Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms, false),
             Waiter::Exec(call) => match outcome {
                 Ok(_) => self.execs.send(&mut self.desk, call),
-                Err(rejection) => self.desk.finish(call, Err(refusal::rejected(&rejection))),
+                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
             },
             Waiter::OpenSession(call) => self.sessions.opened(&mut self.desk, call, outcome),
             Waiter::Resume(call) => {
@@ -47,7 +47,7 @@ impl Core {
                 Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
                     self.desk.finish(call, Err(refusal::leader_changed()));
                 }
-                Err(rejection) => self.desk.finish(call, Err(refusal::rejected(&rejection))),
+                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
             },
         }
     }

@@ -99,9 +99,7 @@ impl Front {
         });
         issuing.await.map_err(|_| status::internal("the call was stopped"))?.map(Response::new)
     }
-}
 
-impl Front {
     async fn issue(
         &self,
         extensions: &Extensions,
