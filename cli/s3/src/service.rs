@@ -1,5 +1,27 @@
 //! The API: requests of `s3s` to calls of the store, on threads that may block.
 
+/// The checksums in a message of `s3s`. Its types have the same fields, but no trait in common.
+macro_rules! checksums_of {
+    ($message:ident) => {
+        Checksums {
+            crc32: $message.checksum_crc32.clone(),
+            crc32c: $message.checksum_crc32c.clone(),
+            crc64nvme: $message.checksum_crc64nvme.clone(),
+            sha1: $message.checksum_sha1.clone(),
+            sha256: $message.checksum_sha256.clone(),
+        }
+    };
+}
+
+/// A message of `s3s` with these checksums and nothing else.
+macro_rules! with_checksums {
+    ($message:ident, $checksums:expr) => {{
+        let Checksums { crc32, crc32c, crc64nvme, sha1: checksum_sha1, sha256: checksum_sha256 } = $checksums;
+        let rest = $message { checksum_sha1, checksum_sha256, ..Default::default() };
+        $message { checksum_crc32: crc32, checksum_crc32c: crc32c, checksum_crc64nvme: crc64nvme, ..rest }
+    }};
+}
+
 mod body;
 mod buckets;
 mod objects;

@@ -20,6 +20,41 @@ use crate::{
 /// What S3 computes of an object for which the caller chose nothing.
 const DEFAULT_CHECKSUM: &str = "CRC64NVME";
 
+/// Checks the conditions of a GET or a HEAD; gives the headers of its answer, and the range of bytes that they describe.
+macro_rules! described {
+    ($output:ident, $input:ident, $record:ident) => {{
+        let asked = Asked {
+            if_match: $input.if_match,
+            if_none_match: $input.if_none_match,
+            if_modified_since: $input.if_modified_since,
+            if_unmodified_since: $input.if_unmodified_since,
+        };
+        asked.check(&$record)?;
+        let part = check_part($input.part_number, &$record)?;
+        let range = check_range($input.range.as_ref(), $record.size)?;
+        let shown = range.clone().unwrap_or(0..$record.size);
+        let has_checksums = range.is_none() && $input.checksum_mode.is_some();
+        let checksums = if has_checksums { $record.checksums.clone() } else { Checksums::default() };
+        let output = $output {
+            accept_ranges: Some("bytes".into()),
+            content_length: Some((shown.end - shown.start) as i64),
+            content_range: range.map(|range| content_range(&range, $record.size)),
+            checksum_type: checksum_type(&$record, &checksums),
+            e_tag: Some(ETag::Strong($record.etag.clone())),
+            last_modified: Some($record.modified().into()),
+            parts_count: part.then_some($record.parts.max(1) as i32),
+            cache_control: $record.headers.cache_control,
+            content_disposition: $record.headers.content_disposition,
+            content_encoding: $record.headers.content_encoding,
+            content_language: $record.headers.content_language,
+            content_type: $record.headers.content_type.or_else(default_type),
+            metadata: Some($record.headers.metadata.into_iter().collect()),
+            ..with_checksums!($output, checksums)
+        };
+        (output, shown)
+    }};
+}
+
 impl Endpoint {
     pub(super) async fn put_object(&self, mut request: S3Request<PutObjectInput>) -> S3Result<PutObjectOutput> {
         let key = Key::parse(&request.input.key).map_err(Error::from)?;
@@ -31,13 +66,7 @@ impl Endpoint {
         .await?;
         let body = request.input.body.take();
         let input = &request.input;
-        let checksums = Checksums {
-            crc32: input.checksum_crc32.clone(),
-            crc32c: input.checksum_crc32c.clone(),
-            crc64nvme: input.checksum_crc64nvme.clone(),
-            sha1: input.checksum_sha1.clone(),
-            sha256: input.checksum_sha256.clone(),
-        };
+        let checksums = checksums_of!(input);
         let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
         let mut expected = Expected::new(&request, input.content_md5.clone(), checksums, algorithm);
         let input = request.input;
@@ -56,94 +85,28 @@ impl Endpoint {
             .await?;
         Ok(PutObjectOutput {
             e_tag: Some(ETag::Strong(record.etag)),
-            checksum_crc32: record.checksums.crc32,
-            checksum_crc32c: record.checksums.crc32c,
-            checksum_crc64nvme: record.checksums.crc64nvme,
-            checksum_sha1: record.checksums.sha1,
-            checksum_sha256: record.checksums.sha256,
             checksum_type: Some(dto::ChecksumType::from_static(dto::ChecksumType::FULL_OBJECT)),
-            ..Default::default()
+            ..with_checksums!(PutObjectOutput, record.checksums)
         })
     }
 
     pub(super) async fn get_object(&self, input: GetObjectInput) -> S3Result<GetObjectOutput> {
         let Opened { file, record } = self.open(input.bucket, input.key).await?;
-        let asked = Asked {
-            if_match: input.if_match,
-            if_none_match: input.if_none_match,
-            if_modified_since: input.if_modified_since,
-            if_unmodified_since: input.if_unmodified_since,
-        };
-        asked.check(&record)?;
-        let part = check_part(input.part_number, &record)?;
-        let range = check_range(input.range.as_ref(), record.size)?;
-        let whole = range.is_none();
-        let shown = range.clone().unwrap_or(0..record.size);
-        let length = (shown.end - shown.start) as i64;
-        let checksums =
-            if whole && input.checksum_mode.is_some() { record.checksums.clone() } else { Checksums::default() };
+        let (head, shown) = described!(GetObjectOutput, input, record);
         Ok(GetObjectOutput {
             body: Some(body::send(file, shown)),
-            accept_ranges: Some("bytes".into()),
-            content_length: Some(length),
-            content_range: range.map(|range| content_range(&range, record.size)),
-            checksum_type: checksum_type(&record, &checksums),
-            checksum_crc32: checksums.crc32,
-            checksum_crc32c: checksums.crc32c,
-            checksum_crc64nvme: checksums.crc64nvme,
-            checksum_sha1: checksums.sha1,
-            checksum_sha256: checksums.sha256,
-            e_tag: Some(ETag::Strong(record.etag.clone())),
-            last_modified: Some(record.modified().into()),
-            parts_count: part.then_some(record.parts.max(1) as i32),
-            cache_control: input.response_cache_control.or(record.headers.cache_control),
-            content_disposition: input.response_content_disposition.or(record.headers.content_disposition),
-            content_encoding: input.response_content_encoding.or(record.headers.content_encoding),
-            content_language: input.response_content_language.or(record.headers.content_language),
-            content_type: input.response_content_type.or(record.headers.content_type).or_else(default_type),
-            metadata: Some(record.headers.metadata.into_iter().collect()),
-            ..Default::default()
+            cache_control: input.response_cache_control.or(head.cache_control),
+            content_disposition: input.response_content_disposition.or(head.content_disposition),
+            content_encoding: input.response_content_encoding.or(head.content_encoding),
+            content_language: input.response_content_language.or(head.content_language),
+            content_type: input.response_content_type.or(head.content_type),
+            ..head
         })
     }
 
     pub(super) async fn head_object(&self, input: HeadObjectInput) -> S3Result<HeadObjectOutput> {
         let Opened { record, .. } = self.open(input.bucket, input.key).await?;
-        let asked = Asked {
-            if_match: input.if_match,
-            if_none_match: input.if_none_match,
-            if_modified_since: input.if_modified_since,
-            if_unmodified_since: input.if_unmodified_since,
-        };
-        asked.check(&record)?;
-        let part = check_part(input.part_number, &record)?;
-        let range = check_range(input.range.as_ref(), record.size)?;
-        let shown = range.clone().unwrap_or(0..record.size);
-        let checksums = if range.is_none() && input.checksum_mode.is_some() {
-            record.checksums.clone()
-        } else {
-            Checksums::default()
-        };
-        Ok(HeadObjectOutput {
-            accept_ranges: Some("bytes".into()),
-            content_length: Some((shown.end - shown.start) as i64),
-            content_range: range.map(|range| content_range(&range, record.size)),
-            checksum_type: checksum_type(&record, &checksums),
-            checksum_crc32: checksums.crc32,
-            checksum_crc32c: checksums.crc32c,
-            checksum_crc64nvme: checksums.crc64nvme,
-            checksum_sha1: checksums.sha1,
-            checksum_sha256: checksums.sha256,
-            e_tag: Some(ETag::Strong(record.etag.clone())),
-            last_modified: Some(record.modified().into()),
-            parts_count: part.then_some(record.parts.max(1) as i32),
-            cache_control: record.headers.cache_control,
-            content_disposition: record.headers.content_disposition,
-            content_encoding: record.headers.content_encoding,
-            content_language: record.headers.content_language,
-            content_type: record.headers.content_type.or_else(default_type),
-            metadata: Some(record.headers.metadata.into_iter().collect()),
-            ..Default::default()
-        })
+        Ok(described!(HeadObjectOutput, input, record).0)
     }
 
     pub(super) async fn copy_object(&self, input: CopyObjectInput) -> S3Result<CopyObjectOutput> {
@@ -181,12 +144,7 @@ impl Endpoint {
         let result = CopyObjectResult {
             last_modified: Some(record.modified().into()),
             e_tag: Some(ETag::Strong(record.etag)),
-            checksum_crc32: record.checksums.crc32,
-            checksum_crc32c: record.checksums.crc32c,
-            checksum_crc64nvme: record.checksums.crc64nvme,
-            checksum_sha1: record.checksums.sha1,
-            checksum_sha256: record.checksums.sha256,
-            ..Default::default()
+            ..with_checksums!(CopyObjectResult, record.checksums)
         };
         Ok(CopyObjectOutput { copy_object_result: Some(result), ..Default::default() })
     }

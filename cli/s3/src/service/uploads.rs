@@ -59,13 +59,7 @@ impl Endpoint {
         let input = &request.input;
         let (bucket, key, id) = (input.bucket.clone(), input.key.clone(), input.upload_id.clone());
         let upload = self.run(move |store| store.upload(&bucket, &key, &id)).await?;
-        let checksums = Checksums {
-            crc32: input.checksum_crc32.clone(),
-            crc32c: input.checksum_crc32c.clone(),
-            crc64nvme: input.checksum_crc64nvme.clone(),
-            sha1: input.checksum_sha1.clone(),
-            sha256: input.checksum_sha256.clone(),
-        };
+        let checksums = checksums_of!(input);
         let algorithm = input.checksum_algorithm.as_ref().map(|algorithm| algorithm.as_str().to_owned());
         let mut expected = Expected::new(&request, input.content_md5.clone(), checksums, algorithm);
         let always = upload.checksum_algorithm.clone();
@@ -74,12 +68,7 @@ impl Endpoint {
             self.run(move |store| store.put_part(&upload, number, spool, |digests| expected.verify(digests))).await?;
         Ok(UploadPartOutput {
             e_tag: Some(ETag::Strong(part.etag)),
-            checksum_crc32: part.checksums.crc32,
-            checksum_crc32c: part.checksums.crc32c,
-            checksum_crc64nvme: part.checksums.crc64nvme,
-            checksum_sha1: part.checksums.sha1,
-            checksum_sha256: part.checksums.sha256,
-            ..Default::default()
+            ..with_checksums!(UploadPartOutput, part.checksums)
         })
     }
 
@@ -129,24 +118,12 @@ impl Endpoint {
             let (Some(number), Some(etag)) = (part.part_number, part.e_tag) else {
                 return Err(S3Error::with_message(S3ErrorCode::MalformedXML, "a part lacks its number or its ETag"));
             };
-            let checksums = Checksums {
-                crc32: part.checksum_crc32,
-                crc32c: part.checksum_crc32c,
-                crc64nvme: part.checksum_crc64nvme,
-                sha1: part.checksum_sha1,
-                sha256: part.checksum_sha256,
-            };
+            let checksums = checksums_of!(part);
             parts.push((number, etag.into_value(), checksums));
         }
         let completion = Completion {
             parts,
-            expected: Checksums {
-                crc32: input.checksum_crc32,
-                crc32c: input.checksum_crc32c,
-                crc64nvme: input.checksum_crc64nvme,
-                sha1: input.checksum_sha1,
-                sha256: input.checksum_sha256,
-            },
+            expected: checksums_of!(input),
             size: input.mpu_object_size.and_then(|size| u64::try_from(size).ok()),
             condition: condition(input.if_match, input.if_none_match)?,
         };
@@ -159,12 +136,7 @@ impl Endpoint {
             key: Some(input.key),
             e_tag: Some(ETag::Strong(completed.etag)),
             checksum_type: (!completed.checksums.is_empty()).then(|| ChecksumType::from_static(kind)),
-            checksum_crc32: completed.checksums.crc32,
-            checksum_crc32c: completed.checksums.crc32c,
-            checksum_crc64nvme: completed.checksums.crc64nvme,
-            checksum_sha1: completed.checksums.sha1,
-            checksum_sha256: completed.checksums.sha256,
-            ..Default::default()
+            ..with_checksums!(CompleteMultipartUploadOutput, completed.checksums)
         })
     }
 
@@ -248,11 +220,7 @@ fn shown_part(part: crate::store::Part) -> Part {
         part_number: Some(part.number),
         size: Some(part.size as i64),
         e_tag: Some(ETag::Strong(part.etag)),
-        checksum_crc32: part.checksums.crc32,
-        checksum_crc32c: part.checksums.crc32c,
-        checksum_crc64nvme: part.checksums.crc64nvme,
-        checksum_sha1: part.checksums.sha1,
-        checksum_sha256: part.checksums.sha256,
+        ..with_checksums!(Part, part.checksums)
     }
 }
 
