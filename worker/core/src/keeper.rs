@@ -20,6 +20,9 @@ pub const MAX_DETAIL: usize = 512;
 /// The most processes that an agent orders behind a running one, each after the one before.
 pub const CHAIN: usize = 24;
 
+/// Refused orders that are remembered. The order of a successor comes before the agent hears of the refusal, or never.
+const REFUSED: usize = 4_096;
+
 /// One moment, by the two clocks of a machine.
 #[derive(Debug, Clone, Copy)]
 pub struct Now {
@@ -36,7 +39,8 @@ pub struct Order<T> {
     pub key: Key,
     /// The session that holds the attempt: refused when it isn't the present one, or its deadline has passed.
     pub session: u64,
-    /// The predecessor whose end to wait for. With `None` or an unknown key the process starts now.
+    /// The predecessor whose end to wait for. With `None` or an unknown key the process starts now; behind a
+    /// refused link of a chain it is refused too.
     pub after: Option<Key>,
     /// The longest run time, from the start of the process; 0: no limit.
     pub time_limit_ms: u64,
@@ -130,6 +134,8 @@ pub struct Table<T> {
     waiting: VecDeque<Key>,
     /// For each process that hasn't ended, the successors that wait for it.
     next: BTreeMap<Key, Vec<Key>>,
+    /// The latest refused orders that named a predecessor. They had no room to pass on.
+    refused: VecDeque<Key>,
     timers: BTreeSet<(u64, Key)>,
     /// Sum of the weights, and its bound.
     kept: usize,
@@ -147,6 +153,7 @@ impl<T> Table<T> {
             processes: BTreeMap::new(),
             waiting: VecDeque::new(),
             next: BTreeMap::new(),
+            refused: VecDeque::new(),
             timers: BTreeSet::new(),
             kept: 0,
             max_kept,
@@ -187,6 +194,10 @@ impl<T> Table<T> {
             return;
         }
         if let Some(refusal) = self.refusal(&order, now.boot_ms) {
+            if order.after.is_some() {
+                self.refused.push_front(key);
+                self.refused.truncate(REFUSED);
+            }
             return self.deeds.push_back(Deed::Exited(key, not_started(refusal)));
         }
         self.kept += order.weight;
@@ -223,6 +234,9 @@ impl<T> Table<T> {
             Some(standing) if now_ms >= standing.deadline_ms => Some("the session's deadline has passed"),
             Some(_) if self.kept + order.weight > self.max_kept => {
                 Some("too many processes whose ends were not acknowledged")
+            }
+            Some(_) if order.after.is_some_and(|after| self.was_refused(&after)) => {
+                Some("the process before it was refused")
             }
             Some(_) => None,
         }

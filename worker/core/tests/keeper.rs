@@ -106,3 +106,17 @@ fn a_chain_closes_the_gaps_of_processes_that_are_stopped_or_withdrawn() {
     assert_eq!(table.next_order(at(3)).map(|(key, _)| key), Some(key(3)));
     assert_eq!(table.orders(), 0);
 }
+
+#[test]
+fn nothing_starts_behind_a_refused_link_of_a_chain() {
+    let mut table = running();
+    let key = |ordinal| Key { ordinal, ..KEY };
+    for (ordinal, after, weight) in [(1, 0, 1_000), (2, 1, 1), (3, 2, 1), (4, 0, 1)] {
+        let (key, after) = (key(ordinal), Some(key(after)));
+        table.order(Order { key, session: 3, after, time_limit_ms: 0, grace_ms: 0, weight, what: () }, at(1));
+    }
+    check(&mut table, &["NotStarted 0"; 3]);
+    assert_eq!(table.orders(), 0);
+    table.ended(KEY, Exit::default(), at(2));
+    assert_eq!(table.next_order(at(2)).map(|(key, _)| key), Some(key(4)));
+}

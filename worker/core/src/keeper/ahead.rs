@@ -22,6 +22,11 @@ impl<T> Table<T> {
         self.processes.get(key).is_some_and(|process| !matches!(process.phase, Phase::Ended(_)))
     }
 
+    /// Whether an order ahead was refused, and has not been accepted since.
+    pub(super) fn was_refused(&self, key: &Key) -> bool {
+        !self.processes.contains_key(key) && self.refused.contains(key)
+    }
+
     /// Orders a process that waited for another, if it did.
     pub(super) fn wait_no_more(&mut self, key: Key) {
         if let Some(after) = self.processes.get_mut(&key).and_then(|waiting| waiting.order.after.take()) {
