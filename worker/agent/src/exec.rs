@@ -1,4 +1,7 @@
 //! Commands beside running tasks (`docs/exec.md`): whose they are, how many there may be, and for how long.
+//!
+//! A start only records the command; the next step runs it. A caller repeats a start whose answer was lost, perhaps to
+//! another agent or attempt, and no command has run by then.
 
 mod process;
 
@@ -35,7 +38,7 @@ const HOLD: Duration = Duration::from_secs(4);
 
 /// The caller, and the id that the caller has drawn.
 type Name = (String, String);
-/// The process is started once, however many steps wait for it, and killed when the last copy is dropped.
+/// The process is started by the first step that waits for it, and killed when the last copy is dropped.
 type Started = Shared<BoxFuture<'static, Result<Arc<Process>, Arc<io::Error>>>>;
 
 /// All commands of this agent. They end with it.
@@ -90,7 +93,11 @@ impl Execs {
 
     /// Kills the commands whose callers are gone.
     pub fn expire(&mut self) {
-        self.commands.retain(|_, command| command.heard.elapsed() < SILENCE);
+        let silent = self.commands.iter().filter(|(_, command)| command.heard.elapsed() >= SILENCE);
+        let names: Vec<Name> = silent.map(|(name, _)| name.clone()).collect();
+        for name in names {
+            self.close(name);
+        }
     }
 
     fn start(&mut self, name: Name, key: Key, start: ExecStart) -> io::Result<Started> {
@@ -131,11 +138,45 @@ impl Execs {
 
 async fn carry_out(started: Option<Started>, step: Option<Step>) -> io::Result<ExecTaskResponse> {
     let Some(started) = started else { return Ok(ExecTaskResponse::default()) };
+    if matches!(step, Some(Step::Start(_))) {
+        return Ok(ExecTaskResponse::default());
+    }
     let process = started.await.map_err(io::Error::other)?;
     match step {
         Some(Step::Read(read)) => process.read(read.number).await,
         Some(Step::Write(write)) => process.write(write.number, &write.data).await,
         Some(Step::Resize(size)) => process.resize(size).map(|()| ExecTaskResponse::default()),
         Some(Step::Start(_) | Step::Close(_)) | None => Ok(ExecTaskResponse::default()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use proto::v1::ExecTaskRequest;
+
+    use super::*;
+
+    async fn refusal(execs: &mut Execs, step: Option<Step>) -> Option<String> {
+        let request = Some(ExecTaskRequest { step, ..ExecTaskRequest::default() });
+        let (answers, mut answered) = mpsc::unbounded_channel();
+        execs.step(ExecOrder { request, ..ExecOrder::default() }, answers).await;
+        match answered.recv().await.unwrap().message {
+            Some(Message::Exec(ExecAnswer { result: Some(exec_answer::Result::Refusal(why)), .. })) => Some(why),
+            _ => None,
+        }
+    }
+
+    #[tokio::test]
+    async fn a_step_that_is_repeated_to_the_next_agent_runs_nothing_twice() {
+        // The directory has no keeper, so each try to run a command shows as a refusal that says so.
+        let directory = tempfile::tempdir().unwrap();
+        let [mut first, mut second, mut third] = [directory.path(); 3].map(Execs::new);
+        for agent in [&mut first, &mut second] {
+            assert_eq!(refusal(agent, Some(Step::Start(ExecStart::default()))).await, None);
+        }
+        assert!(refusal(&mut second, None).await.unwrap().contains("keeper is gone"));
+        assert!(refusal(&mut third, None).await.unwrap().contains("agent was restarted"));
     }
 }
