@@ -77,6 +77,17 @@ enum Dirt {
     Files(PathBuf),
 }
 
+impl Dirt {
+    fn clear(&self, tasks: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
+        match self {
+            Self::Directory(directory) if directory.parent() == Some(tasks) => sweep(directory, spares),
+            // A scratch directory belongs to its task, which can make it look like a spare.
+            Self::Directory(directory) => remove(directory),
+            Self::Files(folder) => empty_folder(folder),
+        }
+    }
+}
+
 impl Sweeper {
     /// Starts the thread, which ends with the last handle. While there is nothing to sweep it makes directories in
     /// `tasks` for attempts to come.
@@ -100,15 +111,7 @@ impl Sweeper {
                 // The sleep batches work: one wake-up serves many directories.
                 thread::sleep(PAUSE);
                 for dirt in std::iter::once(first).chain(received.try_iter()) {
-                    let swept = match &dirt {
-                        Dirt::Directory(directory) if directory.parent() == Some(tasks.as_path()) => {
-                            sweep(directory, &kept)
-                        }
-                        // A scratch directory belongs to its task, which can make it look like a spare.
-                        Dirt::Directory(directory) => remove(directory),
-                        Dirt::Files(folder) => empty_folder(folder),
-                    };
-                    if let Err(error) = swept {
+                    if let Err(error) = dirt.clear(&tasks, &kept) {
                         tracing::warn!("can't delete {dirt:?}: {error}");
                     }
                 }
@@ -121,6 +124,16 @@ impl Sweeper {
     pub fn sweep(&self, directory: PathBuf) {
         // The thread lives as long as this handle does.
         let _ = self.dirt.send(Dirt::Directory(directory));
+    }
+
+    /// Deletes a directory of an earlier agent, likewise. Its name is free at once, since its attempt may be granted again.
+    pub fn sweep_leftover(&self, directory: PathBuf) {
+        // No job has the number 0, and the next agent still takes the name for a leftover's.
+        let aside = fs::symlink_metadata(&directory).and_then(|found| {
+            let aside = directory.with_file_name(format!("0.{}.0", found.ino()));
+            fs::rename(&directory, &aside).map(|()| aside)
+        });
+        self.sweep(aside.unwrap_or(directory));
     }
 
     /// Deletes what is in an attempt's working directory, likewise; the spools beside it stay.
@@ -359,6 +372,32 @@ mod tests {
         check("11.0.1", |_| (), false);
         check("1.1.1", |task| fs::write(task.join("home/.left"), "").unwrap(), false);
         check("1.1.1", |task| fs::set_permissions(task.join(WORK), fs::Permissions::from_mode(0o777)).unwrap(), false);
+    }
+
+    #[test]
+    fn a_scratch_directory_that_looks_like_a_spare_reaches_no_other_task() {
+        let state = tempfile::tempdir().unwrap();
+        for (name, again) in [("tasks/1.0.1", true), ("scratch/1.0.1", false)] {
+            let (directory, spares) = (state.path().join(name), Mutex::default());
+            fs::create_dir_all(directory.join(WORK)).unwrap();
+            Dirt::Directory(directory.clone()).clear(&state.path().join("tasks"), &spares).unwrap();
+            assert_eq!((lock(&spares).pop().is_some(), directory.exists()), (again, again), "{name}");
+        }
+    }
+
+    #[test]
+    fn a_late_sweep_of_a_leftover_spares_the_attempt_that_was_granted_again() {
+        let tasks = tempfile::tempdir().unwrap();
+        let (directory, (dirt, received)) = (tasks.path().join("1.0.1"), mpsc::channel());
+        let sweeper = Sweeper { dirt, spares: Arc::default() };
+        sweeper.make(&directory).unwrap();
+        sweeper.sweep_leftover(directory.clone());
+        sweeper.make(&directory).unwrap();
+        fs::write(directory.join("work/input"), "").unwrap();
+        received.recv().unwrap().clear(tasks.path(), &sweeper.spares).unwrap();
+        sweeper.make(&tasks.path().join("2.0.1")).unwrap();
+        assert!(directory.join("work/input").exists());
+        assert_eq!(fs::read_dir(tasks.path()).unwrap().count(), 2);
     }
 
     #[test]

@@ -275,9 +275,11 @@ impl Agent {
             self.records.keys().chain(self.lingering.keys()).map(Key::to_string).collect();
         for parent in [self.config.state_dir.join("tasks"), self.config.scratch.clone()] {
             let Ok(entries) = std::fs::read_dir(&parent) else { continue };
-            for entry in entries.flatten() {
+            // The list is complete before the first rename, whose result would otherwise be listed too.
+            let entries: Vec<_> = entries.flatten().collect();
+            for entry in entries {
                 if entry.file_name().to_str().is_some_and(|name| is_attempt(name) && !names.contains(name)) {
-                    self.sweeper.sweep(entry.path());
+                    self.sweeper.sweep_leftover(entry.path());
                 }
             }
         }
