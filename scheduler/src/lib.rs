@@ -55,7 +55,8 @@ pub use proto::limits;
 pub use rejection::{Code, Rejection};
 pub use requests::Note;
 pub use rules::{
-    ACCESS_RULES, IMAGE_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES, SECRET_RULES,
+    ACCESS_RULES, CERTIFIED_RULES, IMAGE_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES,
+    SECRET_RULES,
 };
 pub use snapshot::Malformed;
 pub use state::State;

@@ -14,7 +14,7 @@
 //!   backlog, metrics mode and confirmed stops.
 //! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
-//!   prices that don't count as new ones.
+//!   prices that don't count as new ones. Sessions record their certificate's terms.
 
 use proto::internal::RaiseRules;
 
@@ -58,6 +58,8 @@ const REQUEUE_RULES: u32 = 6;
 pub const ACCESS_RULES: u32 = 4;
 /// The first version in which a token names the labels of its workers.
 pub(crate) const TOKEN_LABEL_RULES: u32 = 7;
+/// The first version in which a session records what its worker's certificate entitled it to.
+pub const CERTIFIED_RULES: u32 = 7;
 /// The first version that knows workers that serve one queue alone.
 pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 /// The first version with quotas per owner.

@@ -6,6 +6,7 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use bytes::Bytes;
 use imbl::OrdSet;
 use proto::{internal::OpenSession, v1::Machine};
 
@@ -68,6 +69,8 @@ pub(crate) struct About {
     pub version: String,
     /// The worker's machine; absent before rules 3, and for workers of older releases.
     pub machine: Option<Machine>,
+    /// A hash of what its certificate entitled it to; empty before rules 7, and for a certificate made by hand.
+    pub certified: Bytes,
     /// Wall clock at its join.
     pub opened_ms: i64,
 }
@@ -82,6 +85,8 @@ impl About {
             capacity: open.capacity.as_ref().map(Shape::from).unwrap_or_default(),
             version: open.version.clone(),
             machine: open.machine.clone(),
+            // A slice would keep its whole entry in memory.
+            certified: Bytes::copy_from_slice(&open.certified),
             opened_ms,
         }
     }

@@ -6,12 +6,13 @@ use proto::{
     v1::{CheckSecretsRequest, CheckSecretsResponse, FetchBlobRequest, FetchBlobResponse, JobSpec},
 };
 
-use crate::{calls::Asker, core::desk::Desk, refusal, rights, task_calls};
+use crate::{calls::Asker, certified, core::desk::Desk, refusal, rights, task_calls};
 
 /// A worker asks for a blob of a job.
 pub(crate) fn fetch_blob(desk: &Desk, asker: &Asker, request: &FetchBlobRequest) -> Result<Response, Refusal> {
     let held = desk.state().jobs_held_by(&asker.caller.name);
-    let needed = held.into_iter().any(|job| desk.state().refers_to(job, &request.hash));
+    let needed = certified::session_of(desk.state(), &asker.caller).is_some()
+        && held.into_iter().any(|job| desk.state().refers_to(job, &request.hash));
     let missing =
         || refusal::not_found("hash", "no task of this worker needs such a blob", "upload it again with the job");
     let data = desk.state().blob(&request.hash).filter(|_| needed).ok_or_else(missing)?;

@@ -12,6 +12,7 @@ mod access;
 mod answers;
 mod audit;
 mod calls;
+mod certified;
 mod clock;
 mod execs;
 pub mod folders;

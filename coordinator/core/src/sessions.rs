@@ -4,7 +4,6 @@
 //! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
 //! entry that clears the note. So nobody here ever promises time that another leader has already taken back.
 
-mod certified;
 mod machines;
 mod notes;
 
@@ -23,6 +22,7 @@ use crate::{
     CallId, Settings, answers,
     answers::{Answer, Answers},
     calls::Asker,
+    certified,
     core::desk::Desk,
     grants::SentSpecs,
     limits,
@@ -35,6 +35,8 @@ use crate::{
 
 /// Shown with a worker whose machine is taken back.
 const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
+/// Told to a worker that asks for a session which its certificate doesn't cover.
+const FOREIGN_REASON: &str = "the session was opened with another name, pool, queue or labels than the certificate has";
 
 /// What this leader knows of all sessions. It dies with leadership.
 #[derive(Debug, Default)]
@@ -115,6 +117,7 @@ enum Stream {
     /// A session is being opened or taken up.
     Opening {
         worker: String,
+        grant: Option<Box<Grant>>,
         resume: Option<v1::open_session::Resume>,
         machine: Option<v1::Machine>,
     },
@@ -234,18 +237,15 @@ impl Sessions {
         let Some(stream) = self.streams.get(&call) else { return };
         match (stream, message) {
             (Stream::New { worker, grant }, Some(worker_message::Message::Open(mut open))) => {
-                let worker = worker.clone();
+                let (worker, grant) = (worker.clone(), grant.clone());
                 if desk.settings().folders.limit() && !open.knows_folders {
                     let message = "this grid limits the folders of jobs, which this worker's release would ignore";
                     return desk.finish(call, Err(invalid("version", message, "upgrade the worker")));
                 }
-                if let Some(grant) = grant {
-                    if open.resume.is_some() && !certified::covers(grant, desk.state(), &worker) {
-                        return self.end_stream(desk, call, "the certificate is for another pool or queue");
-                    }
+                if let Some(grant) = &grant {
                     certified::impose(grant, &mut open);
                 }
-                self.open_stream(desk, call, worker, open);
+                self.open_stream(desk, call, worker, grant, open);
             }
             (Stream::Attached { session }, Some(worker_message::Message::Renew(renew))) => {
                 let session = *session;
@@ -289,7 +289,14 @@ impl Sessions {
         }
     }
 
-    fn open_stream(&mut self, desk: &mut Desk, call: CallId, worker: String, open: v1::OpenSession) {
+    fn open_stream(
+        &mut self,
+        desk: &mut Desk,
+        call: CallId,
+        worker: String,
+        grant: Option<Box<Grant>>,
+        open: v1::OpenSession,
+    ) {
         let (resume, machine) = (open.resume.clone(), open.machine.clone());
         match &resume {
             None => {
@@ -304,6 +311,7 @@ impl Sessions {
                     capacity: Some(capacity),
                     version: open.version,
                     machine: open.machine.filter(|_| desk.state().rules_version() >= MACHINE_RULES),
+                    certified: certified::record(desk.state(), grant.as_deref()),
                 };
                 if let Some(taken) = self.name_is_taken(desk, &command) {
                     return self.ask_to_wait(desk, call, taken);
@@ -313,13 +321,17 @@ impl Sessions {
             Some(resume) if self.is_elsewhere(desk, &worker, resume.session, open.machine.as_ref()) => {
                 return self.end_stream(desk, call, "the session belongs to another machine");
             }
+            // The entry below would clear the silence of a session that isn't the caller's.
+            Some(resume) if is_foreign(desk.state(), resume.session, &worker, grant.as_deref()) => {
+                return self.end_stream(desk, call, FOREIGN_REASON);
+            }
             Some(resume) => {
                 // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
                 let clear = NoteSilence { session: resume.session, silent: false };
                 desk.propose_urgent(Command::NoteSilence(clear), Waiter::Resume(call));
             }
         }
-        self.streams.insert(call, Stream::Opening { worker, resume, machine });
+        self.streams.insert(call, Stream::Opening { worker, grant, resume, machine });
     }
 
     /// The session that a stream asked for is in the state.
@@ -336,11 +348,13 @@ impl Sessions {
     /// Attaches a resuming worker once all earlier entries are applied, unless its session is over or has a newer
     /// connection. Returns the worker's list of what it holds.
     pub(crate) fn resumed(&mut self, desk: &mut Desk, call: CallId) -> Option<v1::open_session::Resume> {
-        let Some(Stream::Opening { worker, resume: Some(resume), .. }) = self.streams.get(&call) else {
+        let Some(Stream::Opening { worker, grant, resume: Some(resume), .. }) = self.streams.get(&call) else {
             return None;
         };
         let resume = resume.clone();
-        let lives = desk.state().session(resume.session).is_some_and(|session| session.worker == *worker);
+        // The session may have been opened after this stream asked for it.
+        let lives = desk.state().session(resume.session).is_some()
+            && !is_foreign(desk.state(), resume.session, worker, grant.as_deref());
         let newest = self
             .standings
             .get(&resume.session)
@@ -549,4 +563,9 @@ fn check_proofs(report: &mut v1::Report, rules: u32) {
             ended.image_digest.clear();
         }
     }
+}
+
+/// Whether a session lives, and is not for the worker of this name and grant.
+fn is_foreign(state: &State, session: u64, worker: &str, grant: Option<&Grant>) -> bool {
+    state.session(session).is_some_and(|view| view.worker != worker || !certified::covers(state, grant, session))
 }

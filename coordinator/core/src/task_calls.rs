@@ -7,7 +7,7 @@ use proto::internal::{Caller, Grant, Refusal, TaskCall, call_request::Request};
 use proto::v1::{AttemptKey, ParentTask, Role};
 use scheduler::State;
 
-use crate::{CallId, access, calls::Asker, grants::Specs, refusal, rights};
+use crate::{CallId, access, calls::Asker, certified, grants::Specs, refusal, rights};
 
 /// Unwraps a task's call into its caller and request. Refused unless `worker` currently holds the attempt.
 pub(crate) fn unfold(
@@ -20,7 +20,7 @@ pub(crate) fn unfold(
     let mut request = request.request.ok_or_else(nothing_asked)?;
     if let (Request::GetFolders(asked), Some((owner, queue))) = (&mut request, state.whose(key.job_id)) {
         queue.clone_into(&mut asked.queue);
-        let session = state.session_of(&worker.name).map(|(session, _)| session);
+        let session = certified::session_of(state, worker);
         // Accepted outputs are published whatever has become of their owner's roles, so no grant is checked.
         if session.is_some_and(|session| state.publication(session, &key).is_some()) {
             let caller = Caller { role: Role::Client.into(), name: owner.to_owned(), ..Caller::default() };
@@ -46,6 +46,7 @@ pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> 
         let hint = "whatever outlives its task needs a certificate of its own";
         refusal::refusal(refusal::Code::PermissionDenied, "TASK_IS_OVER", message, hint)
     };
+    certified::session_of(state, worker).ok_or_else(over)?;
     let owner = state.owner_leased_to(&worker.name, key).ok_or_else(over)?;
     let spec = state.spec(key.job_id).unwrap_or_default();
     let grant = Grant { task: proto::parent::of(&spec).is_some(), ..rights::grant_of_task(&spec) };

@@ -13,7 +13,7 @@ use crate::{
     job::{Job, Phase},
     limits,
     outcome::SessionEnd,
-    rules::MACHINE_RULES,
+    rules::{CERTIFIED_RULES, MACHINE_RULES},
     session::{About, Health, Holds, Session},
     shape::Shape,
 };
@@ -22,6 +22,12 @@ impl State {
     pub(crate) fn admit_session(&self, open: &OpenSession) -> Result<(), Rejection> {
         if open.machine.is_some() {
             self.admit_since(MACHINE_RULES)?;
+        }
+        if !open.certified.is_empty() {
+            self.admit_since(CERTIFIED_RULES)?;
+            if open.certified.len() != 32 {
+                return Err(Rejection::invalid("certified", "the hash doesn't have 32 bytes"));
+            }
         }
         for (field, name) in [("worker", &open.worker), ("pool", &open.pool), ("version", &open.version)] {
             if name.len() > limits::NAME_BYTES || (field == "worker" && name.is_empty()) {
@@ -87,6 +93,11 @@ impl State {
     pub fn session_of(&self, worker: &str) -> Option<(u64, Option<&Machine>)> {
         let id = *self.indexes.workers.get(worker)?;
         self.sessions.get(&id).map(|session| (id, session.about.machine.as_ref()))
+    }
+
+    /// The hash of the certificate's terms that a living session was opened with, if it was recorded.
+    pub fn certified(&self, session: u64) -> Option<&[u8]> {
+        self.sessions.get(&session).map(|session| &session.about.certified[..]).filter(|hash| !hash.is_empty())
     }
 
     /// The number of the next session.

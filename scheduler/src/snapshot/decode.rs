@@ -193,6 +193,7 @@ impl Reader {
                 capacity: capacity.as_ref().map(Shape::from).unwrap_or_default(),
                 version: session.version.clone(),
                 machine: session.machine.clone(),
+                certified: Bytes::copy_from_slice(&session.certified),
                 opened_ms: session.opened_ms,
             };
             let read = Session {

@@ -116,6 +116,7 @@ impl State {
                 failing_since_ms: session.health.failing_since_ms,
                 succeeded_ms: session.health.succeeded_ms,
                 machine: session.about.machine.clone(),
+                certified: session.about.certified.clone(),
                 full_disk: session.full_disk.as_deref().map(str::to_owned),
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),

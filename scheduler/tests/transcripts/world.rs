@@ -171,6 +171,7 @@ impl World {
                 }),
                 version: String::new(),
                 machine: line.get("machine").map(machine),
+                ..OpenSession::default()
             }),
             "note" => C::NoteWorker(NoteWorker {
                 session,

@@ -5,8 +5,8 @@ use proto::internal::{
     CallRequest, Caller, Grant, TaskCall, WorkerConnect, call_request::Request, call_response::Response,
 };
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, GetFoldersRequest, JobSpec, Manifest, ManifestEntry, OpenSession, Output, Role,
-    SubmitJobRequest, WorkerMessage, open_session::Resume, worker_message,
+    AttemptKey, Capacity, Cause, Ended, GetFoldersRequest, JobSpec, Manifest, ManifestEntry, OpenSession, Output,
+    PoolSettings, Role, SetPoolRequest, SubmitJobRequest, WorkerMessage, open_session::Resume, worker_message,
 };
 use scheduler::State;
 
@@ -56,6 +56,67 @@ fn a_session_is_not_resumed_with_a_certificate_for_another_pool() {
         );
     }
     assert_eq!(office.sessions(), [(CallId(1), 1), (CallId(3), 1)]);
+}
+
+/// The worker `w2` of pool `cpu`, by a token with this value of the label `data`.
+fn labelled(token: &str, data: Option<&str>) -> Caller {
+    let labels = data.map(|value| ("data".to_owned(), value.to_owned())).into_iter().collect();
+    let grant = Grant { source: token.to_owned(), pool: "cpu".to_owned(), labels, ..Grant::default() };
+    Caller { grant: Some(grant), ..worker("w2", "cpu") }
+}
+
+fn resumes(office: &mut Office, call: u64, caller: Caller, session: u64) -> bool {
+    connect(office, call, caller, Some(Resume { session, connection: call, ..Resume::default() }));
+    office.sessions().contains(&(CallId(call), session))
+}
+
+#[test]
+fn a_session_needs_the_labels_that_opened_it_whatever_becomes_of_pool_and_leader() {
+    let label_pool = |office: &mut Office, call: u64, rack: &str, create: bool| {
+        let labels = [("rack".to_owned(), rack.to_owned())].into();
+        let machine = Some(Capacity { cpu_milli: 1_000, ..Capacity::default() });
+        let settings = Some(PoolSettings { max: Some(3), machine, labels, ..PoolSettings::default() });
+        let set = SetPoolRequest { name: "cpu".to_owned(), settings, create, ..SetPoolRequest::default() };
+        office.ask(call, Request::SetPool(set));
+    };
+    let mut former = office();
+    label_pool(&mut former, 2, "a", true);
+    connect(&mut former, 3, labelled("token:1", Some("clinical")), None);
+    label_pool(&mut former, 4, "b", false);
+    assert!(former.refused.is_empty(), "{:?}", former.refused);
+
+    let state = State::decode(former.core.state().encode()).unwrap();
+    let core = Core::new(Settings::new("c".to_owned(), 7), former.index, state);
+    let mut office = Office { core, index: former.index, ..Office::new() };
+    office.elect();
+    office.take_office();
+    assert!(!resumes(&mut office, 5, labelled("token:2", None), 2));
+    assert!(!resumes(&mut office, 6, labelled("token:3", Some("public")), 2));
+    assert!(resumes(&mut office, 7, labelled("token:1", Some("clinical")), 2));
+    assert!(resumes(&mut office, 8, labelled("token:4", Some("clinical")), 2));
+}
+
+#[test]
+fn asking_for_the_session_of_another_worker_makes_no_entry() {
+    let mut office = office();
+    let index = office.index;
+    assert!(!resumes(&mut office, 2, worker("w2", "cpu"), 1));
+    assert_eq!(office.index, index);
+}
+
+#[test]
+fn a_certificate_with_other_terms_makes_no_calls_for_the_tasks_of_its_name() {
+    let mut office = office();
+    let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
+    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    let relabelled = Caller { name: "w1".to_owned(), ..labelled("token:2", Some("public")) };
+    for (call, caller) in [(3, worker("w1", "other")), (4, relabelled), (5, worker("w1", "cpu"))] {
+        let request = Some(Request::GetFolders(GetFoldersRequest::default()));
+        let asked = TaskCall { attempt: Some(ATTEMPT), request: Some(Box::new(CallRequest { request })) };
+        office.step(Input::Open { call: CallId(call), caller, request: Request::TaskCall(Box::new(asked)) });
+    }
+    let refused: Vec<_> = office.refused.iter().map(|(call, why)| (call.0, why.reason.as_str())).collect();
+    assert_eq!(refused, [(3, "TASK_IS_OVER"), (4, "TASK_IS_OVER")]);
 }
 
 #[test]
