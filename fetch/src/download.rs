@@ -14,7 +14,10 @@ use hyper::{
     Request, Response, StatusCode, Uri,
     body::{Body, Incoming},
     client::conn::http1::{self, SendRequest},
-    header::{ACCEPT, AUTHORIZATION, CONTENT_RANGE, HOST, LOCATION, RANGE, USER_AGENT, WWW_AUTHENTICATE},
+    header::{
+        ACCEPT, AUTHORIZATION, CONTENT_RANGE, ETAG, HOST, HeaderValue, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
+        USER_AGENT, WWW_AUTHENTICATE,
+    },
 };
 use hyper_rustls::ConfigBuilderExt;
 use hyper_util::rt::TokioIo;
@@ -22,7 +25,7 @@ use rustls::{ClientConfig, crypto::ring, pki_types::ServerName};
 use tokio::{
     io::{AsyncRead, AsyncWrite},
     net::{TcpStream, lookup_host},
-    time::{Instant, timeout, timeout_at},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_rustls::TlsConnector;
 
@@ -30,8 +33,10 @@ use crate::innermost;
 pub use origin::Origin;
 
 const REDIRECTS: usize = 5;
-/// How often a body that breaks off is taken up again.
+/// How often a body that breaks off is asked for again while no byte arrives.
 const RESUMES: u32 = 4;
+/// The pause before the first of these tries; each further one is four times as long.
+const FIRST_PAUSE: Duration = Duration::from_millis(100);
 /// Timeout for connecting to one of a host's addresses.
 const CONNECT: Duration = Duration::from_secs(10);
 /// Timeout for a response's headers, and between two pieces of its body.
@@ -87,11 +92,13 @@ impl Failure {
     }
 }
 
-/// A download in progress. The caller checks its content: it may change on the server between a break and the
-/// resumption.
+/// A download in progress. The caller checks its content: a server that names no version may have another file
+/// after a break.
 pub struct Download {
     way: Way,
     body: Incoming,
+    /// The value of `If-Range`.
+    version: Option<HeaderValue>,
     length: Option<u64>,
     received: u64,
     most_bytes: u64,
@@ -130,12 +137,15 @@ impl Download {
     }
 
     async fn by(way: Way, most_bytes: u64) -> Result<Self, Failure> {
-        let body = way.open(0).await?;
+        let (head, body) = way.open(0, None).await?.into_parts();
+        // A weak tag allows no condition, not even one by date (RFC 9110, 13.1.5).
+        let version = head.headers.get(ETAG).or(head.headers.get(LAST_MODIFIED));
+        let version = version.filter(|version| !version.as_bytes().starts_with(b"W/")).cloned();
         let length = body.size_hint().exact();
         if length.is_some_and(|length| length > most_bytes) {
             return Err(Failure::Long(most_bytes));
         }
-        Ok(Self { way, body, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
+        Ok(Self { way, body, version, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
     }
 
     /// The file's size in bytes, if the server announced it.
@@ -146,42 +156,59 @@ impl Download {
     /// The next bytes; `None` at the end.
     pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
-            let earned = self.began + Duration::from_secs(self.received / SLOWEST);
-            let frame = timeout_at(earned.min(Instant::now()) + SILENCE, self.body.frame()).await;
-            match frame.map_err(|_| Failure::Slow)? {
-                None => return Ok(None),
-                Some(Ok(frame)) => {
+            let broken = match timeout_at(self.earned().min(Instant::now()) + SILENCE, self.body.frame()).await {
+                Ok(None) => return Ok(None),
+                Ok(Some(Ok(frame))) => {
                     let Ok(bytes) = frame.into_data() else { continue };
                     self.received += bytes.len() as u64;
+                    self.resumes = 0;
                     return if self.received > self.most_bytes {
                         Err(Failure::Long(self.most_bytes))
                     } else {
                         Ok(Some(bytes))
                     };
                 }
-                Some(Err(broken)) if self.resumes == RESUMES => return Err(broken.into()),
-                Some(Err(broken)) => {
-                    self.resumes += 1;
-                    self.body = self.way.open(self.received).await.map_err(|_| broken)?;
-                }
+                Ok(Some(Err(error))) => Failure::Http(error),
+                Err(_) => Failure::Slow,
+            };
+            self.body = self.resume().await.ok_or(broken)?;
+        }
+    }
+
+    /// When the slowest acceptable server would have sent what has arrived.
+    fn earned(&self) -> Instant {
+        self.began + Duration::from_secs(self.received / SLOWEST)
+    }
+
+    /// The rest of the same file; `None` if the server stays away, is too slow, knows no ranges or has another file by now.
+    async fn resume(&mut self) -> Option<Incoming> {
+        while self.resumes < RESUMES && Instant::now() < self.earned() + SILENCE {
+            sleep(FIRST_PAUSE * 4_u32.pow(self.resumes)).await;
+            self.resumes += 1;
+            match self.way.open(self.received, self.version.as_ref()).await {
+                Ok(response) => return Some(response.into_body()),
+                Err(failure) if failure.may_pass() => {}
+                Err(_) => break,
             }
         }
+        None
     }
 }
 
 impl Way {
-    /// Requests the file from byte `from` on, following redirects.
-    async fn open(&self, from: u64) -> Result<Incoming, Failure> {
+    /// Requests this version of the file from byte `from` on, following redirects.
+    async fn open(&self, from: u64, version: Option<&HeaderValue>) -> Result<Response<Incoming>, Failure> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
             let is_private = self.options.private.iter().any(|origin| origin.covers(&url));
             let uri = crate::parse(&url).ok().filter(|uri| is_private || has_tls(uri)).ok_or(Failure::Address)?;
-            let response = timeout(SILENCE, self.get(&uri, from, is_private)).await.map_err(|_| Failure::Slow)??;
+            let response =
+                timeout(SILENCE, self.get(&uri, from, version, is_private)).await.map_err(|_| Failure::Slow)??;
             let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
             let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
             match (response.status(), header(LOCATION)) {
-                (StatusCode::OK, _) if from == 0 => return Ok(response.into_body()),
-                (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response.into_body()),
+                (StatusCode::OK, _) if from == 0 => return Ok(response),
+                (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response),
                 (status, Some(location)) if status.is_redirection() => url = joined(&uri, location),
                 (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&uri) => {
                     return Err(Failure::Unauthorized {
@@ -199,7 +226,13 @@ impl Way {
             .is_ok_and(|first| first.scheme() == uri.scheme() && first.authority() == uri.authority())
     }
 
-    async fn get(&self, uri: &Uri, from: u64, is_private: bool) -> Result<Response<Incoming>, Failure> {
+    async fn get(
+        &self,
+        uri: &Uri,
+        from: u64,
+        version: Option<&HeaderValue>,
+        is_private: bool,
+    ) -> Result<Response<Incoming>, Failure> {
         let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
         let stream = self.connect(host, port(uri), is_private).await?;
         let mut sender = if has_tls(uri) {
@@ -219,6 +252,9 @@ impl Way {
         }
         if from > 0 {
             request = request.header(RANGE, format!("bytes={from}-"));
+            if let Some(version) = version {
+                request = request.header(IF_RANGE, version.clone());
+            }
         }
         Ok(sender.send_request(request.body(Empty::<Bytes>::new()).map_err(|_| Failure::Address)?).await?)
     }

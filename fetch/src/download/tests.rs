@@ -9,13 +9,26 @@ use tokio::{
 
 use super::*;
 
-fn answer(request: &str) -> &'static str {
+/// The response to the server's request of this number, counted from 0.
+fn answer(request: &str, number: u32) -> &'static str {
     match request.split(' ').nth(1).unwrap() {
         "/a/file" => "200 OK\r\ncontent-length: 6\r\n\r\nabcdef",
         "/moved" => "302 Found\r\nlocation: /a/near\r\n\r\n",
         "/a/near" => "302 Found\r\nlocation: file\r\n\r\n",
         "/breaks" if request.contains("bytes=3-") => "206 Partial\r\ncontent-range: bytes 3-5/6\r\n\r\ndef",
         "/breaks" | "/knows-no-ranges" => "200 OK\r\ncontent-length: 6\r\n\r\nabc",
+        "/busy" | "/replaced" if number == 0 => "200 OK\r\netag: \"1\"\r\ncontent-length: 6\r\n\r\nabc",
+        "/busy" if number == 1 => "503 Unavailable\r\n\r\n",
+        "/replaced" if request.contains("if-range: \"1\"") => "200 OK\r\ncontent-length: 6\r\n\r\nABCdef",
+        "/busy" | "/replaced" => "206 Partial\r\ncontent-range: bytes 3-5/6\r\n\r\ndef",
+        "/crumbs" => match number {
+            0 => "200 OK\r\ncontent-length: 6\r\n\r\na",
+            1 => "206 Partial\r\ncontent-range: bytes 1-5/6\r\ncontent-length: 5\r\n\r\nb",
+            2 => "206 Partial\r\ncontent-range: bytes 2-5/6\r\ncontent-length: 4\r\n\r\nc",
+            3 => "206 Partial\r\ncontent-range: bytes 3-5/6\r\ncontent-length: 3\r\n\r\nd",
+            4 => "206 Partial\r\ncontent-range: bytes 4-5/6\r\ncontent-length: 2\r\n\r\ne",
+            _ => "206 Partial\r\ncontent-range: bytes 5-5/6\r\ncontent-length: 1\r\n\r\nf",
+        },
         "/circle" => "302 Found\r\nlocation: /circle\r\n\r\n",
         "/inward" => "302 Found\r\nlocation: https://127.0.0.2/\r\n\r\n",
         "/clear" => "302 Found\r\nlocation: http://127.0.0.1/\r\n\r\n",
@@ -36,13 +49,13 @@ async fn get(path: &str, admits: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure>
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("https://localhost:{}{path}", listener.local_addr().unwrap().port());
     tokio::spawn(async move {
-        loop {
+        for number in 0.. {
             let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
             let mut request = String::new();
             while !request.ends_with("\r\n\r\n") {
                 request.push(stream.read_u8().await.unwrap().into());
             }
-            stream.write_all(format!("HTTP/1.1 {}", answer(&request)).as_bytes()).await.unwrap();
+            stream.write_all(format!("HTTP/1.1 {}", answer(&request, number)).as_bytes()).await.unwrap();
             let _ = stream.shutdown().await;
         }
     });
@@ -65,10 +78,12 @@ fn the_server(address: IpAddr) -> bool {
 
 #[tokio::test]
 async fn a_file_arrives_through_redirects_and_breaks() {
-    for path in ["/a/file", "/moved", "/breaks"] {
+    for path in ["/a/file", "/moved", "/breaks", "/busy", "/crumbs"] {
         assert_eq!(get(path, the_server).await.unwrap(), b"abcdef", "{path}");
     }
-    assert!(get("/knows-no-ranges", the_server).await.unwrap_err().may_pass());
+    for path in ["/knows-no-ranges", "/replaced"] {
+        assert!(get(path, the_server).await.unwrap_err().may_pass(), "{path}");
+    }
 }
 
 #[tokio::test]
