@@ -54,6 +54,16 @@ impl Patterns {
         Ok(())
     }
 
+    /// Two patterns of which some names of owners and queues make the same folder, or one inside the other.
+    pub fn overlap(&self) -> Option<(&str, &str)> {
+        let all = || self.read.iter().chain(&self.write).map(String::as_str);
+        let mut pairs = all().enumerate().flat_map(|(index, one)| all().skip(index + 1).map(move |other| (one, other)));
+        pairs.find(|(one, other)| {
+            let mut parts = one.split_terminator('/').zip(other.split_terminator('/'));
+            parts.all(|(left, right)| left == right || left.starts_with('{') || right.starts_with('{'))
+        })
+    }
+
     /// The folders of an owner's jobs in a queue; without its name, those that they have in every queue.
     fn of(&self, owner: &str, queue: &str) -> Folders {
         if !self.limit() {
@@ -153,6 +163,26 @@ mod tests {
             let mut spec = JobSpec::default();
             spec.image.get_or_insert_default().reference = reference.into();
             assert_eq!(check_job(&patterns, "ann", &spec).is_ok(), allowed, "{reference}");
+        }
+    }
+
+    #[test]
+    fn patterns_overlap_if_any_names_make_them() {
+        for (one, other, expected) in [
+            ("b/{owner}", "b/{queue}", true),
+            ("b/{owner}", "b/shared", true),
+            ("b/{owner}", "b/teams/{queue}", true),
+            ("b/{owner}/in", "b/out/{owner}", true),
+            ("b", "b/home/{owner}", true),
+            ("b/{owner}/in", "b/{owner}/out", false),
+            ("b/home/{owner}", "b/homes/{queue}", false),
+            ("b/{owner}", "c/{owner}", false),
+        ] {
+            let [one, other] = [one, other].map(|path| format!("s3://{path}/"));
+            let apart = Patterns { read: vec![one.clone()], write: vec![other.clone()] };
+            for patterns in [apart, Patterns { read: Vec::new(), write: vec![other, one] }] {
+                assert_eq!(patterns.overlap().is_some(), expected, "{patterns:?}");
+            }
         }
     }
 

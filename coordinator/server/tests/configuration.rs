@@ -51,6 +51,9 @@ fn folders_and_their_role_are_checked() {
     let around = ["--grid-prefix", "s3://b/grid/", "--data-read", "s3://b/"];
     let hint = "choose a folder that is neither inside nor around `grid_prefix`";
     refused(GOOD, None, &around, &format!("`data_read`: `s3://b/` can't be used; {hint}"));
+    let both = ["--data-read", "s3://b/ref/", "--data-write", "s3://b/{owner}/"];
+    let hint = "give each a folder of its own, as in home/{owner}/ and teams/{queue}/";
+    refused(GOOD, None, &both, &format!("`data_write`: `s3://b/{{owner}}/` can overlap `s3://b/ref/`; {hint}"));
     let role = "arn:aws:iam::123456789012:role/data";
     let hint = "set `data_read` or `data_write`, too";
     refused(GOOD, None, &["--data-role", role], &format!("`data_role`: `{role}` can't be used; {hint}"));

@@ -35,6 +35,13 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         read: folders("data_read", &keys.data_read.unwrap_or_default(), &grid_prefix)?,
         write: folders("data_write", &keys.data_write.unwrap_or_default(), &grid_prefix)?,
     };
+    if let Some((one, other)) = folders.overlap() {
+        return Err(Invalid::Value {
+            field: if folders.write.iter().any(|pattern| pattern == other) { "data_write" } else { "data_read" },
+            problem: format!("`{other}` can overlap `{one}`"),
+            hint: "give each a folder of its own, as in home/{owner}/ and teams/{queue}/",
+        });
+    }
     Ok(Config {
         bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
         name,
