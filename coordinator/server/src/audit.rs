@@ -13,6 +13,8 @@ use coordinator_core::Audited;
 use serde::{Deserialize, Serialize};
 use tracing::warn;
 
+use crate::clock::LAST_SECOND;
+
 /// The audit folder, below the data directory.
 const FOLDER: &str = "audit";
 /// Bytes of one file, about.
@@ -49,7 +51,7 @@ pub struct Line {
 
 impl From<Audited> for Line {
     fn from(audited: Audited) -> Self {
-        let time = UNIX_EPOCH + Duration::from_millis(audited.wall_ms.max(0) as u64);
+        let time = UNIX_EPOCH + Duration::from_millis(audited.wall_ms.clamp(0, LAST_SECOND * 1_000) as u64);
         let text = |text: String| (!text.is_empty()).then_some(text);
         Self {
             time: humantime::format_rfc3339_millis(time).to_string(),
@@ -196,6 +198,11 @@ mod tests {
             })
             .unwrap();
         found
+    }
+
+    #[test]
+    fn an_entry_of_any_date_has_a_line() {
+        assert_eq!(Line::from(Audited { wall_ms: i64::MAX, ..audited(1, "ann") }).time, "9999-12-31T23:59:59.000Z");
     }
 
     #[test]

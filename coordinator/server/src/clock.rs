@@ -4,6 +4,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// The last second that RFC 3339 can express. Workers report times, and may report any.
+pub const LAST_SECOND: i64 = 253_402_300_799;
+
 /// Milliseconds since the machine was started, time asleep included: what a lease must not outlive.
 pub fn boot_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);

@@ -8,8 +8,6 @@ mod detail;
 mod ends;
 mod traces;
 
-pub(crate) use detail::LAST_SECOND;
-
 use std::{sync::Arc, time::Duration};
 
 use coordinator_core::Input;

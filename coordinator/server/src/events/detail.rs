@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use super::ends::End;
 
-/// The last second that RFC 3339 can express. Workers report times, and may report any.
-pub const LAST_SECOND: i64 = 253_402_300_799;
+use crate::clock::LAST_SECOND;
 
 /// The event's `detail`.
 pub fn detail(grid: &str, End { job, task }: &End) -> Value {

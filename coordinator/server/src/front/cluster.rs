@@ -129,7 +129,7 @@ impl ClusterService for Front {
         let ReadAuditRequest { since, owner } = request.into_inner();
         // RFC 3339 in UTC sorts as times do.
         let since = since
-            .and_then(|time| u64::try_from(time.seconds.min(crate::events::LAST_SECOND)).ok())
+            .and_then(|time| u64::try_from(time.seconds.min(crate::clock::LAST_SECOND)).ok())
             .map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();

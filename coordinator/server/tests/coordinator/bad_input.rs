@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1::{
-    GetMemberRequest, UploadBlobRequest, cluster_service_client::ClusterServiceClient,
+    GetMemberRequest, ReadAuditRequest, UploadBlobRequest, cluster_service_client::ClusterServiceClient,
     job_service_client::JobServiceClient,
 };
 use rustls::pki_types::ServerName;
@@ -14,7 +14,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::support::{Authority, Node, connector, reason};
+use crate::support::{Authority, Node, connector, eventually, reason, record};
 
 /// Reads until the other end closes.
 async fn closed(stream: &mut (impl AsyncReadExt + Unpin)) {
@@ -57,5 +57,24 @@ async fn a_message_over_the_limit_is_refused_with_the_limit() {
     assert_eq!(status.code(), Code::InvalidArgument);
     assert_eq!(reason(&status), "MESSAGE_TOO_LARGE");
     assert!(status.message().contains("4 MiB"), "{status}");
+    node.stop();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_audit_is_read_since_any_date() {
+    let authority = Authority::new();
+    let node = Node::new(&authority, "c1");
+    let mut cluster = ClusterServiceClient::new(authority.client(&node).await);
+    cluster.bootstrap(record(&authority, std::slice::from_ref(&node)).await).await.unwrap();
+    eventually("it leads", || async { node.leads().then_some(()) }).await;
+    // The first is the beginning of the year 10000, which RFC 3339 can't write.
+    for seconds in [253_402_300_800, i64::MAX, i64::MIN] {
+        let since = Some(proto::Timestamp { seconds, nanos: i32::MAX });
+        let mut audit =
+            cluster.read_audit(ReadAuditRequest { since, owner: String::new() }).await.unwrap().into_inner();
+        while let Some(page) = audit.message().await.unwrap() {
+            assert!(seconds < 0 || page.lines.is_empty(), "{page:?}");
+        }
+    }
     node.stop();
 }
