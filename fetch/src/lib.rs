@@ -38,6 +38,8 @@ pub struct Service {
     client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
     /// The service is reached over plain HTTP on loopback.
     local: bool,
+    /// The service's own address is on this machine or its link.
+    near: bool,
 }
 
 /// What came back, whatever its status.
@@ -56,6 +58,9 @@ pub enum Failure {
     /// The URL is malformed, or not allowed without TLS.
     #[error("`{0}` can't be asked: it has to be a URL that begins with https://")]
     Address(String),
+    /// A distant service names an address of this machine or its link.
+    #[error("`{0}` is an address of this machine or its link, and the service that names it is elsewhere")]
+    Inward(String),
     /// The system's root certificates can't be loaded.
     #[error("this machine knows no certificate authorities ({0}): install `ca-certificates`")]
     Authorities(io::Error),
@@ -116,15 +121,19 @@ impl Service {
         let connector = connector.https_or_http().enable_http1().build();
         // Connections aren't pooled: requests may be minutes apart, and an idle connection would be dead by then.
         let client = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
-        Ok(Self { client, local })
+        Ok(Self { client, local, near: is_near(&uri) })
     }
 
     /// Checks a URL that the service names. Plain HTTP is allowed only if both the service and the URL are on this
-    /// machine.
+    /// machine. A distant service may name no address of this machine or its link. Host names aren't resolved for that:
+    /// a server that is reached by a name has to show a certificate for it.
     pub fn admits(&self, url: &str) -> Result<Uri, Failure> {
         let uri = parse(url)?;
         let clear = uri.scheme_str() == Some("http");
-        if clear && !(self.local && is_local(&uri)) { Err(Failure::Address(url.to_owned())) } else { Ok(uri) }
+        if clear && !(self.local && is_local(&uri)) {
+            return Err(Failure::Address(url.to_owned()));
+        }
+        if is_near(&uri) && !self.near { Err(Failure::Inward(url.to_owned())) } else { Ok(uri) }
     }
 
     /// Sends a `GET` that accepts JSON.
@@ -208,6 +217,15 @@ fn parse(url: &str) -> Result<Uri, Failure> {
 fn is_local(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default();
     host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
+fn is_near(uri: &Uri) -> bool {
+    let host = uri.host().unwrap_or_default().trim_matches(['[', ']', '.']);
+    match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
+        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_unspecified() || address.is_link_local(),
+        Ok(IpAddr::V6(address)) => address.is_loopback() || address.is_unspecified() || address.is_unicast_link_local(),
+        Err(_) => host.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost")),
+    }
 }
 
 /// The root cause's message; hyper's own message says only that the request failed.

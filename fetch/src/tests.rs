@@ -82,6 +82,10 @@ fn only_this_machine_is_asked_in_the_clear() {
     }
     let local = Service::at("http://localhost").unwrap();
     assert!(local.admits("https://example.org/").is_ok() && local.admits("http://example.org/").is_err());
-    let distant = Service { local: false, ..local };
+    let distant = Service { local: false, near: false, ..local.clone() };
+    for host in ["127.0.0.1", "LocalHost.", "0.0.0.0", "169.254.169.254", "[::1]", "[::ffff:127.0.0.1]", "[fe80::1]"] {
+        let url = format!("https://{host}/");
+        assert!(local.admits(&url).is_ok() && matches!(distant.admits(&url), Err(Failure::Inward(_))), "{url}");
+    }
     assert!(distant.admits("https://example.org/").is_ok() && distant.admits("http://127.0.0.1/").is_err());
 }
