@@ -17,7 +17,7 @@ use std::{
 
 use coordinator_door::signed::Signed;
 use hyper::Uri;
-use proto::v1::issue_certificate_request::AwsProof;
+use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
 
 use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused};
@@ -76,6 +76,13 @@ impl Settings {
     pub fn check(&self) -> Result<(), Unusable> {
         self.place()?;
         Callers::new(self).map(drop)
+    }
+
+    /// Whether some role gives workers this grant's pool and all of its labels.
+    pub fn gives(&self, grant: &Grant) -> bool {
+        self.roles.iter().any(|role| {
+            role.pool == grant.pool && grant.labels.iter().all(|(name, value)| role.labels.get(name) == Some(value))
+        })
     }
 
     /// The host that callers sign for, and the URL that is asked.

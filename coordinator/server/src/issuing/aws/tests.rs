@@ -189,3 +189,14 @@ fn settings_that_would_let_in_others_are_refused() {
     check(|settings| also(settings, "arn:aws:iam::123456789012:role/"), "`arn:aws:iam::123456789012:role/` isn't");
     check(|settings| settings.accounts.push("12".into()), "`12` isn't an AWS account");
 }
+
+#[test]
+fn a_grant_lasts_while_a_role_gives_its_pool_and_labels() {
+    for (pool, team, expected) in
+        [("cpu", Some("ml"), true), ("cpu", None, true), ("cpu", Some("hr"), false), ("gpu", None, false)]
+    {
+        let labels = team.map(|team| ("team".to_owned(), team.to_owned())).into_iter().collect();
+        let grant = Grant { pool: pool.to_owned(), labels, ..Grant::default() };
+        assert_eq!(settings(String::new()).gives(&grant), expected, "{grant:?}");
+    }
+}
