@@ -14,7 +14,7 @@
 //!   backlog, metrics mode and confirmed stops.
 //! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
-//!   prices that don't count as new ones. Sessions record their certificate's terms.
+//!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
 
 use proto::internal::RaiseRules;
 
@@ -60,6 +60,8 @@ pub const ACCESS_RULES: u32 = 4;
 pub(crate) const TOKEN_LABEL_RULES: u32 = 7;
 /// The first version in which a session records what its worker's certificate entitled it to.
 pub const CERTIFIED_RULES: u32 = 7;
+/// The first version in which a token stays revoked while it has jobs, and a revocation is never shortened.
+pub(crate) const LASTING_REVOCATION_RULES: u32 = 7;
 /// The first version that knows workers that serve one queue alone.
 pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 /// The first version with quotas per owner.

@@ -13,7 +13,7 @@ use crate::{
     Code, Outcome, Rejection, State,
     access::{Revocation, TOKEN, Token, token_id},
     limits,
-    rules::QUEUE_WORKER_RULES,
+    rules::{LASTING_REVOCATION_RULES, QUEUE_WORKER_RULES},
 };
 
 impl State {
@@ -217,7 +217,8 @@ impl Step<'_> {
         Outcome::Token(id)
     }
 
-    /// Deletes a token, and revokes the certificates issued for it for as long as any of them can be valid.
+    /// Deletes a token, and revokes the certificates issued for it for as long as any of them can be valid, or
+    /// any of its jobs is in the state.
     pub fn revoke_token(&mut self, revoke: &RevokeToken) -> Outcome {
         self.state.access.tokens.remove(revoke.id.as_str());
         let until_ms = self.state.time_ms + limits::LONGEST_CERTIFICATE_MS;
@@ -267,13 +268,65 @@ impl Step<'_> {
     }
 
     fn revoke(&mut self, subject: &str, until_ms: u64) {
-        let State { access, time_ms, wall_ms, .. } = &mut *self.state;
+        let lasts = self.state.rules >= LASTING_REVOCATION_RULES;
+        let State { access, indexes, time_ms, wall_ms, .. } = &mut *self.state;
+        if lasts && access.revocations.get(subject).is_some_and(|known| known.until_ms == 0) {
+            return;
+        }
+        // A job carries its token's role, which its tasks would get back.
+        let is_needed = |subject: &str| lasts && indexes.owners.of(subject).jobs > 0;
         let over = |known: &Revocation| known.until_ms > 0 && known.until_ms <= *time_ms;
-        let over: Vec<Arc<str>> =
-            access.revocations.iter().filter(|(_, known)| over(known)).map(|(subject, _)| subject.clone()).collect();
+        let over: Vec<Arc<str>> = access
+            .revocations
+            .iter()
+            .filter(|(subject, known)| over(known) && !is_needed(subject))
+            .map(|(subject, _)| subject.clone())
+            .collect();
         for subject in over {
             access.revocations.remove(&subject);
         }
         access.revocations.insert(subject.into(), Revocation { created_ms: *wall_ms, until_ms });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proto::{
+        internal::{Command, Entry, JobSubmission, RaiseRules, Request, SubmitJobs, command::Command as Kind},
+        v1::{IndexRange, Resources},
+    };
+
+    use super::*;
+
+    fn apply(state: &mut State, time_ms: u64, command: Kind) {
+        let entry = Entry { time_ms, commands: vec![Command { command: Some(command) }], ..Entry::default() };
+        let outcomes = state.apply(state.applied_index() + 1, &entry).outcomes;
+        assert!(outcomes[0].is_ok(), "{outcomes:?}");
+    }
+
+    #[test]
+    fn a_token_stays_revoked_while_it_has_jobs_or_was_revoked_for_good() {
+        let mut state = State::new();
+        for version in 2..=LASTING_REVOCATION_RULES {
+            apply(&mut state, 1, Kind::RaiseRules(RaiseRules { version }));
+        }
+        let hashes = [[1_u8; 32], [2; 32], [3; 32]];
+        let names = hashes.map(|hash| format!("{TOKEN}{}", token_id(&hash)));
+        let revoke =
+            |name: &str| Kind::SetRevocation(SetRevocation { subject: name.to_owned(), ..SetRevocation::default() });
+        let resources = Some(Resources { cpu_milli: 1, ..Resources::default() });
+        let ranges = vec![IndexRange { first: 0, last: 1, step: 1 }];
+        let jobs = vec![JobSubmission { resources, ranges, is_array: true, ..JobSubmission::default() }];
+        let request = Some(Request { owner: names[0].clone(), ..Request::default() });
+        apply(&mut state, 1, Kind::SubmitJobs(SubmitJobs { request, jobs, ..SubmitJobs::default() }));
+        apply(&mut state, 1, revoke(&names[1]));
+        for hash in hashes {
+            let (secret_hash, role) = (hash.to_vec().into(), UserRole::Submitter.into());
+            let create = CreateToken { secret_hash, role, lifetime_ms: 1_000, ..CreateToken::default() };
+            apply(&mut state, 1, Kind::CreateToken(create));
+            apply(&mut state, 1, Kind::RevokeToken(RevokeToken { request: None, id: token_id(&hash) }));
+        }
+        apply(&mut state, 2 * limits::LONGEST_CERTIFICATE_MS, revoke("eve"));
+        assert_eq!(names.map(|name| state.revocations().has(&name)), [true, true, false]);
     }
 }
