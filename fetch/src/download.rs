@@ -51,7 +51,9 @@ pub enum Failure {
     #[error("it is, or redirects to, no address of the form https://HOST/PATH")]
     Address,
     /// The host has no public address.
-    #[error("{0} is not on the public internet; copy the file to S3 and stage it from there")]
+    #[error(
+        "{0} is not on the public internet; copy the file to S3, or have the server listed in the worker's `input_servers`"
+    )]
     NotPublic(String),
     /// There are too many redirects, perhaps in a loop.
     #[error("more than {REDIRECTS} redirects")]
@@ -127,11 +129,6 @@ struct Way {
 
 impl Download {
     /// Asks for a file of at most `most_bytes`, trusting this machine's certificate authorities.
-    pub async fn begin(url: &str, most_bytes: u64) -> Result<Self, Failure> {
-        Self::begin_with(url, most_bytes, Options::default()).await
-    }
-
-    /// Like [`Self::begin`], with headers, and with exceptions from the rule of this module.
     pub async fn begin_with(url: &str, most_bytes: u64, options: Options) -> Result<Self, Failure> {
         Self::by(Way { url: url.to_owned(), options, tls: None, admits: is_public }, most_bytes).await
     }

@@ -95,6 +95,7 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
         "s3_region": REGION,
         "image_registries": ["http://localhost:*", "http://127.0.0.1:*"],
         "s3_share_credentials": true,
+        "input_servers": ["https://localhost:*", "https://127.0.0.1:*"],
         "secrets_dir": text(state.secrets())?,
         "labels": { "zone": ZONES[number % ZONES.len()], "instance_type": INSTANCE_TYPE },
     });

@@ -1,8 +1,8 @@
-//! Inputs from S3, outputs to S3.
+//! Inputs from S3 and the web, outputs to S3.
 
-use std::fs;
+use std::{fs, process::Command};
 
-use e2e::{Grid, Test, text, until};
+use e2e::{Grid, Options, Running, Test, text, until};
 
 use crate::SOON;
 
@@ -203,4 +203,34 @@ fn a_line_in_a_glob_is_a_name_and_no_pattern() {
         files.map(|file| file.file_name().into_string().unwrap()).collect::<Vec<_>>()
     };
     assert_eq!((names(0), names(1)), (vec!["s[1].txt".to_owned()], vec!["*.txt".to_owned()]));
+}
+
+#[test]
+fn a_file_from_a_listed_server_is_resumed_checked_and_cached() {
+    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let key = rcgen::KeyPair::generate().unwrap();
+    let certificate = rcgen::CertificateParams::new(["127.0.0.1".to_owned()]).unwrap().self_signed(&key).unwrap();
+    fs::write(grid.file("web.pem"), certificate.pem()).unwrap();
+    fs::write(grid.file("web.key"), key.serialize_pem()).unwrap();
+    let server = Running::start(
+        Command::new("python3").args(["-c", include_str!("staging/server.py")]).current_dir(grid.work()),
+    );
+    grid.dev("kill", &["worker-1", "--agent-only"]).ok();
+    let mut restart = grid.bare_command();
+    restart.args(["dev", "restart", "worker-1", "--state"]).arg(grid.state());
+    Running::start(restart.env("SSL_CERT_FILE", grid.file("web.pem"))).output().ok();
+    grid.wait_for_lines("port", 1, SOON);
+    let port = grid.lines("port").remove(0);
+    let submit = |host: &str, sum: &str| {
+        grid.submit_shell(&["--in", &format!("https://{host}:{port}/file#sha256={sum}:copy")], "grep -x abcdef copy")
+    };
+
+    let (right, wrong) = ("bef57ec7f53a6d40beb640a780a639c83bc29ac8a9816f1fc6c5c6dcd93c4721", "0".repeat(64));
+    succeeds(&grid, submit("127.0.0.1", right));
+    for (id, why) in [(submit("127.0.0.1", &wrong), "its sha256 is"), (submit("127.0.0.2", right), "public internet")] {
+        fails(&grid, id, "stage_in");
+        grid.millgrid(["wait", &id.to_string()]).complains(&[why]);
+    }
+    drop(server);
+    succeeds(&grid, submit("127.0.0.1", right));
 }

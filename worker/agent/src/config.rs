@@ -15,6 +15,7 @@ use proto::{sizes, v1::Capacity};
 use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
 
 use client::JoinToken;
+use fetch::download::Origin;
 
 use crate::{certificate::Certificate, files, image, joining, machine, pythons, room, sandbox, users::TaskUsers};
 
@@ -134,6 +135,10 @@ pub struct Keys {
     /// The log group of Amazon CloudWatch Logs that gets a copy of what tasks write; none by default.
     #[arg(long)]
     task_log_group: Option<String>,
+    /// Servers of `https://` inputs that have private addresses, e.g. `https://data.lab`; every job may read from them.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "listed")]
+    input_servers: Option<Vec<String>>,
     /// Directory with a file for each secret that tasks may have as `file:NAME`; `/etc/millgrid/secrets` by default.
     #[arg(long)]
     secrets_dir: Option<PathBuf>,
@@ -211,6 +216,8 @@ pub struct Config {
     pub sandbox: sandbox::Wanted,
     /// Where their images may come from, and how many are kept.
     pub images: image::Settings,
+    /// Servers of inputs that may have private addresses.
+    pub input_servers: Vec<Origin>,
     /// Where the files of secrets are.
     pub secrets_dir: PathBuf,
     /// What tasks may use in all.
@@ -252,15 +259,9 @@ impl Keys {
     }
 
     fn check_images(&self) -> Result<image::Settings, Problem> {
-        let origin = |text: &String| {
-            fetch::download::Origin::parse(text).ok_or_else(|| Problem::Value {
-                key: "image_registries",
-                problem: format!("`{text}` is no server; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
-            })
-        };
         Ok(image::Settings {
             store_mib: self.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
-            registries: self.image_registries.iter().flatten().map(origin).collect::<Result<_, _>>()?,
+            registries: origins("image_registries", self.image_registries.as_deref())?,
         })
     }
 
@@ -298,6 +299,16 @@ impl Keys {
         self.name = None;
         Ok(Some(Arc::new(grounds)))
     }
+}
+
+fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, Problem> {
+    let origin = |text: &String| {
+        Origin::parse(text).ok_or_else(|| Problem::Value {
+            key,
+            problem: format!("`{text}` is no server; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
+        })
+    };
+    texts.into_iter().flatten().map(origin).collect()
 }
 
 impl Config {
@@ -377,6 +388,7 @@ impl Config {
             task_users,
             sandbox,
             images,
+            input_servers: origins("input_servers", written.input_servers.as_deref())?,
             secrets_dir: written.secrets_dir.unwrap_or_else(|| SECRETS.into()),
             capacity: Capacity {
                 cpu_milli: (cpus * 1000.0).round() as u64,

@@ -171,6 +171,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         s3_endpoint: config.s3_endpoint.clone(),
         region: config.s3_region.clone(),
         cache_dir: config.state_dir.join("cache"),
+        input_servers: config.input_servers.clone(),
     };
     let leftovers = logs::leftovers(&settings.cache_dir);
     let in_bundle = |leftover: &Leftover| {

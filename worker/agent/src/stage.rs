@@ -47,6 +47,7 @@ use aws_sdk_s3::{
     primitives::{ByteStream, Length},
 };
 use bytes::Bytes;
+use fetch::download::Origin;
 use storage::Access;
 use tokio::sync::{OnceCell, Semaphore};
 
@@ -82,6 +83,8 @@ pub struct Settings {
     pub region: Option<String>,
     /// The folder for cached objects and temporary files; best on the file system of the tasks' directories.
     pub cache_dir: PathBuf,
+    /// Web servers that may have private addresses.
+    pub input_servers: Vec<Origin>,
 }
 
 /// An object, or all objects below a prefix, that a task finds in its directory.
@@ -135,6 +138,7 @@ struct Inner {
     placer: place::Placer,
     cache: cache::Cache,
     cache_dir: PathBuf,
+    input_servers: Vec<Origin>,
     transfers: Semaphore,
     requests: Semaphore,
     folders: Arc<owner::Answers>,
@@ -155,10 +159,15 @@ impl Stage {
             credentials: None,
             on_try: Some(tried),
         };
-        Stage::open(access, OnceCell::new(), settings.cache_dir)
+        Stage::open(access, OnceCell::new(), settings.cache_dir, settings.input_servers)
     }
 
-    fn open(access: Access, client: OnceCell<Client>, cache_dir: PathBuf) -> std::io::Result<Stage> {
+    fn open(
+        access: Access,
+        client: OnceCell<Client>,
+        cache_dir: PathBuf,
+        input_servers: Vec<Origin>,
+    ) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
         let (transfers, requests) = (Semaphore::new(TRANSFER_MIB as usize), Semaphore::new(WORKER_REQUESTS));
         let (direct, placer) = Default::default();
@@ -170,6 +179,7 @@ impl Stage {
                 placer,
                 cache,
                 cache_dir,
+                input_servers,
                 transfers,
                 requests,
                 folders: Arc::default(),

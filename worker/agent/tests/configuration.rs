@@ -33,7 +33,7 @@ fn a_mistake_is_told_with_its_key_and_its_source() {
     let keys = "`one of `name`, `pool`, `endpoints`, `ca`, `cert`, `key`, `token`, `token_file`, `identity`, \
                 `state_dir`, `cpus`, `memory`, `gpus`, `scratch`, `scratch_size`, `task_users`, `sandbox`, `sandbox_network`, \
                 `sandbox_writable`, `sandbox_readable`, `task_processes`, `task_log_size`, `image_store_size`, `image_registries`, \
-                `task_log_group`, `secrets_dir`, `labels`, `s3_endpoint`, `s3_region`, `s3_share_credentials`, `log``";
+                `task_log_group`, `input_servers`, `secrets_dir`, `labels`, `s3_endpoint`, `s3_region`, `s3_share_credentials`, `log``";
     let unknown = format!("unknown field: found `gpu`, expected {keys} for key");
     refused("gpu = 1", None, &[], &format!("{unknown} \"default.gpu\" in TOML source string"));
     let variables = "in `MILLGRID_WORKER_` environment variable(s)";

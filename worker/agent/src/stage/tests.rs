@@ -76,7 +76,7 @@ impl Grid {
 const PREFIX: &str = "s3://dev/.grid/";
 
 fn stage(endpoint: &str, cache_dir: PathBuf) -> Stage {
-    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir).unwrap()
+    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir, Vec::new()).unwrap()
 }
 
 fn access() -> Access {

@@ -3,7 +3,7 @@
 use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
-use fetch::download::{Download, Failure};
+use fetch::download::{Download, Failure, Options};
 
 use super::{
     Stage, StageFailure,
@@ -29,7 +29,8 @@ impl Stage {
             retryable: failure.may_pass(),
             ..StageFailure::permanent(name, &failure)
         };
-        let mut download = Download::begin(url, self.inner.cache.limit).await.map_err(web)?;
+        let options = Options { private: self.inner.input_servers.clone(), ..Options::default() };
+        let mut download = Download::begin_with(url, self.inner.cache.limit, options).await.map_err(web)?;
         staging::expect(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
