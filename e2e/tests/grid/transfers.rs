@@ -6,7 +6,7 @@ use std::{
     net::{Shutdown, TcpListener, TcpStream},
     sync::{
         Arc,
-        atomic::{AtomicUsize, Ordering::Relaxed},
+        atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     thread,
     time::Duration,
@@ -20,10 +20,14 @@ const MIB: usize = 1 << 20;
 
 /// One direction of the wire.
 #[derive(Default)]
-struct Wire {
+pub struct Wire {
     bytes: AtomicUsize,
     /// Behind so many bytes the wire only trickles; 0: never.
     slow_after: AtomicUsize,
+    /// Requests that complete an upload wait while this is set, and are then lost with their connections.
+    pub holds_completions: AtomicBool,
+    /// How many requests have been held.
+    pub held: AtomicUsize,
 }
 
 impl Wire {
@@ -32,6 +36,12 @@ impl Wire {
         thread::spawn(move || {
             let mut buffer = vec![0; 8 << 10];
             while let Ok(length @ 1..) = from.read(&mut buffer) {
+                if self.holds_completions.load(Relaxed) && is_completion(&buffer[..length]) {
+                    self.held.fetch_add(1, Relaxed);
+                    until("completions may pass", EXPIRY, || !self.holds_completions.load(Relaxed));
+                    let _ = from.shutdown(Shutdown::Both);
+                    break;
+                }
                 if (1..self.bytes.fetch_add(length, Relaxed)).contains(&self.slow_after.load(Relaxed)) {
                     thread::sleep(Duration::from_millis(100));
                 }
@@ -46,9 +56,19 @@ impl Wire {
     }
 }
 
+fn is_completion(request: &[u8]) -> bool {
+    request.starts_with(b"POST ") && String::from_utf8_lossy(request).contains("uploadId=")
+}
+
 /// A grid of one worker that reaches S3 by a relay, and the wires up and down.
 fn relayed() -> (Test, [Arc<Wire>; 2]) {
     let grid = Grid::start(Options { workers: 1, cpus: 8, ..Options::default() });
+    let wires = relay(&grid);
+    (grid, wires)
+}
+
+/// Puts a relay between `worker-1` and S3; the wires up and down.
+pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
     let (listener, wires) = (TcpListener::bind("127.0.0.1:0").unwrap(), <[Arc<Wire>; 2]>::default());
     grid.point_worker_at("worker-1", &format!("http://{}", listener.local_addr().unwrap()));
     let (address, [up, down]) = (grid.variable("AWS_ENDPOINT_URL_S3").replace("http://", ""), wires.clone());
@@ -59,7 +79,7 @@ fn relayed() -> (Test, [Arc<Wire>; 2]) {
             Arc::clone(&down).carry(s3, worker);
         }
     });
-    (grid, wires)
+    wires
 }
 
 fn open_uploads(grid: &Test) -> usize {

@@ -1,15 +1,16 @@
 //! The processes of a worker are killed or replaced while it has tasks.
 
-use std::{fs, process::Command};
+use std::{fs, process::Command, sync::atomic::Ordering::Relaxed};
 
 use e2e::{Grid, Machine, Options, processes_of, text, until, whole};
 
 use super::{limits::cgroups_of, logs, start_waiting, succeeds};
-use crate::SOON;
+use crate::{SOON, transfers::relay};
 
 #[test]
 fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let [up, _] = relay(&grid);
     let state = grid.state().join("worker-1");
     let directory = |id: u64| state.join(format!("tasks/{id}.0.1"));
     let submit = |options: &[&str], script: &str| {
@@ -23,6 +24,10 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
         until("its process has ended", SOON, || processes_of(&directory(id)).is_empty());
     };
     for victim in [&["worker-1", "--agent-only"][..], &["worker-1-keeper"], &["worker-1"]] {
+        let held = up.held.load(Relaxed);
+        up.holds_completions.store(true, Relaxed);
+        let publishes = submit(&[out], "true");
+        until("it publishes its output", SOON, || up.held.load(Relaxed) > held);
         let [runs, uploads, reports] = [submit(&[out], gate), submit(&[out], gate), submit(&[], gate)];
         until("they run", SOON, || {
             [runs, uploads, reports].iter().all(|id| directory(*id).join("work/result").exists())
@@ -39,6 +44,8 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
         grid.dev("pause", &[&leader]).ok();
         finish(reports);
         grid.dev("kill", victim).ok();
+        assert_eq!(grid.get(&format!("out/{publishes}/result")), None);
+        up.holds_completions.store(false, Relaxed);
         grid.dev("resume", &[&leader]).ok();
         grid.dev("resume", &["s3"]).ok();
         if victim[0] == "worker-1" {
@@ -49,12 +56,13 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
             finish(runs);
         }
 
-        for id in [downloads, runs, uploads, reports] {
+        for id in [downloads, runs, uploads, reports, publishes] {
             assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "{victim:?}");
             let task = grid.task(id);
             let (_, earlier) = task["attempt_list"].as_array().unwrap().split_last().unwrap();
             assert!(earlier.iter().all(|attempt| attempt["cause"] == "worker_lost"), "{victim:?}: {task}");
             assert!(earlier.is_empty() || !keeper_lives || id == downloads, "{task}");
+            assert!(earlier.is_empty() || id != publishes, "an accepted end stands: {task}");
             let result = (id != reports).then(|| format!("{}\n", task["attempt"]));
             assert_eq!(grid.get(&format!("out/{id}/result")), result, "{victim:?}");
         }
