@@ -33,7 +33,8 @@ pub(super) type Answers = Mutex<HashMap<(u64, u64), (Instant, Arc<Folders>)>>;
 /// The rights of one attempt.
 pub(super) struct Owner {
     folders: Arc<Folders>,
-    source: Source,
+    /// Absent where the grid hands out no credentials.
+    source: Option<Source>,
     client: OnceLock<Client>,
 }
 
@@ -60,8 +61,16 @@ impl Stage {
         }
         let answers = Arc::clone(&self.inner.folders);
         let source = Source { grid: Arc::clone(grid), answers, session: grounds.session, attempt };
-        let owner = Owner { folders: source.folders().await?, source, client: OnceLock::new() };
+        let folders = source.folders().await?;
+        let owner = Owner { source: folders.credentials.is_some().then_some(source), folders, client: OnceLock::new() };
         Ok(Stage { owner: Some(Arc::new(owner)), ..self.clone() })
+    }
+
+    /// The stage of an owner with these folders, and with the worker's credentials.
+    #[cfg(test)]
+    pub(super) fn within(&self, folders: Folders) -> Stage {
+        let owner = Owner { folders: Arc::new(folders), source: None, client: OnceLock::new() };
+        Stage { owner: Some(Arc::new(owner)), ..self.clone() }
     }
 
     /// Refuses an object outside the owner's folders.
@@ -78,13 +87,11 @@ impl Stage {
 impl Owner {
     /// The worker's client with the owner's credentials, where the grid hands some out. Both share their connections.
     pub fn client<'a>(&'a self, own: &'a Client) -> &'a Client {
-        if self.folders.credentials.is_none() {
-            return own;
-        }
+        let Some(source) = &self.source else { return own };
         self.client.get_or_init(|| {
             // The SDK's cache would keep an entry for every attempt, for ever.
             let config = own.config().to_builder().identity_cache(IdentityCache::no_cache());
-            Client::from_conf(config.credentials_provider(self.source.clone()).build())
+            Client::from_conf(config.credentials_provider(source.clone()).build())
         })
     }
 }
