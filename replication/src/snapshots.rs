@@ -89,9 +89,9 @@ impl<V: Volume> Snapshots<V> {
         self.begin_file(metadata, Some(announced.clone()))
     }
 
-    /// Adds bytes at the end.
+    /// Adds bytes at the end. After a failure the snapshot is removed.
     pub fn write(&mut self, incoming: &mut IncomingSnapshot, bytes: &[u8]) -> Result<(), Failure> {
-        self.volume.append(&incoming.name, bytes).map_err(failed("write", self.volume.path(&incoming.name)))?;
+        self.append(&incoming.name, bytes)?;
         incoming.metadata.size += bytes.len() as u64;
         incoming.metadata.checksum = crc32c::crc32c_append(incoming.metadata.checksum, bytes);
         Ok(())
@@ -112,7 +112,7 @@ impl<V: Volume> Snapshots<V> {
         }
         let footer = encode_footer(&metadata);
         let path = self.volume.path(&name);
-        self.volume.append(&name, &footer).map_err(failed("write", path.clone()))?;
+        self.append(&name, &footer)?;
         self.volume.sync(&name).map_err(sync_failed(path.clone()))?;
         self.volume.rename(&name, &snapshot_name(&metadata)).map_err(failed("rename", path))?;
         self.volume.sync_directory().map_err(sync_failed(self.volume.path("")))?;
@@ -209,6 +209,16 @@ impl<V: Volume> Snapshots<V> {
         let name = format!("incoming-{}{UNFINISHED}", self.begun);
         self.volume.create(&name).map_err(failed("create", self.volume.path(&name)))?;
         Ok(IncomingSnapshot { name, metadata, announced })
+    }
+
+    /// A file that can't be written is removed, or it would keep a full disk full.
+    fn append(&mut self, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+        let written = self.volume.append(name, bytes);
+        if written.is_err() {
+            // The removal may well fail too; the next start does it then.
+            let _ = self.volume.remove(name);
+        }
+        written.map_err(failed("write", self.volume.path(name)))
     }
 
     fn remove(&mut self, name: &str) -> Result<(), Failure> {

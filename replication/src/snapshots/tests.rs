@@ -110,3 +110,17 @@ fn after_a_power_loss_a_snapshot_is_there_whole_or_not_at_all() {
         }
     }
 }
+
+#[test]
+fn a_snapshot_that_fills_the_disk_gives_its_space_back() {
+    for in_footer in [false, true] {
+        let mut snapshots = Snapshots::open(MemoryVolume::new()).unwrap();
+        let mut incoming = snapshots.begin(9, 2, &members()).unwrap();
+        snapshots.write(&mut incoming, b"first").unwrap();
+        snapshots.volume_mut().fail_next_append();
+        let written =
+            if in_footer { snapshots.finish(incoming).map(drop) } else { snapshots.write(&mut incoming, b"second") };
+        assert!(matches!(written, Err(Failure::Io { .. })));
+        assert!(snapshots.into_volume().names().unwrap().is_empty());
+    }
+}

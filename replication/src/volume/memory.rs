@@ -17,6 +17,7 @@ pub struct MemoryVolume {
     durable_names: BTreeMap<String, u64>,
     changes: Vec<NameChange>,
     created: u64,
+    append_fails: bool,
     sync_fails: bool,
     sync_lies: bool,
 }
@@ -67,6 +68,11 @@ impl MemoryVolume {
         }
         self.durable_names = names.clone();
         self.names = names;
+    }
+
+    /// The next append fails, as on a full disk.
+    pub fn fail_next_append(&mut self) {
+        self.append_fails = true;
     }
 
     /// The next sync fails, as a broken disk's does.
@@ -173,6 +179,9 @@ impl Volume for MemoryVolume {
     }
 
     fn append(&mut self, name: &str, bytes: &[u8]) -> io::Result<()> {
+        if std::mem::take(&mut self.append_fails) {
+            return Err(ErrorKind::StorageFull.into());
+        }
         self.file_mut(name)?.bytes.extend_from_slice(bytes);
         Ok(())
     }

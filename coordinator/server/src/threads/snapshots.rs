@@ -11,7 +11,7 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::Input as CoreInput;
-use replication::{Failure, Input, SnapshotFiles, SnapshotMetadata};
+use replication::{Configuration, Failure, Input, SnapshotFiles, SnapshotMetadata, Snapshots, Volume};
 use scheduler::State;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -110,7 +110,7 @@ pub fn encode(state: &State) -> impl Iterator<Item = Vec<u8>> {
 impl Parts {
     fn store(&self, index: u64, term: u64, state: State) {
         let begun = Instant::now();
-        let result = self.write(index, term, &state);
+        let result = write(&self.files, index, term, &self.roster.configuration_at(index), &state);
         if let Ok(metadata) = &result {
             self.newest.send_replace(Some(Newest::of(metadata.clone(), &state)));
         }
@@ -129,26 +129,6 @@ impl Parts {
         self.core.push(CoreInput::SnapshotEnded { index, stored });
     }
 
-    /// The files are locked for one piece at a time, so that a follower can be sent another snapshot meanwhile.
-    fn write(&self, index: u64, term: u64, state: &State) -> Result<SnapshotMetadata, Failure> {
-        let files = || self.files.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut incoming = files().begin(index, term, &self.roster.configuration_at(index))?;
-        for piece in state.encode() {
-            let begun = Instant::now();
-            let compressed = compress(&piece);
-            // A statement of its own releases the lock before `abandon` takes it again.
-            let written = files().write(&mut incoming, &compressed);
-            if let Err(failure) = written {
-                // What failed to be written may well fail to be removed; the next start does it.
-                let _ = files().abandon(incoming);
-                return Err(failure);
-            }
-            let due = Duration::from_secs_f64(compressed.len() as f64 / PACE);
-            sleep(due.saturating_sub(begun.elapsed()));
-        }
-        files().finish(incoming)
-    }
-
     fn load(&self, metadata: SnapshotMetadata) {
         let begun = Instant::now();
         match load(&self.files, &metadata) {
@@ -165,6 +145,26 @@ impl Parts {
             }
         }
     }
+}
+
+/// The files are locked for one piece at a time, so that a follower can be sent another snapshot meanwhile.
+fn write<V: Volume>(
+    files: &Mutex<Snapshots<V>>,
+    index: u64,
+    term: u64,
+    members: &Configuration,
+    state: &State,
+) -> Result<SnapshotMetadata, Failure> {
+    let locked = || files.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut incoming = locked().begin(index, term, members)?;
+    for piece in state.encode() {
+        let begun = Instant::now();
+        let compressed = compress(&piece);
+        locked().write(&mut incoming, &compressed)?;
+        let due = Duration::from_secs_f64(compressed.len() as f64 / PACE);
+        sleep(due.saturating_sub(begun.elapsed()));
+    }
+    locked().finish(incoming)
 }
 
 fn compress(piece: &[u8]) -> Vec<u8> {
@@ -207,5 +207,20 @@ mod tests {
         assert!(content.len() < 2_000);
         assert_eq!(expand(&content.clone().into()).unwrap(), pieces.map(Bytes::from));
         assert!(expand(&Bytes::from(content[..content.len() - 1].to_vec())).is_err());
+    }
+
+    #[test]
+    fn a_failed_write_does_not_block_the_next_snapshot() {
+        let (sender, results) = channel();
+        // A thread of its own turns a deadlock into a failure.
+        std::thread::spawn(move || {
+            let mut volume = replication::MemoryVolume::new();
+            volume.fail_next_append();
+            let files = Mutex::new(Snapshots::open(volume).unwrap());
+            let stored = [1, 2].map(|index| write(&files, index, 1, &Configuration::default(), &State::new()).is_ok());
+            let names = files.into_inner().unwrap().into_volume().names().unwrap();
+            sender.send((stored, names.len())).unwrap();
+        });
+        assert_eq!(results.recv_timeout(Duration::from_secs(60)), Ok(([false, true], 1)));
     }
 }
