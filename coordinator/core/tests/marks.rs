@@ -3,8 +3,8 @@
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, Input, Settings};
-use proto::internal::{Caller, Command, Entry, Mark, MarkDigests, MemberReport, call_request, command};
-use proto::v1::{JobSpec, Role, SubmitJobRequest};
+use proto::internal::{Caller, Command, Entry, Mark, MarkDigests, MemberReport, StreamConnect, call_request, command};
+use proto::v1::{JobSpec, Role, StreamJobsRequest, SubmitJobRequest};
 use scheduler::State;
 
 /// Member 1 of three, which leads, with a mark of the whole state at index 2.
@@ -53,6 +53,11 @@ fn submit(core: &mut Core) -> Result<(), String> {
     let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
     let request = call_request::Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() });
     core.step(Input::Open { call: CallId(1), caller, request }, 0, 0);
+    refusal(core)
+}
+
+/// The reason for which a call was just refused, if one was.
+fn refusal(core: &mut Core) -> Result<(), String> {
     let refused = core.flush(0, 0).into_iter().find_map(|output| match output {
         Effect::Finish { result: Err(refused), .. } => Some(refused.reason),
         _ => None,
@@ -123,4 +128,22 @@ fn what_is_heard_is_not_answered_with_a_report() {
     core.step(Input::Reported(Box::new(report)), 0, 0);
     let outputs = core.flush(0, 0);
     assert!(!outputs.iter().any(|output| matches!(output, Effect::Report(_))), "{outputs:?}");
+}
+
+#[test]
+fn an_open_stream_takes_no_jobs_once_replicas_differ() {
+    let (mut core, digests) = leader();
+    let caller = Caller { role: Role::Client as i32, name: "ada".to_owned(), ..Caller::default() };
+    let request = call_request::Request::StreamConnect(StreamConnect {});
+    core.step(Input::Open { call: CallId(1), caller, request }, 0, 0);
+    let send = |core: &mut Core, first_sequence, jobs| {
+        let specs = vec![JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() }; jobs];
+        let message = StreamJobsRequest { stream_id: "s".to_owned(), first_sequence, specs, ..Default::default() };
+        core.step(Input::Stream { call: CallId(1), message }, 0, 0);
+        refusal(core)
+    };
+    assert_eq!(send(&mut core, 1, 1), Ok(()));
+    hear(&mut core, 2, &differing(&digests));
+    assert_eq!(send(&mut core, 2, 0), Ok(()), "a message without jobs is no new work");
+    assert_eq!(send(&mut core, 2, 1), Err("DIVERGED".to_owned()));
 }

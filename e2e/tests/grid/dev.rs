@@ -165,3 +165,15 @@ fn a_reset_forgets_everything() {
     assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout, "");
     grid.millgrid(["run", "--", "true"]).ok();
 }
+
+#[test]
+fn the_workers_together_promise_no_more_memory_than_the_machine_has() {
+    let grid = Grid::start(Options::default());
+    let promised_mib = ["worker-1", "worker-2"].map(|name| {
+        let worker = grid.millgrid(["worker", "show", name, "-o", "json"]).ok().json();
+        worker["capacity"]["memory_mib"].as_u64().unwrap()
+    });
+    let meminfo = fs::read_to_string("/proc/meminfo").unwrap();
+    let total_kib: u64 = meminfo.split_whitespace().nth(1).unwrap().parse().unwrap();
+    assert!(promised_mib.iter().sum::<u64>() <= total_kib / 1024, "{promised_mib:?} MiB of {total_kib} KiB");
+}
