@@ -56,6 +56,12 @@ impl Streams {
     pub(crate) fn message(&mut self, desk: &mut Desk, marks: &Marks, call: CallId, message: StreamJobsRequest) {
         let Some(connection) = self.0.get_mut(&call) else { return };
         if connection.id.is_empty() {
+            // The rules would refuse the id too, but only after it has reached the log and the audit trail.
+            let (bytes, most) = (message.stream_id.len(), proto::limits::REQUEST_ID_BYTES);
+            if bytes > most {
+                let text = format!("the stream's id has {bytes} bytes, {most} at most");
+                return desk.finish(call, Err(invalid("stream_id", text, "use a short one, such as a UUID")));
+            }
             connection.id = message.stream_id;
             connection.next = message.first_sequence;
         }

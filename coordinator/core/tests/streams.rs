@@ -158,3 +158,14 @@ fn a_leader_that_is_deposed_ends_the_connection_and_decides_nothing_more() {
     assert_eq!(leader.finished.len(), 1);
     assert!(leader.answers.is_empty());
 }
+
+#[test]
+fn a_long_id_never_reaches_the_log() {
+    let mut leader = Leader::elect(1, Vec::new());
+    leader.connect(1);
+    let message = StreamJobsRequest { stream_id: "s".repeat(500_000), first_sequence: 1, ..Default::default() };
+    leader.step(Input::Stream { call: CallId(1), message });
+    leader.commit_all();
+    assert_eq!(leader.finished[0].as_ref().unwrap_err().field, "stream_id");
+    assert!(leader.log.iter().all(|entry| entry.len() < 1_000));
+}

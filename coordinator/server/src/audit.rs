@@ -25,6 +25,8 @@ const FILES: usize = 16;
 const WAITING: usize = 4_096;
 /// Bytes that are read for one line, at most.
 const LINE_BYTES: usize = 16 << 10;
+/// Bytes of a text that a caller chose. A line stays within [`LINE_BYTES`] even if JSON escapes each of them.
+const TEXT_BYTES: usize = 1 << 10;
 
 /// A line, as people and programs read it.
 #[derive(Debug, Serialize, Deserialize)]
@@ -52,7 +54,10 @@ pub struct Line {
 impl From<Audited> for Line {
     fn from(audited: Audited) -> Self {
         let time = UNIX_EPOCH + Duration::from_millis(audited.wall_ms.clamp(0, LAST_SECOND * 1_000) as u64);
-        let text = |text: String| (!text.is_empty()).then_some(text);
+        let text = |mut text: String| {
+            text.truncate(text.floor_char_boundary(TEXT_BYTES));
+            (!text.is_empty()).then_some(text)
+        };
         Self {
             time: humantime::format_rfc3339_millis(time).to_string(),
             index: audited.index,
@@ -93,15 +98,17 @@ impl Files {
         let first = files.iter().rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1)).unwrap_or(0);
         for path in &files[first..] {
             let mut file = BufReader::new(File::open(path)?);
-            let mut text = String::new();
-            while io::Read::take(&mut file, LINE_BYTES as u64).read_line(&mut text)? > 0 {
+            let mut bytes = Vec::new();
+            while io::Read::take(&mut file, LINE_BYTES as u64).read_until(b'\n', &mut bytes)? > 0 {
+                // A line may be cut in the middle of a character.
+                let text = std::str::from_utf8(&bytes).unwrap_or_default();
                 let line = serde_json::from_str::<Line>(text.trim_end()).ok().filter(|line| line.index > behind);
                 if let Some(line) = line
-                    && !take(&text, &line)
+                    && !take(text, &line)
                 {
                     return Ok(());
                 }
-                text.clear();
+                bytes.clear();
             }
         }
         Ok(())
@@ -229,5 +236,22 @@ mod tests {
         fs::write(&path, &text[..text.len() - 9]).unwrap();
         assert_eq!(indexes(&files, 0), [3, 3, 5, 5, 9]);
         assert!(indexes(&Files::of(&folder.path().join("none")), 0).is_empty());
+    }
+
+    #[test]
+    fn no_text_of_a_caller_hides_a_line_or_makes_the_files_unreadable() {
+        let folder = tempfile::tempdir().unwrap();
+        let files = Files::of(folder.path());
+        let long = |index, letter: &str| Audited {
+            request_id: letter.repeat(50_000),
+            target: letter.repeat(50_000),
+            ..audited(index, "eve")
+        };
+        let mut open = None;
+        write(&files, &mut open, vec![long(1, "€"), long(2, "\u{1}")]).unwrap();
+        // The machine lost its power in the middle of a character.
+        open.take().unwrap().0.write_all(b"{\"owner\":\"\xe2").unwrap();
+        write(&files, &mut open, vec![audited(4, "ann")]).unwrap();
+        assert_eq!(indexes(&files, 0), [1, 2, 4]);
     }
 }
