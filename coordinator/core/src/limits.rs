@@ -35,7 +35,7 @@ pub const STREAM_COMMAND_BYTES: usize = 128 << 10;
 /// Bytes of one job of a stream, so that its command has room for the rest.
 pub const STREAM_JOB_BYTES: usize = COMMAND_BYTES - (8 << 10);
 
-/// Bytes of what is said about a job of a stream that is refused; more is cut off.
+/// Bytes of a refusal's message, and of its hint; more is cut out.
 pub const REFUSAL_BYTES: usize = 1 << 10;
 
 /// Checks of a job against a worker in one `PlanJobs` request.

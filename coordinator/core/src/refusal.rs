@@ -3,6 +3,8 @@
 use proto::internal::Refusal;
 pub use scheduler::Code;
 
+use crate::limits::REFUSAL_BYTES;
+
 /// A reason that every front knows: the callee doesn't lead (any more), another member should be asked.
 pub const NOT_LEADER: &str = "NOT_LEADER";
 /// The leader changed while the call was under way: whether it took effect is not known.
@@ -34,6 +36,19 @@ pub fn refusal(code: Code, reason: &str, message: impl Into<String>, hint: &str)
 /// The request is wrong in one field.
 pub fn invalid(field: &str, message: impl Into<String>, hint: &str) -> Refusal {
     Refusal { field: field.to_owned(), ..refusal(Code::InvalidArgument, "INVALID_ARGUMENT", message, hint) }
+}
+
+/// Cuts the middle out of long texts. They quote what a caller sent, and travel in headers, of which clients accept a few KiB.
+pub(crate) fn shortened(mut refused: Refusal) -> Refusal {
+    const GAP: &str = "...";
+    const END_BYTES: usize = (REFUSAL_BYTES - GAP.len()) / 2;
+    for text in [&mut refused.message, &mut refused.hint] {
+        if text.len() > REFUSAL_BYTES {
+            let (head, tail) = (text.floor_char_boundary(END_BYTES), text.ceil_char_boundary(text.len() - END_BYTES));
+            *text = format!("{}{GAP}{}", &text[..head], &text[tail..]);
+        }
+    }
+    refused
 }
 
 pub(crate) fn not_found(field: &str, message: impl Into<String>, hint: &str) -> Refusal {

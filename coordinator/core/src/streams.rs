@@ -187,10 +187,9 @@ pub(crate) fn decided(desk: &mut Desk, call: CallId, closing: bool, outcome: Res
     }
 }
 
-/// The item for a refused job. The message is truncated, as it stays in the state until the client acknowledges it.
-fn refused(mut why: Refusal) -> stream_jobs::Item {
-    why.message.truncate(why.message.floor_char_boundary(limits::REFUSAL_BYTES));
-    stream_jobs::Item { item: Some(stream_jobs::item::Item::Refusal(why)) }
+/// The item for a refused job. Its texts are shortened, as they stay in the state until the client acknowledges them.
+fn refused(why: Refusal) -> stream_jobs::Item {
+    stream_jobs::Item { item: Some(stream_jobs::item::Item::Refusal(refusal::shortened(why))) }
 }
 
 fn too_large(bytes: usize) -> Refusal {

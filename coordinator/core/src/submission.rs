@@ -80,8 +80,9 @@ pub(crate) fn read(
         return Err(invalid("command", "the command is an empty string", "name a program"));
     }
     // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
-    let apart = spec.array.as_ref().map_or(0, Message::encoded_len)
-        + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
+    let of_ranges = |array: &TaskArray| array.encoded_len() - array.rows.as_ref().map_or(0, Message::encoded_len);
+    let apart =
+        spec.array.as_ref().map_or(0, of_ranges) + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
     let bytes = spec.encoded_len();
     if bytes > limits::SPEC_BYTES + apart + 64 {
         return Err(too_large(bytes));

@@ -202,7 +202,7 @@ impl Desk {
     pub(crate) fn finish(&mut self, call: CallId, result: Result<(), Refusal>) {
         if self.calls.remove(call) {
             self.ended.push(call);
-            self.effects.push(Effect::Finish { call, result });
+            self.effects.push(Effect::Finish { call, result: result.map_err(refusal::shortened) });
         }
     }
 

@@ -7,7 +7,7 @@ use proto::internal::{Caller, call_request::Request, call_response::Response};
 use proto::v1::{
     CancelJobRequest, Capacity, Constraint, CordonWorkerRequest, CreateQueueRequest, DrainWorkerRequest,
     HoldJobRequest, IndexRange, JobSpec, ListTasksRequest, OpenSession, PlanJobsRequest, Resources, RetryJobRequest,
-    Role, SubmitJobRequest, SubmitJobsRequest, TaskArray, TaskState, UploadBlobRequest, WorkerMessage,
+    Role, Rows, SubmitJobRequest, SubmitJobsRequest, TaskArray, TaskState, UploadBlobRequest, WorkerMessage,
     submit_jobs_request::Edge, worker_message,
 };
 
@@ -197,6 +197,11 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
     let braces = JobSpec { command: vec!["{a".repeat(1 << 20)], ..array(vec![range(0, 0, 1)]) };
     assert_eq!(asked("braces", submit(braces)).as_deref(), Some("spec"));
 
+    let placeholders = (0..400_000).map(|number| format!("c{number}")).collect();
+    let table = Some(TaskArray { ranges: Vec::new(), rows: Some(Rows { placeholders, ..Rows::default() }) });
+    let columns = JobSpec { command: vec!["{other}".to_owned()], array: table, ..JobSpec::default() };
+    assert_eq!(asked("columns", submit(columns)).as_deref(), Some("spec"));
+
     let specs = vec![JobSpec { resources: Some(Resources::default()), ..array(vec![range(0, 0, 1)]) }; 10_000];
     assert_eq!(asked("plans", Request::PlanJobs(PlanJobsRequest { specs })).as_deref(), Some("specs"));
 
@@ -208,4 +213,17 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
         (1..1_000).flat_map(|to| (0..100).map(move |_| Edge { from: 0, to, condition: 1, exit_codes: Vec::new() }));
     let flow = SubmitJobsRequest { specs, edges: edges.collect(), ..SubmitJobsRequest::default() };
     assert_eq!(asked("100,000 edges to it", Request::SubmitJobs(flow)), None);
+}
+
+#[test]
+fn a_refusal_is_short_whatever_it_quotes() {
+    let mut office = led(NEWEST_RULES);
+    let plain = array(vec![range(0, 0, 1)]);
+    let relative = JobSpec { chdir: "€".repeat(50_000), ..plain.clone() };
+    let unknown = JobSpec { command: vec![format!("{{{}}}", "a".repeat(100_000))], ..plain };
+    for (call, spec, why) in [(1, relative, "not an absolute path"), (2, unknown, "has no value")] {
+        office.ask(call, Request::SubmitJob(SubmitJobRequest { spec: Some(spec), request_id: String::new() }));
+        let (_, refused) = office.refused.pop().unwrap();
+        assert!(refused.message.len() + refused.hint.len() <= 2 << 10 && refused.message.contains(why), "{why}");
+    }
 }
