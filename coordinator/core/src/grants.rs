@@ -210,6 +210,11 @@ impl Specs {
         }
         for (key, manifest) in &sheet.publications {
             let Some(task_index) = desk.state().index_of(key.job_id, key.ordinal) else { continue };
+            if bytes >= limits::INSTRUCTION_BYTES {
+                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                bytes = 0;
+            }
+            bytes += manifest.encoded_len();
             let manifest = Some(manifest.clone());
             let spec = self.of(desk.state(), key.job_id).and_then(|spec| spec.job.spec.as_ref());
             let has_checkpoint = spec.is_some_and(|spec| spec.checkpoint.is_some());

@@ -104,7 +104,7 @@ pub const CACHED_SPEC_BYTES: usize = 16 << 20;
 pub const CACHED_JOB_BYTES: usize = 1 << 10;
 pub const CACHED_ROWS_BYTES: usize = 768 << 10;
 
-/// Bytes of specs and rows in one message to a worker; the other grants of an entry follow in the next.
+/// Bytes of specs, rows and manifests in one message to a worker; the rest follows in the next.
 pub const INSTRUCTION_BYTES: usize = 1 << 20;
 
 /// Steps of one plan (see `scheduler::plan`).

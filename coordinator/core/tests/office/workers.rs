@@ -4,10 +4,10 @@ use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
     AttemptKey, Blob, Capacity, Cause, CoordinatorMessage, Ended, ExecAnswer, ExecStart, ExecTaskRequest, ExecWrite,
-    FetchBlobRequest, IndexRange, JobSpec, ListTasksRequest, LocalFile, LogData, Machine, OpenSession, ReadLog,
-    ReadLogsRequest, Renew, Role, SubmitJobRequest, Task, TaskArray, UploadBlobRequest, WantInput, WatchJobsRequest,
-    WorkerMessage, WorkerState, WriteInputRequest, coordinator_message::Message as Down, exec_answer,
-    exec_task_request::Step, worker_message::Message as Up,
+    FetchBlobRequest, IndexRange, JobSpec, ListTasksRequest, LocalFile, LogData, Machine, Manifest, ManifestEntry,
+    OpenSession, Output, ReadLog, ReadLogsRequest, Renew, Role, SubmitJobRequest, Task, TaskArray, UploadBlobRequest,
+    WantInput, WatchJobsRequest, WorkerMessage, WorkerState, WriteInputRequest, coordinator_message::Message as Down,
+    exec_answer, exec_task_request::Step, open_session::Resume, worker_message::Message as Up,
 };
 
 use crate::office::Office;
@@ -273,4 +273,33 @@ fn a_page_begins_where_its_token_says_and_never_behind_the_end() {
         let Some((_, Response::ListTasks(page))) = office.answers.pop() else { panic!("{:?}", office.refused) };
         assert_eq!(page.tasks.len(), expected, "from `{token}`");
     }
+}
+
+#[test]
+fn publications_that_have_piled_up_reach_a_worker_in_several_messages() {
+    let mut office = Office::new();
+    office.elect();
+    office.take_office();
+    office.connect_worker(1);
+    let outputs = vec![Output { glob: "*".to_owned(), prefix: "s3://b/".to_owned(), ..Output::default() }];
+    let entries = vec![ManifestEntry { key: "k".repeat(1_000), ..ManifestEntry::default() }; 7];
+    let manifest = Some(Manifest { entries, entry_count: 7, ..Manifest::default() });
+    let ended = Ended { cause: Cause::ExitCode.into(), manifest, ..Ended::default() };
+    for job_id in 1..=200 {
+        submit(&mut office, 10 + job_id, JobSpec { outputs: outputs.clone(), ..JobSpec::default() });
+        office.now_ms += 10;
+        office.step(Input::Tick);
+        office.report_end(job_id, AttemptKey { job_id, ..FIRST }, ended.clone());
+    }
+
+    let caller = Caller { name: "worker-1".to_owned(), role: Role::Worker.into(), ..Caller::default() };
+    office.step(Input::Open { call: CallId(2), caller, request: Request::WorkerConnect(WorkerConnect::default()) });
+    let resume = Some(Resume { session: 1, connection: 2, ..Resume::default() });
+    say(&mut office, 2, Up::Open(OpenSession { resume, ..OpenSession::default() }));
+    let count = |message| match message {
+        Down::Instructions(instructions) => Some(instructions.publications.len()),
+        _ => None,
+    };
+    let counts: Vec<usize> = heard(&mut office, 2).into_iter().filter_map(count).collect();
+    assert_eq!((counts.len(), counts.iter().sum::<usize>()), (2, 200));
 }
