@@ -268,16 +268,21 @@ async fn copy_history(
 
 /// The newest backup of a cluster.
 pub async fn newest_of(bucket: &Bucket, cluster_id: &str) -> Result<Option<Manifest>, Trouble> {
-    for (name, _) in bucket.list(FOLDER).await?.into_iter().rev() {
-        if is_of(&name, cluster_id) {
-            match read(bucket, &name).await {
-                Ok(manifest) if manifest.cluster_id == cluster_id => return Ok(Some(manifest)),
-                Ok(_) | Err(Trouble::Absent | Trouble::Foreign(_)) => {}
-                Err(trouble) => return Err(trouble),
-            }
+    for (name, _) in in_order(bucket.list(FOLDER).await?, cluster_id).into_iter().rev() {
+        match read(bucket, &name).await {
+            Ok(manifest) if manifest.cluster_id == cluster_id => return Ok(Some(manifest)),
+            Ok(_) | Err(Trouble::Absent | Trouble::Foreign(_)) => {}
+            Err(trouble) => return Err(trouble),
         }
     }
     Ok(None)
+}
+
+/// The backups of one cluster, oldest first. The log index in a name decides, since its date may be that of a wrong clock.
+fn in_order(mut listed: Vec<(String, SystemTime)>, cluster_id: &str) -> Vec<(String, SystemTime)> {
+    listed.retain(|(name, _)| is_of(name, cluster_id));
+    listed.sort_by_key(|(name, _)| name.rsplit('-').nth(1).and_then(|index| index.parse::<u64>().ok()));
+    listed
 }
 
 fn is_of(name: &str, cluster_id: &str) -> bool {
@@ -285,8 +290,8 @@ fn is_of(name: &str, cluster_id: &str) -> bool {
 }
 
 /// Removes old pieces that no backup of the cluster refers to. Removes nothing if a manifest can't be read.
-async fn remove_pieces(bucket: &Bucket, cluster_id: &str, older_than: Duration) -> Result<(), Trouble> {
-    let is_old = |written: SystemTime| written.elapsed().is_ok_and(|age| age > older_than);
+async fn remove_pieces(bucket: &Bucket, cluster_id: &str, written_before: SystemTime) -> Result<(), Trouble> {
+    let is_old = |written: SystemTime| written < written_before;
     // Pieces are listed before manifests; a piece written in between is too young to be removed.
     let folder = pieces_of(cluster_id);
     let pieces = bucket.list(&folder).await?;

@@ -9,7 +9,7 @@ use std::{
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use super::{FOLDER, NotMade, is_of, make, newest_of, remove_pieces};
+use super::{FOLDER, NotMade, in_order, make, newest_of, remove_pieces};
 use crate::{
     bucket::{Bucket, Trouble},
     member::{Member, Running},
@@ -90,11 +90,13 @@ fn turn(running: &Running) -> Option<u32> {
 
 /// Removes old backups of a cluster, and what they alone consisted of.
 async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
-    let names = bucket.list(FOLDER).await?.into_iter().filter(|(name, _)| is_of(name, cluster_id)).collect::<Vec<_>>();
-    for name in outdated(&names, SystemTime::now()) {
+    let names = in_order(bucket.list(FOLDER).await?, cluster_id);
+    // Ages count by S3's clock, from the backup that was just made: a wrong clock here must not delete anything.
+    let Some(&(_, now)) = names.last() else { return Ok(()) };
+    for name in outdated(&names, now) {
         bucket.delete(&format!("{FOLDER}{name}")).await?;
     }
-    remove_pieces(bucket, cluster_id, Duration::from_secs(DAY)).await
+    remove_pieces(bucket, cluster_id, now - Duration::from_secs(DAY)).await
 }
 
 /// The backups that need not be kept. `backups` is sorted oldest first.
@@ -126,5 +128,13 @@ mod tests {
         let expected: Vec<_> = (30..59).map(|day| (day * 24 + 18).to_string()).collect();
         let last_day = ["1416", "1422", "1428", "1434"];
         assert_eq!(kept, expected.iter().map(|name| &**name).chain(last_day).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_backup_that_a_wrong_clock_has_dated_is_not_the_newest() {
+        let names =
+            ["20260101T000000Z-9-ab", "20260101T020000Z-100-ab", "20260101T030000Z-500-cd", "20261028T010000Z-20-ab"];
+        let ordered = in_order(names.map(|name| (name.to_owned(), UNIX_EPOCH)).into(), "ab");
+        assert_eq!(ordered.iter().map(|(name, _)| name.as_str()).collect::<Vec<_>>(), [names[0], names[3], names[1]]);
     }
 }
