@@ -1,6 +1,14 @@
 //! From a grant to a command line: placeholders, environment, script.
 
-use std::{collections::BTreeMap, os::unix::ffi::OsStrExt, path::Path, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    os::unix::ffi::OsStrExt,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use prost::Message;
@@ -29,6 +37,8 @@ const GRACE_MS: u64 = 30_000;
 /// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
 const PLANS: usize = 1_024;
 const PLANNED_BYTES: usize = 16 << 20;
+/// Bytes that [`Values`] puts in for placeholders, in all texts together: what Linux allows a command line by default.
+const INSERTED_BYTES: usize = 2 << 20;
 
 /// A grant that can't be carried out.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,6 +46,9 @@ pub enum Malformed {
     /// An unknown placeholder, which should have been rejected at submission.
     #[error("the placeholder `{{{0}}}` has no value")]
     Placeholder(String),
+    /// A long value is named so often that the texts could take all of the agent's memory.
+    #[error("the task's placeholders stand for more than {} MiB; pass long values as files, with `--in`", INSERTED_BYTES >> 20)]
+    TooLong,
     /// The row isn't JSON.
     #[error("the task's row is no JSON: {0}")]
     Row(String),
@@ -279,6 +292,7 @@ impl Launch {
 pub struct Values<'a> {
     task: &'a Task,
     row: serde_json::Value,
+    inserted_bytes: AtomicUsize,
 }
 
 impl<'a> Values<'a> {
@@ -288,17 +302,27 @@ impl<'a> Values<'a> {
             "" => serde_json::Value::Null,
             row => serde_json::from_str(row).map_err(|error| Malformed::Row(error.to_string()))?,
         };
-        Ok(Self { task, row })
+        Ok(Self { task, row, inserted_bytes: AtomicUsize::new(0) })
     }
 
     /// Replaces the placeholders of a text.
     pub fn expand(&self, text: &str) -> Result<String, Malformed> {
-        template::expand(text, |name| self.value(name)).map_err(Malformed::Placeholder)
+        self.expand_by(text, |name| self.value(name))
     }
 
     /// Replaces the placeholders of a glob, escaping the values so that they match literally.
     fn expand_glob(&self, glob: &str) -> Result<String, Malformed> {
-        template::expand(glob, |name| self.value(name).map(|value| escaped(&value))).map_err(Malformed::Placeholder)
+        self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
+    }
+
+    fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, Malformed> {
+        let mut fits = true;
+        let expanded = template::expand(text, |name| {
+            let value = value_of(name)?;
+            fits = self.inserted_bytes.fetch_add(value.len(), Ordering::Relaxed) + value.len() <= INSERTED_BYTES;
+            fits.then_some(value)
+        });
+        expanded.map_err(|name| if fits { Malformed::Placeholder(name) } else { Malformed::TooLong })
     }
 
     fn value(&self, name: &str) -> Option<String> {
@@ -402,6 +426,17 @@ mod tests {
             let task = task(JobSpec { command: vec![text.into()], ..Default::default() }, row);
             let argv = launch(&task, None).map(|launch| words(&launch.argv)[0].to_owned());
             assert_eq!(argv, expected.map(str::to_owned), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_long_row_is_not_multiplied_without_bound() {
+        let row = format!("\"{}\"", "x".repeat(100_000));
+        for (count, repeats, expected) in
+            [(4, 4, None), (1, 100, Some(Malformed::TooLong)), (100, 1, Some(Malformed::TooLong))]
+        {
+            let spec = JobSpec { command: vec!["{line}".repeat(repeats); count], ..JobSpec::default() };
+            assert_eq!(launch(&task(spec, &row), None).err(), expected);
         }
     }
 
