@@ -119,7 +119,34 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         ..JobSpec::default()
     };
     let submit = SubmitJobRequest { spec: Some(spec.clone()), request_id: "a".to_owned() };
+    let staged = JobSpec {
+        image: Some(v1::Image { reference: format!("debian@sha256:{}", "0".repeat(64)), ..Default::default() }),
+        checkpoint: Some(v1::Checkpoint { path: "ckpt".to_owned(), interval: None }),
+        outputs: vec![v1::Output {
+            glob: "*".to_owned(),
+            prefix: "s3://b/{index}/".to_owned(),
+            optional: true,
+            stream: true,
+        }],
+        reuse: true,
+        ..spec.clone()
+    };
+    let blob = Some(v1::Blob { chunk_hashes: vec![vec![7; 32].into()], size: 8 });
+    let rows = Some(v1::Rows { blob, rows_in_chunk: vec![2], placeholders: vec!["line".to_owned()] });
+    let sweep = JobSpec { array: Some(TaskArray { ranges: Vec::new(), rows }), ..spec.clone() };
+    let start = v1::ExecStart { command: vec!["sh".into()], ..Default::default() };
+    let step = Some(v1::exec_task_request::Step::Start(start));
     let requests = [
+        Request::SubmitJob(SubmitJobRequest { spec: Some(staged), request_id: String::new() }),
+        Request::SubmitJob(SubmitJobRequest { spec: Some(sweep), request_id: String::new() }),
+        Request::ExecTask(v1::ExecTaskRequest {
+            job_id: 1,
+            index: Some(0),
+            exec_id: "e".to_owned(),
+            step,
+            ..Default::default()
+        }),
+        Request::ListProgress(v1::ListProgressRequest { job_ids: vec![1], index: Some(0), staging: true }),
         Request::SubmitJob(submit),
         Request::PlanJobs(v1::PlanJobsRequest { specs: vec![spec] }),
         Request::ListTasks(v1::ListTasksRequest {

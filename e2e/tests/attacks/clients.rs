@@ -2,10 +2,11 @@
 
 use client::Channel;
 use proto::v1::{
-    CancelJobRequest, Dependency, ExplainJobRequest, GetJobRequest, IndexRange, Input, JobSpec, ListJobsRequest,
-    ListOutputsRequest, ListTasksRequest, Output, PlanJobsRequest, RetryJobRequest, RetryPolicy, SetJobRequest,
-    SubmitJobRequest, SubmitJobsRequest, TaskArray, UploadBlobRequest, WriteInputRequest,
-    job_service_client::JobServiceClient, submit_jobs_request::Edge,
+    Blob, CancelJobRequest, Checkpoint, Dependency, ExecStart, ExecTaskRequest, ExplainJobRequest, GetJobRequest,
+    Image, IndexRange, Input, JobSpec, ListJobsRequest, ListOutputsRequest, ListProgressRequest, ListTasksRequest,
+    Output, PlanJobsRequest, RetryJobRequest, RetryPolicy, Rows, SetJobRequest, SubmitJobRequest, SubmitJobsRequest,
+    TaskArray, UploadBlobRequest, WriteInputRequest, exec_task_request::Step, job_service_client::JobServiceClient,
+    submit_jobs_request::Edge,
 };
 use tonic::Code;
 
@@ -50,6 +51,8 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     large_commands(&jobs, victim).await;
     numbers(&jobs, attacker.target, victim).await;
     texts(&jobs, victim).await;
+    sweeps(&jobs, victim).await;
+    commands_beside_tasks(&jobs, attacker.target, victim).await;
     flows(&jobs, victim).await;
     places(&jobs, victim).await;
     full_grid(&jobs, victim).await;
@@ -180,7 +183,43 @@ async fn texts(jobs: &Jobs, victim: &Victim) {
         let output = Output { glob, prefix: "s3://dev/out/".to_owned(), optional: true, stream: false };
         submit(jobs, "a glob", JobSpec { outputs: vec![output], hold: false, ..plain() }).await;
     }
+    for text in ["a/".repeat(long / 2), "€".repeat(long / 3)] {
+        let image = Some(Image { reference: text.clone(), ..Image::default() });
+        submit(jobs, "an image", JobSpec { image, ..plain() }).await;
+        let checkpoint = Some(Checkpoint { path: text.clone(), interval: None });
+        for spec in [JobSpec { checkpoint, ..plain() }, JobSpec { chdir: text, ..plain() }] {
+            assert_eq!(submit(jobs, "a long path", spec).await.0, Code::InvalidArgument);
+        }
+    }
     victim.check("texts that are expensive to read").await;
+}
+
+/// A row that its command multiplies to gigabytes, and rows that aren't there.
+async fn sweeps(jobs: &Jobs, victim: &Victim) {
+    let row = format!("\"{}\"\n", "x".repeat(100_000));
+    let size = row.len() as u64;
+    let hash = jobs.clone().upload_blob(UploadBlobRequest { data: row.into() }).await.unwrap().into_inner().hash;
+    for (count, expected) in [(4, Code::Ok), (u32::MAX, Code::InvalidArgument)] {
+        let blob = Some(Blob { chunk_hashes: vec![hash.clone()], size });
+        let rows = Some(Rows { blob, rows_in_chunk: vec![count], placeholders: vec!["line".to_owned()] });
+        let array = Some(TaskArray { ranges: Vec::new(), rows });
+        let spec = JobSpec { command: vec!["{line}".repeat(30_000)], array, ..JobSpec::default() };
+        assert_eq!(submit(jobs, "a sweep", spec).await.0, expected);
+        victim.check(&format!("a sweep that claims {count} rows")).await;
+    }
+}
+
+/// Oversized steps of `task exec`, and the progress of too many jobs.
+async fn commands_beside_tasks(jobs: &Jobs, job_id: u64, victim: &Victim) {
+    for (id_bytes, words, index) in [(1 << 20, 1, None), (1, 100_000, None), (1, 1, Some(u64::MAX))] {
+        let step = Some(Step::Start(ExecStart { command: vec!["true".into(); words], ..ExecStart::default() }));
+        let request =
+            ExecTaskRequest { job_id, index, exec_id: "e".repeat(id_bytes), step, ..ExecTaskRequest::default() };
+        assert_ne!(answered("a command beside a task", jobs.clone().exec_task(request)).await, Code::Ok);
+    }
+    let progress = ListProgressRequest { job_ids: vec![job_id; 100_000], index: None, staging: true };
+    assert_ne!(answered("progress", jobs.clone().list_progress(progress)).await, Code::Ok);
+    victim.check("commands beside a task").await;
 }
 
 /// Many jobs and edges in one request.
@@ -216,6 +255,9 @@ async fn places(jobs: &Jobs, victim: &Victim) {
         let input = Input { source: place.to_owned(), path: "x".to_owned() };
         let code = submit(jobs, place, JobSpec { inputs: vec![input], ..plain() }).await.0;
         assert_eq!(code, Code::InvalidArgument, "an input from {place}");
+        let image = Some(Image { reference: place.to_owned(), ..Image::default() });
+        let code = submit(jobs, place, JobSpec { image, ..plain() }).await.0;
+        assert_eq!(code, Code::InvalidArgument, "an image from {place}");
     }
     victim.check("places of the grid's own").await;
 }

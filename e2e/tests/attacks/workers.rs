@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use client::Channel;
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, FetchBlobRequest, LogData, OpenSession, Published, Renew, Report, ReportItem,
-    Returned, SpotNotice, Started, WantInput, WorkerMessage, coordinator_message, open_session::Resume,
+    AttemptKey, Capacity, Cause, Ended, ExecAnswer, FetchBlobRequest, LogData, OpenSession, Published, Renew, Report,
+    ReportItem, Returned, SpotNotice, Started, WantInput, WorkerMessage, coordinator_message, open_session::Resume,
     report_item::Item, worker_message::Message, worker_session_service_client::WorkerSessionServiceClient,
 };
 use tokio::{
@@ -98,6 +98,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     for request in 0..2_000 {
         let data = LogData { request, data: "forged".into(), end: true, ..LogData::default() };
         stream.say(Message::LogData(data));
+        stream.say(Message::Exec(ExecAnswer { call: request, result: None }));
         stream.say(Message::WantInput(WantInput { attempt: Some(theirs), offset: request }));
     }
     victim.check("pieces of somebody else's log").await;
