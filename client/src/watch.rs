@@ -6,8 +6,8 @@ use tonic::Streaming;
 
 use crate::{Connection, Error, Grid, backoff::Pauses, error::Trouble};
 
-/// Changes of jobs in the order of the log, without gap or repeat: where a stream breaks, the next begins with
-/// the token of the last message.
+/// Changes of jobs in the order of the log, without a gap: where a stream breaks, the next begins with the last token.
+/// Only the last part of a large change has a token, so the parts before a break may come again.
 pub struct Watch {
     grid: Grid,
     request: WatchJobsRequest,
@@ -21,7 +21,7 @@ impl Watch {
         Self { grid, request, open: None, pauses }
     }
 
-    /// The token behind the last message; empty before the first.
+    /// The last token that a message had; empty before the first.
     pub fn resume_token(&self) -> &str {
         &self.request.resume_token
     }
@@ -59,7 +59,9 @@ impl Watch {
             };
             match message {
                 Ok(Some(message)) => {
-                    self.request.resume_token.clone_from(&message.resume_token);
+                    if !message.resume_token.is_empty() {
+                        self.request.resume_token.clone_from(&message.resume_token);
+                    }
                     self.pauses = self.grid.pauses();
                     return Ok(message);
                 }

@@ -142,6 +142,17 @@ async fn a_watch_goes_on_behind_the_last_message() {
 }
 
 #[tokio::test]
+async fn a_watch_that_breaks_within_a_change_keeps_its_place() {
+    let authority = Authority::new();
+    let one = Coordinator::start(&authority).await;
+    let grid = Grid::connect(settings(&authority, &[&one])).unwrap();
+    let mut watch = grid.jobs().watch(WatchJobsRequest { job_ids: vec![1], tasks: true, ..Default::default() });
+    for index in [1, 2, 3, 3, 4, 5, 5] {
+        assert_eq!(watch.next().await.unwrap().index, index);
+    }
+}
+
+#[tokio::test]
 async fn each_byte_of_a_log_comes_once_through_broken_streams_and_retries() {
     let authority = Authority::new();
     let one = Coordinator::start(&authority).await;

@@ -34,12 +34,15 @@ impl JobService for Fake {
         Mind::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
     }
 
-    /// Two messages, then the stream breaks or ends.
+    /// Two messages, and for a watch of tasks a part of the third; then the stream breaks or ends.
     async fn watch_jobs(&self, request: Request<WatchJobsRequest>) -> Answer<Self::WatchJobsStream> {
-        let behind: u64 = request.into_inner().resume_token.parse().unwrap_or(0);
+        let behind: u64 = request.get_ref().resume_token.parse().unwrap_or(0);
         let mut items: Vec<_> = (behind + 1..=behind + 2)
             .map(|index| Ok(WatchJobsResponse { index, resume_token: index.to_string(), ..Default::default() }))
             .collect();
+        if request.get_ref().tasks {
+            items.push(Ok(WatchJobsResponse { index: behind + 3, ..Default::default() }));
+        }
         if behind.is_multiple_of(4) {
             items.push(Err(Status::unavailable("the leader changed")));
         }
