@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeSet,
     future::Future,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::AtomicU32},
     time::Duration,
 };
 
@@ -35,6 +35,8 @@ pub struct Grid {
     timeout: Duration,
     deadline: Option<Instant>,
     last_notice: Arc<Mutex<Option<Instant>>>,
+    /// The version of the rules that the grid was last seen to follow, which only rises; 0 before it was asked.
+    pub(crate) rules: Arc<AtomicU32>,
 }
 
 /// The most informative failure so far, reported when a call times out. Later variants take precedence.
@@ -102,7 +104,13 @@ impl Grid {
     /// [`Error::Settings`] when an endpoint is no https URL or the certificates can't be read.
     pub fn connect(settings: Settings) -> Result<Self, Error> {
         let connections = Arc::new(Connections::new(&settings)?);
-        Ok(Self { connections, timeout: settings.timeout, deadline: None, last_notice: Arc::default() })
+        Ok(Self {
+            connections,
+            timeout: settings.timeout,
+            deadline: None,
+            last_notice: Arc::default(),
+            rules: Arc::default(),
+        })
     }
 
     /// The same grid, with everything over at `deadline`: calls, streams and their retries.

@@ -30,6 +30,7 @@ mod pages;
 mod request_id;
 mod services;
 mod settings;
+mod skew;
 mod stream;
 mod watch;
 

@@ -41,12 +41,14 @@ pub struct Cluster<'a> {
     pub(crate) grid: &'a Grid,
 }
 
+/// A row for each method. A request that carries jobs is followed by the name of the field that has them.
 macro_rules! calls {
-    ($handle:ident, $client:ident: $($kind:ident $name:ident = $method:ident($request:ident) -> $response:ident, $doc:literal;)*) => {
+    ($handle:ident, $client:ident: $($kind:ident $name:ident = $method:ident($request:ident $(, $specs:ident)?) -> $response:ident, $doc:literal;)*) => {
         impl $handle<'_> {
             $(
                 #[doc = $doc]
                 pub async fn $name(self, request: v1::$request) -> Result<v1::$response, Error> {
+                    $(self.check_fields(request.$specs.as_slice()).await?;)?
                     let request = calls!(@prepare $kind request);
                     let id = calls!(@id $kind request);
                     let call = self.grid.call_as(&id, |channel| {
@@ -75,9 +77,9 @@ macro_rules! calls {
 }
 
 calls! { Jobs, JobServiceClient:
-    write submit = submit_job(SubmitJobRequest) -> Job, "Submits one job; draws a request id when there is none.";
-    write submit_all = submit_jobs(SubmitJobsRequest) -> SubmitJobsResponse, "Submits several jobs, all or none.";
-    read plan = plan_jobs(PlanJobsRequest) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
+    write submit = submit_job(SubmitJobRequest, spec) -> Job, "Submits one job; draws a request id when there is none.";
+    write submit_all = submit_jobs(SubmitJobsRequest, specs) -> SubmitJobsResponse, "Submits several jobs, all or none.";
+    read plan = plan_jobs(PlanJobsRequest, specs) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
     read upload = upload_blob(UploadBlobRequest) -> UploadBlobResponse, "Stores a chunk by its hash; a repeat changes nothing.";
     read get = get_job(GetJobRequest) -> Job, "One job, with its spec and its failures.";
     read list = list_jobs(ListJobsRequest) -> ListJobsResponse, "A page of jobs.";

@@ -84,8 +84,9 @@ impl JobStream {
     ///
     /// # Errors
     /// What ends the stream: the grid's deadline ([`Grid::until`]), or a refusal of all of it. A job that is refused
-    /// is an answer, see [`Self::next`].
+    /// is an answer, see [`Self::next`]; but a job with a field that the grid doesn't know is an error, and gets no number.
     pub async fn submit(&mut self, spec: JobSpec) -> Result<u64, Error> {
+        self.grid.jobs().check_fields(std::slice::from_ref(&spec)).await?;
         while self.unanswered.len() >= UNANSWERED {
             self.exchange().await?;
         }

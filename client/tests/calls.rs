@@ -7,7 +7,10 @@ use std::time::{Duration, Instant};
 
 use client::{Error, Grid, Settings};
 use fake::{Authority, Coordinator, Next};
-use proto::v1::{GetJobRequest, JobSpec, LogStream, ReadLogsRequest, SubmitJobRequest, WatchJobsRequest};
+use proto::v1::{
+    Checkpoint, GetJobRequest, Image, JobSpec, LogStream, Output, PlanJobsRequest, ReadLogsRequest, SubmitJobRequest,
+    SubmitJobsRequest, WatchJobsRequest,
+};
 use tonic::Code;
 
 fn settings(authority: &Authority, coordinators: &[&Coordinator]) -> Settings {
@@ -192,4 +195,45 @@ async fn a_coordinator_of_another_cluster_gets_nothing() {
     let refused = alone.jobs().submit(submit()).await.unwrap_err();
     assert_eq!(refused.reason(), "OTHER_CLUSTER");
     assert!(refused.to_string().contains("cluster new") && refused.hint().contains("cluster accept"), "{refused}");
+}
+
+#[tokio::test]
+async fn a_job_is_not_sent_to_a_grid_that_would_drop_one_of_its_fields() {
+    let plain = JobSpec::default;
+    let table = [
+        ("image", 7, JobSpec { image: Some(Image::default()), requeue_exit: 85, ..plain() }),
+        ("reuse", 7, JobSpec { reuse: true, ..plain() }),
+        ("outputs.stream", 7, JobSpec { outputs: vec![Output { stream: true, ..Output::default() }], ..plain() }),
+        ("checkpoint", 6, JobSpec { checkpoint: Some(Checkpoint::default()), ..plain() }),
+        ("requeue_exit", 6, JobSpec { requeue_exit: 85, ..plain() }),
+        ("secrets", 5, JobSpec { secrets: [("A".to_owned(), "file:a".to_owned())].into(), ..plain() }),
+    ];
+    let authority = Authority::new();
+    for (field, rules, spec) in table {
+        let one = Coordinator::start(&authority).await;
+        let grid =
+            Grid::connect(Settings { timeout: client::DEFAULT_TIMEOUT, ..settings(&authority, &[&one]) }).unwrap();
+        // A plain job costs no question.
+        grid.jobs().submit(submit()).await.unwrap();
+
+        one.follow(Some(rules - 1));
+        let request = SubmitJobRequest { spec: Some(spec.clone()), ..submit() };
+        let specs = vec![plain(), spec.clone()];
+        for error in [
+            grid.jobs().submit(request.clone()).await.unwrap_err(),
+            grid.jobs().plan(PlanJobsRequest { specs: specs.clone() }).await.unwrap_err(),
+            grid.jobs().submit_all(SubmitJobsRequest { specs, ..Default::default() }).await.unwrap_err(),
+            grid.jobs().stream().submit(spec).await.unwrap_err(),
+        ] {
+            let Error::Refused(answer) = error else { panic!("{error}") };
+            assert_eq!((answer.reason.as_str(), answer.field.as_str()), ("RULES_TOO_OLD", field));
+        }
+        assert_eq!(one.request_ids().len(), 1);
+
+        // An upgrade is noticed, and then remembered.
+        for followed in [Some(rules), None] {
+            one.follow(followed);
+            grid.jobs().submit(request.clone()).await.unwrap();
+        }
+    }
 }

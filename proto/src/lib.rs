@@ -19,6 +19,7 @@ pub mod ranges;
 pub mod reserved;
 pub mod secrets;
 pub mod sizes;
+pub mod skew;
 pub mod template;
 pub mod web;
 

@@ -52,8 +52,6 @@ pub const PROOF_RULES: u32 = 3;
 pub const IMAGE_RULES: u32 = 7;
 /// The first version in which doubled braces are an escape only in `{{name}}`.
 pub(crate) const BRACES_RULES: u32 = 3;
-/// The first version that knows checkpoints and requeues.
-const REQUEUE_RULES: u32 = 6;
 /// The first version with tokens, roles and revocations.
 pub const ACCESS_RULES: u32 = 4;
 /// The first version in which a token names the labels of its workers.
@@ -96,11 +94,6 @@ impl State {
 
     pub(crate) fn most_retries(&self) -> u32 {
         if self.rules >= RETRY_RULES { limits::RETRIES } else { limits::FORMER_RETRIES }
-    }
-
-    /// Whether jobs may have a checkpoint, or an exit code that requeues.
-    pub fn knows_requeues(&self) -> bool {
-        self.rules >= REQUEUE_RULES
     }
 
     pub(crate) fn bounds_ticks(&self) -> bool {

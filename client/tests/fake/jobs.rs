@@ -34,6 +34,12 @@ impl JobService for Fake {
         Mind::answer(&self.mind, &request.into_inner().request_id).await.map(Response::new)
     }
 
+    async fn get_history(&self, _: Request<GetHistoryRequest>) -> Answer<History> {
+        let rules = self.mind.lock().unwrap().rules;
+        let rules_version = rules.ok_or_else(|| Status::invalid_argument("the test expects no such call"))?;
+        Ok(Response::new(History { rules_version, ..History::default() }))
+    }
+
     /// Two messages, and for a watch of tasks a part of the third; then the stream breaks or ends.
     async fn watch_jobs(&self, request: Request<WatchJobsRequest>) -> Answer<Self::WatchJobsStream> {
         let behind: u64 = request.get_ref().resume_token.parse().unwrap_or(0);
@@ -99,7 +105,6 @@ impl JobService for Fake {
         report_progress(ReportProgressRequest) -> ReportProgressResponse,
         list_progress(ListProgressRequest) -> ListProgressResponse,
         explain_job(ExplainJobRequest) -> Explanation,
-        get_history(GetHistoryRequest) -> History,
         set_history(SetHistoryRequest) -> History
     }
 }

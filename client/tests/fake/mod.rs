@@ -87,6 +87,7 @@ pub struct Mind {
     next: VecDeque<Next>,
     first_attempt_is_read: bool,
     request_ids: Vec<String>,
+    rules: Option<u32>,
 }
 
 pub struct Coordinator {
@@ -130,6 +131,11 @@ impl Coordinator {
 
     pub fn say(&self, next: impl IntoIterator<Item = Next>) {
         self.mind.lock().unwrap().next = next.into_iter().collect();
+    }
+
+    /// Sets the version of its rules. Without one, a call that asks for it is refused.
+    pub fn follow(&self, rules: Option<u32>) {
+        self.mind.lock().unwrap().rules = rules;
     }
 
     pub fn request_ids(&self) -> Vec<String> {

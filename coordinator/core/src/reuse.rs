@@ -9,7 +9,7 @@ use proto::{
 };
 use scheduler::State;
 
-use crate::refusal::{self, invalid};
+use crate::refusal::invalid;
 
 const NOT_RECORDED: &str =
     "not recorded for reuse: its worker is too old, it resumed a checkpoint, or its inputs had no stable version";
@@ -33,15 +33,6 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
         return Err(invalid("reuse", message, "pass files with `--in` and `--out`"));
     }
     Ok(())
-}
-
-/// Refuses `reuse` while a coordinator of an older release, which would drop the field, may become the leader.
-pub(crate) fn check_rules(state: &State, spec: &JobSpec) -> Result<(), Refusal> {
-    if !spec.reuse || state.knows_reuse() {
-        return Ok(());
-    }
-    let message = "the grid's rules don't know `reuse` yet";
-    Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, "upgrade all coordinators"))
 }
 
 /// Clears the fields of a worker's report at which a member of an older release would stop. Where a task with `reuse` has run

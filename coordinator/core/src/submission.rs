@@ -9,6 +9,7 @@ use prost::Message;
 use proto::internal::Refusal;
 use proto::internal::{Dependency, JobSubmission, dependency::On};
 use proto::ranges::Effort;
+use proto::skew::NewField;
 use proto::v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray};
 use proto::{limits, secrets};
 
@@ -29,18 +30,10 @@ pub(crate) fn admit(
     asker: Option<&Asker>,
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
-    if spec.image.is_some() && desk.state().rules_version() < scheduler::IMAGE_RULES {
-        let (message, hint) = ("the grid's rules know no images yet", "upgrade all coordinators");
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, hint));
+    if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(desk.state().rules_version())) {
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
     }
-    reuse::check_rules(desk.state(), &spec)?;
     let job = read(spec, &desk.settings().grid_prefix, asker, effort)?;
-    // A member of an older release would stop at these fields.
-    if (job.has_checkpoint || job.requeue_exit != 0) && !desk.state().knows_requeues() {
-        let message = "the grid's rules know neither checkpoints nor requeues yet";
-        let hint = "upgrade all coordinators";
-        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "RULES_TOO_OLD", message, hint));
-    }
     check_feasible(desk, job.resources.as_ref(), &job.alternatives)?;
     Ok(job)
 }

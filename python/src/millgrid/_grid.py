@@ -23,7 +23,8 @@ from ._certificate import Certificate, Renewal
 from ._cluster import Belonging
 from ._config import SOCKET, TASK_TOKEN, Settings
 from ._notice import Incidents
-from ._wire import GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, identity, status
+from ._skew import Rules
+from ._wire import GET_HISTORY, GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, identity, jobs, status
 
 #: How long a call is tried, retries included, unless its caller says otherwise.
 DEFAULT_TIMEOUT = 30.0
@@ -157,6 +158,7 @@ class Grid:
         #: Whether any coordinator ever said anything.
         self.answered = False
         self._belonging = Belonging(settings)
+        self._rules = Rules()
         self._after_fork()
         self._start_renewing()
         _GRIDS.add(self)
@@ -193,6 +195,7 @@ class Grid:
         """
         self._renew()
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
+        self._rules.check(request, lambda: self.call(GET_HISTORY, jobs.GetHistoryRequest(), timeout=timeout).rules_version)
         tries = Tries(self, deadline, request_id or getattr(request, "request_id", ""))
         while True:
             slot, connection = self._connection()

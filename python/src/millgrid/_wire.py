@@ -51,6 +51,7 @@ SET_JOB = _job("SetJob", jobs.SetJobRequest, jobs.Job)
 EXPLAIN_JOB = _job("ExplainJob", jobs.ExplainJobRequest, jobs.Explanation)
 REPORT_PROGRESS = _job("ReportProgress", jobs.ReportProgressRequest, jobs.ReportProgressResponse)
 LIST_PROGRESS = _job("ListProgress", jobs.ListProgressRequest, jobs.ListProgressResponse)
+GET_HISTORY = _job("GetHistory", jobs.GetHistoryRequest, jobs.History)
 WATCH_JOBS = _job("WatchJobs", jobs.WatchJobsRequest, jobs.WatchJobsResponse)
 READ_LOGS = _job("ReadLogs", jobs.ReadLogsRequest, jobs.ReadLogsResponse)
 

@@ -64,6 +64,21 @@ fn a_command_that_an_older_member_cannot_read_takes_no_entry() {
 }
 
 #[test]
+fn a_job_with_a_field_that_an_older_member_would_drop_takes_no_entry() {
+    let mut office = submitted(6, vec![range(0, 9, 1)]);
+    let before = office.index;
+    let output = proto::v1::Output {
+        glob: "a".to_owned(),
+        prefix: "s3://lab/out/".to_owned(),
+        stream: true,
+        ..Default::default()
+    };
+    let spec = JobSpec { outputs: vec![output], ..array(vec![range(0, 9, 1)]) };
+    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec: Some(spec), request_id: String::new() }));
+    assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("RULES_TOO_OLD", before));
+}
+
+#[test]
 fn a_user_cannot_aim_a_command_at_the_job_that_is_submitted_next() {
     let mut office = led(NEWEST_RULES);
     let mut caller = Caller { name: "eve".to_owned(), role: Role::Client.into(), ..Caller::default() };

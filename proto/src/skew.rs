@@ -1,0 +1,41 @@
+//! Fields of a job that a coordinator of an older release drops without a word, as a front or as the leader.
+//!
+//! The version of a grid's rules rises only when all its coordinators know the next one, so it tells which fields are
+//! safe. `python/src/millgrid/_skew.py` has the same table.
+
+use crate::v1::JobSpec;
+
+/// A field of a job that older releases don't know.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NewField {
+    /// Its path in [`JobSpec`].
+    pub name: &'static str,
+    /// The first version of the rules that knows it.
+    pub rules: u32,
+}
+
+impl NewField {
+    /// The reason of a refusal.
+    pub const REASON: &str = "RULES_TOO_OLD";
+    /// The hint of a refusal.
+    pub const HINT: &str = "upgrade all coordinators, or submit the job without it";
+
+    /// The newest field that a job uses; `None` if every release would run the job as it is written.
+    pub fn of(spec: &JobSpec) -> Option<Self> {
+        let newest_first = [
+            ("image", 7, spec.image.is_some()),
+            ("reuse", 7, spec.reuse),
+            ("outputs.stream", 7, spec.outputs.iter().any(|output| output.stream)),
+            ("checkpoint", 6, spec.checkpoint.is_some()),
+            ("requeue_exit", 6, spec.requeue_exit != 0),
+            ("secrets", 5, !spec.secrets.is_empty()),
+        ];
+        newest_first.into_iter().find_map(|(name, rules, is_used)| is_used.then_some(Self { name, rules }))
+    }
+
+    /// The message of a refusal; `None` if a grid that follows these rules knows the field.
+    pub fn problem(self, followed: u32) -> Option<String> {
+        let Self { name, rules } = self;
+        (followed < rules).then(|| format!("the grid follows rules {followed}, and `{name}` needs {rules}"))
+    }
+}

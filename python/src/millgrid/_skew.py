@@ -1,0 +1,48 @@
+"""Keeps a job from a grid that would run it without one of its fields. `proto/src/skew.rs` has the same table."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from ._errors import Conflict
+from ._wire import Message, jobs
+
+#: Fields that older coordinators drop: the name, the first version of the rules that knows it, and whether a job uses it.
+FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = (
+    ("image", 7, lambda spec: spec.HasField("image")),
+    ("reuse", 7, lambda spec: spec.reuse),
+    ("outputs.stream", 7, lambda spec: any(output.stream for output in spec.outputs)),
+    ("checkpoint", 6, lambda spec: spec.HasField("checkpoint")),
+    ("requeue_exit", 6, lambda spec: spec.requeue_exit != 0),
+    ("secrets", 5, lambda spec: len(spec.secrets) > 0),
+)
+
+
+class Rules:
+    """The version of the rules that a grid was last seen to follow, which only rises."""
+
+    def __init__(self) -> None:
+        self._followed = 0
+
+    def check(self, request: Message, ask: Callable[[], int]) -> None:
+        """Checks the jobs of a request. `ask` gets the grid's version, and is called only for a field newer than the last.
+
+        Raises:
+            Conflict: A job has a field that some coordinator doesn't know.
+        """
+        for spec in _specs(request):
+            for name, rules, is_used in FIELDS:
+                if rules > self._followed and is_used(spec):
+                    followed = self._followed = ask()
+                    if followed < rules:
+                        message = f"the grid follows rules {followed}, and `{name}` needs {rules}"
+                        hint = "upgrade all coordinators, or submit the job without it"
+                        raise Conflict(message, hint=hint, reason="RULES_TOO_OLD", field=name)
+
+
+def _specs(request: Message) -> Iterable[jobs.JobSpec]:
+    if isinstance(request, jobs.SubmitJobRequest):
+        return (request.spec,)
+    if isinstance(request, (jobs.SubmitJobsRequest, jobs.PlanJobsRequest)):
+        return request.specs
+    return ()

@@ -1,0 +1,63 @@
+"""A job is not sent to a grid that would drop one of its fields."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from millgrid._config import Settings
+from millgrid._errors import Conflict
+from millgrid._grid import Grid
+from millgrid._skew import FIELDS
+from millgrid._wire import GET_HISTORY, PLAN_JOBS, SUBMIT_JOB, SUBMIT_JOBS, jobs
+
+TABLE = [(name, rules) for name, rules, _ in FIELDS]
+USES = {
+    "image": jobs.JobSpec(image=jobs.Image(reference="debian")),
+    "reuse": jobs.JobSpec(reuse=True),
+    "outputs.stream": jobs.JobSpec(outputs=[jobs.Output(), jobs.Output(stream=True)]),
+    "checkpoint": jobs.JobSpec(checkpoint=jobs.Checkpoint(path="a")),
+    "requeue_exit": jobs.JobSpec(requeue_exit=85),
+    "secrets": jobs.JobSpec(secrets={"A": "file:a"}),
+}
+
+
+def test_the_table_is_that_of_the_coordinators() -> None:
+    source = (Path(__file__).parents[2] / "proto/src/skew.rs").read_text()
+    assert [(name, int(rules)) for name, rules in re.findall(r'\("([\w.]+)", (\d+),', source)] == TABLE
+
+
+@pytest.mark.parametrize(("field", "rules"), TABLE)
+def test_a_new_field_waits_for_the_rules_that_know_it(field: str, rules: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    history = jobs.History(rules_version=rules - 1)
+    called: list[Any] = []
+
+    def function(method: Any) -> Any:
+        called.append(method)
+        return lambda request, **_: history if method is GET_HISTORY else method.response()
+
+    grid = Grid(Settings(("https://a:1",), b"", b"", b"", dev=True))
+    monkeypatch.setattr(grid, "_connection", lambda: (0, SimpleNamespace(generation=1, belongs=True, function=function)))
+    grid.call(SUBMIT_JOB, jobs.SubmitJobRequest(spec=jobs.JobSpec(outputs=[jobs.Output()])))
+    assert called == [SUBMIT_JOB], "a plain job costs no question"
+
+    specs = [jobs.JobSpec(), USES[field]]
+    calls: list[tuple[Any, Any]] = [
+        (SUBMIT_JOB, jobs.SubmitJobRequest(spec=USES[field])),
+        (SUBMIT_JOBS, jobs.SubmitJobsRequest(specs=specs)),
+        (PLAN_JOBS, jobs.PlanJobsRequest(specs=specs)),
+    ]
+    for method, request in calls:
+        with pytest.raises(Conflict) as refused:
+            grid.call(method, request)
+        assert (refused.value.reason, refused.value.field) == ("RULES_TOO_OLD", field)
+    assert called[1:] == [GET_HISTORY] * 3
+
+    history.rules_version = rules
+    for method, request in calls:
+        grid.call(method, request)
+    assert called[4:] == [GET_HISTORY, SUBMIT_JOB, SUBMIT_JOBS, PLAN_JOBS]
