@@ -66,6 +66,14 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     }
     let bindings = bindings.ok().context("the provider's bindings can't be unpacked")??;
     let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]);
+    // A test that hangs ends the run with the stacks of all threads. The limit has room for baking an image without a cache.
+    tests.args([
+        "-o",
+        "faulthandler_timeout=1200",
+        "-o",
+        "faulthandler_exit_on_timeout=true",
+        "--max-worker-restart=0",
+    ]);
     // The image's tests begin first, since they mostly wait for machines.
     tests
         .args(["-n", "3", "--dist", "loadfile", "--no-loadscope-reorder"])
