@@ -94,6 +94,16 @@ def test_dask_jobqueue_with_failures_and_cancels(client: millgrid.Client) -> Non
     assert len(ends(client)) == 3 and ("cancelled", 1) in ends(client)
 
 
+def test_parsl_with_an_array(client: millgrid.Client) -> None:
+    run_client("with_parsl_array")
+    assert ends(client) == [("cancelled", 2)]
+
+
+def test_dask_jobqueue_with_an_array(client: millgrid.Client) -> None:
+    run_client("with_dask_array")
+    assert ends(client) == [("cancelled", 3)]
+
+
 def snakemake(rules: str, *words: str) -> subprocess.Popen[str]:
     pytest.importorskip("snakemake", reason="Snakemake needs Python 3.11 or newer")
     Path("Snakefile").write_text(rules)
