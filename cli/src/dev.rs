@@ -34,6 +34,17 @@ use crate::verbs::role::Role;
 /// A local grid: three coordinators, workers and an S3 endpoint.
 #[derive(Debug, Clone, ClapArgs)]
 #[command(args_conflicts_with_subcommands = true)]
+#[command(before_help = "Examples:
+  millgrid dev --detach --workers 2 --worker-cpus 1
+  millgrid dev status
+  millgrid dev env --user bob --role submitter      # a second user to try it with
+  millgrid dev kill leader                          # the others go on
+  millgrid dev restart c1
+  millgrid dev pause worker-1   millgrid dev resume worker-1
+  millgrid dev kill worker-1 --agent-only           # its tasks go on
+  millgrid dev spot worker-2                        # the two-minute notice
+  millgrid dev down                                 # the state is kept
+  millgrid dev reset")]
 pub struct Args {
     #[command(subcommand)]
     command: Option<Command>,

@@ -123,8 +123,10 @@ enum Verb {
     /// Come into a grid by a token
     Login(login::Args),
     /// Forget the certificate that login got
+    #[command(before_help = "Examples:\n  millgrid logout")]
     Logout,
     /// Say who you are to the grid, and what you may do
+    #[command(before_help = "Examples:\n  millgrid whoami")]
     Whoami,
     /// Tokens that let machines and people in
     Token(token::Args),
@@ -156,6 +158,7 @@ enum Verb {
     /// Print what a job file may say, as a JSON Schema
     Schema(schema::Args),
     /// Say which release this is
+    #[command(before_help = "Examples:\n  millgrid version")]
     Version,
 }
 

@@ -26,6 +26,14 @@ fn every_example_of_every_help_is_understood() {
 }
 
 #[test]
+#[cfg(target_os = "linux")]
+fn the_help_of_every_verb_begins_with_examples() {
+    for verb in Cli::command().get_subcommands().filter(|verb| !verb.is_hide_set()) {
+        assert!(verb.get_before_help().is_some(), "`{}` has none", verb.get_name());
+    }
+}
+
+#[test]
 fn options_read_the_variables_of_their_names() {
     let command = Cli::command();
     let verbs = ["submit", "run"].map(|verb| (command.find_subcommand(verb).unwrap(), "MILLGRID_SUBMIT_"));

@@ -1,17 +1,43 @@
 //! The examples of every `--help`, and the phrase books, run on a grid.
 
-use std::{fs, path::Path};
+mod logins;
+mod setting_up;
 
-use e2e::{Grid, Options, Test};
+use std::{fs, path::Path, sync::LazyLock};
 
-/// Examples with one of these texts can't run here, for the reason beside it. A test of `cli` parses those of `--help`.
-const NOT_RUN: &[(&str, &str)] = &[
-    ("millgrid dev", "it has started this grid"),
-    (" login ", "its tokens and hosts are made up"),
-    ("token revoke", "its token is made up"),
-    ("cluster bootstrap", "its hosts are made up"),
-    ("--group", "it needs AWS"),
-];
+use e2e::{Grid, Options, Test, bare};
+
+/// What an example needs around it. Each has a test that runs its examples.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Needs {
+    Jobs,
+    StoppedGrid,
+    Identity,
+    NewCoordinators,
+    AutoScaling,
+}
+
+impl Needs {
+    fn of(example: &str) -> Self {
+        let marks = [
+            ("millgrid dev", Self::StoppedGrid),
+            (" login", Self::Identity),
+            (" logout", Self::Identity),
+            ("token revoke", Self::Identity),
+            ("cluster bootstrap", Self::NewCoordinators),
+            ("--group", Self::AutoScaling),
+        ];
+        marks.into_iter().find(|(mark, _)| example.contains(mark)).map_or(Self::Jobs, |(_, needs)| needs)
+    }
+
+    /// The examples of all `--help` that need this, in their order.
+    fn examples(self) -> Vec<String> {
+        static ALL: LazyLock<Vec<String>> = LazyLock::new(|| of_help(&[]));
+        let examples: Vec<String> = ALL.iter().filter(|example| Self::of(example) == self).cloned().collect();
+        assert!(!examples.is_empty(), "no example needs {self:?}");
+        examples
+    }
+}
 
 /// The files and objects that examples name.
 const FILES: &str = r#"set -e
@@ -29,7 +55,7 @@ const FILES: &str = r#"set -e
 #[test]
 fn every_example_of_every_help_runs() {
     let grid = start();
-    let examples = of_help(&grid, &[]);
+    let examples = Needs::Jobs.examples();
     assert!(examples.len() > 100, "{examples:?}");
     run_all(&grid, &examples);
 }
@@ -86,8 +112,8 @@ fn start() -> Test {
 }
 
 /// The examples of a verb and of all below it.
-fn of_help(grid: &Grid, verb: &[&str]) -> Vec<String> {
-    let help = grid.command(verb.iter().chain(&["-h"])).env("COLUMNS", "120").output().unwrap().stdout;
+fn of_help(verb: &[&str]) -> Vec<String> {
+    let help = bare("millgrid").args(verb).arg("-h").env("COLUMNS", "120").output().unwrap().stdout;
     let help = String::from_utf8(help).unwrap();
     let section = |title| {
         help.lines().skip_while(move |line| !line.starts_with(title)).skip(1).take_while(|line| !line.is_empty())
@@ -95,14 +121,19 @@ fn of_help(grid: &Grid, verb: &[&str]) -> Vec<String> {
     let examples = section("Example").flat_map(|line| line.split(" # ").next().unwrap().split("  millgrid ").skip(1));
     let mut examples: Vec<String> = examples.map(|example| format!("millgrid {}", example.trim())).collect();
     for below in section("Commands:").filter_map(|line| line[2..].split(' ').next().filter(|name| !name.is_empty())) {
-        examples.extend(of_help(grid, &[verb, &[below]].concat()));
+        examples.extend(of_help(&[verb, &[below]].concat()));
     }
     examples
 }
 
 fn run_all(grid: &Grid, examples: &[String]) {
     let mut wrong = Vec::new();
-    for example in examples.iter().filter(|example| NOT_RUN.iter().all(|(text, _)| !example.contains(text))) {
+    for example in examples {
+        let needs = Needs::of(example);
+        if needs != Needs::Jobs {
+            assert!(needs.examples().contains(example), "`{example}` is run only if a `--help` has it, too");
+            continue;
+        }
         let has = |words: &[&str]| example.split(' ').any(|word| words.contains(&word));
         // The jobs that it names are in a state in which its verb applies.
         let job = || {

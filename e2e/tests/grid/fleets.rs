@@ -9,7 +9,7 @@ use crate::SOON;
 const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 
 /// Has the coordinators start machines by `millgrid-machine fleet`, which finds this service.
-fn follow(grid: &Grid, service: &AutoScaling) {
+pub fn follow(grid: &Grid, service: &AutoScaling) {
     let program = bare("millgrid-machine");
     let mut command = "env".to_owned();
     service.variables().iter().for_each(|(name, value)| _ = write!(command, " {name}={value}"));

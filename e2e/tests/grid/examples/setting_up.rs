@@ -1,0 +1,60 @@
+//! The examples that make a grid, or give it machines.
+
+use std::fs::File;
+
+use e2e::{AutoScaling, Cluster, Grid, Hosting, Options, Running, text, until};
+use rustix::process::Signal;
+
+use super::Needs;
+use crate::{SOON, fleets};
+
+#[test]
+fn the_examples_of_dev_run() {
+    // The kept state of a stopped grid gives the examples ports that no other test has.
+    let grid = Grid::start(Options { default_state: true, ..Options::default() });
+    let port = text(&grid.process("c1"), "address").rsplit(':').next().unwrap().to_owned();
+    grid.dev("down", &[]).ok();
+    for example in Needs::StoppedGrid.examples() {
+        let mut command = grid.bare_command();
+        command.args(example.split(' ').skip(1));
+        if example != "millgrid dev" {
+            Running::start(&mut command).output().ok();
+            continue;
+        }
+        let dev = Running::start(command.stdout(File::create(grid.file("banner")).unwrap()));
+        until("the banner is whole", SOON * 2, || grid.lines("banner").iter().any(|line| line.contains("try:")));
+        Running::start(grid.bare_command().args(["run", "--", "true"])).output().ok();
+        dev.signal(Signal::INT);
+        dev.output().ok();
+    }
+    grid.start_again(&["--detach", "--workers", "0", "--port-base", &port]);
+    assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout, "", "the last example is a reset");
+}
+
+#[test]
+fn the_examples_of_bootstrap_make_a_grid() {
+    for mut example in Needs::NewCoordinators.examples() {
+        let mut grid = Cluster::prepare(Hosting::Loopback);
+        for number in 1..=3 {
+            let name = format!("c{number}");
+            grid.start_one(&name);
+            example = example.replace(&format!("https://10.0.{number}.5:7070"), &grid.endpoint(&name));
+        }
+        // A repeat is safe, and needed until all three listen.
+        until(&example, SOON, || grid.millgrid(example.split(' ').skip(1)).code == 0);
+        grid.submit(&["--", "true"]);
+    }
+}
+
+#[test]
+fn the_examples_with_groups_launch_instances() {
+    for example in Needs::AutoScaling.examples() {
+        let groups: Vec<&str> = example.split("--group ").skip(1).filter_map(|rest| rest.split(' ').next()).collect();
+        let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
+        let service = AutoScaling::start(&groups);
+        fleets::follow(&grid, &service);
+        grid.shell(&example).ok();
+        grid.submit(&["--", "true"]);
+        until("an instance is launched", SOON * 2, || !service.changes().is_empty());
+    }
+}
