@@ -177,10 +177,10 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
     let name = chosen.as_deref().unwrap_or(DEV_CONTEXT);
     let context = match find(files, name) {
         Some(context) => context,
-        None if chosen.is_some() && endpoint.is_none() => {
+        None if chosen.is_some() && endpoint.is_none() && !globals.writes_context => {
             let known: Vec<&str> = files.iter().flat_map(|file| file.context.keys()).map(String::as_str).collect();
             let hint = if known.is_empty() {
-                "no context is configured".to_owned()
+                "no context is configured; `millgrid login` and `millgrid context add` write one".to_owned()
             } else {
                 format!("there are: {}", known.join(", "))
             };

@@ -56,6 +56,9 @@ pub struct Globals {
     /// Names of the options that stood on the command line; the others that are set came from the environment.
     #[arg(skip)]
     pub flags: Vec<String>,
+    /// Whether the verb writes a context, so that the chosen one need not exist yet.
+    #[arg(skip)]
+    pub writes_context: bool,
 }
 
 /// A value of the environment that is set but empty counts as none.

@@ -182,6 +182,7 @@ fn main() -> ExitCode {
     if let Verb::Ls(args) = &cli.verb {
         cli.globals.quiet |= args.quiet;
     }
+    cli.globals.writes_context = matches!(cli.verb, Verb::Login(_));
     // Lines on stderr would tear the screen of `top`, which reports trouble itself.
     if !matches!(cli.verb, Verb::Top(_)) {
         log(&cli.globals);
