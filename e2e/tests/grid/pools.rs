@@ -35,6 +35,17 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
 }
 
 #[test]
+fn a_job_that_waits_for_a_full_pool_says_so() {
+    let grid = Grid::start(Options { workers: 0, cpus: 1, ..Options::default() });
+    grid.shell("millgrid pool create cpu --max 1 --cpus 1 --boot 10s").ok();
+    grid.wait_for_state(grid.submit(&["--", "sleep", "600"]), "running", SOON * 2);
+    let id = grid.submit(&["--", "true"]).to_string();
+    until("the pool is the reason", SOON, || {
+        grid.millgrid(["explain", &id, "-o", "json"]).ok().stdout.contains("pool_at_max")
+    });
+}
+
+#[test]
 fn a_trace_is_played_without_any_setting() {
     let trace = "submit_seconds,tasks,cpus,memory_mib,seconds\n0,3,16,0,60\n";
     let played = Grid::shared().millgrid_with_stdin(trace, ["pool", "simulate", "--trace", "-", "-o", "json"]).ok();
