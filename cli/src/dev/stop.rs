@@ -76,10 +76,14 @@ pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
         });
         gone(all, GRACE).await;
     }
-    let (left_of_workers, stubborn) =
-        tokio::join!(tree::kill_all(|| tree::of_workers(&workers), PATIENCE), gone(others, GRACE));
-    let left = tree::kill_all(|| stubborn.clone(), PATIENCE).await;
-    refuse(&[left_of_workers, left].concat())?;
+    let (left_of_workers, _) =
+        tokio::join!(tree::kill_all(|| tree::of_workers(&workers), PATIENCE), gone(others.clone(), GRACE));
+    let left = tree::kill_all(|| tree::of_sessions(&others), PATIENCE).await;
+    // Until now a fleet command could start a machine, and be killed before it had recorded the machine's process.
+    let machine = |name: &String| tree::Worker { agent: tree::agent(&state.config(name)), disk: state.disk(name) };
+    let machines: Vec<tree::Worker> = state.started()?.machines.iter().map(machine).collect();
+    let left_of_machines = tree::kill_all(|| tree::of_workers(&machines), PATIENCE).await;
+    refuse(&[left_of_workers, left, left_of_machines].concat())?;
     state.change_record(|record| record.stopped = true).map(drop)
 }
 

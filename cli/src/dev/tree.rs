@@ -21,6 +21,20 @@ pub fn keeper(disk: &Path) -> Option<ProcessId> {
     is_keeper(&id.stat()?, disk).then_some(id)
 }
 
+/// The agent that was started with this configuration file, or the shell that will become it.
+pub fn agent(config: &Path) -> Option<ProcessId> {
+    let is_agent = |stat: &&Stat| {
+        matches!(&stat.arguments()[..], [.., program, flag, file, _after_last_nul]
+            if program.ends_with(b"millgrid-worker") && flag == b"--config" && file == config.as_os_str().as_bytes())
+    };
+    process::all().iter().filter(|stat| stat.pid == stat.session).find(is_agent).map(Stat::id)
+}
+
+/// The living processes in the sessions of `leaders`, which may themselves have just ended.
+pub fn of_sessions(leaders: &[ProcessId]) -> Vec<ProcessId> {
+    process::all().iter().filter(|stat| leaders.iter().any(|leader| leader.pid == stat.session)).map(Stat::id).collect()
+}
+
 /// A worker: its agent, if one was started, and its state directory.
 #[derive(Debug, Clone)]
 pub struct Worker {

@@ -20,7 +20,6 @@ use std::{
 };
 
 use coordinator_core::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, Input};
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     process::{Child, Command},
@@ -110,7 +109,6 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .process_group(0)
         .kill_on_drop(true);
     if let FleetTask::Publish(metrics) = order.task {
         process
@@ -123,13 +121,13 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
 
 /// Runs the command. Returns the workers that it printed or, on failure, its last line on standard error.
 async fn run(command: &mut Command) -> Result<Vec<String>, String> {
-    let mut process = command.spawn().map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
-    let group = process.id().and_then(|id| Pid::from_raw(id as i32));
+    let (mut guard, mut process) =
+        spawn_guarded(command).map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
     let Ok(ended) = timeout(PATIENCE, hear_out(&mut process)).await else {
-        // The whole process group is killed, so that no child acts after the deadline.
-        let _ = group.map(|group| kill_process_group(group, Signal::KILL));
         return Err(format!("`fleet_command` hasn't ended within {} s", PATIENCE.as_secs()));
     };
+    // What a finished command leaves running, such as a local worker, is meant to stay.
+    let _ = guard.kill().await;
     let (status, said, complained) = ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
     if status.success() {
         let workers = said.lines().filter_map(|line| line.strip_prefix("worker "));
@@ -138,6 +136,16 @@ async fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let last = complained.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
     let last = &last[..last.floor_char_boundary(WHY_BYTES)];
     Err(if last.is_empty() { format!("`fleet_command` ended with {status}") } else { last.to_owned() })
+}
+
+/// Starts a guard, and the command in the guard's process group. The guard kills that group when its standard input closes:
+/// when its handle is dropped, or this process ends in any way. So no command acts after its deadline or its coordinator.
+fn spawn_guarded(command: &mut Command) -> std::io::Result<(Child, Child)> {
+    let mut guard = Command::new("/bin/sh");
+    guard.args(["-c", "read -r _; kill -KILL 0"]).process_group(0);
+    let guard = guard.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    let group = guard.id().expect("the guard has not been waited for");
+    Ok((guard, command.process_group(group as i32).spawn()?))
 }
 
 /// Waits for the exit and collects the output. Children that keep the pipes open are not waited for.
@@ -172,6 +180,18 @@ mod tests {
 
     async fn run(command: &str, order: &FleetOrder) -> Result<Vec<String>, String> {
         super::run(&mut command_of(command, order)).await
+    }
+
+    #[tokio::test]
+    async fn the_children_of_a_command_end_with_whoever_started_it() {
+        let mut command = Command::new("/bin/sh");
+        command.args(["-c", "sleep 600 & echo; wait"]).stdout(Stdio::piped());
+        let (guard, mut process) = spawn_guarded(&mut command).expect("there is a shell");
+        let mut output = process.stdout.take().expect("it is piped");
+        output.read_u8().await.expect("the child has been started");
+        drop(guard);
+        // The pipe ends only with the last process that holds it.
+        assert!(timeout(PATIENCE, output.read_to_end(&mut Vec::new())).await.is_ok());
     }
 
     #[tokio::test]
