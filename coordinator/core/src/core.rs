@@ -188,7 +188,7 @@ impl Core {
             applied_index: self.desk.applied,
             open_calls: self.desk.calls.len() as u64,
             attached_sessions: self.sessions.attached() as u64,
-            sessions: self.desk.state.sessions().count() as u64,
+            sessions: self.desk.state.sessions().len() as u64,
             backlog: self.desk.state.backlog(),
             watches: self.watches.len() as u64,
             granted_tasks: self.planning.granted_tasks(),

@@ -92,7 +92,7 @@ impl Pools {
         self.seen = (desk.state().next_machine(), is_idle(desk));
         self.looked_ms = desk.now_ms();
         let since_ms = *self.since_ms.get_or_insert(desk.now_ms());
-        let unheard = heard.len() < desk.state().sessions().count();
+        let unheard = heard.len() < desk.state().sessions().len();
         let hears_all = !unheard || desk.now_ms() >= since_ms + HEARING_MS;
         let names = desk.state().pool_names().into_iter().chain(desk.state().deleted_pool_names());
         let mut looks: Vec<Look> = names.filter_map(|name| look(desk, name)).collect();

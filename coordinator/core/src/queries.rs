@@ -128,7 +128,7 @@ pub(crate) fn explain(
 
 pub(crate) fn plan_jobs(desk: &Desk, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
     // The fixed cost of a job equals that of checking 500 workers.
-    let most = (limits::PLAN_LOOKS / (desk.state().sessions().count() + 500)).max(1);
+    let most = (limits::PLAN_LOOKS / (desk.state().sessions().len() + 500)).max(1);
     if request.specs.len() > most {
         let message = format!("{} jobs in one request, {most} at most with so many workers", request.specs.len());
         return Err(invalid("specs", message, "ask for some of them"));

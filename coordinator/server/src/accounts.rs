@@ -44,7 +44,13 @@ impl Accounts {
         if let Some(account) = known.get(name).and_then(Weak::upgrade) {
             return account;
         }
-        known.retain(|_, account| account.strong_count() > 0);
+        // Closed accounts are swept out only when the table is full, and it is then left half empty: a sweep for each
+        // caller would make the return of n workers cost n * n.
+        if known.len() == known.capacity() {
+            known.retain(|_, account| account.strong_count() > 0);
+            let open = known.len();
+            known.reserve(open);
+        }
         let account = Arc::new(Account { bytes: AtomicUsize::new(0), all: Arc::clone(&self.all) });
         known.insert(name.to_owned(), Arc::downgrade(&account));
         account
@@ -224,6 +230,17 @@ impl Body for Leaving {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn closed_accounts_are_forgotten_and_open_ones_cost_a_newcomer_nothing() {
+        let accounts = Accounts::default();
+        (0..10_000).for_each(|number| drop(accounts.of(&format!("gone-{number}"))));
+        assert!(accounts.known.lock().expect("nothing panicked").len() < 100);
+        let start = std::time::Instant::now();
+        let open: Vec<_> = (0..200_000).map(|number| accounts.of(&number.to_string())).collect();
+        // Quadratic work takes minutes.
+        assert!(start.elapsed().as_secs() < 20 && Arc::ptr_eq(&open[7], &accounts.of("7")));
+    }
 
     #[test]
     fn one_caller_leaves_room_for_the_next_and_has_one_account() {

@@ -128,7 +128,7 @@ impl State {
     }
 
     /// All sessions that live, by number.
-    pub fn sessions(&self) -> impl Iterator<Item = SessionView> + '_ {
+    pub fn sessions(&self) -> impl ExactSizeIterator<Item = SessionView> + '_ {
         self.sessions.iter().map(|(id, session)| session_view(*id, session))
     }
 

@@ -216,6 +216,6 @@ impl Desk {
             format!("the disk of the leader is almost full: {}; no new jobs until there is room", self.settings.disk);
         let hint = "free or add space there, or move leadership to a coordinator with room: `millgrid cluster \
                     transfer-leader NAME`";
-        Err(refusal::refusal(refusal::Code::ResourceExhausted, refusal::DISK_LOW, message, hint))
+        Err(refusal::refusal(Code::ResourceExhausted, refusal::DISK_LOW, message, hint))
     }
 }
