@@ -3,7 +3,7 @@
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, OnceLock, PoisonError},
     time::Duration,
 };
 
@@ -32,7 +32,8 @@ struct Lines {
     /// The edition of the TLS configuration that these connections use.
     edition: u64,
     endpoint: Endpoint,
-    relay: Channel,
+    /// Made at its first use, since a channel runs on the runtime that makes it.
+    relay: OnceLock<Channel>,
 }
 
 impl Channels {
@@ -43,7 +44,7 @@ impl Channels {
 
     /// The connection for relayed calls, shared by all who ask.
     pub fn relay(&self, member: u64) -> Option<Channel> {
-        self.line(member, |lines| lines.relay.clone())
+        self.line(member, |lines| lines.relay.get_or_init(|| lines.endpoint.connect_lazy()).clone())
     }
 
     /// A new connection that is not shared.
@@ -75,7 +76,7 @@ impl Channels {
                 return None;
             }
         };
-        let new = Lines { address, edition, relay: endpoint.connect_lazy(), endpoint };
+        let new = Lines { address, edition, relay: OnceLock::new(), endpoint };
         let channel = take(&new);
         // Connections to coordinators that left the roster are dropped whenever a new one is added.
         lines.retain(|id, _| self.roster.find(*id).is_some());

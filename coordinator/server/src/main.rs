@@ -18,6 +18,7 @@ use coordinator::{
 use replication::DataDirectory;
 use sd_notify::NotifyState;
 use tokio::{
+    runtime::{Builder, Handle, Runtime},
     signal::unix::{SignalKind, signal},
     time::{sleep, timeout},
 };
@@ -42,26 +43,24 @@ fn main() {
         let directory = config.data_dir.display();
         warn!(%error, %directory, "the data directory can't be kept from others; it should be this user's, with mode 0700");
     }
-    let exit = match tokio::runtime::Builder::new_multi_thread().worker_threads(network_threads()).enable_all().build()
-    {
-        Ok(runtime) => {
-            let exit = runtime.block_on(async {
-                match task {
-                    Task::Serve => run(config).await,
-                    Task::Restore { from } => report(&anew::restore(&config, &from).await),
-                    Task::Recover => report(&anew::recover(&config).await),
-                }
-            });
-            // Remaining tasks are not awaited: one of them may be stuck on the disk.
-            runtime.shutdown_background();
-            exit
+    let (network, peers) = (runtime("network", network_threads()), runtime("peers", network_threads().div_ceil(4)));
+    let exit = network.block_on(async {
+        match task {
+            Task::Serve => run(config, peers.handle().clone()).await,
+            Task::Restore { from } => report(&anew::restore(&config, &from).await),
+            Task::Recover => report(&anew::recover(&config).await),
         }
-        Err(error) => {
-            error!(%error, "can't start");
-            Exit::Failed
-        }
-    };
+    });
+    // Remaining tasks are not awaited: one of them may be stuck on the disk.
     std::process::exit(exit.code());
+}
+
+/// Starts a runtime, or ends the process.
+fn runtime(name: &str, threads: usize) -> Runtime {
+    Builder::new_multi_thread().thread_name(name).worker_threads(threads).enable_all().build().unwrap_or_else(|error| {
+        error!(%error, "can't start");
+        std::process::exit(Exit::Failed.code())
+    })
 }
 
 /// Prints the result of a restore or recovery, and returns the exit status.
@@ -85,10 +84,10 @@ fn network_threads() -> usize {
 }
 
 /// Serves until the process ends, and marks the data directory if it must never be used again.
-async fn run(config: Config) -> Exit {
+async fn run(config: Config, peers: Handle) -> Exit {
     info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
     let directory = config.data_dir.clone();
-    let exit = serve(config).await;
+    let exit = serve(config, peers).await;
     if matches!(exit, Exit::Sync | Exit::Removed) {
         let marked = tokio::task::spawn_blocking(move || DataDirectory::condemn(&directory));
         match timeout(MARK, marked).await {
@@ -102,7 +101,7 @@ async fn run(config: Config) -> Exit {
     exit
 }
 
-async fn serve(config: Config) -> Exit {
+async fn serve(config: Config, peers: Handle) -> Exit {
     // SIGHUP is caught and ignored, so that a closing terminal doesn't end the process.
     let _hangup = signal(SignalKind::hangup());
     let tls = match tls::load(&config) {
@@ -124,7 +123,7 @@ async fn serve(config: Config) -> Exit {
         }
     };
     let ending = Ending::default();
-    let member = match Member::open(config, tls, ending.clone(), Arc::new(Metrics::default())).await {
+    let member = match Member::open(config, tls, ending.clone(), Arc::new(Metrics::default()), peers).await {
         Ok(member) => member,
         Err(error) => {
             error!(%error, "can't start");

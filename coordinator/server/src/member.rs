@@ -14,7 +14,10 @@ use std::{
 use proto::v1;
 use replication::DataDirectory;
 use scheduler::Revocations;
-use tokio::sync::{Mutex, watch};
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex, watch},
+};
 use tonic::{Code, Status};
 use tracing::{error, info};
 
@@ -46,6 +49,7 @@ pub struct Member {
     directory: Mutex<DataDirectory>,
     ending: Ending,
     metrics: Arc<Metrics>,
+    peer_runtime: Handle,
     /// The grid's own objects.
     bucket: Bucket,
     /// Held while a backup is being made.
@@ -59,11 +63,15 @@ pub struct Member {
 
 impl Member {
     /// The member that owns the data directory; it starts at once when it was bootstrapped before.
+    ///
+    /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
+    /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
     pub async fn open(
         config: Config,
         tls: Tls,
         ending: Ending,
         metrics: Arc<Metrics>,
+        peer_runtime: Handle,
     ) -> Result<Arc<Self>, NotStarted> {
         let directory = start::open_directory(&config)?;
         let bucket = Bucket::new(&config, Patience::Background);
@@ -77,6 +85,7 @@ impl Member {
             directory: Mutex::new(directory),
             ending,
             metrics,
+            peer_runtime,
             bucket,
             backups: Arc::default(),
             places: claiming::MemberAddresses::default(),
@@ -134,6 +143,11 @@ impl Member {
     /// The configuration.
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    /// The runtime for traffic between coordinators.
+    pub fn peer_runtime(&self) -> &Handle {
+        &self.peer_runtime
     }
 
     /// The metrics of this process.

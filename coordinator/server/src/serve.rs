@@ -98,7 +98,7 @@ impl Listeners {
     }
 
     /// Serves `member` on all of them.
-    pub fn serve(self, member: Arc<Member>, ending: &Ending) -> Result<(), tonic_reflection::server::Error> {
+    pub fn serve(self, member: Arc<Member>, ending: &Ending) -> io::Result<()> {
         let tls = member.tls();
         let (most, accounts) = (member.config().max_connections, Accounts::default());
         let terms = |port, first_bytes| Terms {
@@ -114,11 +114,16 @@ impl Listeners {
             revoked: member.revoked().subscribe(),
         };
         let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
-        let peer = listener::accept(self.peer, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
         // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
-        run(server(1 << 20, 4 << 20), public(&member)?, grpc, ending.clone());
-        run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());
+        run(server(1 << 20, 4 << 20), public(&member).map_err(io::Error::other)?, grpc, ending.clone());
+        {
+            let _runtime = member.peer_runtime().enter();
+            // A socket is watched by the runtime in which it was registered.
+            let socket = TcpListener::from_std(self.peer.into_std()?)?;
+            let peer = listener::accept(socket, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
+            run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());
+        }
         if let Some(health) = self.health {
             tokio::spawn(health::serve(Arc::clone(&member), health));
         }

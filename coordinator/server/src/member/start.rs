@@ -200,7 +200,7 @@ pub(super) fn start(
         Arc::clone(&files),
         to_replica.clone(),
         member.ending.clone(),
-        Handle::current(),
+        member.peer_runtime.clone(),
     );
     let leads = leadership.subscribe();
     threads.push(replica::start(

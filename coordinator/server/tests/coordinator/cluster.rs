@@ -294,3 +294,25 @@ fn copied(from: &Path, to: &Path) {
         }
     }
 }
+
+#[tokio::test]
+async fn a_leader_is_elected_while_every_thread_for_clients_is_busy() {
+    let authority = Authority::new();
+    let mut nodes = three(&authority).await;
+    agreed(&authority, &nodes).await;
+    let old = nodes.remove(leader(&nodes).await);
+    let mut held = Vec::new();
+    for runtime in nodes.iter().map(|node| &node.runtime) {
+        for _ in 0..runtime.metrics().num_workers() {
+            let (hold, released) = std::sync::mpsc::sync_channel(0);
+            runtime.spawn(async move { released.iter().count() });
+            // The send returns once a thread has entered the task, which it can't leave until `hold` is dropped.
+            hold.send(()).unwrap();
+            held.push(hold);
+        }
+    }
+    old.stop();
+    leader(&nodes).await;
+    drop(held);
+    nodes.into_iter().for_each(|node| drop(node.stop()));
+}

@@ -108,13 +108,14 @@ fn name(organization: &str, unit: &str, common: &str) -> DistinguishedName {
     name
 }
 
-/// One coordinator, with a runtime of its own that dies with it.
+/// One coordinator, with runtimes of its own that die with it.
 pub struct Node {
     pub config: Config,
     pub addresses: Addresses,
     pub member: Arc<Member>,
     ending: Ending,
-    runtime: Runtime,
+    pub runtime: Runtime,
+    peers: Runtime,
 }
 
 impl Node {
@@ -135,7 +136,7 @@ impl Node {
 
     /// Starts a coordinator on the data directory and ports of `config`.
     pub fn start(mut config: Config) -> Node {
-        let runtime = Runtime::new().unwrap();
+        let (runtime, peers) = (Runtime::new().unwrap(), Runtime::new().unwrap());
         let ending = Ending::default();
         let started = std::thread::scope(|scope| {
             let running = scope.spawn(|| {
@@ -148,7 +149,9 @@ impl Node {
                     config.address = format!("https://{}", addresses.grpc);
                     config.peer_address = addresses.peer.to_string();
                     let metrics = Arc::new(Metrics::default());
-                    let member = Member::open(config.clone(), tls, ending.clone(), metrics).await.unwrap();
+                    let member = Member::open(config.clone(), tls, ending.clone(), metrics, peers.handle().clone())
+                        .await
+                        .unwrap();
                     listeners.serve(Arc::clone(&member), &ending).unwrap();
                     (addresses, member)
                 })
@@ -156,19 +159,21 @@ impl Node {
             running.join().unwrap()
         });
         let (addresses, member) = started;
-        Node { config, addresses, member, ending, runtime }
+        Node { config, addresses, member, ending, runtime, peers }
     }
 
     /// Stops the coordinator, and returns its configuration for a restart.
     pub fn stop(self) -> Config {
-        let Node { config, member, runtime, ending, .. } = self;
+        let Node { config, member, runtime, peers, ending, .. } = self;
         assert_eq!(ending.decided(), None, "{} has failed", config.name);
         std::thread::spawn(move || {
             if let Ok(running) = member.running() {
                 running.stop();
             }
             drop(member);
-            runtime.shutdown_timeout(Duration::from_secs(5));
+            for runtime in [runtime, peers] {
+                runtime.shutdown_timeout(Duration::from_secs(5));
+            }
         })
         .join()
         .unwrap();
@@ -178,9 +183,10 @@ impl Node {
     /// Waits until the coordinator ends by itself; returns its exit status and configuration.
     pub async fn ended(self) -> (Exit, Config) {
         let exit = self.ending.wait().await;
-        let Node { config, member, runtime, .. } = self;
+        let Node { config, member, runtime, peers, .. } = self;
         drop(member);
         runtime.shutdown_background();
+        peers.shutdown_background();
         (exit, config)
     }
 
