@@ -58,12 +58,15 @@ mod tests {
 
     #[test]
     fn a_method_reads_and_writes_the_messages_of_its_service() {
-        let method = Method::at("/millgrid.v1.JobService/HoldJob").unwrap();
+        let method = Method::at("/millgrid.v1.JobService/HoldJob").expect("the method and its message are valid");
         let asked = HoldJobRequest { job_id: 7, ..HoldJobRequest::default() };
-        assert_eq!(method.decode(asked.encode_to_vec().as_slice()).unwrap(), Request::HoldJob(asked));
+        assert_eq!(
+            method.decode(asked.encode_to_vec().as_slice()).expect("the method and its message are valid"),
+            Request::HoldJob(asked)
+        );
         let job = Job { id: 7, ..Job::default() };
         let (answer, mut bytes) = (Response::Job(job.clone()), Vec::<u8>::new());
-        encode_answer(&answer, &mut bytes).unwrap();
+        encode_answer(&answer, &mut bytes).expect("the method and its message are valid");
         assert_eq!(bytes, job.encode_to_vec());
         assert_eq!(method.answer_bytes(&answer), Some(bytes.len()));
         assert_eq!(Method::GetQueue.answer_bytes(&answer), None);

@@ -92,7 +92,7 @@ impl Sweeper {
     /// Starts the thread, which ends with the last handle. While there is nothing to sweep it makes directories in
     /// `tasks` for attempts to come.
     pub fn start(tasks: PathBuf) -> io::Result<Self> {
-        let (dirt, received) = mpsc::channel();
+        let (dirt, received) = mpsc::channel::<Dirt>();
         let spares: Arc<Mutex<Vec<Spare>>> = Arc::default();
         let kept = Arc::clone(&spares);
         thread::Builder::new().name("sweeper".to_owned()).spawn(move || {
