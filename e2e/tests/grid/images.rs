@@ -2,7 +2,7 @@
 
 mod making;
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
 
 use e2e::{Grid, Machine, Options, Output, Test, text, until};
 use serde_json::json;
@@ -88,6 +88,21 @@ fn a_hostile_image_gains_nothing() {
     run(&grid, &image, &[], ":").ok();
     fs::set_permissions(&layout.0, fs::Permissions::from_mode(0o700)).unwrap();
     refused("Permission denied");
+}
+
+#[test]
+fn the_unpacker_has_no_rights_when_it_begins_to_read() {
+    if !rustix::process::geteuid().is_root() {
+        return e2e::skip("root", "no other can become a task's user");
+    }
+    let (mut command, user) = (e2e::bare("millgrid-worker"), "2000997001");
+    let unpacker = command.args(["unpack", user, "0"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+    let users = format!("Uid:\t{user}\t{user}\t{user}");
+    until("it is sealed", SOON, || {
+        let status = fs::read_to_string(format!("/proc/{}/status", unpacker.id())).unwrap();
+        [users.as_str(), "CapPrm:\t0000000000000000", "Seccomp:\t2"].iter().all(|line| status.contains(*line))
+    });
+    assert_eq!(unpacker.wait_with_output().unwrap().stdout, [0_u8; 4], "the frame that ends a layer");
 }
 
 #[test]

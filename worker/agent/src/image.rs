@@ -2,8 +2,9 @@
 //!
 //! A reference is resolved to a [`manifest`] at its [`source`]. Each [`layer`] is downloaded, verified and unpacked into the
 //! [`store`], and the image's [`root`] is assembled there of hard links. The keeper mounts it as the root of a sandbox, and
-//! [`process`] says what starts there.
+//! [`process`] says what starts there. Only the [`unpacker`] parses an [`archive`].
 
+mod archive;
 mod failure;
 mod layer;
 mod manifest;
@@ -13,6 +14,7 @@ mod registry;
 mod root;
 mod source;
 mod store;
+mod unpacker;
 mod zstd;
 
 use std::{
@@ -42,6 +44,7 @@ use registry::Registry;
 use source::Source;
 pub use store::Entry;
 use store::Store;
+pub use unpacker::serve as unpack;
 
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;
@@ -129,7 +132,7 @@ impl Images {
                 }
                 Location::Disk(folder) => Source::Disk { folder, user },
             };
-            let pull = Pull::new(self, source, &reference, &task.job.owner, credentials.as_deref());
+            let pull = Pull::new(self, source, &reference, &task.job.owner, user, credentials.as_deref());
             let image = pull.resolve(task.key.job).await?;
             let root = pull.root(&image).await?;
             let tree = root.folder.join(root::TREE);

@@ -68,6 +68,14 @@ enum Command {
         #[arg(long)]
         dir: PathBuf,
     },
+    /// Parse the layer of an image on standard input, without any rights. Started by the agent.
+    #[command(hide = true)]
+    Unpack {
+        /// The user to become; 0 keeps the caller's.
+        user: u32,
+        /// The bytes of the layer.
+        size: u64,
+    },
 }
 
 fn main() -> ExitCode {
@@ -80,6 +88,9 @@ fn main() -> ExitCode {
                 ExitCode::FAILURE
             }
         },
+        Some(Command::Unpack { user, size }) => {
+            image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+        }
         None => match Config::read(&arguments.flags) {
             Ok(config) => run(config),
             Err(problem) => {

@@ -60,6 +60,6 @@ pub use client::Client;
 pub use clock::boottime_ms;
 pub use failure::Failure;
 pub use keeper::run;
-pub use sandbox::{Support, TEMPORARY, mount_points, probe};
+pub use sandbox::{Support, TEMPORARY, mount_points, probe, seal};
 pub use socket::connect;
 pub use upgrade::{HANDOVER_VERSION, own_program};

@@ -21,6 +21,7 @@ use std::{
 pub(crate) use cell::{Cell, Tenant, bound_capabilities};
 use firewall::Firewall;
 pub use mounts::{TEMPORARY, mount_points};
+pub use seccomp::seal;
 
 use crate::{
     cgroup::Hierarchy,

@@ -35,6 +35,9 @@ pub enum Failure {
     Corrupt(Digest),
     #[error("a layer is no valid tar archive: {0}")]
     Archive(io::Error),
+    /// The message of a failure in the unpacker.
+    #[error("{why:.1000}")]
+    Refused { why: String },
     #[error("the entry `{path:.200}` of a layer is refused: {why}")]
     Entry { path: String, why: String },
     #[error("its /{file} has no `{name}`; give numbers with --image-user")]

@@ -6,7 +6,7 @@
 
 use std::{
     fmt::Debug,
-    io::{Seek, Write},
+    io::Write,
     sync::{Arc, atomic::AtomicU64},
 };
 
@@ -15,11 +15,12 @@ use proto::image::{Digest, Location, Reference};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Entry, Failure, Images, blocking, layer, lock,
+    Entry, Failure, Images, blocking, lock,
     manifest::{self, Resolved},
     root,
     source::Source,
     store::Draft,
+    unpacker,
 };
 use crate::{files, staging};
 
@@ -37,6 +38,8 @@ pub struct Pull<'a> {
     source: Source<'a>,
     reference: &'a Reference,
     owner: &'a str,
+    /// The task's user, who unpacks the layers.
+    user: u32,
     credentials: Option<&'a str>,
     /// Bytes that the image takes in the store. Work on other threads stops when this is dropped.
     bytes: Arc<AtomicU64>,
@@ -48,9 +51,10 @@ impl<'a> Pull<'a> {
         source: Source<'a>,
         reference: &'a Reference,
         owner: &'a str,
+        user: u32,
         credentials: Option<&'a str>,
     ) -> Self {
-        Self { images, source, reference, owner, credentials, bytes: Arc::default() }
+        Self { images, source, reference, owner, user, credentials, bytes: Arc::default() }
     }
 
     /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
@@ -112,12 +116,13 @@ impl<'a> Pull<'a> {
             layer.count_towards(&self.bytes);
             return Ok(layer);
         }
-        let (mut draft, archive) = self.download(store.begin(name, &self.bytes)?, digest, size).await?;
+        let mut draft = self.download(store.begin(name, &self.bytes)?, digest, size).await?;
         let permit = Arc::clone(&self.images.unpacking).acquire_owned().await;
+        let (archive, user) = (draft.folder.join(ARCHIVE), self.user);
         let layer = blocking(move || {
             let _permit = permit;
-            layer::unpack(archive, size, &mut draft)?;
-            std::fs::remove_file(draft.folder.join(ARCHIVE))?;
+            unpacker::unpack(&archive, size, user, &mut draft)?;
+            std::fs::remove_file(archive)?;
             draft.release(size);
             draft.finish(Vec::new())
         })
@@ -132,7 +137,7 @@ impl<'a> Pull<'a> {
     }
 
     /// No byte of a layer is parsed before all of them match its digest.
-    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<(Draft, std::fs::File), Failure> {
+    async fn download(&self, mut draft: Draft, digest: Digest, size: u64) -> Result<Draft, Failure> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
         let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
@@ -148,12 +153,7 @@ impl<'a> Pull<'a> {
             })
             .await?;
         }
-        file.rewind()?;
-        if left == 0 && Digest(hash.finalize().into()) == digest {
-            Ok((draft, file))
-        } else {
-            Err(Failure::Corrupt(digest))
-        }
+        if left == 0 && Digest(hash.finalize().into()) == digest { Ok(draft) } else { Err(Failure::Corrupt(digest)) }
     }
 }
 

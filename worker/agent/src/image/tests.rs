@@ -47,7 +47,9 @@ fn image(store: &Arc<Store>, name: &str, archives: &[Vec<u8>]) -> Result<Arc<Ent
     let (bytes, mut layers) = (Arc::default(), Vec::new());
     for archive in archives {
         let mut draft = store.begin(format!("layer-{name}{}", layers.len()), &bytes)?;
-        layer::unpack(&archive[..], archive.len() as u64, &mut draft)?;
+        let mut frames = Vec::<u8>::new();
+        archive::parse(&archive[..], archive.len() as u64, &mut frames)?;
+        layer::store(&frames[..], &mut draft)?;
         layers.push(draft.finish(Vec::new())?);
     }
     let mut draft = store.begin(format!("root-{name}"), &bytes)?;
@@ -118,6 +120,33 @@ fn a_layer_reaches_nothing_outside_its_root() {
         assert_eq!(fs::read_dir(outside.path()).unwrap().count(), 1, "{layers}");
         assert_eq!(fs::read_to_string(outside.path().join("key")).unwrap(), "secret", "{layers}");
     }
+}
+
+#[test]
+fn an_unpacker_is_not_trusted() {
+    use layer::{Change, Kind};
+    use unpacker::Frame;
+
+    let folder = tempfile::tempdir().unwrap();
+    let (store, bytes) = (Store::open(folder.path().into(), Some(1)).unwrap(), Arc::default());
+    let stored = |kind: Kind, path: &str, target: &str, empty_frames: usize| {
+        let change = Some(Change { kind: kind.into(), path: path.into(), target: target.into() });
+        let mut frames = Vec::<u8>::new();
+        Frame { change, ..Frame::default() }.write(&mut frames).unwrap();
+        frames.extend(vec![0_u8; 4 * empty_frames]);
+        let mut draft = store.begin("layer".into(), &bytes).unwrap();
+        layer::store(&frames[..], &mut draft).map(|()| draft)
+    };
+    assert!(stored(Kind::Whiteout, "..", "", 1).is_err());
+    assert!(stored(Kind::Whiteout, "/", "", 1).is_err());
+    assert!(stored(Kind::HardLink, "a", "../key", 1).is_err());
+    assert!(stored(Kind::Folder, "a", "", 0).is_err(), "an unpacker that dies leaves half a layer");
+    let draft = stored(Kind::File, "a", "/etc/shadow", 2).unwrap();
+    let is_own = |change: &Change| {
+        assert_eq!(change.target, b"1");
+        Ok(())
+    };
+    layer::replay(&draft.folder, is_own).unwrap();
 }
 
 #[test]

@@ -41,6 +41,20 @@ const FORBIDDEN: &[c_long] = &[
 const ABSENT: [c_long; 2] = [libc::SYS_clone3, libc::SYS_io_uring_setup];
 /// Other families of sockets pass by the firewall (vsock), or have the kernel load rarely used modules.
 const FAMILIES: [i32; 4] = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
+/// The only calls that work after [`seal`].
+const SEALED: &[c_long] = &[
+    libc::SYS_read,
+    libc::SYS_write,
+    libc::SYS_close,
+    libc::SYS_brk,
+    libc::SYS_mmap,
+    libc::SYS_mremap,
+    libc::SYS_munmap,
+    libc::SYS_getrandom,
+    libc::SYS_rt_sigaction,
+    libc::SYS_rt_sigreturn,
+    libc::SYS_exit_group,
+];
 
 /// `AUDIT_ARCH_*` of linux/audit.h.
 const ARCHITECTURES: [(&str, u32); 2] = [("x86_64", 0xc000_003e), ("aarch64", 0xc000_00b7)];
@@ -55,8 +69,35 @@ const FIRST_ARGUMENT: u32 = 16;
 /// it; without it, every process that outlives a task descends from the sandbox's init.
 /// `has_aliases`: `setns` is allowed, for a new process to enter its [`crate::alias`]; a task lacks the capability for it.
 pub(super) fn install(may_make_siblings: bool, has_aliases: bool) -> io::Result<()> {
+    apply(filter(architecture()?, may_make_siblings, has_aliases))
+}
+
+/// Makes a process of one thread this user, unless that is 0, and leaves it nothing but memory and its open files.
+pub fn seal(user: u32) -> io::Result<()> {
+    let none: c_long = 0;
+    // SAFETY: plain numbers, and no groups at a null pointer.
+    unsafe {
+        if user != 0 {
+            checked(libc::setgroups(0, std::ptr::null()))?;
+            checked(libc::setresgid(user, user, user))?;
+            checked(libc::setresuid(user, user, user))?;
+        }
+        checked(libc::prctl(libc::PR_SET_DUMPABLE, none, none, none, none))?;
+        checked(libc::prctl(libc::PR_SET_NO_NEW_PRIVS, 1 as c_long, none, none, none))?;
+    }
+    let mut native = vec![load(NUMBER)];
+    native.extend(SEALED.iter().flat_map(|number| when(BPF_JEQ, *number as u32, &[answer(libc::SECCOMP_RET_ALLOW)])));
+    let refuse = answer(libc::SECCOMP_RET_ERRNO | libc::EPERM as u32);
+    native.push(refuse);
+    apply([vec![load(ARCHITECTURE)], when(BPF_JEQ, architecture()?, &native), vec![refuse]].concat())
+}
+
+fn architecture() -> io::Result<u32> {
     let known = ARCHITECTURES.iter().find(|(name, _)| *name == std::env::consts::ARCH);
-    let mut filter = filter(known.ok_or(io::ErrorKind::Unsupported)?.1, may_make_siblings, has_aliases);
+    Ok(known.ok_or(io::ErrorKind::Unsupported)?.1)
+}
+
+fn apply(mut filter: Vec<sock_filter>) -> io::Result<()> {
     let program = libc::sock_fprog { len: filter.len() as u16, filter: filter.as_mut_ptr() };
     // SAFETY: the program points to as many instructions as it says, and the kernel copies them.
     checked(unsafe { libc::syscall(libc::SYS_seccomp, libc::SECCOMP_SET_MODE_FILTER, 0, &program) }).map(drop)
