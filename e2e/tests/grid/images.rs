@@ -18,6 +18,13 @@ fn one_worker() -> Options {
     Options { workers: 1, cpus: 2, ..Options::default() }
 }
 
+/// A worker with these further lines of configuration, and a layout that its sandbox shows.
+fn worker_with_layout(grid: &Test, extra: &str) -> (Machine, Layout) {
+    let layout = Layout::new(grid.folder().join("layout"));
+    let extra = format!("sandbox_readable = [{:?}]\n{extra}", layout.0);
+    (Machine::start_sandboxed(grid, "own", &extra, None).unwrap(), layout)
+}
+
 #[test]
 fn a_task_starts_as_its_image_says_unless_its_job_says_otherwise() {
     let Some(sandboxed) = Grid::start_sandboxed(one_worker()) else { return };
@@ -58,16 +65,16 @@ fn check_starts(grid: &Test) {
 
 #[test]
 fn a_hostile_image_gains_nothing() {
-    let Some(grid) = Grid::start_sandboxed(one_worker()) else { return };
-    let layout = Layout::new(grid.folder().join("layout"));
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let (machine, layout) = worker_with_layout(&grid, "");
     let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
     let links = layout.layer("for name in proc sys dev tmp var etc; do ln -s /bin $name; done; mkdir -m 777 open");
     layout.image(&[&programs, &links], json!({ "User": "0" }));
     let script = format!(
         "for file in /open/new /bin/cat /etc/hosts /proc/sys/kernel/core_pattern; do test -w $file && exit 1; done
-        for file in /bin/ls /../bin/ls /proc/1/root {}/worker-1/images; do test -e $file && exit 2; done
+        for file in /bin/ls /../bin/ls /proc/1/root {}/images; do test -e $file && exit 2; done
         echo > /tmp/own; echo > $HOME/own; cat /proc/self/status",
-        grid.state().display()
+        machine.state().display()
     );
     let status = run(&grid, &image, &[], &script).ok().stdout;
     for line in ["Uid:\t0\t", "CapPrm:\t0000000000000000", "CapBnd:\t0000000000000000", "NoNewPrivs:\t1", "Seccomp:\t2"]
@@ -86,6 +93,12 @@ fn a_hostile_image_gains_nothing() {
     }
     layout.image(&[&programs], json!({}));
     run(&grid, &image, &[], ":").ok();
+    let hidden = Layout::new(machine.state().join("hidden"));
+    hidden.image(&[&programs], json!({}));
+    std::os::unix::fs::symlink(&hidden.0, layout.0.join("link")).unwrap();
+    for reference in [hidden.reference(), format!("{image}/link")] {
+        run(&grid, &reference, &[], ":").exits(125).complains(&["index.json", "No such file"]);
+    }
     fs::set_permissions(&layout.0, fs::Permissions::from_mode(0o700)).unwrap();
     refused("Permission denied");
 }
@@ -108,8 +121,7 @@ fn the_unpacker_has_no_rights_when_it_begins_to_read() {
 #[test]
 fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
-    let mut machine = Machine::start_sandboxed(&grid, "small", "image_store_size = '30M'", None).unwrap();
-    let layout = Layout::new(grid.folder().join("layout"));
+    let (mut machine, layout) = worker_with_layout(&grid, "image_store_size = '30M'");
     let (image, programs) = (layout.reference(), layout.layer(PROGRAMS));
     let build = |name: &str| layout.image(&[&programs, &layout.layer(&format!("truncate -s 10M {name}"))], json!({}));
     let manifest = build("a");
@@ -131,8 +143,7 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
 #[test]
 fn a_command_beside_a_task_has_its_image_and_user_also_after_an_upgrade() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
-    let mut machine = Machine::start_sandboxed(&grid, "old", "", None).unwrap();
-    let layout = Layout::new(grid.folder().join("layout"));
+    let (mut machine, layout) = worker_with_layout(&grid, "");
     layout.image(&[&layout.layer(PROGRAMS), &layout.layer("echo inside > mark")], json!({ "User": "70:80" }));
     let script = "until [ -e go ]; do sleep 0.05; done";
     let id = grid.submit_shell(&["--image", &layout.reference(), "--cpus", "0.5"], script);
@@ -190,9 +201,10 @@ fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     let his = |options: &[&str]| bob.millgrid(&[&["run", "--image"], options, &["--", "true"]].concat());
     his(&[&first]).exits(125).complains(&["--image-secret"]);
     his(&[&first, secret[0], secret[1]]).exits(4);
-    let forged = Layout::new(grid.folder().join("forged"));
+    // The sandbox shows this folder, and hides that of the test.
+    let forged = Layout::new(grid.state().join("worker-1/grid/forged"));
     forged.image(&[&base], json!({}));
-    his(&[&forged.reference()]).exits(125).complains(&["No such file"]);
+    his(&[&forged.reference()]).exits(125).complains(&["blobs/sha256", "No such file"]);
     grid.millgrid(["secret", "grant", "file:lab", "bob"]).ok();
     his(&[&first, secret[0], secret[1]]).ok();
     assert_eq!(registry.downloads(&base), 1);

@@ -62,6 +62,8 @@ pub struct Settings {
 pub struct Images {
     /// The sandbox of tasks with an image, without its root; `None` if this machine can't run images.
     sandbox: Option<protocol::Sandbox>,
+    /// The sandbox of other tasks, which decides what layouts on the disk can be read.
+    plain: Option<protocol::Sandbox>,
     /// What the sandbox mounts into a root, and whether it is a folder.
     mount_points: Vec<(PathBuf, bool)>,
     registries: Vec<Origin>,
@@ -94,6 +96,7 @@ impl Images {
         Ok(Self {
             mount_points: sandbox.as_ref().map(worker_keeper::mount_points).unwrap_or_default(),
             sandbox,
+            plain: plain.cloned(),
             registries: config.images.registries.clone(),
             store: Store::open(config.state_dir.join("images"), config.images.store_mib)?,
             resolved: Mutex::default(),
@@ -130,7 +133,7 @@ impl Images {
                     let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
                     Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix }
                 }
-                Location::Disk(folder) => Source::Disk { folder, user },
+                Location::Disk(folder) => Source::Disk { folder, user, sandbox: self.plain.as_ref() },
             };
             let pull = Pull::new(self, source, &reference, &task.job.owner, user, credentials.as_deref());
             let image = pull.resolve(task.key.job).await?;

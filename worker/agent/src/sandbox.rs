@@ -139,6 +139,14 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
     Ok(sandbox)
 }
 
+/// Whether a task in this sandbox sees the machine's file at a path without links. The innermost mount decides.
+pub fn shows(sandbox: &protocol::Sandbox, path: &Path) -> bool {
+    let depth = |folder: &str| path.starts_with(folder).then(|| Path::new(folder).components().count());
+    let hidden = sandbox.hidden.iter().map(String::as_str).chain(TEMPORARY).chain(["/dev", "/proc"]);
+    let shown = sandbox.readable.iter().chain(&sandbox.writable).map(String::as_str);
+    shown.filter_map(depth).max() >= hidden.filter_map(depth).max()
+}
+
 fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];

@@ -24,7 +24,9 @@ pub enum Failure {
     Registry(download::Failure),
     #[error(transparent)]
     S3(#[from] StageFailure),
-    #[error("can't read `{path}` on the worker: {error}; name an OCI image layout that all users can read")]
+    #[error(
+        "can't read `{path}` on the worker: {error}; name an OCI image layout that tasks can read; a sandbox hides /tmp"
+    )]
     Layout { path: PathBuf, error: io::Error },
     /// Without the parser's message, which would quote a file that the job's owner may have no other way to read.
     #[error("its {what} is malformed (line {line}, column {column})")]

@@ -3,6 +3,7 @@
 use std::{
     fs::File,
     io,
+    os::fd::AsRawFd,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,9 +14,10 @@ use fetch::download::Download;
 use proto::image::Digest;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use tokio::{io::AsyncReadExt, time::timeout};
+use worker_keeper::protocol::Sandbox;
 
 use super::{Failure, blocking, registry::Registry};
-use crate::{room::Rights, stage::Stage};
+use crate::{room::Rights, sandbox::shows, stage::Stage};
 
 /// The size of a manifest that the distribution specification asks clients to accept.
 const DOCUMENT_BYTES: usize = 4 << 20;
@@ -31,10 +33,11 @@ pub enum Source<'a> {
         stage: Stage,
         grid_prefix: &'a str,
     },
-    /// Read with the rights of the task's user.
+    /// Read with the rights of the task's user, as far as the sandbox of a task without an image shows it.
     Disk {
         folder: &'a str,
         user: u32,
+        sandbox: Option<&'a Sandbox>,
     },
 }
 
@@ -61,20 +64,31 @@ impl Source<'_> {
             Self::S3 { folder, stage, grid_prefix } => {
                 Ok(Body::S3(stage.read_object(&format!("{folder}/{path}"), grid_prefix).await?))
             }
-            Self::Disk { folder, user } => {
-                let (path, user) = (PathBuf::from(folder).join(path), *user);
-                let file = blocking(move || open_as(user, &path).map_err(|error| Failure::Layout { path, error }));
+            Self::Disk { folder, user, sandbox } => {
+                let (path, user, sandbox) = (PathBuf::from(folder).join(path), *user, sandbox.cloned());
+                let file = blocking(move || {
+                    open_as(user, sandbox.as_ref(), &path).map_err(|error| Failure::Layout { path, error })
+                });
                 Ok(Body::File(file.await?.into()))
             }
         }
     }
 }
 
-fn open_as(user: u32, path: &Path) -> io::Result<File> {
-    let _rights = Rights::of(user)?;
+fn open_as(user: u32, sandbox: Option<&Sandbox>, path: &Path) -> io::Result<File> {
+    // A hidden file is reported as missing, as it would be to the task.
+    let visible = |path: &Path| match sandbox {
+        Some(sandbox) if !shows(sandbox, path) => Err(io::Error::from_raw_os_error(libc::ENOENT)),
+        _ => Ok(()),
+    };
+    visible(path)?;
+    let rights = Rights::of(user)?;
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     // The links in /proc would lead into the sandboxes of other tasks.
     let file = File::from(openat2(CWD, path, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?);
+    drop(rights);
+    // The open file tells where links have led, even if they were changed meanwhile.
+    visible(&std::fs::read_link(format!("/proc/self/fd/{}", file.as_raw_fd()))?)?;
     if file.metadata()?.is_file() { Ok(file) } else { Err(io::Error::other("not a regular file")) }
 }
 
