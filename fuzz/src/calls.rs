@@ -183,7 +183,7 @@ pub(crate) fn worker_seeds() -> Vec<Vec<u8>> {
     let item = |item| v1::ReportItem { attempt, item: Some(item) };
     let ended = v1::Ended { cause: v1::Cause::ExitCode.into(), ..v1::Ended::default() };
     let items = vec![
-        item(v1::report_item::Item::Started(v1::Started { start_time_ms: 5 })),
+        item(v1::report_item::Item::Started(v1::Started { start_time_ms: 5, ..Default::default() })),
         item(v1::report_item::Item::Ended(ended)),
     ];
     let messages = [

@@ -557,10 +557,13 @@ fn check_proofs(report: &mut v1::Report, rules: u32) {
         {
             ended.log_proof.clear();
         }
-        if let Some(report_item::Item::Ended(ended)) = &mut item.item
-            && (rules < scheduler::IMAGE_RULES || ended.image_digest.len() != size_of::<proto::image::Digest>())
+        if let Some(
+            report_item::Item::Started(v1::Started { image_digest, .. })
+            | report_item::Item::Ended(v1::Ended { image_digest, .. }),
+        ) = &mut item.item
+            && (rules < scheduler::IMAGE_RULES || image_digest.len() != size_of::<proto::image::Digest>())
         {
-            ended.image_digest.clear();
+            image_digest.clear();
         }
     }
 }

@@ -80,7 +80,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     // Ends and beginnings of somebody else's task.
     let ended = Ended { cause: Cause::ExitCode.into(), answer: Some("forged".into()), ..Ended::default() };
     let items = [
-        Item::Started(Started { start_time_ms: i64::MIN }),
+        Item::Started(Started { start_time_ms: i64::MIN, ..Default::default() }),
         Item::Ended(ended.clone()),
         Item::Returned(Returned {}),
         Item::Published(Published { etags: vec![String::new(); 1_000] }),

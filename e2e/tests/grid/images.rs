@@ -130,6 +130,8 @@ fn the_image_of_a_running_task_outlasts_its_agent_and_evictions() {
     let work = machine.state().join(format!("tasks/{id}.0.1/work"));
     until("it runs", SOON, || work.join("began").exists());
     machine.restart();
+    until("its start is reported", SOON, || grid.task(id)["state"] == "running");
+    assert_eq!(grid.task(id)["image_digest"], manifest["digest"]);
     for name in ["b", "c", "d"] {
         build(name);
         run(&grid, &image, &["--cpus", "0.5"], &format!("test -s /{name}")).ok();

@@ -175,6 +175,7 @@ impl Granting<'_> {
             granted_ms: self.now_ms,
             kill: None,
             start_ms: None,
+            image: None,
             ahead: !fits,
             pinned: (shape != self.ask.shape()).then(|| Box::new(*shape)),
         };

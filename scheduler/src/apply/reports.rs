@@ -96,7 +96,7 @@ impl Step<'_> {
     fn take_up(&mut self, session: u64, key: &AttemptKey, item: &ReportItem) -> bool {
         match &item.item {
             None => false,
-            Some(Item::Started(started)) => self.started(session, key, started.start_time_ms),
+            Some(Item::Started(started)) => self.started(session, key, started.start_time_ms, &started.image_digest),
             Some(Item::Returned(_)) => self.returned(session, key),
             Some(Item::Ended(ended)) => self.ended(session, key, ended),
             Some(Item::Published(published)) => self.published(session, key, &published.etags),
@@ -106,7 +106,7 @@ impl Step<'_> {
         }
     }
 
-    fn started(&mut self, session: u64, key: &AttemptKey, start_ms: i64) -> bool {
+    fn started(&mut self, session: u64, key: &AttemptKey, start_ms: i64, image_digest: &[u8]) -> bool {
         let Some(held) = self.state.jobs.get(key.job_id).and_then(|job| job.records.get(&key.ordinal)) else {
             return false;
         };
@@ -120,6 +120,7 @@ impl Step<'_> {
             return true;
         }
         lease.start_ms = Some(start_ms);
+        lease.image = image_digest.try_into().ok().map(proto::image::Digest).map(Box::new);
         let ahead = lease.ahead;
         job.counts.leased -= 1;
         job.counts.running += 1;
@@ -242,7 +243,7 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
         stderr_bytes: ended.stderr_bytes,
         log_bundle: ended.log_bundle,
         log_proof: ended.log_proof[..].try_into().ok(),
-        image: ended.image_digest[..].try_into().ok().map(proto::image::Digest),
+        image: ended.image_digest[..].try_into().ok().map(proto::image::Digest).or(lease.image.as_deref().copied()),
         detail: cut(&ended.detail, limits::DETAIL_BYTES).into(),
     }
 }

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::v1::{Cause, Manifest};
+use proto::{
+    image::Digest,
+    v1::{Cause, Manifest},
+};
 
 use super::Fact;
 use crate::shape::Shape;
@@ -51,6 +54,8 @@ pub(crate) struct Lease {
     pub kill: Option<Kill>,
     /// By the worker's clock; known once the task was reported to run.
     pub start_ms: Option<i64>,
+    /// The image that it runs in; reported with its start.
+    pub image: Option<Box<Digest>>,
     /// The lease was granted ahead of need, and holds no capacity yet.
     pub ahead: bool,
     /// The lease's resources, if they differ from the job's current first choice.

@@ -383,6 +383,7 @@ fn record_of(ordinal: u32, record: &Record) -> state_tasks::Record {
             kill_cause: lease.kill.map_or(0, |kill| kill.cause as i32),
             granted_ms: lease.granted_ms,
             start_ms: lease.start_ms,
+            image_digest: lease.image.as_ref().map(|digest| digest.0.to_vec()).unwrap_or_default().into(),
             ahead: lease.ahead,
             pinned: lease.pinned.as_deref().map(|shape| (*shape).into()),
         })),

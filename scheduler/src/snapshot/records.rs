@@ -142,6 +142,7 @@ pub(super) fn read_record(record: state_tasks::Record) -> Result<Record, Malform
                 .kill_index
                 .map(|index| Kill { index, cause: Cause::try_from(lease.kill_cause).unwrap_or_default() }),
             start_ms: lease.start_ms,
+            image: lease.image_digest[..].try_into().ok().map(proto::image::Digest).map(Box::new),
             ahead: lease.ahead,
             pinned: lease.pinned.as_ref().map(|shape| Box::new(Shape::from(shape))),
         }),

@@ -148,10 +148,12 @@ impl State {
             (_, Some(Phase::Leased(lease))) => {
                 task.worker = self.worker_of(lease.session);
                 task.start_time = lease.start_ms.map(timestamp);
+                task.image_digest = lease.image.as_ref().map(|digest| digest.to_string()).unwrap_or_default();
             }
             (_, Some(Phase::Publishing(publication))) => {
                 task.worker = self.worker_of(publication.fact.session);
                 task.start_time = publication.fact.start_ms.map(timestamp);
+                task.image_digest = publication.fact.image.map(|digest| digest.to_string()).unwrap_or_default();
                 task.publishing = true;
             }
             (place @ (Place::Succeeded | Place::Failed | Place::Cancelled | Place::Skipped), _) => {
@@ -248,6 +250,7 @@ impl State {
             worker: self.worker_of(lease.session),
             create_time: Some(timestamp(lease.granted_wall_ms)),
             start_time: lease.start_ms.map(timestamp),
+            image_digest: lease.image.as_ref().map(|digest| digest.to_string()).unwrap_or_default(),
             ..v1::Attempt::default()
         }
     }

@@ -405,7 +405,7 @@ impl Pair {
             })
         };
         let item = match kind {
-            Kind::Started => Item::Started(Started { start_time_ms: 1 }),
+            Kind::Started => Item::Started(Started { start_time_ms: 1, ..Default::default() }),
             Kind::Returned => Item::Returned(Returned {}),
             Kind::Succeeded => ended(Cause::ExitCode, 0, true),
             Kind::Failed => ended(Cause::ExitCode, 3, true),

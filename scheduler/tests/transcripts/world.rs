@@ -373,7 +373,7 @@ impl World {
         let retryable = !line.flag("final");
         let detail = line.get("detail").unwrap_or_default().to_owned();
         let item = match line.verb() {
-            "start" => Item::Started(Started { start_time_ms: now }),
+            "start" => Item::Started(Started { start_time_ms: now, ..Default::default() }),
             "return" => Item::Returned(Returned {}),
             "published" => Item::Published(Published { etags: vec!["etag".to_owned()] }),
             "publish-failed" => Item::PublicationFailed(PublicationFailed { detail, retryable }),

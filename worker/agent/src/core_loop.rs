@@ -342,7 +342,8 @@ impl Agent {
                 self.stream = Some(Stream::open(stream, elsewhere, Arc::clone(&self.grid), self.events.clone()));
             }
             Effect::Disconnect { stream } => self.stream = self.stream.take().filter(|open| open.number != stream),
-            Effect::Send { stream, message } => {
+            Effect::Send { stream, mut message } => {
+                self.name_images(&mut message);
                 if let Some(open) = self.stream.as_ref().filter(|open| open.number == stream) {
                     open.send(message);
                 }

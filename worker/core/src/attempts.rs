@@ -347,7 +347,7 @@ impl Core {
             }
             self.attempts.young.pop_front();
             if let Some(start_time_ms) = running {
-                let item = Some(Item::Started(Started { start_time_ms }));
+                let item = Some(Item::Started(Started { start_time_ms, ..Default::default() }));
                 self.upstream.push(ReportItem { attempt: Some(key.into()), item }, self.now_ms);
             }
         }

@@ -187,6 +187,18 @@ impl Agent {
         self.tell_keeper(from_agent::Message::Spawn(spawn));
     }
 
+    /// Adds the digests of their images to the starts in a report; the core doesn't keep them.
+    pub(super) fn name_images(&self, message: &mut v1::WorkerMessage) {
+        let Some(v1::worker_message::Message::Report(report)) = &mut message.message else { return };
+        for item in &mut report.items {
+            if let Some(v1::report_item::Item::Started(started)) = &mut item.item
+                && let Some(record) = item.attempt.and_then(|key| self.records.get(&Key::from(key)))
+            {
+                started.image_digest = record.memo.image_digest.clone();
+            }
+        }
+    }
+
     pub(super) fn stage_out(&mut self, key: Key) {
         let streamer = self.records.get_mut(&key).and_then(|record| record.streamer.take());
         let Some(record) = self.records.get(&key) else { return };
