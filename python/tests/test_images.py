@@ -1,7 +1,18 @@
-"""The options of an image reach the grid."""
+"""The options of an image reach the grid, and functions are called in it."""
 
 from __future__ import annotations
 
+import hashlib
+import json
+import os
+import platform
+import re
+import subprocess
+import sys
+import sysconfig
+import tarfile
+import time
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -30,3 +41,50 @@ def test_wrong_options_name_their_field(client: millgrid.DevClient, options: Any
     with pytest.raises(millgrid.InvalidArgument) as refused:
         client.submit(["true"], **options)
     assert refused.value.field == next(iter(options))
+
+
+def make_layout(folder: Path, marks: list[str]) -> None:
+    """Makes an image of this Python for each mark, which is its tag and its variable MARK."""
+    python, library = os.path.realpath(sys.executable), Path(sysconfig.get_path("stdlib")).resolve()
+    programs = ["/bin/sh", python, *map(str, library.glob("lib-dynload/*.so"))]
+    linked = subprocess.run(["ldd", *programs], capture_output=True, text=True).stdout
+    shared = {os.path.normpath(path) for path in re.findall(r"(/\S+) \(0x", linked)}
+    unused = re.compile(r"test|site-packages|__pycache__|idlelib|ensurepip|config-.*|sitecustomize.py")
+    (folder / "blobs/sha256").mkdir(parents=True)
+    with tarfile.open(folder / "layer", "w", dereference=True) as archive:
+        for path in ["/bin/sh", python, str(library), *shared]:
+            archive.add(path, filter=lambda entry: None if unused.fullmatch(Path(entry.name).name) else entry)
+
+    def blob(kind: str, content: bytes) -> dict[str, Any]:
+        digest = hashlib.sha256(content).hexdigest()
+        (folder / "blobs/sha256" / digest).write_bytes(content)
+        return {"mediaType": f"application/vnd.oci.image.{kind}", "digest": f"sha256:{digest}", "size": len(content)}
+
+    layer = blob("layer.v1.tar", (folder / "layer").read_bytes())
+    machine = {"os": "linux", "architecture": "arm64" if platform.machine() == "aarch64" else "amd64"}
+    paths = [f"PATH={Path(python).parent}", "LD_LIBRARY_PATH=" + ":".join({str(Path(one).parent) for one in shared})]
+    manifests: list[dict[str, Any]] = []
+    for mark in marks:
+        process = {"Env": [*paths, f"MARK={mark}"], "User": "70:80", "Entrypoint": ["/none"], "WorkingDir": "/app"}
+        config = blob("config.v1+json", json.dumps({**machine, "config": process}).encode())
+        manifest = json.dumps({"schemaVersion": 2, "config": config, "layers": [layer]}).encode()
+        name = {"org.opencontainers.image.ref.name": mark}
+        manifests.append({**blob("manifest.v1+json", manifest), "annotations": name})
+    (folder / "index.json").write_text(json.dumps({"schemaVersion": 2, "manifests": manifests}))
+
+
+#: What a call finds. The kernel shows a forked process with the variables that its server was started with.
+LOOK = "(os := __import__('os')).getuid(), os.path.exists('/bin/ls'), open('/proc/self/environ').read().split(chr(0))"
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="images need a worker that root starts")
+def test_each_image_has_a_fork_server_of_its_own(client: millgrid.DevClient, tmp_path: Path) -> None:
+    make_layout(tmp_path, ["a", "b"])
+    deadline = time.monotonic() + 120
+    for mark in "a", "b":
+        with client.executor(image=f"oci:{tmp_path}:{mark}") as executor:
+            variables: list[str] = []
+            while "MILLGRID_FORK_SERVER=3" not in variables:
+                assert time.monotonic() < deadline, "no call was ever forked"
+                user, sees_machine, variables = executor.submit(eval, LOOK, {}).result(120)
+                assert (user, sees_machine) == (70, False) and f"MARK={mark}" in variables

@@ -103,7 +103,20 @@ class Needs(TypedDict, total=False):
     secrets: Mapping[str, str]
 
 
-class Options(Needs, total=False):
+class ImageOptions(TypedDict, total=False):
+    """The image of a job of programs or of functions."""
+
+    #: An OCI image to run in: `[REGISTRY/]NAME`, `s3://BUCKET/FOLDER` or `oci:/FOLDER`, with `:TAG` or `@sha256:HEX`.
+    image: str
+    #: The secret that holds `USER:PASSWORD` for the image's registry: `ssm:/PATH` or `file:NAME`.
+    image_secret: str
+    #: `USER[:GROUP]` inside the image, in place of the image's.
+    image_user: str
+    #: A program in place of the image's entrypoint; empty for none, the default of functions.
+    entrypoint: str
+
+
+class Options(Needs, ImageOptions, total=False):
     """Options of a job of programs."""
 
     #: Variables of the tasks; placeholders are replaced.
@@ -126,14 +139,6 @@ class Options(Needs, total=False):
     checkpoint: str
     #: Exit code by which a task asks for another attempt, e.g. 85; it costs no retry, 1000 times at most.
     requeue_exit: int
-    #: An OCI image to run in: `[REGISTRY/]NAME`, `s3://BUCKET/FOLDER` or `oci:/FOLDER`, with `:TAG` or `@sha256:HEX`.
-    image: str
-    #: The secret that holds `USER:PASSWORD` for the image's registry: `ssm:/PATH` or `file:NAME`.
-    image_secret: str
-    #: `USER[:GROUP]` inside the image, in place of the image's.
-    image_user: str
-    #: A program in place of the image's entrypoint; empty for none.
-    entrypoint: str
     #: A task that you have run before with `reuse` and the same command, inputs and environment gets that run's
     #: outputs and is not started. Needs `outputs`.
     reuse: bool
@@ -164,7 +169,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     spec.reuse = reuse
     spec.command.extend(words)
     spec.script = script
-    _image(spec, options)
+    add_image(spec, options)
     _tasks(spec, options, store)
     for path, source in options.get("inputs", {}).items():
         _input(spec, path, source, store)
@@ -272,7 +277,8 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
     spec.retry.rules.extend(rules)
 
 
-def _image(spec: jobs.JobSpec, options: Mapping[str, object]) -> None:
+def add_image(spec: jobs.JobSpec, options: Mapping[str, object]) -> None:
+    """Sets what `ImageOptions` say."""
     fields = {"image": "reference", "image_secret": "secret", "image_user": "user", "entrypoint": "entrypoint"}
     for option, field in fields.items():
         if option not in options:

@@ -1,6 +1,6 @@
 //! Programs that are loaded once per worker and make processes for many tasks: which task may use which, and their files.
 //!
-//! Two jobs share a server when their command, their environment and the files that the server needs are the same.
+//! Two jobs share a server when their command, their environment, their image and the files that the server needs are the same.
 
 use std::{
     fs::{self, Permissions},
@@ -14,9 +14,9 @@ use bytes::Bytes;
 use prost::Message;
 use proto::v1::{JobSpec, LocalFile, Resources};
 use worker_core::Failure;
-use worker_keeper::protocol::{Sandbox, SetForkServer};
+use worker_keeper::protocol::{Room, SetForkServer};
 
-use crate::{blobs::Blobs, files, removal, room};
+use crate::{blobs::Blobs, files, launch::last_of_each, removal, room};
 
 /// Below the state directory: a folder for each server, with its files and what it writes.
 pub const FOLDER: &str = "servers";
@@ -27,8 +27,10 @@ const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
 /// A server that a task could use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkServer {
-    /// A hash of the command, environment, files and user.
+    /// A hash of the command, environment, files, user and image.
     pub id: Bytes,
+    /// The same without the image, which is not known yet when the files are placed.
+    folder_id: Bytes,
     /// Tasks of the same group may reuse one process; empty: no reuse.
     pub group: Bytes,
     argv: Vec<Bytes>,
@@ -72,7 +74,24 @@ impl ForkServer {
             "" => String::new(),
             group => format!("{cpu_milli} {memory_mib} {gpus} {} {owner}{group}", owner.len()),
         };
-        Some(Self { id, group: group.into(), argv: argv.to_vec(), env, files, user })
+        Some(Self { folder_id: id.clone(), id, group: group.into(), argv: argv.to_vec(), env, files, user })
+    }
+
+    /// Changes its environment for an image: `stays` says which entries are kept.
+    pub fn adapt(&mut self, stays: impl Fn(&Bytes) -> bool, variables: &[Bytes]) {
+        self.env = last_of_each(self.env.drain(..).filter(stays).chain(variables.iter().cloned()).collect());
+    }
+
+    /// Makes it the server of the tasks in this room of an image, once its environment is adapted. The path of a root is
+    /// never used twice, so a server whose image was evicted gets no further task.
+    pub fn move_into(&mut self, room: &Room) {
+        let parts = SetForkServer {
+            id: self.id.clone(),
+            env: self.env.clone(),
+            room: Some(room.clone()),
+            ..SetForkServer::default()
+        };
+        self.id = Bytes::copy_from_slice(&blake3::hash(&parts.encode_to_vec()).as_bytes()[..16]);
     }
 
     /// Puts its files where it will be started, unless they are there.
@@ -116,8 +135,8 @@ impl ForkServer {
         shared.is_ok()
     }
 
-    /// What the keeper is told.
-    pub fn definition(&self, state_dir: &Path, sandbox: Option<&Sandbox>) -> SetForkServer {
+    /// What the keeper is told; `room` is that of its tasks.
+    pub fn definition(&self, state_dir: &Path, room: Option<Room>) -> SetForkServer {
         let folder = self.folder(state_dir);
         SetForkServer {
             id: self.id.clone(),
@@ -125,12 +144,12 @@ impl ForkServer {
             env: self.env.clone(),
             log_path: folder.join(LOG).to_string_lossy().into_owned(),
             directory: folder.to_string_lossy().into_owned(),
-            room: room::around(self.user, sandbox),
+            room,
         }
     }
 
     fn folder(&self, state_dir: &Path) -> PathBuf {
-        state_dir.join(FOLDER).join(self.id.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        state_dir.join(FOLDER).join(self.folder_id.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
     }
 }
 

@@ -144,6 +144,9 @@ impl Images {
             process::adapt(launch, spec, &image, account.as_ref(), &places.directory.join(WORK), user != 0)?;
             sandbox.root = tree.to_string_lossy().into_owned();
             let room = protocol::Room { user, sandbox: Some(sandbox), alias: account.map(|account| account.alias) };
+            if let Some(server) = &mut launch.fork_server {
+                server.move_into(&room);
+            }
             Ok(Some(Box::new(Pulled { digest: image.digest, root, room })))
         });
         prepared.await.map_err(|failure: Failure| worker_core::Failure {

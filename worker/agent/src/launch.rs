@@ -350,7 +350,7 @@ fn plain(value: &serde_json::Value) -> String {
 }
 
 /// Keeps the last of entries with the same name, as the user's own come last.
-fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
+pub fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
     let names = entries.iter().map(|entry| entry.split(|byte| *byte == b'=').next());
     let mut names: Vec<_> = names.zip(0_usize..).collect();
     names.sort_unstable();

@@ -113,14 +113,19 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
         TaskUsers::Worker => inside::socket::path(&config.state_dir, false),
         TaskUsers::Own(_) => config.state_dir.join(inside::FOLDER),
     };
+    let servers = config.state_dir.join(fork_server::FOLDER);
+    // The folder must exist for roots to get a mount point of its kind.
+    std::fs::create_dir_all(&servers)?;
+    let homes = (config.task_users != TaskUsers::Worker).then(|| config.state_dir.join(HOMES));
     let shared = protocol::Network::Shared.into();
     let mut sandbox = protocol::Sandbox {
         writable: [config.state_dir.join("tasks"), config.scratch.clone()]
             .iter()
+            .chain(&homes)
             .chain(&wanted.writable)
             .map(text)
             .collect(),
-        readable: wanted.readable.iter().chain([&grid]).map(text).chain(RESOLVER.map(text)).collect(),
+        readable: wanted.readable.iter().chain([&grid, &servers]).map(text).chain(RESOLVER.map(text)).collect(),
         max_processes: wanted.processes,
         ..plain.cloned().unwrap_or(protocol::Sandbox { network: shared, ..Default::default() })
     };

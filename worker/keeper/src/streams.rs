@@ -101,7 +101,7 @@ impl Streams {
 
     /// Makes the pipes of a task.
     pub fn open(&self, spawn: &Spawn, room: &Room) -> io::Result<Written> {
-        let is_named = room.is_apart() && !spawn.fork_server.is_empty();
+        let is_named = !spawn.fork_server.is_empty() && (room.is_apart() || spawn.sandbox().is_some());
         let pipe = |path: &String| self.pipe(path, is_named.then(|| format!("{path}.pipe").into()), room);
         Ok(Written { pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?] })
     }

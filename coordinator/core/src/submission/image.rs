@@ -17,9 +17,6 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constrai
     if let Location::S3(folder) = &location {
         super::check_place("image", &format!("{folder}/"), grid_prefix)?;
     }
-    if spec.fork_server.is_some() {
-        return Err(invalid("image", "a fork server can't run in an image", "leave out one of the two"));
-    }
     if !image.secret.is_empty() && secrets::Source::parse(&image.secret).is_none() {
         return Err(invalid("image_secret", "it is no secret's source", "write `ssm:/PATH` or `file:NAME`"));
     }

@@ -13,12 +13,13 @@ from .._spec import Store, add_file
 from .._wire import jobs
 from . import maker
 
-#: Starts the environment's interpreter; makes it before where it is not whole. A home may be shared by machines of
-#: different kinds, so that each has environments of its own. What is needed for making lies beside the file that is
-#: run, or where the task starts.
+#: Starts the environment's interpreter; makes it before where it is not whole. A home may be shared by images and by
+#: machines of different kinds, so that each has environments of its own. What is needed for making lies beside the
+#: file that is run, or where the task starts.
 LAUNCH = (
     'u=$(uname -nm); export MILLGRID_ENV_DIR="${XDG_CACHE_HOME:-${HOME:-/tmp}/.cache}/millgrid/envs/'
-    '$MILLGRID_ENV-${u%% *}-${u##* }"; e=$MILLGRID_ENV_DIR/bin/python; '
+    '$MILLGRID_ENV-${u%% *}-${u##* }${MILLGRID_IMAGE_DIGEST:+-}${MILLGRID_IMAGE_DIGEST#*:}"; '
+    'e=$MILLGRID_ENV_DIR/bin/python; '
     # Only tasks make the environment, since people read their logs; a fork server waits until it is there.
     'if test -n "$MILLGRID_FORK_SERVER"; then i=0; while ! test -e "$MILLGRID_ENV_DIR/made"; do '
     'test $i -lt 250 || exit 1; i=$((i + 1)); sleep 0.2; done; fi; '

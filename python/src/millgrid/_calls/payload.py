@@ -21,7 +21,7 @@ from .. import _archive
 from .._env import Env
 from .._errors import Unpicklable
 from .._grammar import literal, refuse
-from .._spec import MAX_LOCAL_FILE_BYTES, Needs, add_file, add_rows, needs
+from .._spec import MAX_LOCAL_FILE_BYTES, ImageOptions, Needs, add_file, add_image, add_rows, needs
 from .._wire import jobs, request_id
 from . import making, pickles
 from .fit import refuse_if_nowhere
@@ -52,7 +52,7 @@ _LAUNCH = (
 _FILE = "millgrid_call.py"
 
 
-class CallOptions(Needs, total=False):
+class CallOptions(Needs, ImageOptions, total=False):
     """What calls of functions need; besides what jobs of programs do."""
 
     #: Variables of the tasks; or the Python environment that calls run in, see `Env`.
@@ -153,7 +153,12 @@ def check(client: Client, options: CallOptions) -> jobs.JobSpec:
     if unknown:
         known = ", ".join(sorted(CallOptions.__annotations__))
         raise refuse(sorted(unknown)[0], "there is no such option", f"there are: {known}")
-    return needs(options, client.settings.queue, _environment(options)[1])
+    spec = needs(options, client.settings.queue, _environment(options)[1])
+    add_image(spec, options)
+    if "image" in options and "entrypoint" not in options:
+        # The entrypoint of an image may be a tool that takes no command.
+        spec.image.entrypoint = ""
+    return spec
 
 
 def _environment(options: CallOptions) -> tuple[Env, Mapping[str, str]]:
@@ -179,7 +184,8 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     store = client._blobs.store
     spec = check(client, options)
     environment, _ = _environment(options)
-    refuse_if_nowhere(client, environment)
+    if "image" not in options:
+        refuse_if_nowhere(client, environment)
     spec.name = spec.name or (name or function_name(function)).replace("{", "").replace("}", "")
     code = code or pickled_function(function)
     # The runner lies in the attempt's directory, so that tasks start there and go elsewhere themselves.
@@ -209,8 +215,10 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
     }
     spec.env[MARK] = "1"
     spec.env["MILLGRID_CALL_FILE"] = _FILE
+    # In an image, the path of the client's interpreter may lead to another version.
+    own = [] if "image" in options else [sys.executable]
     wanted = [environment.python] if environment.python else [
-        sys.executable, f"python{sys.version_info[0]}.{sys.version_info[1]}", "python3",
+        *own, f"python{sys.version_info[0]}.{sys.version_info[1]}", "python3",
     ]  # fmt: skip
     spec.command.extend(["/bin/sh", "-c", literal(making.LAUNCH) if environment.is_made else _LAUNCH, "sh"])
     spec.command.extend(map(literal, wanted))

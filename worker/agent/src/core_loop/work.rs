@@ -152,7 +152,9 @@ impl Agent {
         let group = launch.fork_server.as_ref().map(|server| server.group.clone()).unwrap_or_default();
         let known = launch.fork_server.as_ref().is_none_or(|server| !self.servers_told.insert(server.id.clone()));
         let definition = launch.fork_server.as_ref().filter(|_| !known);
-        let definition = definition.map(|server| server.definition(&self.config.state_dir, self.sandbox.as_ref()));
+        let room =
+            record.room.take().map(|room| *room).or_else(|| room::around(record.memo.user, self.sandbox.as_ref()));
+        let definition = definition.map(|server| server.definition(&self.config.state_dir, room.clone()));
         let path = |name| record.directory.join(name).to_string_lossy().into_owned();
         let spawn = protocol::Spawn {
             key: Some(keeper::key(task.key)),
@@ -170,11 +172,7 @@ impl Agent {
             fork_server,
             group,
             after: after.map(keeper::key),
-            room: record
-                .room
-                .take()
-                .map(|room| *room)
-                .or_else(|| room::around(record.memo.user, self.sandbox.as_ref())),
+            room,
             disk: self.sandbox.is_some().then(|| {
                 let scratch = self.config.scratch.join(task.key.to_string());
                 self.config.sandbox.disk(&record.directory, &scratch, launch.resources.scratch_gib)

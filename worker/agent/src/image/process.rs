@@ -81,23 +81,36 @@ pub fn adapt(
     if words.first().is_some_and(String::is_empty) {
         words.remove(0);
     }
+    if !words.is_empty() {
+        // An entrypoint prepares each process, and a forked one would miss that.
+        launch.fork_server = None;
+    }
     launch.argv.splice(..0, words.into_iter().map(Bytes::from));
     if launch.argv.is_empty() {
         return Err(Failure::Invalid { why: "neither it nor the job has a command; give one behind `--`" });
     }
 
     let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);
-    for name in OF_MACHINE.into_iter().filter(|name| !is_own(name)) {
-        launch.env.retain(|entry| entry.split(|byte| *byte == b'=').next() != Some(name.as_bytes()));
-    }
+    let stays = |entry: &Bytes| {
+        let name = entry.split(|byte| *byte == b'=').next();
+        OF_MACHINE.into_iter().all(|dropped| name != Some(dropped.as_bytes()) || is_own(dropped))
+    };
+    launch.env.retain(stays);
     let mut variables = vec![PATH.to_owned()];
     variables.extend((!has_home).then(|| "HOME=/tmp".to_owned()));
     variables
         .extend(account.iter().flat_map(|Account { name, .. }| [format!("USER={name}"), format!("LOGNAME={name}")]));
     variables.extend(config.env.iter().flatten().filter(|entry| !entry.starts_with("MILLGRID_")).cloned());
-    variables.extend([format!("MILLGRID_WORK={}", work.display()), format!("MILLGRID_IMAGE_DIGEST={}", image.digest)]);
+    variables.push(format!("MILLGRID_IMAGE_DIGEST={}", image.digest));
     variables.retain(|entry| entry.split_once('=').is_some_and(|(name, _)| !is_own(name)));
-    launch.add(variables.into_iter().map(Bytes::from).collect());
+    let mut variables: Vec<Bytes> = variables.into_iter().map(Bytes::from).collect();
+    if let Some(server) = &mut launch.fork_server {
+        server.adapt(stays, &variables);
+    }
+    if !is_own("MILLGRID_WORK") {
+        variables.push(format!("MILLGRID_WORK={}", work.display()).into());
+    }
+    launch.add(variables);
 
     // Staged files lie in the attempt's directory, and commands name them by relative paths.
     let stages =
