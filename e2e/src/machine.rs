@@ -24,6 +24,8 @@ pub struct Machine {
     environment: Vec<(&'static str, String)>,
     agent: Option<Child>,
     mounted: bool,
+    /// See [`Self::start_sandboxed_after`]; empty: the agent is started directly.
+    prelude: String,
 }
 
 impl Machine {
@@ -50,9 +52,22 @@ impl Machine {
     /// label `machine=NAME` and perhaps a small disk, as above.
     #[track_caller]
     pub fn start_sandboxed(grid: &Grid, name: &str, extra: &str, disk_mib: Option<u64>) -> Option<Self> {
+        Self::start_sandboxed_after("", grid, name, extra, disk_mib)
+    }
+
+    /// The same from a shell that runs `prelude` first, in a mount namespace of its own.
+    #[track_caller]
+    pub fn start_sandboxed_after(
+        prelude: &str,
+        grid: &Grid,
+        name: &str,
+        extra: &str,
+        disk_mib: Option<u64>,
+    ) -> Option<Self> {
         let mut machine =
             Self::prepare(grid, name, &format!("sandbox = 'required'\nlabels.machine = '{name}'\n{extra}"));
         fs::set_permissions(&machine.folder, fs::Permissions::from_mode(0o711)).unwrap();
+        machine.prelude = prelude.to_owned();
         disk_mib.map_or(Some(()), |mib| machine.mount_disk(mib))?;
         machine.start_agent();
         until("the worker joins", JOINED, || grid.millgrid(["worker", "show", name]).code == 0);
@@ -86,7 +101,7 @@ impl Machine {
         let config =
             format!("token = '{token}'\nstate_dir = {state:?}\ncpus = 1\nmemory = '1G'\ntask_users = 'none'\n");
         fs::write(folder.join("worker.toml"), config + extra).unwrap();
-        let mut machine = Self { folder, environment: Vec::new(), agent: None, mounted: false };
+        let mut machine = Self { folder, environment: Vec::new(), agent: None, mounted: false, prelude: String::new() };
         machine.start_agent();
         machine
     }
@@ -139,13 +154,18 @@ impl Machine {
         fs::create_dir(state).unwrap();
         let names = ["AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
         let environment = names.map(|name| (name, grid.variable(name))).to_vec();
-        Self { folder, environment, agent: None, mounted: false }
+        Self { folder, environment, agent: None, mounted: false, prelude: String::new() }
     }
 
     fn start_agent(&mut self) {
         let log = File::options().create(true).append(true).open(self.folder.join("worker.log")).unwrap();
         let copy = self.folder.join("millgrid-worker");
         let mut command = bare(copy.to_str().filter(|_| copy.exists()).unwrap_or("millgrid-worker"));
+        if !self.prelude.is_empty() {
+            let (worker, script) = (command.get_program().to_owned(), format!("{}\nexec \"$@\"", self.prelude));
+            command = bare("/usr/bin/env");
+            command.args(["unshare", "--mount", "sh", "-ec", &script, "sh"]).arg(worker);
+        }
         command.arg("--config").arg(self.folder.join("worker.toml")).current_dir(&self.folder);
         command.envs(self.environment.iter().cloned()).env("AWS_EC2_METADATA_DISABLED", "true");
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);

@@ -2,13 +2,25 @@
 
 mod making;
 
-use std::{fs, os::unix::fs::PermissionsExt, process::Stdio};
+use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
 use e2e::{Grid, Machine, Options, Output, Test, text, until};
 use serde_json::json;
 
 use crate::{SOON, access::User};
 use making::{CREDENTIALS, Layout, PROGRAMS, Registry};
+
+const REGISTRY: &str = "image-tools/usr/bin/docker-registry";
+
+/// A path in the cache of `xtask`; reports a skip if it is missing.
+fn fetched(name: &str) -> Option<PathBuf> {
+    let path = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("xtask").join(name);
+    if !path.exists() {
+        e2e::skip(name, "`cargo xtask test --only e2e` gets it, as root on Debian");
+        return None;
+    }
+    Some(path)
+}
 
 fn run(grid: &Test, image: &str, options: &[&str], script: &str) -> Output {
     grid.millgrid([&["run", "--image", image], options, &["--", "sh", "-ec", script]].concat())
@@ -176,16 +188,10 @@ fn a_job_waits_for_a_worker_that_runs_images_and_says_so() {
 
 #[test]
 fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
-    let cache = std::env::current_exe().unwrap().ancestors().nth(3).unwrap().join("xtask");
-    let (debian, program) = (cache.join("debian-root"), cache.join("image-tools/usr/bin/docker-registry"));
-    if !debian.exists() || !program.exists() {
-        return e2e::skip(
-            "a Debian root and docker-registry",
-            "`cargo xtask test --only e2e` gets them, as root on Debian",
-        );
-    }
+    let (Some(debian), Some(program)) = (fetched("debian-root"), fetched(REGISTRY)) else { return };
     let Some(grid) = Grid::start_sandboxed(one_worker()) else { return };
-    let (registry, layout) = (Registry::start(&program, grid.folder()), Layout::new(grid.folder().join("layout")));
+    let (registry, layout) =
+        (Registry::start(&program, grid.folder(), None), Layout::new(grid.folder().join("layout")));
     let (base, top) = (layout.layer_of(&debian), layout.layer("mkdir etc; touch etc/.wh.debian_version"));
     let first = registry.push(&layout, &layout.image(&[&base], json!({})), "1");
     let second = registry.push(&layout, &layout.image(&[&base, &top], json!({ "User": "nobody" })), "2");
@@ -212,4 +218,41 @@ fn debian_is_pulled_once_from_a_private_registry_and_for_its_owner_alone() {
     assert_eq!(registry.downloads(&base), 1);
     drop(registry);
     run(&grid, &first, &secret, ":").ok();
+}
+
+#[test]
+fn a_registry_with_tls_is_used_only_if_the_worker_trusts_its_certificate() {
+    let Some(program) = fetched(REGISTRY) else { return };
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let [own, other] = [(); 2].map(|()| rcgen::generate_simple_self_signed(["127.0.0.1".to_owned()]).unwrap());
+    let (pem, trusted) = (grid.folder().join("registry.pem"), grid.folder().join("trusted.pem"));
+    fs::write(&pem, [own.cert.pem(), own.signing_key.serialize_pem()].concat()).unwrap();
+    fs::write(&trusted, other.cert.pem()).unwrap();
+    let registry = Registry::start(&program, grid.folder(), Some(&pem));
+    let (layout, secrets) = (Layout::new(grid.folder().join("layout")), grid.state().join("secrets"));
+    let image = registry.push(&layout, &layout.image(&[&layout.layer(PROGRAMS)], json!({})), "1");
+    fs::create_dir_all(&secrets).and_then(|()| fs::write(secrets.join("lab"), CREDENTIALS)).unwrap();
+    let extra = format!("secrets_dir = {secrets:?}\nimage_registries = ['https://{}']", registry.host);
+    let prelude = format!("export SSL_CERT_FILE={trusted:?}");
+    let _machine = Machine::start_sandboxed_after(&prelude, &grid, "own", &extra, None).unwrap();
+    let pull = || run(&grid, &image, &["--image-secret", "file:lab"], ":");
+    pull().exits(125).complains(&["certificate"]);
+    fs::write(&trusted, own.cert.pem()).unwrap();
+    pull().ok();
+}
+
+#[test]
+fn tasks_get_the_device_nodes_of_gpus_and_not_those_of_disks() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    // The nodes that stand for hardware have the numbers of /dev/null.
+    let prelude = "mount -t tmpfs -o mode=755 tmpfs /dev; mkdir -m 755 /dev/dri; mknod -m 666 /dev/urandom c 1 9
+        for name in null nvidia0 nvidiactl nvidia-uvm kfd dri/renderD128 sda; do mknod -m 666 /dev/$name c 1 3; done";
+    let layout = Layout::new(grid.folder().join("layout"));
+    layout.image(&[&layout.layer(PROGRAMS)], json!({ "User": "0" }));
+    let extra = format!("sandbox_readable = [{:?}]", layout.0);
+    let _machine = Machine::start_sandboxed_after(prelude, &grid, "gpu", &extra, None).unwrap();
+    let script = "cd /dev; test ! -e sda
+        for name in nvidia0 nvidiactl nvidia-uvm kfd dri/renderD128; do test -c $name; echo > $name; cat $name; done";
+    run(&grid, &layout.reference(), &[], script).ok();
+    grid.millgrid(["run", "--", "sh", "-ec", script]).ok();
 }

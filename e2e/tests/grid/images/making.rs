@@ -84,34 +84,48 @@ impl Layout {
 pub struct Registry {
     process: Child,
     log: PathBuf,
+    scheme: &'static str,
     pub host: String,
 }
 
 impl Registry {
-    pub fn start(program: &Path, folder: &Path) -> Self {
+    /// `tls` is a PEM file with its certificate and key.
+    pub fn start(program: &Path, folder: &Path, tls: Option<&Path>) -> Self {
         let (config, users, log) = (folder.join("registry.yml"), folder.join("users"), folder.join("registry.log"));
-        let settings = json!({
+        let mut settings = json!({
             "version": "0.1",
             "storage": { "filesystem": { "rootdirectory": folder.join("registry") } },
             "http": { "addr": "127.0.0.1:0" },
             "auth": { "htpasswd": { "realm": "test", "path": users } },
         });
+        if let Some(pem) = tls {
+            settings["http"]["tls"] = json!({ "certificate": pem, "key": pem });
+        }
+        let scheme = if tls.is_some() { "https" } else { "http" };
         fs::write(&config, settings.to_string()).and_then(|()| fs::write(users, HTPASSWD)).unwrap();
         let file = File::create(&log).unwrap();
         let process =
             Command::new(program).arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file).spawn();
-        let mut registry = Self { process: process.unwrap(), log, host: String::new() };
+        let mut registry = Self { process: process.unwrap(), log, scheme, host: String::new() };
         registry.host = eventually("the registry listens", SOON, || {
-            Some(fs::read_to_string(&registry.log).ok()?.split_once("listening on ")?.1.split_once('"')?.0.to_owned())
+            Some(
+                fs::read_to_string(&registry.log)
+                    .ok()?
+                    .split_once("listening on ")?
+                    .1
+                    .split_once(['"', ','])?
+                    .0
+                    .to_owned(),
+            )
         });
         registry
     }
 
     /// Uploads an image of a layout, and returns its reference.
     pub fn push(&self, layout: &Layout, manifest: &Value, tag: &str) -> String {
-        let (url, manifest) = (format!("http://{}/v2/lab/debian", self.host), layout.blob(manifest));
+        let (url, manifest) = (format!("{}://{}/v2/lab/debian", self.scheme, self.host), layout.blob(manifest));
         let script = format!(
-            r#"send() {{ curl -fsS --noproxy '*' -u {CREDENTIALS} "$@"; }}
+            r#"send() {{ curl -fsSk --http1.1 --noproxy '*' -u {CREDENTIALS} "$@"; }}
             for blob in *; do
                 send -I {url}/blobs/sha256:$blob && continue
                 place=$(send -i -X POST {url}/blobs/uploads/ | tr -d '\r' | sed -n 's/^Location: //p')
