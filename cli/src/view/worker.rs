@@ -63,12 +63,15 @@ impl From<&v1::Worker> for Worker {
 }
 
 impl Worker {
-    /// A line on what holds in the sandbox of its tasks, if they have one.
+    /// A line on what holds in the sandbox of its tasks; `None` if the worker doesn't say.
     pub fn sandbox(&self) -> Option<String> {
         let part = |(name, value): (&String, &String)| Some(format!("{} {value}", name.strip_prefix("sandbox_")?));
         let parts: Vec<String> = self.labels.iter().filter_map(part).collect();
-        (self.labels.get("sandbox")? == "on")
-            .then(|| format!("{} runs tasks in a sandbox: {}", self.name, parts.join(", ")))
+        let images = self.labels.get(proto::image::LABEL).map(|value| format!("; images {value}")).unwrap_or_default();
+        Some(match self.labels.get("sandbox")?.as_str() {
+            "on" => format!("{} runs tasks in a sandbox: {}{images}", self.name, parts.join(", ")),
+            _ => format!("{} runs tasks without a sandbox{images}", self.name),
+        })
     }
 }
 

@@ -183,6 +183,7 @@ fn a_job_waits_for_a_worker_that_runs_images_and_says_so() {
     let grid = Grid::start(Options { workers: 0, ..Options::default() });
     let _machine = Machine::start(&grid, "plain", "labels.images = 'off'");
     grid.millgrid(["run", "--cpus", "0.5", "--", "true"]).ok();
+    assert!(grid.millgrid(["worker", "show", "plain"]).ok().stdout.contains("without a sandbox; images off"));
     grid.millgrid(["submit", "--cpus", "0.5", "--image", "oci:/none"]).ok().complains(&["not images=on", "root"]);
 }
 
