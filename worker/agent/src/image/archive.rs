@@ -1,4 +1,4 @@
-//! The parser of a layer's tar archive. It runs in the [`super::unpacker`], and can only read and write.
+//! The parser of a layer's tar archive. It runs in the unpacker, and can only read and write.
 
 use std::{
     cell::Cell,
@@ -9,8 +9,7 @@ use tar::EntryType;
 
 use super::{
     Failure,
-    layer::{Change, Kind, MAX_ENTRIES, MAX_PATH_BYTES, TOO_MANY, normalized, split},
-    unpacker::Frame,
+    layer::{Change, Frame, Kind, MAX_ENTRIES, MAX_PATH_BYTES, TOO_MANY, normalized, split},
     zstd,
 };
 

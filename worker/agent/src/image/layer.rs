@@ -11,12 +11,12 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use bytes::Bytes;
 use prost::Message;
 
 use super::{
     Failure,
     store::{BLOCK, Draft},
-    unpacker::{FAULTY, Frame},
 };
 use crate::files;
 
@@ -24,6 +24,8 @@ const CHANGES: &str = "changes";
 /// The most entries of a layer, and of a whole image.
 pub const MAX_ENTRIES: u64 = 2_000_000;
 pub const TOO_MANY: Failure = Failure::Invalid { why: "it has more than 2,000,000 entries" };
+const FAULTY: Failure = Failure::Invalid { why: "the unpacker of a layer has sent an invalid entry" };
+const MAX_FRAME_BYTES: u32 = 1 << 20;
 /// `PATH_MAX`.
 pub const MAX_PATH_BYTES: usize = 4_096;
 
@@ -50,6 +52,49 @@ pub enum Kind {
     Whiteout = 4,
     /// Removes all that lower layers have in a folder.
     Opaque = 5,
+}
+
+/// A message of the unpacker. Each change has a frame, and that of a file is followed by at least one with content. An empty
+/// frame in place of a change ends the layer.
+#[derive(Message)]
+pub struct Frame {
+    #[prost(message, optional, tag = "1")]
+    pub change: Option<Change>,
+    /// The bytes of the whole file.
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    #[prost(bool, tag = "3")]
+    pub is_executable: bool,
+    #[prost(uint32, tag = "4")]
+    pub modified_seconds: u32,
+    #[prost(bytes = "bytes", tag = "5")]
+    pub content: Bytes,
+    /// Why the archive is refused; any frame may say that.
+    #[prost(string, tag = "6")]
+    pub refusal: String,
+}
+
+impl Frame {
+    pub fn write(&self, frames: &mut impl Write) -> io::Result<()> {
+        let encoded = self.encode_to_vec();
+        frames.write_all(&(encoded.len() as u32).to_le_bytes())?;
+        frames.write_all(&encoded)
+    }
+
+    /// The next frame. A refusal is a failure, and so is the end of the stream.
+    pub fn read(frames: &mut impl Read) -> Result<Self, Failure> {
+        let stopped = |error: io::Error| io::Error::other(format!("the unpacker of a layer has stopped: {error}"));
+        let mut length = [0; 4];
+        frames.read_exact(&mut length).map_err(stopped)?;
+        let length = u32::from_le_bytes(length);
+        if length > MAX_FRAME_BYTES {
+            return Err(FAULTY);
+        }
+        let mut encoded = vec![0_u8; length as usize];
+        frames.read_exact(&mut encoded).map_err(stopped)?;
+        let frame = Self::decode(Bytes::from(encoded)).map_err(|_| FAULTY)?;
+        if frame.refusal.is_empty() { Ok(frame) } else { Err(Failure::Refused { why: frame.refusal }) }
+    }
 }
 
 /// Stores what an unpacker sends. The archive may have taken that process over, so each frame is checked.

@@ -124,8 +124,7 @@ fn a_layer_reaches_nothing_outside_its_root() {
 
 #[test]
 fn an_unpacker_is_not_trusted() {
-    use layer::{Change, Kind};
-    use unpacker::Frame;
+    use layer::{Change, Frame, Kind};
 
     let folder = tempfile::tempdir().unwrap();
     let (store, bytes) = (Store::open(folder.path().into(), Some(1)).unwrap(), Arc::default());
