@@ -76,7 +76,8 @@ struct Way {
 
 /// Exchanges a proof for a certificate, and writes it into a context.
 pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
-    let name = scope.globals.context.clone().filter(|name| !name.is_empty()).unwrap_or_else(|| CONTEXT.to_owned());
+    let shown = Shown::read(args)?;
+    let name = context_to_write(scope, &shown);
     let folder = Folder::of(&name)?;
     let key = client::new_key();
     let timeout = scope.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
@@ -84,7 +85,7 @@ pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
         timeout,
         ..client::Settings::of_nobody(endpoints.to_vec(), ca_pem.as_bytes().to_vec())
     };
-    let way = match Shown::read(args)? {
+    let way = match shown {
         Shown::Token(token) => {
             Way { endpoints: token.endpoints().to_vec(), ca_pem: token.ca_pem(), proof: token.proof("") }
         }
@@ -109,6 +110,17 @@ pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
         issued.name
     ));
     Ok(0)
+}
+
+/// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
+fn context_to_write(scope: &Scope, shown: &Shown) -> String {
+    let (globals, current) = (&scope.globals, &scope.config.context);
+    let names_grid = matches!(shown, Shown::Token(_)) || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
+    match &globals.context {
+        Some(name) if !name.is_empty() => name.clone(),
+        _ if !names_grid && Folder::of(current).is_ok_and(|folder| folder.0.exists()) => current.clone(),
+        _ => CONTEXT.to_owned(),
+    }
 }
 
 /// The credential that the user gave.

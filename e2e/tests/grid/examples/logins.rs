@@ -54,6 +54,10 @@ fn the_examples_of_logins_run() {
             logs_in_as(&format!("token:{}", text(&token, "id")));
         } else if example.contains("--aws") {
             logs_in_as(BY_AWS);
+            // A later login renews the current context, and leaves the default one alone.
+            newcomer("millgrid --context lab login --token-file token.txt").ok();
+            newcomer("millgrid login --aws").ok();
+            assert_eq!(text(&newcomer("millgrid --context lab whoami -o json").ok().json(), "name"), BY_AWS);
         } else if provider.is_some() {
             logs_in_as(BY_BROWSER);
         } else {
