@@ -117,6 +117,8 @@ fn address(login: &Login<'_>, redirect: &str, state: &str, challenge: &str) -> R
 impl Expected {
     /// Parses the query of a redirect; `None` unless it answers our request, since any page can redirect here.
     pub fn read(&self, query: &str) -> Option<Answer> {
+        // A pasted address may end in a fragment, which would become part of the last field.
+        let query = query.split_once('#').map_or(query, |(before, _)| before);
         let field = |name: &str| {
             let mut fields = form_urlencoded::parse(query.as_bytes());
             fields.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())

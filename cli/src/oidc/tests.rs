@@ -35,6 +35,7 @@ fn only_the_answer_to_our_question_is_heard() {
         ("code=c%2B1&state=s1", Some(Ok("c+1".to_owned()))),
         ("state=s1&code=c&iss=https%3A%2F%2Fa.org", Some(Ok("c".to_owned()))),
         ("code=c&state=s1&iss=https%3A%2F%2Fb.org", None),
+        ("code=c&state=s1#", Some(Ok("c".to_owned()))),
         ("code=c&state=s2", None),
         ("code=c&state=s2&state=s1", None),
         ("code=c", None),
