@@ -54,13 +54,15 @@ impl Patterns {
         Ok(())
     }
 
-    /// Two patterns of which some names of owners and queues make the same folder, or one inside the other.
+    /// Two patterns of which some names of owners and queues make the same folder, or one inside the other. A pattern
+    /// that begins with another is nested on purpose, whatever the names, and doesn't count.
     pub fn overlap(&self) -> Option<(&str, &str)> {
         let all = || self.read.iter().chain(&self.write).map(String::as_str);
         let mut pairs = all().enumerate().flat_map(|(index, one)| all().skip(index + 1).map(move |other| (one, other)));
         pairs.find(|(one, other)| {
             let mut parts = one.split_terminator('/').zip(other.split_terminator('/'));
-            parts.all(|(left, right)| left == right || left.starts_with('{') || right.starts_with('{'))
+            let is_nested = one.starts_with(*other) || other.starts_with(*one);
+            !is_nested && parts.all(|(left, right)| left == right || left.starts_with('{') || right.starts_with('{'))
         })
     }
 
@@ -167,13 +169,15 @@ mod tests {
     }
 
     #[test]
-    fn patterns_overlap_if_any_names_make_them() {
+    fn patterns_overlap_if_a_choice_of_names_makes_them() {
         for (one, other, expected) in [
             ("b/{owner}", "b/{queue}", true),
             ("b/{owner}", "b/shared", true),
             ("b/{owner}", "b/teams/{queue}", true),
             ("b/{owner}/in", "b/out/{owner}", true),
-            ("b", "b/home/{owner}", true),
+            ("b", "b/home/{owner}", false),
+            ("b/{queue}", "b/{queue}/{owner}", false),
+            ("b/{queue}", "b/{owner}/{queue}", true),
             ("b/{owner}/in", "b/{owner}/out", false),
             ("b/home/{owner}", "b/homes/{queue}", false),
             ("b/{owner}", "c/{owner}", false),
