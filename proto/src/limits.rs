@@ -157,8 +157,10 @@ pub const SESSIONS: usize = 20_000;
 pub const GRANTS_IN_AN_ENTRY: usize = 4_096;
 /// Tasks that a session may hold ahead of need.
 pub const AHEAD: usize = 256;
-/// Ends with outputs that are not published yet; above it nothing more with outputs is granted.
+/// Ends with outputs that are not published yet; an owner who has her share of them is granted nothing more with outputs.
 pub const UNPUBLISHED: usize = 20_000;
+/// The least share of [`UNPUBLISHED`]. Others may have more than the whole, because tasks that were granted still end.
+pub const LEAST_UNPUBLISHED: u64 = 256;
 /// Bytes of a manifest in an end; larger ones lie on S3 and are named by their hash.
 pub const MANIFEST_BYTES: usize = 8 << 10;
 /// Bytes of the detail line that a worker reports with an end; the rest is cut off.

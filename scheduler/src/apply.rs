@@ -306,7 +306,7 @@ impl<'s> Step<'s> {
             job.indexed.publishing = counts.publishing;
             let now = job.indexed;
             indexes.count_unended(&job.terms.owner, before.unended, now.unended);
-            indexes.unpublished = indexes.unpublished + u64::from(now.publishing) - u64::from(before.publishing);
+            indexes.count_unpublished(&job.terms.owner, before.publishing, now.publishing);
             if now.queued != before.queued {
                 let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
                 let (now, before) = (u64::from(now.queued), u64::from(before.queued));

@@ -193,6 +193,7 @@ impl State {
         let owner = census.owners.entry(job.terms.owner.clone()).or_default();
         owner.jobs += 1;
         owner.tasks += u64::from(counts.unended());
+        owner.unpublished += u64::from(counts.publishing);
         owner.job_bytes += bytes_of(job);
         if !job.ended() {
             census.open_by_owner.insert((job.terms.owner.clone(), id));
@@ -246,7 +247,7 @@ impl State {
         equal("open dependents agree with edges", &indexes.open_dependents.iter().collect(), &open)?;
         let newest = indexes.newest.iter().map(|(owner, job)| (owner.clone(), *job)).collect();
         equal("the newest job of each owner is known", &newest, &census.newest)?;
-        let sums = (indexes.owners.all.tasks, indexes.unpublished, indexes.spec_bytes);
+        let sums = (indexes.owners.all.tasks, indexes.owners.all.unpublished, indexes.spec_bytes);
         equal("sums agree with the jobs", &sums, &(census.unended, census.unpublished, census.spec_bytes))
     }
 

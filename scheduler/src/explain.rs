@@ -13,7 +13,6 @@ use crate::{
     State,
     ask::Ask,
     job::{Edge, Job, Phase, Place, Record},
-    limits,
     view::state_of,
 };
 
@@ -130,9 +129,12 @@ impl State {
                 reasons.push(reason(WaitReason::ResourcesLicense, 0, detail, "it starts when others give theirs back"));
             }
         }
-        if ask.has_outputs && self.indexes.unpublished >= limits::UNPUBLISHED as u64 {
-            let detail = format!("{} ended tasks wait for their outputs to be published", self.indexes.unpublished);
-            reasons.push(reason(WaitReason::NoCapacity, 0, detail, ""));
+        if ask.has_outputs
+            && let Some(count) = self.too_many_unpublished(&job.terms.owner)
+        {
+            let detail = format!("{count} ended tasks wait for their outputs to be published");
+            let advice = "it starts when they are fewer; the logs of their workers say what holds them up";
+            reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
         reasons.extend(self.reasons_of_workers(id, &ask, pools));
         let may_start = !job.held && job.released && !reasons.iter().any(|one| one.reason() == WaitReason::QueuePaused);

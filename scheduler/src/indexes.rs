@@ -47,8 +47,6 @@ pub(crate) struct Indexes {
     left_terms: OrdSet<Arc<Terms>>,
     /// How often a job has changed its terms since unused ones were last dropped.
     replaced_terms: usize,
-    /// Tasks whose outputs are being published.
-    pub unpublished: u64,
     /// Bytes of all specs.
     pub spec_bytes: u64,
     /// What each owner has.
@@ -60,7 +58,7 @@ pub(crate) struct Indexes {
 pub(crate) struct Bucket {
     pub queue: Arc<str>,
     pub ask: Arc<Ask>,
-    /// The jobs' owner, in queues with quotas.
+    /// The jobs' owner, where one owner may be held up alone: in queues with quotas, and for jobs with outputs.
     pub owner: Option<Arc<str>>,
 }
 
@@ -84,7 +82,7 @@ impl Indexes {
 
     /// The bucket of a job's tasks whose requirements differ from the job's.
     pub fn bucket_for(&self, terms: &Terms, ask: Arc<Ask>) -> Bucket {
-        let owner = self.by_owner.contains(&terms.queue).then(|| terms.owner.clone());
+        let owner = (ask.has_outputs || self.by_owner.contains(&terms.queue)).then(|| terms.owner.clone());
         Bucket { queue: terms.queue.clone(), ask, owner }
     }
 
@@ -120,6 +118,14 @@ impl Indexes {
     pub fn count_unended(&mut self, owner: &Arc<str>, before: u32, now: u32) {
         if before != now {
             let tasks = |tasks: u32| Holdings { tasks: tasks.into(), ..Holdings::default() };
+            self.owners.change(owner, tasks(before), tasks(now));
+        }
+    }
+
+    /// Updates an owner's count of unpublished tasks when a job's count changes from `before` to `now`.
+    pub fn count_unpublished(&mut self, owner: &Arc<str>, before: u32, now: u32) {
+        if before != now {
+            let tasks = |tasks: u32| Holdings { unpublished: tasks.into(), ..Holdings::default() };
             self.owners.change(owner, tasks(before), tasks(now));
         }
     }

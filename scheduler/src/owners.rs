@@ -8,7 +8,13 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto::internal::JobSubmission;
 
-use crate::{Rejection, State, job::Job, limits, rules::SHARE_RULES};
+use crate::{
+    Rejection, State,
+    indexes::Bucket,
+    job::Job,
+    limits,
+    rules::{SHARE_RULES, UNPUBLISHED_SHARE_RULES},
+};
 
 /// What one owner, or all, have in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -23,9 +29,12 @@ pub struct Holdings {
     pub blob_bytes: u64,
     /// Streams of submits that were not closed.
     pub streams: u64,
+    /// Tasks whose outputs are being published.
+    pub unpublished: u64,
 }
 
-pub(crate) const ONE_STREAM: Holdings = Holdings { jobs: 0, tasks: 0, job_bytes: 0, blob_bytes: 0, streams: 1 };
+pub(crate) const ONE_STREAM: Holdings =
+    Holdings { jobs: 0, tasks: 0, job_bytes: 0, blob_bytes: 0, streams: 1, unpublished: 0 };
 
 impl Holdings {
     fn each(self, other: Self, change: impl Fn(u64, u64) -> u64) -> Self {
@@ -35,6 +44,7 @@ impl Holdings {
             job_bytes: change(self.job_bytes, other.job_bytes),
             blob_bytes: change(self.blob_bytes, other.blob_bytes),
             streams: change(self.streams, other.streams),
+            unpublished: change(self.unpublished, other.unpublished),
         }
     }
 }
@@ -150,6 +160,22 @@ impl State {
             true => self.admit_share(owner, Holdings { blob_bytes: bytes, ..Holdings::default() }),
             false => Ok(()),
         }
+    }
+
+    /// The number of unpublished tasks that keeps an owner's tasks with outputs from being granted, if it does.
+    pub(crate) fn too_many_unpublished(&self, owner: &str) -> Option<u64> {
+        let (all, most) = (self.indexes.owners.all.unpublished, limits::UNPUBLISHED as u64);
+        if self.rules < UNPUBLISHED_SHARE_RULES {
+            return (all >= most).then_some(all);
+        }
+        let mine = self.indexes.owners.of(owner).unpublished;
+        (mine >= share(most, all - mine).max(limits::LEAST_UNPUBLISHED)).then_some(mine)
+    }
+
+    /// Whether the tasks of a bucket wait until earlier outputs are published.
+    pub(crate) fn awaits_publications(&self, bucket: &Bucket) -> bool {
+        bucket.ask.has_outputs
+            && bucket.owner.as_deref().is_some_and(|owner| self.too_many_unpublished(owner).is_some())
     }
 
     /// Refuses what would leave an owner with more than is free.

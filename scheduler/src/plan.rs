@@ -220,8 +220,7 @@ impl<'s> Planner<'s> {
 
     /// Whether tasks of this bucket may be granted at all.
     fn open(&self, bucket: &Bucket) -> bool {
-        let unpublished_are_full = self.state.indexes.unpublished >= limits::UNPUBLISHED as u64;
-        !self.queue(bucket).paused && (!bucket.ask.has_outputs || !unpublished_are_full)
+        !self.queue(bucket).paused && !self.state.awaits_publications(bucket)
     }
 
     fn queue(&self, bucket: &Bucket) -> &'s Queue {

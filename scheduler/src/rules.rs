@@ -15,6 +15,7 @@
 //! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
+//!   Owners have shares of the unpublished tasks.
 
 use proto::internal::RaiseRules;
 
@@ -78,6 +79,8 @@ pub(crate) const AUTO_IDLE_RULES: u32 = 7;
 pub(crate) const DELETED_POOL_RULES: u32 = 7;
 /// The first version in which a changed price doesn't count as another one.
 pub(crate) const CHANGED_PRICE_RULES: u32 = 7;
+/// The first version in which unpublished tasks hold up their own owner alone.
+pub(crate) const UNPUBLISHED_SHARE_RULES: u32 = 7;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

@@ -1,6 +1,9 @@
 //! What the planner costs and how it shares, apart from what it decides (which the transcripts show).
 #![allow(clippy::unwrap_used)]
 
+#[path = "planner/publications.rs"]
+mod publications;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::{

@@ -173,7 +173,7 @@ pub(crate) fn list_owners(desk: &Desk) -> Response {
     let mut owners: Vec<v1::Owner> = desk
         .state()
         .owners()
-        .map(|(name, Holdings { jobs, tasks, job_bytes, blob_bytes, streams })| v1::Owner {
+        .map(|(name, Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. })| v1::Owner {
             name: name.to_owned(),
             jobs,
             unended_tasks: tasks,

@@ -45,12 +45,14 @@ impl Step<'_> {
 
     fn grant_run(&mut self, run: &GrantRun) -> u32 {
         let Some(range) = &run.tasks else { return 0 };
+        let held_up =
+            |job: &Job| job.terms.ask.has_outputs && self.state.too_many_unpublished(&job.terms.owner).is_some();
+        if self.state.jobs.get(run.job_id).is_none_or(|job| !job.startable() || held_up(job)) {
+            return 0;
+        }
         let binds_queues = self.state.rules >= QUEUE_WORKER_RULES;
         let State { jobs, sessions, queues, licenses, indexes, index, time_ms, wall_ms, half_life_ms, .. } =
             &mut *self.state;
-        if !jobs.get(run.job_id).is_some_and(Job::startable) {
-            return 0;
-        }
         let Some(session) = sessions.get_mut(&run.session).filter(|session| session.accepts()) else { return 0 };
         let job = jobs.get_mut(run.job_id).expect("it was found");
         let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
@@ -59,7 +61,7 @@ impl Step<'_> {
         if unmet.is_some() || run.alternative as usize >= ask.shapes.len() {
             return 0;
         }
-        if queue.paused || (ask.has_outputs && indexes.unpublished >= limits::UNPUBLISHED as u64) {
+        if queue.paused {
             return 0;
         }
         queue.count_usage(*time_ms, *half_life_ms);

@@ -45,6 +45,7 @@ impl State {
         let mine = rank_of(self, self.queues.get(name)?, &capacity);
         let served = |bucket: &&Bucket| {
             bucket.queue != *name
+                && !self.awaits_publications(bucket)
                 && self.queues.get(&bucket.queue).is_some_and(|queue| {
                     !queue.paused
                         && queue.room(&queue.load, bucket.ask.shape()) > 0

@@ -86,7 +86,7 @@ impl State {
         let Some(next) = next else { return (0, 0) };
         let lines = self.indexes.ready.iter().take(WEIGHED).filter_map(|(bucket, line)| {
             let at_once = bucket.ask.shape_on(&next)?.times(&next.capacity).max(1);
-            (!self.queues.get(&bucket.queue)?.paused).then_some((line, at_once))
+            (!self.queues.get(&bucket.queue)?.paused && !self.awaits_publications(bucket)).then_some((line, at_once))
         });
         let (mut tasks, mut work_ms, mut weighed, mut jobs) = (0, 0u64, 0, 0);
         for (line, at_once) in lines {

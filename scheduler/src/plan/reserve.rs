@@ -43,7 +43,7 @@ impl<'s> Planner<'s> {
         let worker_of = &self.workers[worker];
         let shape = job.terms.ask.shapes.iter().find(|shape| worker_of.could_hold(&job.terms.ask, shape))?;
         let bucket = self.state.indexes.bucket(&job.terms);
-        let allowed = !queue.paused && self.room(&bucket, shape) > 0;
+        let allowed = !queue.paused && !self.state.awaits_publications(&bucket) && self.room(&bucket, shape) > 0;
         (waits && allowed && worker_of.kept.is_none()).then(|| (worker, self.kept(id, shape, worker_of)))
     }
 

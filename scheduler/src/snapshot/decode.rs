@@ -363,7 +363,7 @@ impl Reader {
             job.indexed.unended = counts.unended();
             job.indexed.publishing = counts.publishing;
             indexes.count_unended(&job.terms.owner, 0, counts.unended());
-            indexes.unpublished += u64::from(counts.publishing);
+            indexes.count_unpublished(&job.terms.owner, 0, counts.publishing);
             jobs.push(job);
         }
         pass(jobs);

@@ -88,7 +88,7 @@ impl State {
             unended_jobs: self.indexes.open.values().map(|jobs| jobs.len() as u64).sum(),
             queued_tasks: loads().map(|load| load.queued).sum(),
             leased_tasks: loads().map(|load| load.running).sum(),
-            unpublished_outputs: self.indexes.unpublished,
+            unpublished_outputs: self.indexes.owners.all.unpublished,
             unsent_ends: self.outbox.waiting(),
             dropped_ends: self.outbox.dropped(),
         }

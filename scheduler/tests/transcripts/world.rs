@@ -430,7 +430,7 @@ impl World {
             }
             "owners" => {
                 let one = |(name, held): (&str, Holdings)| {
-                    let Holdings { jobs, tasks, job_bytes, blob_bytes, streams } = held;
+                    let Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. } = held;
                     format!("{name} jobs={jobs} tasks={tasks} bytes={job_bytes} blobs={blob_bytes} streams={streams}")
                 };
                 state.owners().map(one).collect::<Vec<_>>().join("; ")

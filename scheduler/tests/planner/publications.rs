@@ -1,0 +1,71 @@
+//! Bounds on publications, with numbers that are too large for a transcript.
+
+use proto::{
+    internal::{OrdinalRange, Request},
+    v1::{Manifest, ManifestEntry, Published},
+};
+
+use super::*;
+
+/// One worker with room for every task.
+fn roomy(rules: u32) -> Grid {
+    let mut grid = Grid::new(1, 100_000);
+    for version in 2..=rules {
+        grid.apply(C::RaiseRules(RaiseRules { version }));
+    }
+    grid
+}
+
+impl Grid {
+    /// Submits an array with outputs; returns all that is granted then.
+    fn start(&mut self, owner: &str, tasks: u64) -> Vec<AttemptKey> {
+        let job = JobSubmission {
+            resources: Some(Resources { cpu_milli: 1000, ..Resources::default() }),
+            ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }],
+            is_array: true,
+            has_outputs: true,
+            ..JobSubmission::default()
+        };
+        let request = Some(Request { owner: owner.to_owned(), ..Request::default() });
+        self.apply(C::SubmitJobs(SubmitJobs { request, jobs: vec![job], ..SubmitJobs::default() }));
+        let mut keys = Vec::new();
+        loop {
+            let runs = self.plan(&Cursor::default(), usize::MAX).grants;
+            if runs.is_empty() {
+                return keys;
+            }
+            let granted = self.grant(runs);
+            assert!(!granted.is_empty(), "the rules refuse what was planned");
+            keys.extend(granted.into_iter().map(|(_, key)| key));
+        }
+    }
+}
+
+fn report(first_sequence: u64, keys: &[AttemptKey], item: &Item) -> C {
+    let items = keys.iter().map(|key| ReportItem { attempt: Some(*key), item: Some(item.clone()) }).collect();
+    C::WorkerReport(WorkerReport { session: 1, report: Some(Report { first_sequence, items }) })
+}
+
+fn success(outputs: usize) -> Item {
+    let manifest = Some(Manifest { entries: vec![ManifestEntry::default(); outputs], ..Manifest::default() });
+    Item::Ended(Ended { cause: Cause::ExitCode as i32, manifest, ..Ended::default() })
+}
+
+#[test]
+fn outputs_that_are_never_published_hold_up_their_owner_alone() {
+    for (rules, of_another) in [(6, 0), (7, 1)] {
+        let (mut grid, all) = (roomy(rules), limits::UNPUBLISHED as u64);
+        let stuck = grid.start("eve", all);
+        grid.apply(report(1, &stuck, &success(1)));
+        assert!(grid.start("eve", 1).is_empty());
+        let unplanned = GrantRun { session: 1, job_id: 2, tasks: Some(OrdinalRange::run(0, 1)), ..GrantRun::default() };
+        assert!(grid.grant(vec![unplanned]).is_empty());
+        let reasons = grid.state.explain(2, None, &[]).unwrap().reasons;
+        assert!(reasons.iter().any(|reason| reason.detail.starts_with("20000 ended tasks wait")), "{reasons:?}");
+
+        assert_eq!(grid.start("ann", 1).len(), of_another);
+        grid.state.check().unwrap();
+        grid.apply(report(all + 1, &stuck, &Item::Published(Published::default())));
+        assert!(grid.plan(&Cursor::default(), usize::MAX).grants.iter().any(|run| run.job_id == 2));
+    }
+}
