@@ -163,6 +163,11 @@ pub const UNPUBLISHED: usize = 20_000;
 pub const LEAST_UNPUBLISHED: u64 = 256;
 /// Bytes of a manifest in an end; larger ones lie on S3 and are named by their hash.
 pub const MANIFEST_BYTES: usize = 8 << 10;
+/// Entries of a manifest in an end, and ETags of a publication. A real entry has more than 16 bytes, and workers store
+/// manifests above 4 KiB on S3.
+pub const MANIFEST_ENTRIES: usize = 256;
+/// Bytes of all ETags of a publication.
+pub const ETAGS_BYTES: usize = 8 << 10;
 /// Bytes of the detail line that a worker reports with an end; the rest is cut off.
 pub const DETAIL_BYTES: usize = 256;
 /// Bytes of all detail lines of one job; later lines are dropped.

@@ -15,7 +15,7 @@
 //! - **7**: images and their digests, reused outputs, labels of tokens, an outbox that takes each end once and within its
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
-//!   Owners have shares of the unpublished tasks.
+//!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
 
 use proto::internal::RaiseRules;
 
@@ -81,6 +81,8 @@ pub(crate) const DELETED_POOL_RULES: u32 = 7;
 pub(crate) const CHANGED_PRICE_RULES: u32 = 7;
 /// The first version in which unpublished tasks hold up their own owner alone.
 pub(crate) const UNPUBLISHED_SHARE_RULES: u32 = 7;
+/// The first version that bounds the entries of an inline manifest, and the ETags of a publication.
+pub(crate) const BOUNDED_OUTPUT_RULES: u32 = 7;
 /// The first version that knows who may have which secret.
 pub const SECRET_RULES: u32 = 5;
 

@@ -37,11 +37,15 @@ impl Grid {
         grid
     }
 
-    fn apply(&mut self, command: C) -> Applied {
+    fn try_apply(&mut self, command: C) -> Applied {
         self.index += 1;
         let commands = vec![Command { command: Some(command) }];
         let entry = Entry { proposer: 1, sequence: self.index, time_ms: 0, wall_ms: 0, commands };
-        let applied = self.state.apply(self.index, &entry);
+        self.state.apply(self.index, &entry)
+    }
+
+    fn apply(&mut self, command: C) -> Applied {
+        let applied = self.try_apply(command);
         assert!(applied.outcomes[0].is_ok(), "{:?}", applied.outcomes);
         applied
     }

@@ -14,6 +14,7 @@ use crate::{
     Event, Outcome, State,
     job::{Fact, Phase, Place, Publication, Published},
     limits,
+    rules::BOUNDED_OUTPUT_RULES,
 };
 
 impl Step<'_> {
@@ -60,6 +61,13 @@ impl Step<'_> {
     }
 
     pub(super) fn published(&mut self, session_id: u64, key: &AttemptKey, etags: &[String]) -> bool {
+        let (count, bytes) = (etags.len(), etags.iter().map(String::len).sum::<usize>());
+        if self.state.rules >= BOUNDED_OUTPUT_RULES && (count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES)
+        {
+            // A shortened ETag would match no object, and without one a dependent job could read another version.
+            let detail = format!("the worker reported {count} ETags of {bytes} bytes, more than can be recorded");
+            return self.publication_failed(session_id, key, &detail, true);
+        }
         let Some(publication) = self.take_publication(session_id, key) else { return false };
         let mut manifest = Manifest::decode(publication.manifest).expect("it was encoded by this state");
         manifest.reuse_key = bytes::Bytes::new();

@@ -16,6 +16,7 @@ use crate::{
     Event, Outcome, Rejection, State, Verdict,
     job::{Fact, Lease, Phase, Place},
     limits,
+    rules::BOUNDED_OUTPUT_RULES,
 };
 
 impl State {
@@ -27,12 +28,15 @@ impl State {
         }
         let oversize = |item: &ReportItem| match &item.item {
             Some(Item::Ended(Ended { manifest: Some(manifest), .. })) => {
-                manifest.encoded_len() > limits::MANIFEST_BYTES
+                // An empty entry has two bytes here, and more than a hundred in the state.
+                let too_many = self.rules >= BOUNDED_OUTPUT_RULES && manifest.entries.len() > limits::MANIFEST_ENTRIES;
+                too_many || manifest.encoded_len() > limits::MANIFEST_BYTES
             }
             _ => false,
         };
         if items.items.iter().any(oversize) {
-            let message = format!("an inline manifest has more than {} bytes", limits::MANIFEST_BYTES);
+            let (bytes, entries) = (limits::MANIFEST_BYTES, limits::MANIFEST_ENTRIES);
+            let message = format!("an inline manifest has more than {bytes} bytes or {entries} entries");
             return Err(Rejection::invalid("report.items", message).hint("store it and name it by its hash"));
         }
         Ok(())

@@ -69,3 +69,27 @@ fn outputs_that_are_never_published_hold_up_their_owner_alone() {
         assert!(grid.plan(&Cursor::default(), usize::MAX).grants.iter().any(|run| run.job_id == 2));
     }
 }
+
+#[test]
+fn a_publication_with_too_many_or_too_long_etags_fails() {
+    for (rules, count, bytes, is_kept) in
+        [(7, 256, 32, true), (7, 256, 33, false), (7, 257, 0, false), (7, 1, 900_000, false), (6, 257, 33, true)]
+    {
+        let mut grid = roomy(rules);
+        let keys = grid.start("ann", 1);
+        grid.apply(report(1, &keys, &success(1)));
+        grid.apply(report(2, &keys, &Item::Published(Published { etags: vec!["e".repeat(bytes); count] })));
+        assert_eq!(grid.state.published(1, 0).is_some(), is_kept, "{count} of {bytes} bytes");
+        assert!(grid.state.owners().all(|(_, holdings)| holdings.unpublished == 0));
+        grid.state.check().unwrap();
+    }
+}
+
+#[test]
+fn a_short_manifest_of_too_many_entries_is_refused() {
+    for (rules, entries, is_accepted) in [(7, 256, true), (7, 257, false), (6, 257, true)] {
+        let mut grid = roomy(rules);
+        let keys = grid.start("ann", 1);
+        assert_eq!(grid.try_apply(report(1, &keys, &success(entries))).outcomes[0].is_ok(), is_accepted);
+    }
+}
