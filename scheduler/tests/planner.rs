@@ -13,7 +13,7 @@ use proto::{
     },
     v1::{
         AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, MachinePrice, QueueSettings, Report, ReportItem,
-        Resources, report_item::Item,
+        Resources, WaitReason, report_item::Item,
     },
 };
 use scheduler::{Applied, Cursor, Event, Holders, Locality, Plan, State, limits, plan, plan_near, plan_with};
@@ -21,11 +21,12 @@ use scheduler::{Applied, Cursor, Event, Holders, Locality, Plan, State, limits, 
 struct Grid {
     state: State,
     index: u64,
+    time_ms: u64,
 }
 
 impl Grid {
     fn new(workers: u64, cpus: u64) -> Self {
-        let mut grid = Self { state: State::new(), index: 0 };
+        let mut grid = Self { state: State::new(), index: 0, time_ms: 0 };
         for worker in 0..workers {
             let capacity = Some(Capacity { cpu_milli: cpus * 1000, ..Capacity::default() });
             grid.apply(C::OpenSession(OpenSession {
@@ -40,7 +41,7 @@ impl Grid {
     fn try_apply(&mut self, command: C) -> Applied {
         self.index += 1;
         let commands = vec![Command { command: Some(command) }];
-        let entry = Entry { proposer: 1, sequence: self.index, time_ms: 0, wall_ms: 0, commands };
+        let entry = Entry { proposer: 1, sequence: self.index, time_ms: self.time_ms, wall_ms: 0, commands };
         self.state.apply(self.index, &entry)
     }
 
@@ -78,7 +79,7 @@ impl Grid {
     }
 
     fn end(&mut self, session: u64, first_sequence: u64, keys: &[AttemptKey]) {
-        let ended = Ended { cause: Cause::ExitCode as i32, run_ms: 1, ..Ended::default() };
+        let ended = Ended { cause: Cause::ExitCode as i32, start_time_ms: 1, run_ms: 1, ..Ended::default() };
         let item = |key: &AttemptKey| ReportItem { attempt: Some(*key), item: Some(Item::Ended(ended.clone())) };
         let report = Some(Report { first_sequence, items: keys.iter().map(item).collect() });
         self.apply(C::WorkerReport(WorkerReport { session, report }));
@@ -311,4 +312,36 @@ fn a_full_list_of_prices_can_be_changed() {
         grid.apply(C::SetPool(SetPool { name: "cpu".into(), prices: prices.collect(), ..SetPool::default() }));
     }
     assert_eq!(grid.state.pool_terms("cpu").unwrap().price, Some(2));
+}
+
+#[test]
+fn a_task_waits_for_gpus_until_they_are_free() {
+    let mut grid = Grid::new(0, 0);
+    let capacity = Some(Capacity { cpu_milli: 8_000, gpus: 3, ..Capacity::default() });
+    grid.apply(C::OpenSession(OpenSession { worker: "w".into(), capacity, ..OpenSession::default() }));
+    let job = JobSubmission {
+        resources: Some(Resources { cpu_milli: 1_000, gpus: 2, ..Resources::default() }),
+        ranges: vec![IndexRange { first: 0, last: 0, step: 1 }],
+        ..JobSubmission::default()
+    };
+    grid.apply(C::SubmitJobs(SubmitJobs { jobs: vec![job; 2], ..SubmitJobs::default() }));
+    let granted = grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    let reasons = grid.state.explain(2, None, &[]).unwrap().reasons;
+    let told: Vec<_> = reasons.iter().map(|one| (one.reason(), one.detail.as_str())).collect();
+    assert_eq!(told, [(WaitReason::ResourcesGpu, "1 of 1 workers: gpus 2 asked, 1 free at most")]);
+    grid.end(1, 1, &[granted[0].1]);
+    assert_eq!(tasks_in(&grid.plan(&Cursor::default(), usize::MAX).grants), 1);
+}
+
+#[test]
+fn no_start_is_promised_behind_a_task_that_outlasts_the_earlier_ones() {
+    let mut grid = Grid::new(1, 1);
+    grid.submit(3, 1, |_| 1);
+    let short = grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    grid.end(1, 1, &[short[0].1]);
+    grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    assert!(grid.state.explain(3, None, &[]).unwrap().estimated_start_time.is_some());
+    grid.time_ms = 10_000;
+    grid.submit(1, 1, |_| 1);
+    assert!(grid.state.explain(3, None, &[]).unwrap().estimated_start_time.is_none());
 }
