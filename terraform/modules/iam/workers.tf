@@ -28,7 +28,7 @@ data "aws_iam_policy_document" "worker" {
 
   statement {
     sid       = "PassingFolders"
-    actions   = ["s3:ListBucket"]
+    actions   = ["s3:ListBucket", "s3:ListBucketMultipartUploads"]
     resources = [var.bucket_arn]
 
     condition {

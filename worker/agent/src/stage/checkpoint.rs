@@ -3,8 +3,8 @@
 //! A checkpoint is one object, so it is whole or absent. No name is written twice, names sort by attempt and then by the
 //! machine's time since boot, and the last name counts.
 //!
-//! *Invariant*: an attempt writes under its own number alone, and deletes only what sorts before the next number. A zombie
-//! can therefore neither replace nor hide a successor's checkpoint.
+//! *Invariant*: an attempt writes under its own number alone, and deletes or aborts only what sorts before the next
+//! number. A zombie can therefore neither replace nor hide a successor's checkpoint.
 
 use std::{
     fs,
@@ -68,6 +68,9 @@ impl Checkpoints {
             io::ErrorKind::NotADirectory => unusable("is taken by an input"),
             _ => StageFailure::of_disk(SUBJECT, &error),
         })?;
+        if self.attempt > 1 {
+            self.abort_before(&name(self.attempt, 0)).await;
+        }
         // A first attempt asks too: a worker without access says so now, and not after hours of work.
         let Some(newest) = self.before(&name(self.attempt, 0)).await?.pop() else { return Ok(()) };
         let disk = |error: io::Error| StageFailure::of_disk(&newest.to_string(), &error);
@@ -148,9 +151,18 @@ impl Checkpoints {
         Box::pin(sends.try_buffered(MAX_TRANSFERS).try_collect())
     }
 
-    /// Deletes the checkpoints of this attempt and of earlier ones.
+    /// Deletes the checkpoints of this attempt and of earlier ones, also those that are half uploaded.
     pub async fn delete(&self) {
-        self.delete_before(&name(self.attempt.saturating_add(1), 0)).await;
+        let next = name(self.attempt.saturating_add(1), 0);
+        self.delete_before(&next).await;
+        self.abort_before(&next).await;
+    }
+
+    /// Aborts the uploads whose names sort before this one. An agent that dies during a save leaves such an upload.
+    async fn abort_before(&self, name: &str) {
+        if let Some(url) = &self.url {
+            self.stage.abort_left(url, |key: &str, _: &str| is_before(key, name)).await;
+        }
     }
 
     /// What can't be deleted is left to the next save, if there is one.
@@ -163,7 +175,7 @@ impl Checkpoints {
     /// The checkpoints whose names sort before this one, oldest first.
     async fn before(&self, name: &str) -> Result<Vec<ObjectUrl>, StageFailure> {
         let mut objects = self.stage.list(self.url()?).await?;
-        objects.retain(|object| object.key.rsplit('/').next().is_some_and(|own| own.ends_with(".tar") && own < name));
+        objects.retain(|object| is_before(&object.key, name));
         Ok(objects)
     }
 
@@ -175,6 +187,10 @@ impl Checkpoints {
 
 fn name(attempt: u32, boottime_ms: u64) -> String {
     format!("{attempt:010}-{boottime_ms:015}.tar")
+}
+
+fn is_before(key: &str, name: &str) -> bool {
+    key.rsplit('/').next().is_some_and(|own| own.ends_with(".tar") && own < name)
 }
 
 fn next_part(mut snapshot: Snapshot) -> Result<(Snapshot, Vec<u8>), Unfit> {

@@ -29,8 +29,8 @@ impl Stage {
         let aborted = async {
             for (output, former) in outputs.iter().zip(former).filter(|(_, former)| !former.is_empty()) {
                 let keys = keys(selected, output, former);
-                if let (false, Err(failure)) = (keys.is_empty(), self.abort_among(former, &keys, own).await) {
-                    tracing::debug!(%failure, "cannot look for uploads of earlier attempts");
+                if !keys.is_empty() {
+                    self.abort_left(former, |key: &str, id: &str| keys.contains(key) && !own.contains(id)).await;
                 }
             }
         };
@@ -39,12 +39,16 @@ impl Stage {
         }
     }
 
-    async fn abort_among(
-        &self,
-        prefix: &str,
-        keys: &BTreeSet<String>,
-        own: &BTreeSet<String>,
-    ) -> Result<(), StageFailure> {
+    /// Aborts the uploads below `prefix` that `is_left` selects by key and id, as far as S3 allows it within [`PATIENCE`].
+    pub(super) async fn abort_left(&self, prefix: &str, is_left: impl Fn(&str, &str) -> bool) {
+        match tokio::time::timeout(PATIENCE, Box::pin(self.abort_among(prefix, is_left))).await {
+            Ok(Ok(())) => {}
+            Ok(Err(failure)) => tracing::debug!(%failure, "cannot look for uploads of earlier attempts"),
+            Err(_) => tracing::debug!(prefix, "uploads are left to the bucket's lifecycle rule"),
+        }
+    }
+
+    async fn abort_among(&self, prefix: &str, is_left: impl Fn(&str, &str) -> bool) -> Result<(), StageFailure> {
         self.check_folder(Use::Write, &ObjectUrl::parse(prefix)?)?;
         let ObjectUrl { bucket, key } = ObjectUrl::parse(prefix)?;
         let (mut key_marker, mut upload_marker) = (None, None);
@@ -54,8 +58,7 @@ impl Stage {
             let page = request.send().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
             for upload in page.uploads() {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
-                    && keys.contains(key)
-                    && !own.contains(upload_id)
+                    && is_left(key, upload_id)
                 {
                     self.abort(&ObjectUrl { bucket: bucket.clone(), key: key.to_owned() }, upload_id).await;
                 }

@@ -100,3 +100,24 @@ async fn a_last_save_gives_up_on_a_silent_endpoint() {
     let failure = grid.checkpoints(1).save_last(&folder, None, Duration::ZERO).await.unwrap_err();
     assert!(failure.retryable && failure.detail.contains("did not end within"), "{failure}");
 }
+
+#[tokio::test]
+async fn half_uploaded_checkpoints_are_aborted_but_not_those_of_successors_or_other_tasks() {
+    let grid = Grid::start().await;
+    let client = grid.stage.client().await;
+    let keys = [(3, 1), (3, 2), (3, 3), (3, 4), (30, 1)]
+        .map(|(ordinal, attempt)| format!(".grid/checkpoints/c/7/{ordinal}/{attempt:010}-000000000000005.tar"));
+    for key in &keys {
+        client.create_multipart_upload().bucket("dev").key(key).send().await.unwrap();
+    }
+    let open = async || {
+        let listed = client.list_multipart_uploads().bucket("dev").send().await.unwrap();
+        let mut found: Vec<String> = listed.uploads().iter().map(|upload| upload.key().unwrap().to_owned()).collect();
+        found.sort();
+        found
+    };
+    grid.restore(3).await;
+    assert_eq!(open().await, keys[2..]);
+    grid.checkpoints(3).delete().await;
+    assert_eq!(open().await, keys[3..]);
+}
