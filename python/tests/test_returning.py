@@ -136,6 +136,17 @@ x, y = numpy.arange(80).reshape(-1, 1), numpy.arange(80) > 40
 value = [one.fit(x, y).score(x, y) > 0.9 for one in (
     HistGradientBoostingClassifier(max_iter=2), RandomForestClassifier(3, n_jobs=2, random_state=0))]
 """,
+    "pandas with pyarrow": """
+import pandas, pyarrow
+table = pandas.DataFrame({'a': [1, 2], 'b': pandas.array(['x', 'y'], dtype='string[pyarrow]')})
+value = int(table.groupby('b').a.sum().sum())
+""",
+    "scikit-learn with pyarrow": """
+import pandas, pyarrow
+from sklearn.linear_model import LinearRegression
+table = pandas.DataFrame({'x': [1.0, 2.0, 3.0]})
+value = round(float(LinearRegression().fit(table, 2 * table.x).coef_[0]))
+""",
 }
 
 
@@ -144,6 +155,7 @@ def test_what_a_library_starts_for_all_calls_stays(server: ForkServer, name: str
     limit = {"MILLGRID_MEMORY_MIB": "1000"}
     found = [server.call(evaluate, LIBRARIES[name], "value", env=limit) for _ in range(4)]
     assert len({answer.pid for answer in found}) == 1, found
+    assert not isinstance(found[0].value, BaseException), found
     assert all(answer.value == found[0].value for answer in found)
 
 

@@ -16,8 +16,8 @@ use crate::{
 /// Interpreters that will do, the newest first.
 pub const INTERPRETERS: [&str; 5] = ["python3.13", "python3.12", "python3.11", "python3.10", "python3"];
 
-/// Libraries that the benchmarked functions use.
-const LIBRARIES: [&str; 3] = ["numpy", "pandas", "scikit-learn"];
+/// Libraries that the benchmarked functions use. Pandas imports pyarrow where it is installed.
+const LIBRARIES: [&str; 4] = ["numpy", "pandas", "pyarrow", "scikit-learn"];
 
 /// The packages that Millgrid is compared with.
 const PEERS: [&str; 3] = ["ray", "dask", "distributed"];
