@@ -136,7 +136,7 @@ pub async fn fetch(
     if !inputs.is_empty() {
         let stage = stage.for_owner(grid, &places.grounds, task.key).await;
         let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
-        let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix).await;
+        let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix, &task.job.owner).await;
         staged.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     if let Some(checkpoint) = &plan.spec().checkpoint {

@@ -10,6 +10,7 @@ mod archive;
 mod cache;
 pub mod checkpoint;
 mod checksum;
+mod connections;
 mod copies;
 mod direct;
 mod download;
@@ -141,6 +142,7 @@ struct Inner {
     input_servers: Vec<Origin>,
     transfers: Semaphore,
     requests: Semaphore,
+    web: connections::Connections,
     folders: Arc<owner::Answers>,
 }
 
@@ -182,6 +184,7 @@ impl Stage {
                 input_servers,
                 transfers,
                 requests,
+                web: connections::Connections::default(),
                 folders: Arc::default(),
             }),
             owner: None,

@@ -4,30 +4,30 @@ use std::path::Path;
 
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::folders::Use;
-use tokio::sync::Semaphore;
 use worker_core::outputs::parts;
 
-use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, download::Head, object::ObjectUrl, web};
+use super::{
+    MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head, object::ObjectUrl, web,
+};
 use crate::staging;
-
-/// Downloads from the web of one attempt at a time. A bound for the whole worker would let one job's slow server hold up all.
-const DOWNLOADS: usize = 4;
 
 impl Stage {
     /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
-    /// their bytes may be shared with the cache. What lies below `grid_prefix` is no input.
+    /// their bytes may be shared with the cache. What lies below `grid_prefix` is no input. Connections to web
+    /// servers count towards the share of `owner`.
     pub async fn stage_in(
         &self,
         directory: &Path,
         inputs: &[ResolvedInput],
         grid_prefix: &str,
+        owner: &str,
     ) -> Result<(), StageFailure> {
         let objects: Vec<Vec<Wanted>> = stream::iter(inputs.iter().cloned())
             .map(|input| self.expand(input, grid_prefix))
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await?;
-        let downloads = Semaphore::new(DOWNLOADS);
+        let downloads = self.inner.web.allowance(owner);
         stream::iter(objects.into_iter().flatten())
             .map(|wanted| self.bring(directory, wanted, &downloads))
             .buffer_unordered(MAX_REQUESTS)
@@ -62,16 +62,13 @@ impl Stage {
         Ok(found)
     }
 
-    async fn bring(&self, directory: &Path, wanted: Wanted, downloads: &Semaphore) -> Result<(), StageFailure> {
+    async fn bring(&self, directory: &Path, wanted: Wanted, downloads: &Allowance) -> Result<(), StageFailure> {
         let Wanted { source, path } = wanted;
         let url = source.name();
         let (claim, cached) = match source {
             Source::Object(object, etag) => self.fetch(&object, etag.as_deref()).await?,
             Source::Listed(object, head) => self.fetch_listed(&object, None, head).await?,
-            Source::Web(source) => {
-                let _permit = downloads.acquire().await.expect("the semaphore is never closed");
-                self.fetch_from_web(&source).await?
-            }
+            Source::Web(source) => self.fetch_from_web(&source, downloads).await?,
         };
         if self.inner.placer.link(&cached, directory, &path) {
             return Ok(());

@@ -61,7 +61,7 @@ impl Grid {
 
     async fn bring(&self, source: &str, path: &str) -> Result<(), StageFailure> {
         let input = ResolvedInput { source: source.into(), path: path.into(), etag: None };
-        self.stage.stage_in(&self.directory(), &[input], PREFIX).await
+        self.stage.stage_in(&self.directory(), &[input], PREFIX, "ann").await
     }
 
     async fn take(&self, glob: &str, prefix: &str) -> Result<Manifest, StageFailure> {
@@ -201,9 +201,9 @@ async fn a_pinned_input_that_was_replaced_is_refused() {
     grid.put("x", "one");
     let etag = grid.stage.client().await.head_object().bucket("dev").key("x").send().await.unwrap().e_tag.unwrap();
     let input = ResolvedInput { source: "s3://dev/x".into(), path: "x".into(), etag: Some(etag) };
-    grid.stage.stage_in(&grid.directory(), std::slice::from_ref(&input), PREFIX).await.unwrap();
+    grid.stage.stage_in(&grid.directory(), std::slice::from_ref(&input), PREFIX, "ann").await.unwrap();
     grid.put("x", "two, and longer");
-    let failure = grid.stage.stage_in(&grid.directory(), &[input], PREFIX).await.unwrap_err();
+    let failure = grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap_err();
     assert_eq!(failure, StageFailure { detail: "s3://dev/x: the object was replaced since".into(), retryable: false });
 }
 
@@ -233,7 +233,7 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
     // What was published can be an input, pinned and checked.
     let input =
         ResolvedInput { source: "s3://dev/out/long.bin".into(), path: "x".into(), etag: Some(etags[1].clone()) };
-    grid.stage.stage_in(&grid.directory(), &[input], PREFIX).await.unwrap();
+    grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap();
 }
 
 #[tokio::test]
@@ -303,7 +303,7 @@ async fn a_long_manifest_travels_by_its_hash() {
     let source = objects[59].url.clone();
     assert_eq!((&*source, &*objects[59].path), ("s3://dev/out/59", "res/59"));
     let pinned = ResolvedInput { source, path: "in".into(), etag: Some(objects[59].etag.clone()) };
-    grid.stage.stage_in(&grid.directory(), &[pinned], PREFIX).await.unwrap();
+    grid.stage.stage_in(&grid.directory(), &[pinned], PREFIX, "ann").await.unwrap();
     fs::write(grid.object(&format!(".grid/manifests/{word}")), "damaged").unwrap();
     let failure = grid.stage.stored_outputs(&stored).await.unwrap_err();
     assert!(failure.detail.contains(word), "{failure}");

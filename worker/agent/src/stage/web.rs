@@ -4,17 +4,23 @@ use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
 use fetch::download::{Download, Failure, Options};
+use futures::FutureExt;
 
 use super::{
     Stage, StageFailure,
     cache::{Claim, check_room},
+    connections::Allowance,
     download::digest,
 };
 use crate::staging;
 
 impl Stage {
     /// The cached file of a source, fetched if need be; valid while the claim is held.
-    pub(super) async fn fetch_from_web(&self, source: &str) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+    pub(super) async fn fetch_from_web(
+        &self,
+        source: &str,
+        downloads: &Allowance,
+    ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
         let name = name(source);
         let (url, expected) =
             proto::web::split(source).ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
@@ -24,6 +30,19 @@ impl Stage {
         if let Some(file) = claim.file() {
             return Ok((claim, file));
         }
+        let at_once = downloads.acquire().now_or_never();
+        let _connection = if let Some(connection) = at_once {
+            connection
+        } else {
+            // The claim is given up meanwhile: another owner may want the same file, and have a connection free.
+            drop(claim);
+            let connection = downloads.acquire().await;
+            claim = self.inner.cache.claim("", url, &expected).await;
+            if let Some(file) = claim.file() {
+                return Ok((claim, file));
+            }
+            connection
+        };
         let disk = |error: io::Error| StageFailure::of_disk(name, &error);
         let web = |failure: Failure| StageFailure {
             retryable: failure.may_pass(),

@@ -118,3 +118,19 @@ async fn a_flipped_byte_is_found_and_never_cached() {
     }
     assert_eq!(grid.cached(), 0);
 }
+
+#[tokio::test]
+async fn an_owner_who_waits_for_a_connection_keeps_no_file_from_others() {
+    let grid = Grid::start().await;
+    let attempts = ["eve"; 16].map(|owner| grid.stage.inner.web.allowance(owner));
+    let _held = futures::future::join_all(attempts.iter().map(|attempt| attempt.acquire())).await;
+    let source = format!("https://127.0.0.1/x#sha256={}", "0".repeat(64));
+    let (directory, inputs) = (grid.directory(), [ResolvedInput { source, path: "x".into(), etag: None }]);
+    let bring = |owner: &'static str| Box::pin(grid.stage.stage_in(&directory, &inputs, PREFIX, owner));
+    tokio::select! {
+        biased;
+        ended = bring("eve") => panic!("a connection beyond the bound: {ended:?}"),
+        // The refusal of the private address shows that the download had its turn.
+        ended = tokio::time::timeout(Duration::from_secs(60), bring("ann")) => assert!(ended.unwrap().is_err()),
+    }
+}
