@@ -18,7 +18,11 @@ fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
     let by_row = ["--sweep", "name=7", "--in", "s3://dev/{name}:in"];
     let usual = worker_of(&[]);
     grid.millgrid(["worker", "cordon", &usual]).ok();
-    let holder = worker_of(&[&large[..], &small, &by_row].concat());
+    let holder = worker_of(&[&large[..], &small].concat());
+    // The next agent finds one input in its cache. Another input makes it report its whole list at once.
+    grid.dev("kill", &[&holder, "--agent-only"]).ok();
+    grid.dev("restart", &[&holder]).ok();
+    assert_eq!(worker_of(&by_row), holder);
     grid.millgrid(["worker", "uncordon", &usual]).ok();
     for options in [&large[..], &by_row, &["--array", "7", "--in", "s3://dev/{index}:in"]] {
         assert_eq!(worker_of(options), holder, "{options:?}");

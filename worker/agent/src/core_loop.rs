@@ -224,6 +224,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     };
     spot::watch(&agent.config.state_dir, agent.events.clone()).context("can't watch the state directory")?;
     agent.look_at_disks();
+    agent.step(agent.stage.noted_large_inputs());
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISKS_PERIOD);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -284,6 +285,14 @@ impl Agent {
 
     fn event(&mut self, event: Event) {
         match event {
+            Event::Input(input @ Input::Cached { .. }) => {
+                let before = self.core.cached_inputs();
+                self.step(input);
+                let held = self.core.cached_inputs();
+                if held != before {
+                    self.stage.note_large_inputs(&held);
+                }
+            }
             Event::Input(input) => {
                 if let Input::PublishEnded { key, .. } = &input {
                     self.publishing.remove(key);

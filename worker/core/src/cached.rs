@@ -30,6 +30,11 @@ impl CachedInputs {
 }
 
 impl Core {
+    /// The large inputs that this worker holds, the longest unused first. [`crate::Input::Cached`] gives them to a later core.
+    pub fn cached_inputs(&self) -> Vec<CachedInput> {
+        Vec::from(self.cached.0.clone())
+    }
+
     pub(crate) fn inputs_cached(&mut self, inputs: Vec<CachedInput>, cache_mib: u64) {
         let before = self.cached.list();
         inputs.into_iter().for_each(|input| self.cached.add(input, cache_mib));

@@ -21,6 +21,8 @@ const STAMP: Duration = Duration::from_secs(1_000_000_000);
 /// Drawn by the kernel at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PARTIAL: &str = ".partial";
+/// Beside the objects: the list of large inputs among them, for placement.
+pub(super) const LARGE_INPUTS: &str = "large-inputs.json";
 
 /// The objects of one directory.
 pub(super) struct Cache {
@@ -71,7 +73,7 @@ impl Cache {
     pub fn open(directory: &Path) -> io::Result<Cache> {
         let (mark, boot) = (directory.join("boot"), fs::read(BOOT_ID).unwrap_or_default());
         let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
-        let directory = directory.join("objects");
+        let (list, directory) = (directory.join(LARGE_INPUTS), directory.join("objects"));
         fs::create_dir_all(&directory)?;
         let mut ledger = Ledger::default();
         for file in fs::read_dir(&directory)? {
@@ -87,6 +89,9 @@ impl Cache {
                 }
                 _ => fs::remove_file(file.path())?,
             }
+        }
+        if ledger.files.is_empty() {
+            let _ = fs::remove_file(list);
         }
         if !same_boot && let Err(error) = files::replace(&mark, &boot) {
             tracing::warn!(%error, "the cache will not survive this agent");
@@ -281,6 +286,8 @@ mod tests {
         fill(&cache, "3", b"1234").await;
         assert!(first.exists() && !second.exists());
         fs::write(directory.path().join("boot"), "another").unwrap();
+        fs::write(directory.path().join(LARGE_INPUTS), "[[1,16]]").unwrap();
         assert_eq!(Cache::open(directory.path()).unwrap().claim("b", "1", "e").await.file(), None);
+        assert!(!directory.path().join(LARGE_INPUTS).exists());
     }
 }

@@ -9,8 +9,11 @@ use proto::{
 use walkdir::WalkDir;
 use worker_core::{Input, Task, outputs::parts};
 
-use super::Stage;
-use crate::launch::{Plan, Values};
+use super::{Stage, cache::LARGE_INPUTS};
+use crate::{
+    files,
+    launch::{Plan, Values},
+};
 
 /// Files of one task that are measured; many inputs may share a large folder.
 const MEASURED_FILES: usize = 100_000;
@@ -29,6 +32,23 @@ impl Stage {
         let located = plan.spec().inputs.iter().take(CACHED_INPUTS).filter_map(locate).collect();
         let inputs = tokio::task::spawn_blocking(move || measure(located)).await.ok()?;
         (!inputs.is_empty()).then_some(Input::Cached { inputs, cache_mib: self.inner.cache.limit >> 20 })
+    }
+
+    /// Notes for the next agent which large inputs the cache holds.
+    pub fn note_large_inputs(&self, inputs: &[CachedInput]) {
+        let pairs: Vec<(u64, u32)> = inputs.iter().map(|input| (input.fingerprint, input.size_mib)).collect();
+        let text = serde_json::to_vec(&pairs).expect("numbers can be encoded");
+        if let Err(error) = files::replace(&self.inner.cache_dir.join(LARGE_INPUTS), &text) {
+            tracing::warn!(%error, "cannot note the cached inputs for a later agent");
+        }
+    }
+
+    /// What an earlier agent has noted. The list only guides placement, so an unreadable one counts as empty.
+    pub fn noted_large_inputs(&self) -> Input {
+        let text = files::read(&self.inner.cache_dir.join(LARGE_INPUTS)).unwrap_or_default();
+        let pairs: Vec<(u64, u32)> = serde_json::from_slice(&text).unwrap_or_default();
+        let inputs = pairs.into_iter().map(|(fingerprint, size_mib)| CachedInput { fingerprint, size_mib });
+        Input::Cached { inputs: inputs.take(CACHED_INPUTS).collect(), cache_mib: self.inner.cache.limit >> 20 }
     }
 }
 
