@@ -85,7 +85,7 @@ impl TaskLogs {
         let has_ended = matches!(record.calls, Calls::Over);
         let streams = [("stdout", STDOUT), ("stderr", STDERR)].into_iter().zip(&mut record.forwarded);
         // The standard output of a function's call is its encoded result.
-        for ((stream, name), forwarded) in streams.skip(usize::from(record.answers)) {
+        for ((stream, name), forwarded) in streams.skip(usize::from(record.memo.answers)) {
             let Ok(Some((skipped, bytes))) = news(&record.directory.join(name), *forwarded, has_ended) else {
                 continue;
             };
@@ -139,6 +139,15 @@ mod tests {
         check("one\ntw", Calls::None, Some("one\n"));
         check("one\ntwo", Calls::None, None);
         check("one\ntwo\nend", Calls::Over, Some("two\nend"));
+    }
+
+    #[test]
+    fn the_result_of_a_function_is_not_copied_by_a_later_agent_either() {
+        let (folder, (queue, mut queued)) = (tempfile::tempdir().unwrap(), mpsc::unbounded_channel());
+        let kept = prost::Message::encode_to_vec(&Memo { answers: true, ..Memo::default() });
+        fs::write(folder.path().join(STDOUT), "result\n").unwrap();
+        TaskLogs::new(queue).forward(key(1), &mut Record::new(folder.path().into(), Memo::read(&kept.into())));
+        assert!(queued.try_recv().is_err());
     }
 
     #[test]

@@ -37,8 +37,6 @@ pub struct Record {
     pub forwarded: [u64; 2],
     /// It has a scratch directory.
     pub scratch: bool,
-    /// Whether the standard output is reported with the attempt's end.
-    pub answers: bool,
     /// Calls of its own to the grid.
     pub calls: Calls,
     /// The offset of the standard input that the process waits for.
@@ -73,7 +71,6 @@ impl Record {
             bundle: 0,
             forwarded: [0; 2],
             scratch,
-            answers: false,
             calls: Calls::None,
             reads_from: None,
         }
@@ -135,6 +132,9 @@ pub struct Memo {
     /// The user that owns the attempt's processes and files; 0: the worker's own.
     #[prost(uint32, tag = "5")]
     pub user: u32,
+    /// Whether the standard output is a function's result: reported with the attempt's end, and kept from CloudWatch.
+    #[prost(bool, tag = "6")]
+    pub answers: bool,
 }
 
 impl Memo {

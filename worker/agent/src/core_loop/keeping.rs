@@ -97,7 +97,7 @@ impl Agent {
                     let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
                     exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
                     // A client that gets no answer falls back to the log.
-                    exit.answer = (record.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0)
+                    exit.answer = (record.memo.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0)
                         .then(|| stdout.into());
                 }
                 (Err(error), _) | (_, Err(error)) => tracing::warn!(attempt = %key, "can't read its log: {error}"),

@@ -35,8 +35,8 @@ impl Agent {
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, Room::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
-        let answers = plan.spec().answers;
-        self.records.insert(key, Record { answers, ..Record::new(directory.clone(), memo) });
+        let memo = Memo { answers: plan.spec().answers, ..memo };
+        self.records.insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
         let room = match room {
             Ok(room) => room,
