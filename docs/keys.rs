@@ -11,7 +11,8 @@ pub fn check(program: &str, declared: &clap::Command) {
     let head = format!("| key of `{program}` | what it is | default |\n|---|---|---|\n");
     let (before, rest) = text.split_once(&head).unwrap();
     let (written, after) = rest.split_once("\n\n").unwrap();
-    let keys = declared.get_arguments().filter(|key| key.get_id() != "config");
+    // These flags are no keys of a file.
+    let keys = declared.get_arguments().filter(|key| key.get_id() != "config" && key.get_id() != "no_sandbox");
     let rows = keys.map(|key| {
         let default = key.get_default_values().iter().map(|value| format!("`{}`", value.display())).collect::<String>();
         format!("| `{}` | {} | {default} |", key.get_id(), key.get_help().unwrap())

@@ -58,6 +58,8 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
+#[command(after_help = "A pool's sandbox is set on its machines: start `millgrid-worker` with
+`--sandbox required` or `--no-sandbox`, or set the pool's `sandbox` in Terraform.")]
 struct Change {
     /// Its name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]

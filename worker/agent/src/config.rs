@@ -108,6 +108,10 @@ pub struct Keys {
     /// Whether tasks that have users of their own run in a sandbox; `auto`, where the machine allows it, by default.
     #[arg(long)]
     sandbox: Option<sandbox::Mode>,
+    /// The same as `--sandbox off`.
+    #[arg(long, conflicts_with = "sandbox")]
+    #[serde(skip)]
+    no_sandbox: bool,
     /// The network of sandboxed tasks; `no-metadata` by default.
     #[arg(long)]
     sandbox_network: Option<sandbox::Network>,
@@ -325,6 +329,9 @@ impl Config {
         given.retain(|_, value| value.to_empty().is_none());
         let sources = sources.merge(Env::prefixed("MILLGRID_WORKER_")).merge(Serialized::defaults(given));
         let mut written: Keys = sources.extract().map_err(unreadable)?;
+        if flags.no_sandbox {
+            written.sandbox = Some(sandbox::Mode::Off);
+        }
         let grounds = if written.cert.is_none() && written.key.is_none() { written.come_in()? } else { None };
         Ok(Self { grounds, ..Self::check(written)? })
     }
@@ -567,6 +574,12 @@ mod tests {
         let keys: Keys =
             serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" })).unwrap();
         assert_eq!(keys.endpoints.unwrap(), ["https://a:1", "https://b:2"]);
+    }
+
+    #[test]
+    fn no_sandbox_goes_before_the_file() {
+        let (folder, flags) = (folder(), Keys { no_sandbox: true, ..Keys::default() });
+        assert_eq!(read(folder.path(), "sandbox = 'required'", flags).unwrap().sandbox.mode, sandbox::Mode::Off);
     }
 
     #[test]

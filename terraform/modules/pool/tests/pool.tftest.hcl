@@ -88,6 +88,43 @@ run "in_metrics_mode_aws_only_scales_out" {
   }
 }
 
+run "a_pool_requires_the_sandbox" {
+  command = plan
+
+  variables {
+    sandbox = "required"
+  }
+
+  assert {
+    condition     = strcontains(base64decode(aws_launch_template.this.user_data), "sandbox = \"required\"")
+    error_message = "Workers are told their pool's setting."
+  }
+}
+
+run "a_pool_does_without_the_sandbox" {
+  command = plan
+
+  variables {
+    sandbox = "off"
+  }
+
+  assert {
+    condition     = strcontains(base64decode(aws_launch_template.this.user_data), "sandbox = \"off\"")
+    error_message = "Workers are told their pool's setting."
+  }
+}
+
+run "config_cannot_undo_a_required_sandbox" {
+  command = plan
+
+  variables {
+    sandbox = "required"
+    config  = { sandbox = "off" }
+  }
+
+  expect_failures = [var.sandbox]
+}
+
 run "what_cannot_be_is_refused" {
   command = plan
 
