@@ -147,3 +147,16 @@ fn requeues_are_bounded() {
         assert_eq!(last, Some(1_001), "{asked}");
     }
 }
+
+#[test]
+fn the_image_of_a_lease_survives_snapshots_and_the_loss_of_its_worker() {
+    let (mut world, digest) = (World::new(true), format!("sha256:{}", "ab".repeat(32)));
+    for command in ["join worker=w1", "submit tasks=1", "plan", "start session=1 task=1/0#1 image"] {
+        world.obey(0, command);
+    }
+    let running = world.obey(0, "task job=1 at=0 attempts");
+    assert!(running.contains(&format!("image={digest}")), "{running}");
+    world.obey(36_000, "expire session=1");
+    let lost = world.obey(36_000, "task job=1 at=0 attempts");
+    assert!(lost.contains(&format!("worker_lost w1] in {digest}")), "{lost}");
+}

@@ -207,6 +207,9 @@ pub fn task(task: &v1::Task) -> String {
     if !task.detail.is_empty() {
         parts.push(format!("`{}`", task.detail));
     }
+    if !task.image_digest.is_empty() {
+        parts.push(format!("image={}", task.image_digest));
+    }
     if task.publishing {
         parts.push("publishing".to_owned());
     }
@@ -215,6 +218,9 @@ pub fn task(task: &v1::Task) -> String {
         let cause = cause_word(Cause::try_from(attempt.cause).unwrap());
         let state = word(state.as_str_name(), "TASK_STATE_");
         parts.push(format!("[{} {state} {cause} {}]", attempt.number, attempt.worker));
+        if !attempt.image_digest.is_empty() {
+            parts.push(format!("in {}", attempt.image_digest));
+        }
     }
     parts.join(" ")
 }

@@ -373,7 +373,10 @@ impl World {
         let retryable = !line.flag("final");
         let detail = line.get("detail").unwrap_or_default().to_owned();
         let item = match line.verb() {
-            "start" => Item::Started(Started { start_time_ms: now, ..Default::default() }),
+            "start" => Item::Started(Started {
+                start_time_ms: now,
+                image_digest: if line.flag("image") { vec![0xab_u8; 32] } else { Vec::new() }.into(),
+            }),
             "return" => Item::Returned(Returned {}),
             "published" => Item::Published(Published { etags: vec!["etag".to_owned()] }),
             "publish-failed" => Item::PublicationFailed(PublicationFailed { detail, retryable }),
