@@ -1,6 +1,6 @@
 //! `--image`: tasks in OCI images from layouts and from a registry.
 
-mod making;
+pub mod making;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 

@@ -5,7 +5,7 @@ use std::{
     io::{Read, Write},
     net::{Shutdown, TcpListener, TcpStream},
     sync::{
-        Arc,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed},
     },
     thread,
@@ -26,6 +26,8 @@ pub struct Wire {
     slow_after: AtomicUsize,
     /// Requests that complete an upload wait while this is set, and are then lost with their connections.
     pub holds_completions: AtomicBool,
+    /// The same for requests that contain this word.
+    pub holds_word: Mutex<Option<String>>,
     /// How many requests have been held.
     pub held: AtomicUsize,
 }
@@ -36,9 +38,9 @@ impl Wire {
         thread::spawn(move || {
             let mut buffer = vec![0; 8 << 10];
             while let Ok(length @ 1..) = from.read(&mut buffer) {
-                if self.holds_completions.load(Relaxed) && is_completion(&buffer[..length]) {
+                if self.holds(&buffer[..length]) {
                     self.held.fetch_add(1, Relaxed);
-                    until("completions may pass", EXPIRY, || !self.holds_completions.load(Relaxed));
+                    until("the request is let go", EXPIRY, || !self.holds(&buffer[..length]));
                     let _ = from.shutdown(Shutdown::Both);
                     break;
                 }
@@ -49,6 +51,12 @@ impl Wire {
             }
             let _ = to.shutdown(Shutdown::Write);
         });
+    }
+
+    fn holds(&self, request: &[u8]) -> bool {
+        let has = |word: &str| String::from_utf8_lossy(request).contains(word);
+        let has_word = self.holds_word.lock().unwrap().as_deref().is_some_and(has);
+        has_word || (self.holds_completions.load(Relaxed) && is_completion(request))
     }
 
     fn mib(&self) -> usize {
@@ -89,13 +97,13 @@ fn open_uploads(grid: &Test) -> usize {
 #[test]
 fn an_input_of_a_thousand_tasks_shows_its_progress_and_crosses_the_wire_once() {
     let (grid, [_, down]) = relayed();
-    grid.put("shared", vec![7; 24 * MIB]);
+    grid.put("shared", vec![7; 256 * MIB]);
     down.slow_after.store(2 * MIB, Relaxed);
     let id = grid.submit(&["--array", "1-1000", "--in", "s3://dev/shared", "--", "test", "-s", "shared"]);
     for selector in [id.to_string(), format!("{id}.1")] {
         until("`show` says how much has arrived", SOON, || {
             let screen = grid.millgrid(["show", &selector]).ok().stdout;
-            screen.contains("fetches its inputs (") && screen.contains("of 24 MiB)")
+            screen.contains("fetches its inputs (") && screen.contains("of 256 MiB)")
         });
     }
     until("the task that fetches is among those shown", SOON, || {
@@ -103,7 +111,7 @@ fn an_input_of_a_thousand_tasks_shows_its_progress_and_crosses_the_wire_once() {
     });
     down.slow_after.store(0, Relaxed);
     assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded");
-    assert_eq!(down.mib(), 24);
+    assert_eq!(down.mib(), 256);
 }
 
 #[test]
