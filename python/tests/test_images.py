@@ -11,6 +11,7 @@ import subprocess
 import sys
 import sysconfig
 import tarfile
+import tempfile
 import time
 from pathlib import Path
 from typing import Any
@@ -18,6 +19,8 @@ from typing import Any
 import pytest
 
 import millgrid
+from conftest import PORTS
+from millgrid._dev import DevGrid
 
 
 def test_a_job_with_an_image_needs_no_command(client: millgrid.DevClient) -> None:
@@ -80,9 +83,28 @@ LOOK = "(os := __import__('os')).getuid(), os.path.exists('/bin/ls'), open('/pro
 @pytest.mark.skipif(os.geteuid() != 0, reason="images need a worker that root starts")
 def test_each_image_has_a_fork_server_of_its_own(client: millgrid.DevClient, tmp_path: Path) -> None:
     make_layout(tmp_path, ["a", "b"])
+    check_fork_servers(client, f"oci:{tmp_path}")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give tasks other users")
+def test_fork_servers_run_in_images_under_the_sandbox_too(client: millgrid.DevClient) -> None:
+    # Tasks run as other users, to whom the folders of pytest are closed.
+    with tempfile.TemporaryDirectory(prefix="millgrid-dev-") as folder:
+        Path(folder).chmod(0o711)
+        grid = DevGrid(client.grid.program, Path(folder, "state"))
+        try:
+            grid.command("--sandbox", "--detach", "--workers", "1", "--port-base", str(PORTS + 100))
+            make_layout(grid.state / "s3/dev/python", ["a", "b"])
+            with millgrid.DevClient(grid) as sandboxed:
+                check_fork_servers(sandboxed, "s3://dev/python")
+        finally:
+            grid.command("down")
+
+
+def check_fork_servers(client: millgrid.DevClient, layout: str) -> None:
     deadline = time.monotonic() + 120
     for mark in "a", "b":
-        with client.executor(image=f"oci:{tmp_path}:{mark}") as executor:
+        with client.executor(image=f"{layout}:{mark}") as executor:
             variables: list[str] = []
             while "MILLGRID_FORK_SERVER=3" not in variables:
                 assert time.monotonic() < deadline, "no call was ever forked"
