@@ -514,7 +514,9 @@ impl Core {
         match arrived {
             Arrived::Call(caller, request) => self.open(call, caller, request),
             Arrived::Worker(message) => self.worker_message(call, message),
-            Arrived::Stream(message) => self.streams.message(&mut self.desk, &self.marks, call, message),
+            Arrived::Stream(message) => {
+                self.streams.message(&mut self.desk, &self.marks, &mut self.paces, call, message)
+            }
         }
     }
 

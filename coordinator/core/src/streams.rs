@@ -18,6 +18,7 @@ use crate::{
     core::desk::Desk,
     limits,
     marks::Marks,
+    paces::Paces,
     proposals::Waiter,
     refusal::{self, invalid},
     rights::{Need, Rights},
@@ -53,7 +54,14 @@ impl Streams {
     }
 
     /// The stream's next message.
-    pub(crate) fn message(&mut self, desk: &mut Desk, marks: &Marks, call: CallId, message: StreamJobsRequest) {
+    pub(crate) fn message(
+        &mut self,
+        desk: &mut Desk,
+        marks: &Marks,
+        paces: &mut Paces,
+        call: CallId,
+        message: StreamJobsRequest,
+    ) {
         let Some(connection) = self.0.get_mut(&call) else { return };
         if connection.id.is_empty() {
             // The rules would refuse the id too, but only after it has reached the log and the audit trail.
@@ -97,8 +105,16 @@ impl Streams {
             close: message.last,
         };
         let (mut bytes, mut effort) = (0, Effort::of_a_request());
+        // A message counts once in each of its queues, as a call of `SubmitJobs` does.
+        let mut counted = BTreeMap::new();
         for spec in message.specs {
             let mut item = item(desk, spec, asker, &mut effort);
+            if let Some(stream_jobs::item::Item::Job(job)) = &item.item {
+                let take = || paces.take(desk, &asker.caller.name, [&*job.queue].into());
+                if let Err(why) = counted.entry(job.queue.clone()).or_insert_with(take) {
+                    item = refused(why.clone());
+                }
+            }
             let mut size = item.encoded_len();
             if size > limits::STREAM_JOB_BYTES {
                 item = refused(too_large(size));

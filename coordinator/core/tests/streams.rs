@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, Input, Settings};
 use proto::internal::{Caller, Refusal, StreamConnect, call_request, call_response};
-use proto::v1::{JobSpec, Role, StreamJobsRequest, StreamJobsResponse};
+use proto::v1::{JobSpec, QuotaSettings, Role, SetQuotaRequest, StreamJobsRequest, StreamJobsResponse};
 use scheduler::State;
 
 /// A coordinator that leads alone: what it proposes is committed when the test says so.
@@ -168,4 +168,28 @@ fn a_long_id_never_reaches_the_log() {
     leader.commit_all();
     assert_eq!(leader.finished[0].as_ref().unwrap_err().field, "stream_id");
     assert!(leader.log.iter().all(|entry| entry.len() < 1_000));
+}
+
+#[test]
+fn a_stream_is_no_way_around_the_quota_of_submits() {
+    let mut leader = Leader::elect(1, Vec::new());
+    leader.step(Input::Tick);
+    leader.commit_all();
+    let settings = Some(QuotaSettings { max_submits: Some(1), ..Default::default() });
+    let quota = SetQuotaRequest { queue: "default".to_owned(), settings, ..Default::default() };
+    let caller = Caller { name: "admin".to_owned(), role: Role::Client.into(), ..Caller::default() };
+    leader.step(Input::Open { call: CallId(9), caller, request: call_request::Request::SetQuota(quota) });
+    leader.commit_all();
+    assert_eq!(leader.finished, [Ok(())]);
+    leader.connect(1);
+    leader.send(1, 1, &["true", "true"]);
+    leader.send(1, 3, &["true"]);
+    leader.commit_all();
+    assert_eq!(leader.answers.last().unwrap().refused[0].reason, "TOO_OFTEN");
+    // A repeat gets its first answer, however often it is sent.
+    leader.answers.clear();
+    leader.connect(2);
+    leader.send(2, 1, &["true", "true"]);
+    leader.commit_all();
+    assert_eq!((leader.answered(), leader.jobs()), (vec![(1, Ok(1)), (2, Ok(2))], 2));
 }
