@@ -12,7 +12,7 @@ use super::{
     settings::{self, Share},
     start,
     state::State,
-    users,
+    tree, users,
 };
 use crate::{identity::Role, submission::build::proto_duration};
 
@@ -79,7 +79,11 @@ pub async fn make(state: &State, record: &Record, pool: &Pool) -> Result<(), Fai
 
 /// Starts a machine, or stops it for good. Repeating either is harmless.
 pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(), Failure> {
-    let record = state.started()?;
+    // An earlier call may have ended with its coordinator, after it had started the process and before it had recorded it.
+    let record = match tree::agent(&state.config(name)) {
+        Some(agent) => state.change_record(|record| _ = record.processes.insert(name.to_owned(), agent))?,
+        None => state.started()?,
+    };
     let is_alive = record.processes.get(name).is_some_and(|id| id.is_alive());
     match verb {
         Verb::Start if is_alive => Ok(()),
