@@ -151,7 +151,8 @@ impl Images {
         });
         prepared.await.map_err(|failure: Failure| worker_core::Failure {
             cause: Cause::StageIn,
-            detail: format!("the image `{}`: {failure}", wanted.reference).replace(char::is_control, " "),
+            detail: format!("the image `{}`: {failure}", failure::brief(&wanted.reference))
+                .replace(char::is_control, " "),
             retryable: failure.may_pass(),
         })
     }

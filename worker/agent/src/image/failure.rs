@@ -1,6 +1,6 @@
 //! Why a task doesn't get its image.
 
-use std::{io, path::PathBuf};
+use std::io;
 
 use fetch::download;
 use proto::image::Digest;
@@ -25,9 +25,9 @@ pub enum Failure {
     #[error(transparent)]
     S3(#[from] StageFailure),
     #[error(
-        "can't read `{path}` on the worker: {error}; name an OCI image layout that tasks can read; a sandbox hides /tmp"
+        "can't read `{name:.25}` on the worker: {error}; name an OCI layout that tasks can read; a sandbox hides /tmp"
     )]
-    Layout { path: PathBuf, error: io::Error },
+    Layout { name: String, error: io::Error },
     /// Without the parser's message, which would quote a file that the job's owner may have no other way to read.
     #[error("its {what} is malformed (line {line}, column {column})")]
     Document { what: &'static str, line: usize, column: usize },
@@ -83,4 +83,14 @@ impl From<rustix::io::Errno> for Failure {
     fn from(error: rustix::io::Errno) -> Self {
         Self::Io(error.into())
     }
+}
+
+/// An image's name for a message. The grid keeps 256 bytes of that, which a long name must not take from the reason.
+pub fn brief(reference: &str) -> String {
+    const END: usize = 32;
+    if reference.len() <= 2 * END {
+        return reference.to_owned();
+    }
+    let (head, tail) = (reference.floor_char_boundary(END), reference.ceil_char_boundary(reference.len() - END));
+    format!("{}...{}", &reference[..head], &reference[tail..])
 }

@@ -65,9 +65,10 @@ impl Source<'_> {
                 Ok(Body::S3(stage.read_object(&format!("{folder}/{path}"), grid_prefix).await?))
             }
             Self::Disk { folder, user, sandbox } => {
+                let name = path.to_owned();
                 let (path, user, sandbox) = (PathBuf::from(folder).join(path), *user, sandbox.cloned());
                 let file = blocking(move || {
-                    open_as(user, sandbox.as_ref(), &path).map_err(|error| Failure::Layout { path, error })
+                    open_as(user, sandbox.as_ref(), &path).map_err(|error| Failure::Layout { name, error })
                 });
                 Ok(Body::File(file.await?.into()))
             }
