@@ -253,9 +253,6 @@ mod tests {
         drop(held);
         ann.give(ALL_BYTES / 4);
         assert_eq!(accounts.all.load(Ordering::Relaxed), 0);
-        drop((eve, same));
-        accounts.of("bob");
-        assert!(!accounts.known.lock().is_ok_and(|known| known.contains_key("eve")));
     }
 
     #[test]

@@ -200,7 +200,6 @@ fn a_snapshot_leaves_the_room_that_the_log_lives_on() {
     let mut incoming = snapshots.begin(1, 1, &members).unwrap();
     let failure = snapshots.write(&mut incoming, b"state").unwrap_err();
     assert_eq!(failure.exit_code(), 1, "it is tried again later: {failure}");
-    snapshots.abandon(incoming).unwrap();
     let hard_state = Some(recovered.hard_state);
     let write = Write { number: 1, hard_state, entries: Vec::new(), snapshot: None, must_sync: true };
     log.append(&write).unwrap();

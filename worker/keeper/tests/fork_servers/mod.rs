@@ -176,6 +176,8 @@ fn a_server_that_hangs_is_killed_when_it_is_given_up() {
     keeper.send([Message::Spawn(first)]);
     keeper.exited(key(1));
     until("its program is there", || !processes_of(&keeper).is_empty());
+    let used_ms = worker_keeper::boottime_ms();
+    until("the keeper's clock can tell which server is older", || worker_keeper::boottime_ms() > used_ms);
     // A keeper knows 16: those that are newer take its place.
     let others = (0..16).map(|number: u8| SetForkServer {
         id: vec![number].into(),
