@@ -8,28 +8,7 @@ use proto::internal::{
 use proto::v1::Role;
 use scheduler::{Outcome, Rejection, name_of, request_of};
 
-use crate::{core::desk::Desk, proposals::Waiter, refusal::Code};
-
-/// One audited request. It holds no secret: no command line, environment, script or token.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Audited {
-    /// Index of the log entry.
-    pub index: u64,
-    /// The leader's wall clock, milliseconds since the Unix epoch.
-    pub wall_ms: i64,
-    /// The name in the caller's certificate.
-    pub owner: String,
-    /// The caller's address; empty if unknown.
-    pub from: String,
-    /// The request id; empty if there was none.
-    pub request_id: String,
-    /// E.g. `CancelTasks`.
-    pub action: String,
-    /// What it was done to, e.g. `job 41`; may be empty.
-    pub target: String,
-    /// The stable reason code of the refusal; empty if the request was accepted.
-    pub refused: String,
-}
+use crate::{core::desk::Desk, messages::Audited, proposals::Waiter, refusal::Code};
 
 /// The audit records for the commands of an entry that callers requested.
 pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Rejection>]) -> Vec<Audited> {

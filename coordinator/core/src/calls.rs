@@ -10,7 +10,7 @@ use proto::{
     v1::{ParentTask, Role},
 };
 
-use crate::{CallId, limits, refusal};
+use crate::{limits, messages::CallId, refusal};
 
 /// Who makes a call, and where its answer goes.
 #[derive(Debug)]

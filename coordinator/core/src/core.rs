@@ -10,14 +10,13 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use proto::internal::{Caller, Entry, MemberReport, Tick, call_request::Request, command::Command};
 use proto::v1::{StreamJobsRequest, WorkerMessage, worker_message::Message};
-use scheduler::{Applied, Backlog, Event, State};
+use scheduler::{Applied, Event, State};
 
 use self::desk::{Desk, Leadership};
 #[cfg(test)]
 pub(crate) use self::routes::need_of;
 pub use self::routes::{allows, answered_anywhere, roles_of};
 use crate::{
-    CallId, Effect, Input, Settings,
     answers::Answers,
     audit,
     clock::Clock,
@@ -28,6 +27,7 @@ use crate::{
     limits,
     logs::Logs,
     marks::Marks,
+    messages::{CallId, Effect, Figures, Input},
     observer::{Observer, Work},
     outbox::Sent,
     paces::Paces,
@@ -38,6 +38,7 @@ use crate::{
     reads::Reader,
     refusal,
     sessions::Sessions,
+    settings::Settings,
     snapshots::Snapshots,
     streams::Streams,
     watches::Watches,
@@ -79,35 +80,6 @@ enum Arrived {
     Call(Caller, Request),
     Worker(WorkerMessage),
     Stream(StreamJobsRequest),
-}
-
-/// Counts since the start of the process, for the metrics.
-#[derive(Debug, Clone, Copy, Default)]
-pub struct Figures {
-    pub applied_index: u64,
-    pub applied_entries: u64,
-    pub applied_commands: u64,
-    pub proposed_entries: u64,
-    pub rejected_commands: u64,
-    pub read_rounds: u64,
-    pub granted_tasks: u64,
-    pub snapshots: u64,
-    pub open_calls: u64,
-    pub attached_sessions: u64,
-    pub sessions: u64,
-    pub backlog: Backlog,
-    pub watches: u64,
-    pub waiting_bytes: u64,
-    /// 1 while this coordinator leads.
-    pub leading: u64,
-    /// 1 while replicas differ and nobody knows which of them is right.
-    pub split: u64,
-    /// By how many milliseconds this machine's wall clock differs from the one that is believed.
-    pub clock_off_ms: u64,
-    /// How often this machine's wall clock was set to another time.
-    pub clock_jumps: u64,
-    /// At a leader: the longest time for which a pool has been unable to grow or to shrink.
-    pub pool_stuck_ms: u64,
 }
 
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.

@@ -15,9 +15,9 @@ use proto::v1::{
 use scheduler::{LogLocation, State};
 
 use crate::{
-    CallId,
     calls::{Asker, share},
     core::desk::Desk,
+    messages::CallId,
     proposals::Waiter,
     refusal::{self, Code, invalid, refusal},
     sessions::Sessions,

@@ -8,10 +8,9 @@ use proto::{
     internal::{Refusal, call_response::Response},
     v1::{Folders, GetFoldersRequest, JobSpec},
 };
+use scheduler::State;
 
 use crate::{
-    calls::Asker,
-    core::desk::Desk,
     refusal::{self, Code},
     rights::{self, Need},
 };
@@ -104,11 +103,16 @@ pub(crate) fn need(asked: &GetFoldersRequest) -> Need {
 }
 
 /// Answers `GetFolders`; the front adds the credentials.
-pub(crate) fn get(desk: &Desk, asker: &Asker, asked: &GetFoldersRequest) -> Result<Response, Refusal> {
-    if !asked.queue.is_empty() && desk.state().queue(&asked.queue).is_none() {
+pub(crate) fn get(
+    state: &State,
+    patterns: &Patterns,
+    owner: &str,
+    asked: &GetFoldersRequest,
+) -> Result<Response, Refusal> {
+    if !asked.queue.is_empty() && state.queue(&asked.queue).is_none() {
         return Err(refusal::not_found("queue", "there is no such queue", "list them with `millgrid queue ls`"));
     }
-    Ok(Response::Folders(desk.settings().folders.of(&asker.caller.name, &asked.queue)))
+    Ok(Response::Folders(patterns.of(owner, &asked.queue)))
 }
 
 /// Refuses a job that names a place outside its folders, whatever its placeholders become. The worker checks each object.

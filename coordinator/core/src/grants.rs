@@ -9,7 +9,7 @@ use proto::v1::{
 };
 use scheduler::{Event, Instruction, State};
 
-use crate::{CallId, core::desk::Desk, limits, rows::RowReader};
+use crate::{core::desk::Desk, limits, messages::CallId, rows::RowReader};
 
 /// Decoded specs of jobs that are being granted, within [`limits::CACHED_SPEC_BYTES`].
 #[derive(Debug, Default)]

@@ -16,7 +16,14 @@ use proto::v1;
 use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 
 use self::held::Held;
-use crate::{CallId, Effect, calls::Asker, core::desk::Desk, limits, proposals::Waiter, refusal};
+use crate::{
+    calls::Asker,
+    core::desk::Desk,
+    limits,
+    messages::{CallId, Effect},
+    proposals::Waiter,
+    refusal,
+};
 
 /// A job id that is never assigned. It is the key in `moved` of the state that a page of jobs is read from.
 const PAGE: u64 = 0;

@@ -15,11 +15,11 @@ use proto::v1::{
 use scheduler::Event;
 
 use crate::{
-    CallId,
     calls::{Asker, share},
     core::desk::Desk,
     grants::Specs,
     limits,
+    messages::CallId,
     proposals::Waiter,
     refusal::{self, invalid},
     sessions::Sessions,

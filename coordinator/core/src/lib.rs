@@ -15,6 +15,7 @@ mod calls;
 mod certified;
 mod clock;
 mod execs;
+mod fleet;
 pub mod folders;
 mod grants;
 mod history;
@@ -25,6 +26,7 @@ pub mod limits;
 mod locality;
 mod logs;
 mod marks;
+mod messages;
 mod note_budget;
 mod observer;
 mod operations;
@@ -54,112 +56,10 @@ mod watches;
 
 mod core;
 
-pub use audit::Audited;
 pub use calls::share;
-pub use core::{Core, Figures, allows, answered_anywhere, roles_of};
+pub use core::{Core, allows, answered_anywhere, roles_of};
+pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
+pub use messages::{Audited, CallId, Effect, Figures, Input};
 pub use observer::Work;
-pub use pools::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
 pub use replay::replay;
 pub use settings::Settings;
-
-use std::sync::Arc;
-
-use bytes::Bytes;
-use proto::internal::{Caller, MemberReport, Refusal, call_request, call_response};
-use proto::v1::{StreamJobsRequest, WorkerMessage};
-use scheduler::{Archive, Segment, Segments, State};
-
-/// One call of a client or worker, unary or streaming, wherever it entered the grid. Its server draws the number; no
-/// number is used twice in the life of a process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct CallId(pub u64);
-
-/// What a core is told.
-#[derive(Debug)]
-pub enum Input {
-    /// The log's next entry is committed. Empty data: a leader's first entry in its term.
-    Committed { index: u64, term: u64, data: Bytes },
-    /// The state was replaced: at start from disk, later by a snapshot of the leader's. Everything up to `index` is in
-    /// it.
-    Restored { index: u64, state: Box<State> },
-    /// Who leads, as this coordinator's replica knows it.
-    Role { term: u64, leading: bool },
-    /// Who has a vote from here on; while one set of voters takes over from another, both count.
-    Members { voters: Vec<u64>, leaving: Vec<u64> },
-    /// Whether the replica knows of another leader. While it does, this follower also serves reads of the replicated
-    /// state.
-    Led(bool),
-    /// All entries up to `index` were committed when the round of [`Effect::Read`] with this context was confirmed.
-    ReadReady { context: u64, index: u64 },
-    /// That round will not be confirmed.
-    ReadLost { context: u64 },
-    /// The proposal of [`Effect::Propose`] with this sequence will never be committed.
-    Dropped { sequence: u64 },
-    /// A call arrives, its caller authenticated.
-    Open { call: CallId, caller: Caller, request: call_request::Request },
-    /// A further message of a call that was opened with `WorkerConnect`.
-    Worker { call: CallId, message: WorkerMessage },
-    /// A further message of a call that was opened with `StreamConnect`.
-    Stream { call: CallId, message: StreamJobsRequest },
-    /// Flow control: the caller of a watch or log read has consumed `count` messages.
-    Taken { call: CallId, count: u32 },
-    /// The caller has gone. Nothing more is to be sent.
-    Hangup { call: CallId },
-    /// The snapshot asked for by [`Effect::Snapshot`] is on this coordinator's disk, or could not be written.
-    SnapshotEnded { index: u64, stored: bool },
-    /// A follower needs a snapshot newer than the last.
-    SnapshotWanted,
-    /// Whether the disk of this coordinator is almost full: new jobs are refused while it leads.
-    DiskLow(bool),
-    /// All ends of the outbox below this position were sent.
-    EndsSent { position: u64 },
-    /// The digest that [`Effect::Digest`] asked for, and how long it took.
-    Digested { index: u64, digest: [u8; 32], took_ms: u64 },
-    /// These segments of the history are on this coordinator's disk.
-    SegmentsHeld { first: u32, last: u32 },
-    /// What [`Effect::ReadHistory`] asked for, in its order; nothing when a segment can't be had now, from any member.
-    HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
-    /// What [`Effect::Fleet`] asked for was done, or couldn't be.
-    Fleet(FleetDone),
-    /// Another member's status report; the server has authenticated the sender.
-    Reported(Box<MemberReport>),
-    /// Time has passed; at least every 50 ms.
-    Tick,
-}
-
-/// What a core asks for.
-#[derive(Debug)]
-pub enum Effect {
-    /// Propose this entry. Sequences rise by one.
-    Propose { sequence: u64, data: Bytes },
-    /// Begin a round that confirms leadership, one's own or another one's.
-    Read { context: u64 },
-    /// A message for a caller. A unary call gets one, and then `Finish`.
-    Respond { call: CallId, response: call_response::Response },
-    /// The call is over.
-    Finish { call: CallId, result: Result<(), Refusal> },
-    /// Entries up to `index` are applied.
-    Applied { index: u64 },
-    /// Encode this state in the background and store it as the snapshot at `index` and `term`.
-    Snapshot { index: u64, term: u64, state: Box<State> },
-    /// Compute the digest of this state in the background; at most one at a time is asked for.
-    Digest { index: u64, state: Box<State> },
-    /// Store this segment of the history on this coordinator's disk.
-    StoreSegment { number: u32, data: Bytes },
-    /// All segments that must be on this coordinator's disk, that at position 0 is number 1: say which are there, and
-    /// fetch the others from other members.
-    KeepSegments { segments: Segments },
-    /// Read these segments, compare their checksums, and decode them; a damaged or missing one is fetched first.
-    ReadHistory { ticket: u64, segments: Vec<(u32, Segment)> },
-    /// Send this report to every other member. The next report makes up for a late or lost one.
-    Report(MemberReport),
-    /// Start or stop a machine of a pool. Orders may be repeated and must be idempotent.
-    Fleet(FleetOrder),
-    /// Write down who did what.
-    Audit(Vec<Audited>),
-    /// The replicas differ after this index and nobody has a majority: a human must look. Absent: they agree again.
-    Split { index: Option<u64> },
-    /// This replica can't go on: an entry that it can't read, or a state that isn't the others'. The process ends
-    /// with an exit code of its own.
-    Halt { reason: String },
-}

@@ -12,7 +12,8 @@ use proto::v1::{
 use scheduler::{Detail, Event, LogLocation, State};
 
 use crate::{
-    CallId, core::desk::Desk, history::History, limits, observer::Work, refusal, sessions::Sessions, untaken::Untaken,
+    core::desk::Desk, history::History, limits, messages::CallId, observer::Work, refusal, sessions::Sessions,
+    untaken::Untaken,
 };
 
 /// Interval between checks for abandoned reads, in milliseconds.

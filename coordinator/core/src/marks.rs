@@ -14,7 +14,7 @@ use proto::internal::{Mark, MarkDigests, MemberReport, Refusal, command::Command
 use scheduler::State;
 
 use self::verdict::{Verdict, compare};
-use crate::{Effect, core::desk::Desk, limits, proposals::Waiter, refusal};
+use crate::{core::desk::Desk, limits, messages::Effect, proposals::Waiter, refusal};
 
 /// The digests of one member at one index.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

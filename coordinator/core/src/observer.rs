@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::CallId;
+use crate::messages::CallId;
 
 /// What a core is working on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

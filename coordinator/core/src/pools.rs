@@ -19,8 +19,6 @@ mod need;
 mod stuck;
 mod words;
 
-pub use fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
-
 /// Interval between evaluations of all pools.
 const LOOK_MS: u64 = 500;
 /// Between two looks when work has come to an idle grid, or machines were asked for.

@@ -12,7 +12,7 @@ use std::collections::VecDeque;
 use prost::Message;
 use proto::internal::{Command, Entry, Refusal, command};
 
-use crate::{CallId, answers::Answer, limits};
+use crate::{answers::Answer, limits, messages::CallId};
 
 /// Who wants to know what became of a command.
 #[derive(Debug, Clone, PartialEq, Eq)]

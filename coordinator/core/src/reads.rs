@@ -3,7 +3,7 @@
 
 use proto::internal::call_request;
 
-use crate::{CallId, calls::Asker};
+use crate::{calls::Asker, messages::CallId};
 
 /// What is answered once leadership is confirmed.
 #[derive(Debug)]

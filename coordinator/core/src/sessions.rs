@@ -19,18 +19,20 @@ use scheduler::{MACHINE_RULES, NAME_TAKEN, Outcome, Rejection, SessionView, Stat
 
 use self::{machines::sentence, notes::Notes};
 use crate::{
-    CallId, Settings, answers,
-    answers::{Answer, Answers},
+    answers::{self, Answer, Answers},
     calls::Asker,
     certified,
     core::desk::Desk,
     grants::SentSpecs,
     limits,
     locality::Caches,
+    messages::CallId,
     proposals::Waiter,
     reads::Reader,
     refusal::{self, invalid},
-    reuse, staging,
+    reuse,
+    settings::Settings,
+    staging,
 };
 
 /// Shown with a worker whose machine is taken back.

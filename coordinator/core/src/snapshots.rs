@@ -1,6 +1,6 @@
 //! When the next snapshot of the state is due.
 
-use crate::{Effect, core::desk::Desk, history::History};
+use crate::{core::desk::Desk, history::History, messages::Effect};
 
 /// How much was applied since the last snapshot, and what delays the next.
 #[derive(Debug, Default)]

@@ -13,11 +13,12 @@ use proto::v1::{JobSpec, StreamJobsRequest, StreamJobsResponse, stream_jobs_resp
 use scheduler::{Decided, Outcome, Rejection};
 
 use crate::{
-    CallId, access,
+    access,
     calls::Asker,
     core::desk::Desk,
     limits,
     marks::Marks,
+    messages::CallId,
     paces::Paces,
     proposals::Waiter,
     refusal::{self, invalid},

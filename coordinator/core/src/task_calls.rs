@@ -7,7 +7,7 @@ use proto::internal::{Caller, Grant, Refusal, TaskCall, call_request::Request};
 use proto::v1::{AttemptKey, ParentTask, Role};
 use scheduler::State;
 
-use crate::{CallId, access, calls::Asker, certified, grants::Specs, refusal, rights};
+use crate::{access, calls::Asker, certified, grants::Specs, messages::CallId, refusal, rights};
 
 /// Unwraps a task's call into its caller and request. Refused unless `worker` currently holds the attempt.
 pub(crate) fn unfold(

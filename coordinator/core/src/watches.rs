@@ -17,12 +17,12 @@ use scheduler::{Event, Sight, State};
 
 use self::watcher::{Change, Wanted, Watcher, resume_index};
 use crate::{
-    CallId,
     answers::Answers,
     calls::{Asker, share},
     core::desk::Desk,
     history::History,
     limits,
+    messages::CallId,
     observer::Work,
     refusal::{self, invalid},
     rights::{Deed, Need, Rights},

@@ -11,15 +11,16 @@ use proto::v1::{CoordinatorMessage, coordinator_message::Message};
 use scheduler::{Code, Pool, State};
 
 use crate::{
-    CallId, Effect, Settings,
     calls::Calls,
     clock::Clock,
     limits,
+    messages::{CallId, Effect},
     note_budget::NoteBudget,
     observer::{Observer, Work},
     proposals::{Proposals, Waiter},
     reads::{Reader, Reads},
     refusal,
+    settings::Settings,
     wall::Wall,
 };
 

@@ -7,7 +7,7 @@
 use proto::internal::{Caller, call_request::Request};
 
 use super::{Core, answered_anywhere, desk::Leadership};
-use crate::{CallId, calls::Asker, limits, reads::Reader, refusal};
+use crate::{calls::Asker, limits, messages::CallId, reads::Reader, refusal};
 
 impl Core {
     /// Records whether the replica knows of another leader. A follower without a leader refuses its pending reads.

@@ -7,9 +7,9 @@ use scheduler::{Outcome, Rejection};
 
 use super::Core;
 use crate::{
-    CallId,
     grants::Sheet,
     history::{self, Purpose},
+    messages::CallId,
     operations,
     proposals::Waiter,
     refusal, sessions, streams,

@@ -6,11 +6,12 @@ use proto::v1::{self, Role};
 
 use super::{Core, desk::Desk};
 use crate::{
-    CallId, access, audit,
+    access, audit,
     calls::Asker,
     folders,
     history::{self, Purpose},
     holdings, jobs, limits,
+    messages::CallId,
     observer::Work,
     operations,
     proposals::Waiter,
@@ -171,7 +172,8 @@ calls! {
     SetHistory(asked)     CLIENTS Write Need::all() => operations::set_history(&asker, asked);
 
     GetCaller(_)          CLIENTS Read Need::Nothing => access::get_caller(desk, &asker);
-    GetFolders(asked)     CLIENTS LeaderRead folders::need(asked) => folders::get(desk, &asker, &asked);
+    GetFolders(asked)     CLIENTS LeaderRead folders::need(asked) =>
+        folders::get(desk.state(), &desk.settings().folders, &asker.caller.name, &asked);
     CreateToken(asked)    CLIENTS Write Need::Admin => access::create_token(&asker, asked);
     ListTokens(_)         CLIENTS Read Need::Admin =>
         Response::ListTokens(v1::ListTokensResponse { tokens: desk.state().tokens() });

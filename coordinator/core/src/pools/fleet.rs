@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto::internal::{ForgetMachine, NameMachine, command::Command};
-use proto::v1::Capacity;
 use scheduler::MachineView;
 
 use super::{Look, Pools};
-use crate::{Effect, core::desk::Desk, proposals::Waiter};
+use crate::{
+    core::desk::Desk,
+    fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask},
+    messages::Effect,
+    proposals::Waiter,
+};
 
-/// A fleet begins an order within so many milliseconds or not at all, and ends it within as many again.
-pub const FLEET_CALL_MS: u64 = 60_000;
 /// A stop is repeated after so long. Every start of that machine has ended by then, also one that a deposed leader ordered
 /// before it noticed.
 pub(super) const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
@@ -30,56 +32,6 @@ const COMPARE_MS: u64 = 10_000;
 const LISTED_MS: u64 = 60_000;
 /// Unknown instances of a group that are adopted in one comparison.
 const FOUND_AT_ONCE: usize = 500;
-
-/// What a fleet is asked to do.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FleetOrder {
-    /// What is to be done.
-    pub task: FleetTask,
-    /// The pool's name.
-    pub pool: String,
-    /// The Auto Scaling group's name; empty if there is none.
-    pub group: String,
-    /// The machine's name, which no other machine ever gets. Empty for a list and for metrics.
-    pub machine: String,
-    /// Under which name its worker joins, if the fleet has said so; else empty.
-    pub worker: String,
-    /// The machine's capacity, as far as it is known.
-    pub capacity: Capacity,
-}
-
-/// The operations of a fleet. Each may be repeated.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum FleetTask {
-    /// Starts a machine. For one of a group the answer names its worker.
-    Start,
-    /// Stops a machine for good.
-    Stop,
-    /// Lists the worker names of a group's machines, including machines that the grid doesn't know yet.
-    List,
-    /// Hands the metrics of a pool to the scaling policy of its group.
-    Publish(PoolMetrics),
-}
-
-/// What is published of a pool.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct PoolMetrics {
-    /// Machines that the pool should have, within its bounds.
-    pub needed: u32,
-    /// Machines that it has. Those that boot are included, so that a policy doesn't start them twice.
-    pub present: u32,
-    /// Queued tasks that its machines could run.
-    pub queued: u64,
-}
-
-/// What became of an order.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct FleetDone {
-    /// The order that this result answers.
-    pub order: FleetOrder,
-    /// The names of workers, or why it wasn't carried out.
-    pub result: Result<Vec<String>, String>,
-}
 
 /// Orders that the fleet has not completed, or whose results are not in the log yet.
 #[derive(Debug, Default)]

@@ -2,8 +2,11 @@
 //!
 //! New instances are found in the group's list. They are retired and stopped by the grid, as in any other pool.
 
-use super::{FleetTask, Look, PoolMetrics, Pools, fleet::tell};
-use crate::core::desk::Desk;
+use super::{Look, Pools, fleet::tell};
+use crate::{
+    core::desk::Desk,
+    fleet::{FleetTask, PoolMetrics},
+};
 
 /// CloudWatch's shortest period for an alarm.
 const PERIOD_MS: u64 = 10_000;

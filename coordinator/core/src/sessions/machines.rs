@@ -11,7 +11,7 @@ use proto::{
 use scheduler::{NAME_TAKEN, Rejection};
 
 use super::Sessions;
-use crate::{CallId, core::desk::Desk, limits};
+use crate::{core::desk::Desk, limits, messages::CallId};
 
 impl Sessions {
     /// Why a machine can't have a session under its name now.

@@ -12,11 +12,12 @@ use proto::v1::{self, WatchJobsResponse};
 use scheduler::{Sight, State};
 
 use crate::{
-    CallId,
     answers::Answers,
     core::desk::Desk,
     history::{History, detail_of},
-    limits, refusal,
+    limits,
+    messages::CallId,
+    refusal,
     untaken::Untaken,
 };
 
