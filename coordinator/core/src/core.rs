@@ -169,7 +169,7 @@ impl Core {
             split: u64::from(self.is_split()),
             clock_off_ms: self.desk.wall.off_ms().unsigned_abs(),
             clock_jumps: self.desk.wall.jumps(),
-            pool_stuck_ms: self.pools.stuck_ms(self.desk.now_ms()),
+            pool_stuck_ms: self.pools.needs().stuck_ms(self.desk.now_ms()),
             ..self.figures
         }
     }

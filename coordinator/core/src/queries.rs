@@ -14,7 +14,7 @@ use crate::{
     history::History,
     jobs::select,
     limits,
-    pools::Pools,
+    pools::{self, Needs},
     refusal::{self, invalid},
     rights::{Deed, Rights},
     sessions::Sessions,
@@ -42,15 +42,15 @@ pub(crate) fn list_licenses(desk: &Desk) -> Response {
     Response::ListLicenses(v1::ListLicensesResponse { licenses: desk.state().licenses() })
 }
 
-pub(crate) fn get_pool(desk: &Desk, pools: &Pools, request: &v1::GetPoolRequest) -> Result<Response, Refusal> {
+pub(crate) fn get_pool(desk: &Desk, needs: &Needs, request: &v1::GetPoolRequest) -> Result<Response, Refusal> {
     let hint = "see the pools with `millgrid pool ls`";
     let missing = || refusal::not_found("name", format!("pool `{}` doesn't exist", request.name), hint);
-    desk.state().pool(&request.name).map(|pool| Response::Pool(pools.view(pool))).ok_or_else(missing)
+    desk.state().pool(&request.name).map(|pool| Response::Pool(needs.view(pool))).ok_or_else(missing)
 }
 
-pub(crate) fn list_pools(desk: &Desk, pools: &Pools) -> Response {
+pub(crate) fn list_pools(desk: &Desk, needs: &Needs) -> Response {
     let names = desk.state().pool_names();
-    let all = names.iter().filter_map(|name| desk.state().pool(name)).map(|pool| pools.view(pool));
+    let all = names.iter().filter_map(|name| desk.state().pool(name)).map(|pool| needs.view(pool));
     Response::ListPools(v1::ListPoolsResponse { pools: all.collect() })
 }
 
@@ -107,7 +107,7 @@ pub(crate) fn get_job(
 pub(crate) fn explain(
     desk: &Desk,
     history: &History,
-    (sessions, pools): (&Sessions, &Pools),
+    (sessions, needs): (&Sessions, &Needs),
     asker: &Asker,
     request: &v1::ExplainJobRequest,
 ) -> Result<Response, Refusal> {
@@ -122,7 +122,7 @@ pub(crate) fn explain(
     let explanation = state.explain(request.job_id, ordinal, &desk.ceilings());
     let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
     staging::explain(desk.state(), sessions.staging_of(request.job_id), ordinal, &mut explanation);
-    pools.explain(desk, &mut explanation);
+    pools::explain(desk, needs, &mut explanation);
     Ok(Response::Explanation(explanation))
 }
 

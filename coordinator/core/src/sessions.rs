@@ -252,8 +252,12 @@ impl Sessions {
             (Stream::Attached { session }, Some(worker_message::Message::Renew(renew))) => {
                 let session = *session;
                 self.renewals.push((call, session, renew.nonce));
-                self.says_of_its_disks(session, renew.full_disk);
                 if let Some(standing) = self.standings.get_mut(&session) {
+                    standing.notes.says_of_its_disks(renew.full_disk);
+                    // A worker with a full disk gets no more grants, even under a rules version without such notes.
+                    if standing.notes.full_disk() {
+                        self.heard.remove(&session);
+                    }
                     standing.staging = staging::heard(renew.staging);
                     self.caches.set(session, &renew.cached_inputs);
                 }
@@ -315,12 +319,14 @@ impl Sessions {
                     machine: open.machine.filter(|_| desk.state().rules_version() >= MACHINE_RULES),
                     certified: certified::record(desk.state(), grant.as_deref()),
                 };
-                if let Some(taken) = self.name_is_taken(desk, &command) {
-                    return self.ask_to_wait(desk, call, taken);
+                let holder = desk.state().session_of(&worker).and_then(|(session, _)| self.standings.get_mut(&session));
+                let known = holder.map(|standing| (&mut standing.notes, standing.silent_ms));
+                if let Some(taken) = machines::name_is_taken(desk, &command, known) {
+                    return machines::ask_to_wait(desk, call, taken);
                 }
                 desk.propose_urgent(Command::OpenSession(command), Waiter::OpenSession(call));
             }
-            Some(resume) if self.is_elsewhere(desk, &worker, resume.session, open.machine.as_ref()) => {
+            Some(resume) if machines::is_elsewhere(desk, &worker, resume.session, open.machine.as_ref()) => {
                 return self.end_stream(desk, call, "the session belongs to another machine");
             }
             // The entry below would clear the silence of a session that isn't the caller's.
@@ -342,7 +348,7 @@ impl Sessions {
             Ok(Outcome::Session(session)) => self.attach(desk, call, session, 1, &[]),
             Ok(_) => desk.finish(call, Err(refusal::leader_changed())),
             // Two machines asked for the name at once, and the other one has it.
-            Err(rejection) if rejection.reason == NAME_TAKEN => self.ask_to_wait(desk, call, sentence(&rejection)),
+            Err(rejection) if rejection.reason == NAME_TAKEN => machines::ask_to_wait(desk, call, sentence(&rejection)),
             Err(rejection) => desk.finish(call, Err(rejection.into())),
         }
     }

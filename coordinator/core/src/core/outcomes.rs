@@ -103,7 +103,7 @@ impl Core {
             }
             Outcome::Role(binding) => Some(Response::Role(binding)),
             Outcome::Pool(name) => Some(match self.desk.state.pool(&name) {
-                Some(pool) => Response::Pool(self.pools.view(pool)),
+                Some(pool) => Response::Pool(self.pools.needs().view(pool)),
                 None => Response::DeletePool(v1::DeletePoolResponse {}),
             }),
             Outcome::Secret(grant) => Some(Response::Secret(grant)),

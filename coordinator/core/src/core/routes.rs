@@ -142,7 +142,7 @@ calls! {
     // A worker resolves `job:N/PATH` inputs by it, as a call of the task that has them.
     ListOutputs(asked)    CLIENTS Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
     // Only the leader has the workers' staging reports.
-    ExplainJob(asked)     CLIENTS LeaderRead Need::see(asked.job_id) => queries::explain(desk, history, (sessions, pools), &asker, &asked);
+    ExplainJob(asked)     CLIENTS LeaderRead Need::see(asked.job_id) => queries::explain(desk, history, (sessions, pools.needs()), &asker, &asked);
     WatchJobs(asked)      CLIENTS LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
     ReadLogs(asked)       CLIENTS LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
     WriteInput(asked)     CLIENTS Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
@@ -199,8 +199,8 @@ calls! {
     CordonWorker(asked)   CLIENTS Write Need::all() => operations::cordon_worker(&asker, asked);
     UncordonWorker(asked) CLIENTS Write Need::all() => operations::uncordon_worker(&asker, asked);
 
-    GetPool(asked)        CLIENTS LeaderRead Need::AnyRole => queries::get_pool(desk, pools, &asked);
-    ListPools(_)          CLIENTS LeaderRead Need::AnyRole => queries::list_pools(desk, pools);
+    GetPool(asked)        CLIENTS LeaderRead Need::AnyRole => queries::get_pool(desk, pools.needs(), &asked);
+    ListPools(_)          CLIENTS LeaderRead Need::AnyRole => queries::list_pools(desk, pools.needs());
     SetPool(asked)        CLIENTS Write Need::all() => operations::set_pool(&asker, asked);
     DeletePool(asked)     CLIENTS Write Need::all() => operations::delete_pool(&asker, asked);
 

@@ -1,12 +1,23 @@
 //! How many machines a pool is to have.
+//!
+//! In metrics mode the leader publishes what a pool needs, and a scaling policy of AWS starts the machines. New instances are
+//! found in the group's list. They are retired and stopped by the grid, as in any other pool.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use proto::internal::{StartMachines, command::Command};
+use proto::internal::{RetireMachine, StartMachines, command::Command};
+use proto::v1::{self, PoolDecision};
 use scheduler::{Deferred, Demand};
 
-use super::{Look, Pools, retire};
-use crate::{core::desk::Desk, proposals::Waiter};
+use super::{
+    look::{Look, tell},
+    stuck::Stuck,
+};
+use crate::{
+    core::desk::Desk,
+    fleet::{FleetTask, PoolMetrics},
+    proposals::Waiter,
+};
 
 /// The least that a machine's start is taken to cost.
 const LEAST_BOOT_MS: u64 = 1_000;
@@ -18,10 +29,51 @@ const AT_ONCE: u32 = 500;
 const LOOK_STEPS: usize = 2_000;
 /// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
 const OVERDUE_BACKLOGS: u64 = 15;
+/// When a machine couldn't be started, its group is asked for no other for so long.
+const REST_MS: u64 = 30_000;
+/// The rest doubles with each further try that fails, up to this.
+const LONGEST_REST_MS: u64 = 240_000;
+/// Decisions that are kept of a pool.
+const DECISIONS: usize = 20;
+/// CloudWatch's shortest period for an alarm.
+const PERIOD_MS: u64 = 10_000;
+
+/// What a leader has found that pools need, and what it has decided for them.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    /// By machine: since when its worker has been idle, log time.
+    idle_since_ms: BTreeMap<String, u64>,
+    by_name: BTreeMap<String, Known>,
+    round: Round,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    decisions: VecDeque<PoolDecision>,
+    /// Machines that are busy or starting.
+    taken: u32,
+    /// By group: how many more machines the work could use.
+    useful: BTreeMap<String, u32>,
+    /// By group: the end of the back-off after a failed start (local time), and the failure's reason.
+    rests: BTreeMap<String, (u64, String)>,
+    /// By group: the length of its last rest, until a start succeeds.
+    rested_ms: BTreeMap<String, u64>,
+    /// Since when it has had too few machines.
+    short_since_ms: Option<u64>,
+    /// The first machine number of the latest start request.
+    asked: u64,
+    /// In metrics mode: the machines that AWS is asked to add.
+    lacking: u32,
+    /// In metrics mode: when the metrics are published next, local time.
+    publish_ms: u64,
+    stuck: Stuck,
+    /// In metrics mode: why the last metrics will bring no machines.
+    trouble: Option<String>,
+}
 
 /// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
 #[derive(Debug, Default)]
-pub(super) struct Round {
+struct Round {
     /// The position of the next group.
     next: usize,
     /// The round before found a lack, and this one offers the work to the cheaper groups first.
@@ -40,7 +92,7 @@ struct Lack {
     wanted: u32,
 }
 
-impl Pools {
+impl Needs {
     /// Grows the first group that lacks machines.
     pub(super) fn grow_one(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, looks: &[Look]) {
         let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
@@ -131,9 +183,8 @@ impl Pools {
     }
 
     /// Lets machines go that have had nothing to do for long enough.
-    pub(super) fn shrink(&mut self, desk: &mut Desk, look: &Look) {
+    pub(super) fn shrink(&mut self, desk: &mut Desk, look: &Look, is_first_look: bool) {
         let (terms, now_ms, mut count) = (&look.terms, desk.log_ms(), look.count());
-        let is_first_look = self.since_ms == Some(desk.now_ms());
         let (least, idle_ms) = if count > terms.max {
             (terms.max, 0)
         } else if terms.auto_idle && count > 1 {
@@ -185,6 +236,117 @@ impl Pools {
             retire(desk, machine, &format!("pool `{}` lets it go: {why}", look.name));
         }
     }
+
+    /// Notes how many machines the next metrics ask for.
+    fn ask_policy(&mut self, desk: &Desk, look: &Look, more: u32) {
+        let before = std::mem::replace(&mut self.by_name.entry(look.name.clone()).or_default().lacking, more);
+        if more > before {
+            let why = format!("the group's scaling policy is asked for {more} more");
+            self.decide(desk, &look.name, (look.count(), look.count() + more), why);
+        }
+    }
+
+    /// Publishes at a leader's first look and at the start of each period of the wall clock. An election that is shorter than
+    /// a period therefore leaves none without a value.
+    pub(super) fn publish(&mut self, desk: &mut Desk, look: &Look) {
+        let known = self.by_name.entry(look.name.clone()).or_default();
+        let Some(group) = look.terms.groups.first().filter(|_| desk.now_ms() >= known.publish_ms) else { return };
+        known.publish_ms = desk.now_ms() + PERIOD_MS - desk.wall_ms().unsigned_abs() % PERIOD_MS;
+        let present = look.count();
+        let needed = if known.lacking > 0 { present + known.lacking } else { look.taken() };
+        let needed = needed.clamp(look.terms.min, look.terms.max);
+        let (queued, _) = desk.state().work_for_a_machine(&look.name, &group.name, desk.log_ms());
+        tell(desk, look, FleetTask::Publish(PoolMetrics { needed, present, queued }), &group.name, None);
+    }
+
+    /// The fleet has published a pool's metrics. `trouble`: why they will bring no machines.
+    pub(super) fn published(&mut self, desk: &Desk, look: &Look, trouble: Option<String>) {
+        if let Some(why) = &trouble {
+            let reason = format!("the scaling policy can't start machines: {why}");
+            self.decide(desk, &look.name, (look.count(), look.count()), reason);
+        }
+        self.by_name.entry(look.name.clone()).or_default().trouble = trouble;
+    }
+
+    /// A start has failed: its group is asked for no other machine for a while.
+    pub(super) fn rest(&mut self, pool: &str, group: &str, now_ms: u64, why: &str) {
+        let known = self.by_name.entry(pool.to_owned()).or_default();
+        let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
+        // Starts that were ordered together are one try.
+        let factor = if known.rests.contains_key(group) { 1 } else { 2 };
+        *rest_ms = (*rest_ms * factor).clamp(REST_MS, LONGEST_REST_MS);
+        known.rests.insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
+    }
+
+    /// A start has succeeded: its group's next rest is a short one again.
+    pub(super) fn started(&mut self, pool: &str, group: &str) {
+        if let Some(known) = self.by_name.get_mut(pool) {
+            known.rested_ms.remove(group);
+        }
+    }
+
+    /// Lets a machine go that is of no use; another one is asked for if it is needed.
+    pub(super) fn replace(&mut self, desk: &mut Desk, (pool, count): (&str, u32), machine: &str, why: &str) {
+        self.decide(desk, pool, (count, count.saturating_sub(1)), format!("{machine}: {why}"));
+        retire(desk, machine, why);
+    }
+
+    pub(super) fn decide(&mut self, desk: &Desk, pool: &str, (from, to): (u32, u32), reason: String) {
+        let decisions = &mut self.by_name.entry(pool.to_owned()).or_default().decisions;
+        // A decision is repeated until it reaches the log, but is recorded only once.
+        if decisions.back().is_some_and(|last| last.reason == reason && last.to == to) {
+            return;
+        }
+        let wall_ms = desk.wall_ms();
+        let nanos = wall_ms.rem_euclid(1_000) as i32 * 1_000_000;
+        let time = Some(prost_types::Timestamp { seconds: wall_ms.div_euclid(1_000), nanos });
+        decisions.push_back(PoolDecision { time, from, to, reason });
+        if decisions.len() > DECISIONS {
+            decisions.pop_front();
+        }
+    }
+
+    /// Drops the records of pools and machines that no longer exist.
+    pub(super) fn keep(&mut self, desk: &Desk, there: &BTreeSet<&str>) {
+        self.idle_since_ms.retain(|machine, _| there.contains(machine.as_str()));
+        self.by_name.retain(|name, _| desk.state().pool_terms(name).is_some());
+    }
+
+    pub(super) fn note_progress(&mut self, now_ms: u64, look: &Look) {
+        if let Some(known) = self.by_name.get_mut(&look.name) {
+            known.stuck.note(now_ms, &look.machines, known.lacking > 0 || !known.rests.is_empty());
+        }
+    }
+
+    /// The longest present wait of any pool, as far as this leader has seen it.
+    pub(crate) fn stuck_ms(&self, now_ms: u64) -> u64 {
+        self.by_name.values().map(|known| known.stuck.longest_ms(now_ms)).max().unwrap_or_default()
+    }
+
+    /// A pool with what is known of it here.
+    pub(crate) fn view(&self, pool: v1::Pool) -> v1::Pool {
+        let Some(known) = self.by_name.get(&pool.name) else { return pool };
+        let useful = known.useful.values().max().copied().unwrap_or_default();
+        v1::Pool { needed: known.taken + useful, decisions: known.decisions.iter().cloned().collect(), ..pool }
+    }
+
+    /// Whether a pool waits for its scaling policy to start machines.
+    pub(super) fn awaits_policy(&self, pool: &v1::Pool) -> bool {
+        pool.metrics && self.by_name.get(&pool.name).is_some_and(|known| known.lacking > 0)
+    }
+
+    /// Why a pool can't start a machine now.
+    pub(super) fn obstacle(&self, pool: &v1::Pool) -> Option<&String> {
+        let Known { rests, trouble, .. } = self.by_name.get(&pool.name)?;
+        let all_rest = pool.groups.iter().all(|group| rests.contains_key(&group.name));
+        let why = rests.values().next_back().filter(|_| all_rest).map(|(_, why)| why);
+        why.or(trouble.as_ref().filter(|_| self.awaits_policy(pool)))
+    }
+}
+
+fn retire(desk: &mut Desk, machine: &str, reason: &str) {
+    let retire = RetireMachine { machine: machine.to_owned(), reason: reason.to_owned() };
+    desk.propose_urgent(Command::RetireMachine(retire), Waiter::Nobody);
 }
 
 /// How long a job waits before it gets machines whatever the estimates say: two boot times beside one machine. The more machines

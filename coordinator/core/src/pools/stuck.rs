@@ -2,8 +2,6 @@
 
 use scheduler::MachineView;
 
-use super::{Look, Pools};
-
 /// A wait lasts through a gap of this length, such as the one between a failed start and the next try.
 const GAP_MS: u64 = 60_000;
 
@@ -22,22 +20,9 @@ struct Wait {
     seen_ms: u64,
 }
 
-impl Pools {
-    /// The longest present wait of any pool, as far as this leader has seen it.
-    pub(crate) fn stuck_ms(&self, now_ms: u64) -> u64 {
-        self.by_name.values().map(|known| known.stuck.longest_ms(now_ms)).max().unwrap_or_default()
-    }
-
-    pub(super) fn note_progress(&mut self, now_ms: u64, look: &Look) {
-        if let Some(known) = self.by_name.get_mut(&look.name) {
-            known.stuck.note(now_ms, &look.machines, known.lacking > 0 || !known.rests.is_empty());
-        }
-    }
-}
-
 impl Stuck {
     /// `lacks`: the pool wants machines beyond those that it has asked for.
-    fn note(&mut self, now_ms: u64, machines: &[MachineView], lacks: bool) {
+    pub fn note(&mut self, now_ms: u64, machines: &[MachineView], lacks: bool) {
         let starts = lacks || machines.iter().any(|machine| !machine.joined);
         let newest_joined = machines.iter().filter(|machine| machine.joined).map(|machine| machine.since_ms).max();
         let oldest_retired = machines.iter().filter(|machine| machine.retired).map(|machine| machine.since_ms).min();
@@ -47,7 +32,7 @@ impl Stuck {
         self.stop = oldest_retired.map(|progress| prolonged(self.stop, now_ms, progress));
     }
 
-    fn longest_ms(&self, now_ms: u64) -> u64 {
+    pub fn longest_ms(&self, now_ms: u64) -> u64 {
         let waits = [self.start, self.stop].into_iter().flatten().filter(|wait| now_ms <= wait.seen_ms + GAP_MS);
         waits.map(|wait| wait.seen_ms.saturating_sub(wait.since_ms)).max().unwrap_or_default()
     }

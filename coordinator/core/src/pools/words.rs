@@ -4,52 +4,45 @@ use std::fmt::Write;
 
 use proto::v1::{Explanation, Reason, WaitReason};
 
-use super::Pools;
+use super::need::Needs;
 use crate::core::desk::Desk;
 
-impl Pools {
-    /// Says of a job that waits for room what pools do about it.
-    pub(crate) fn explain(&self, desk: &Desk, explanation: &mut Explanation) {
-        use WaitReason as R;
-        let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
-        let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch, R::Constraint, R::WorkerDraining];
-        if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason())) {
-            return;
-        }
-        for name in desk.state().pool_names() {
-            let pool = desk.state().pool(&name).filter(|_| desk.state().fits_machine(explanation.job_id, &name));
-            let Some(pool) = pool else { continue };
-            let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
-            let rests = self.by_name.get(&name).map(|known| &known.rests);
-            let is_stuck = pool.groups.iter().all(|group| rests.is_some_and(|rests| rests.contains_key(&group.name)));
-            let why = rests.and_then(|rests| rests.values().next_back()).filter(|_| is_stuck);
-            let trouble = self.by_name.get(&name).filter(|known| pool.metrics && known.lacking > 0);
-            let why = why.map(|(_, why)| why).or_else(|| trouble?.trouble.as_ref());
-            let (reason, detail, advice) = if pool.starting > 0 {
-                let detail = format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting);
-                (R::ScalingUp, detail, String::new())
-            } else if let Some(why) = why {
-                let detail = format!("pool `{name}` can't start a machine now: {why}");
-                (R::NoCapacity, detail, "it tries again by itself".to_owned())
-            } else if pool.metrics && self.by_name.get(&name).is_some_and(|known| known.lacking > 0) {
-                let detail = format!("pool `{name}` waits for its group's scaling policy to start machines");
-                (R::ScalingUp, detail, format!("`millgrid pool show {name}` says if its metrics can't be published"))
-            } else if pool.desired >= pool.max {
-                let detail = format!("pool `{name}` has all of its {} machines", pool.max);
-                (R::PoolAtMax, detail, format!("`millgrid pool set {name} --max N` lets it have more"))
-            } else {
-                if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
-                    let seconds = backlog.seconds;
-                    let _ = write!(
-                        explanation.summary,
-                        "; pool `{name}` grows when {seconds} s of work wait for each machine (`--backlog`)"
-                    );
-                }
-                continue;
-            };
-            explanation.summary.push_str("; ");
-            explanation.summary.push_str(&detail);
-            explanation.reasons.push(Reason { reason: reason as i32, workers: 0, detail, advice });
-        }
+/// Says of a job that waits for room what pools do about it.
+pub(crate) fn explain(desk: &Desk, needs: &Needs, explanation: &mut Explanation) {
+    use WaitReason as R;
+    let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
+    let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch, R::Constraint, R::WorkerDraining];
+    if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason())) {
+        return;
+    }
+    for name in desk.state().pool_names() {
+        let pool = desk.state().pool(&name).filter(|_| desk.state().fits_machine(explanation.job_id, &name));
+        let Some(pool) = pool else { continue };
+        let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
+        let (reason, detail, advice) = if pool.starting > 0 {
+            let detail = format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting);
+            (R::ScalingUp, detail, String::new())
+        } else if let Some(why) = needs.obstacle(&pool) {
+            let detail = format!("pool `{name}` can't start a machine now: {why}");
+            (R::NoCapacity, detail, "it tries again by itself".to_owned())
+        } else if needs.awaits_policy(&pool) {
+            let detail = format!("pool `{name}` waits for its group's scaling policy to start machines");
+            (R::ScalingUp, detail, format!("`millgrid pool show {name}` says if its metrics can't be published"))
+        } else if pool.desired >= pool.max {
+            let detail = format!("pool `{name}` has all of its {} machines", pool.max);
+            (R::PoolAtMax, detail, format!("`millgrid pool set {name} --max N` lets it have more"))
+        } else {
+            if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
+                let seconds = backlog.seconds;
+                let _ = write!(
+                    explanation.summary,
+                    "; pool `{name}` grows when {seconds} s of work wait for each machine (`--backlog`)"
+                );
+            }
+            continue;
+        };
+        explanation.summary.push_str("; ");
+        explanation.summary.push_str(&detail);
+        explanation.reasons.push(Reason { reason: reason as i32, workers: 0, detail, advice });
     }
 }

@@ -10,56 +10,56 @@ use proto::{
 };
 use scheduler::{NAME_TAKEN, Rejection};
 
-use super::Sessions;
+use super::notes::Notes;
 use crate::{core::desk::Desk, limits, messages::CallId};
 
-impl Sessions {
-    /// Why a machine can't have a session under its name now.
-    pub(super) fn name_is_taken(&mut self, desk: &mut Desk, open: &OpenSession) -> Option<String> {
-        let machine = open.machine.as_ref()?;
-        let (session, holder) = desk.state().session_of(&open.worker)?;
-        // Until a new grid's rules are raised, the leader knows the session's machine but the state doesn't.
-        let heard = self.standings.get(&session).and_then(|standing| standing.notes.machine());
-        if holder.is_none() && heard.is_some_and(|heard| heard.id != machine.id) {
-            let reason = "has a session already, on another machine; this one joins when that session is over";
-            return Some(format!("worker `{}` {reason}", open.worker));
-        }
-        let rebooted = holder?.boot != machine.boot;
-        let command = internal::Command { command: Some(command::Command::OpenSession(open.clone())) };
-        let reason = match desk.state().check_command(&command) {
-            Err(rejection) if rejection.reason == NAME_TAKEN => sentence(&rejection),
-            Ok(()) if rebooted && self.is_renewed(desk, session) => format!(
-                "worker `{}` renews its session, so the machine that has it did not reboot, and this state directory is \
-                 a copy; this one joins when that session is over",
-                open.worker
-            ),
-            _ => return None,
-        };
-        self.is_wanted_by(session, &machine.host, desk.now_ms());
-        Some(reason)
+/// Why a machine can't have a session under its name now. `known`: the notes about the session that has the name, and
+/// when that session would count as silent.
+pub(super) fn name_is_taken(desk: &Desk, open: &OpenSession, known: Option<(&mut Notes, u64)>) -> Option<String> {
+    let machine = open.machine.as_ref()?;
+    let (notes, silent_ms) = known.unzip();
+    let (_, holder) = desk.state().session_of(&open.worker)?;
+    // Until a new grid's rules are raised, the leader knows the session's machine but the state doesn't.
+    let heard = notes.as_deref().and_then(Notes::machine);
+    if holder.is_none() && heard.is_some_and(|heard| heard.id != machine.id) {
+        let reason = "has a session already, on another machine; this one joins when that session is over";
+        return Some(format!("worker `{}` {reason}", open.worker));
     }
+    let rebooted = holder?.boot != machine.boot;
+    let command = internal::Command { command: Some(command::Command::OpenSession(open.clone())) };
+    let reason = match desk.state().check_command(&command) {
+        Err(rejection) if rejection.reason == NAME_TAKEN => sentence(&rejection),
+        Ok(()) if rebooted && silent_ms.is_some_and(|silent_ms| is_renewed(desk, silent_ms)) => format!(
+            "worker `{}` renews its session, so the machine that has it did not reboot, and this state directory is \
+             a copy; this one joins when that session is over",
+            open.worker
+        ),
+        _ => return None,
+    };
+    if let Some(notes) = notes {
+        notes.is_wanted_by(&machine.host, desk.now_ms());
+    }
+    Some(reason)
+}
 
-    /// Whether a session was heard of within two periods.
-    fn is_renewed(&self, desk: &Desk, session: u64) -> bool {
-        let settings = desk.settings();
-        let since = |silent_ms: u64| silent_ms.saturating_sub(settings.silent_after_ms);
-        let patience_ms = 2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS;
-        let standing = self.standings.get(&session);
-        standing.is_some_and(|standing| desk.now_ms() < since(standing.silent_ms) + patience_ms)
-    }
+/// Whether a session that would count as silent at `silent_ms` was heard of within two periods.
+fn is_renewed(desk: &Desk, silent_ms: u64) -> bool {
+    let settings = desk.settings();
+    let patience_ms = 2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS;
+    desk.now_ms() < silent_ms.saturating_sub(settings.silent_after_ms) + patience_ms
+}
 
-    /// Whether a session that a worker wants to take up is known to belong to another machine.
-    pub(super) fn is_elsewhere(&self, desk: &Desk, worker: &str, session: u64, machine: Option<&Machine>) -> bool {
-        let holder = desk.state().session_of(worker).filter(|(id, _)| *id == session).and_then(|(_, holder)| holder);
-        holder.zip(machine).is_some_and(|(holder, machine)| holder.id != machine.id)
-    }
+/// Whether a session that a worker wants to take up is known to belong to another machine.
+pub(super) fn is_elsewhere(desk: &Desk, worker: &str, session: u64, machine: Option<&Machine>) -> bool {
+    let holder = desk.state().session_of(worker).filter(|(id, _)| *id == session).and_then(|(_, holder)| holder);
+    holder.zip(machine).is_some_and(|(holder, machine)| holder.id != machine.id)
+}
 
-    /// Tells a worker why it gets no session, and when to ask again.
-    pub(super) fn ask_to_wait(&mut self, desk: &mut Desk, call: CallId, reason: String) {
-        let wait_ms = desk.settings().renew_interval_ms;
-        desk.send_worker(call, Message::Ended(SessionEnded { reason, wait_ms }));
-        desk.finish(call, Ok(()));
-    }
+/// Tells a worker why it gets no session, and when to ask again.
+pub(super) fn ask_to_wait(desk: &mut Desk, call: CallId, reason: String) {
+    let wait_ms = desk.settings().renew_interval_ms;
+    desk.send_worker(call, Message::Ended(SessionEnded { reason, wait_ms }));
+    desk.finish(call, Ok(()));
 }
 
 /// A rejection and its hint as one line, for a log.

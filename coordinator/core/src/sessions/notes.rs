@@ -4,8 +4,6 @@
 use proto::{internal::NoteWorker, v1::Machine};
 use scheduler::SessionView;
 
-use super::Sessions;
-
 /// Bytes of what a worker says of its disks; more is cut off.
 const DISK_BYTES: usize = 256;
 /// A machine that waits for a worker's name counts as gone after this long without asking.
@@ -64,24 +62,15 @@ impl Notes {
         let (full_disk, rival) = (self.full_disk.clone(), rival.to_owned());
         Some(NoteWorker { session: session.id, full_disk, rival, machine })
     }
-}
 
-impl Sessions {
-    /// Records which disk of a worker is full; empty means none. A worker with a full disk gets no more grants, even
-    /// under a rules version without such notes.
-    pub(super) fn says_of_its_disks(&mut self, session: u64, mut full_disk: String) {
-        let Some(standing) = self.standings.get_mut(&session) else { return };
+    /// Records which disk of the worker is full; empty means none.
+    pub(super) fn says_of_its_disks(&mut self, mut full_disk: String) {
         full_disk.truncate(full_disk.floor_char_boundary(DISK_BYTES));
-        standing.notes.full_disk = full_disk;
-        if standing.notes.full_disk() {
-            self.heard.remove(&session);
-        }
+        self.full_disk = full_disk;
     }
 
-    /// Another machine asks for the name of a session's worker.
-    pub(super) fn is_wanted_by(&mut self, session: u64, host: &str, now_ms: u64) {
-        if let Some(standing) = self.standings.get_mut(&session) {
-            standing.notes.rival = Some((host.to_owned(), now_ms));
-        }
+    /// Another machine asks for the worker's name.
+    pub(super) fn is_wanted_by(&mut self, host: &str, now_ms: u64) {
+        self.rival = Some((host.to_owned(), now_ms));
     }
 }

@@ -5,23 +5,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use scheduler::MachineView;
 
-use super::{Look, Pools};
+use super::{
+    look::{Look, tell},
+    need::Needs,
+};
 use crate::{
     core::desk::Desk,
-    fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask},
-    messages::Effect,
+    fleet::{FleetDone, FleetTask},
     proposals::Waiter,
 };
 
-/// A stop is repeated after so long. Every start of that machine has ended by then, also one that a deposed leader ordered
-/// before it noticed.
-pub(super) const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
 /// Starts and stops that the fleet hasn't answered; more would only grow old in its queue.
 const UNANSWERED: usize = 16;
-/// When a machine couldn't be started, its group is asked for no other for so long.
-const REST_MS: u64 = 30_000;
-/// The rest doubles with each further try that fails, up to this.
-const LONGEST_REST_MS: u64 = 240_000;
 /// A machine that couldn't be stopped is stopped again after so long.
 const AGAIN_MS: u64 = 5_000;
 /// A machine may take three times its boot time, plus this margin, to join.
@@ -76,50 +71,47 @@ impl Orders {
     fn is_starting(&self, machine: &str) -> bool {
         self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked))
     }
-}
 
-impl Pools {
     /// Has the fleet do what the log says of the machines of a pool.
-    pub(super) fn carry_out(&mut self, desk: &mut Desk, look: &Look, heard: &BTreeSet<u64>) {
-        self.orders.unanswered =
-            self.orders.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
+    pub fn carry_out(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
+        self.unanswered = self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
             // another session, as a worker that nobody has retired, and get tasks.
             let lingers = !machine.group.is_empty() && machine.session.is_some_and(|session| heard.contains(&session));
-            if !(lingers && self.orders.is_stopped(&machine.name)) {
-                self.look_after(desk, look, machine, false);
+            if !(lingers && self.is_stopped(&machine.name)) {
+                self.look_after(desk, needs, look, machine, false);
             }
         }
         for machine in &look.stopped {
-            self.look_after(desk, look, machine, true);
+            self.look_after(desk, needs, look, machine, true);
         }
-        let asked_ms = self.orders.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
+        let asked_ms = self.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
         let is_due = asked_ms == 0 || desk.now_ms() >= asked_ms + COMPARE_MS;
         // What is being started may or may not be there yet.
-        if !is_due || look.machines.iter().any(|machine| self.orders.is_starting(&machine.name)) {
+        if !is_due || look.machines.iter().any(|machine| self.is_starting(&machine.name)) {
             return;
         }
         for group in look.terms.groups.iter().filter(|group| !group.name.is_empty()) {
-            self.orders.compared.insert(look.name.clone(), (desk.now_ms(), desk.log_ms()));
+            self.compared.insert(look.name.clone(), (desk.now_ms(), desk.log_ms()));
             tell(desk, look, FleetTask::List, &group.name, None);
         }
     }
 
     /// `confirms`: the machine was stopped before, and this stop is its last.
-    fn look_after(&mut self, desk: &mut Desk, look: &Look, machine: &MachineView, confirms: bool) {
+    fn look_after(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, machine: &MachineView, confirms: bool) {
         let (name, starts, count) = (&machine.name, !machine.retired, look.machines.len() as u32);
         let (pool, boot_ms) = (look.name.as_str(), look.terms.boot_ms);
         if starts && machine.session.is_some() {
-            self.orders.by_machine.remove(name);
-            self.orders.lost_since_ms.remove(name);
+            self.by_machine.remove(name);
+            self.lost_since_ms.remove(name);
             return;
         }
         if starts && machine.joined {
             // The cause may be a network outage, so the worker gets one boot time to come back.
-            let since_ms = *self.orders.lost_since_ms.entry(name.clone()).or_insert(desk.now_ms());
+            let since_ms = *self.lost_since_ms.entry(name.clone()).or_insert(desk.now_ms());
             if desk.now_ms() >= since_ms.saturating_add(boot_ms) {
-                self.replace(desk, (pool, count), name, "its worker is gone");
+                needs.replace(desk, (pool, count), name, "its worker is gone");
             }
             return;
         }
@@ -127,11 +119,11 @@ impl Pools {
         if starts && desk.log_ms() > machine.since_ms.saturating_add(patience_ms) {
             if machine.group.is_empty() && desk.state().has_strangers(pool) {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
-                return self.decide(desk, pool, (count, count), why.to_owned());
+                return needs.decide(desk, pool, (count, count), why.to_owned());
             }
-            return self.replace(desk, (pool, count), name, "its worker never joined");
+            return needs.replace(desk, (pool, count), name, "its worker never joined");
         }
-        match self.orders.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
+        match self.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
             Some(OrderState::Asked) => {}
             Some(OrderState::Done(worker)) if starts => {
                 // The worker's name is proposed again until it is in the log.
@@ -146,10 +138,10 @@ impl Pools {
             Some(OrderState::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
             // The fleet has said which worker it is, and starts it.
             None if starts && machine.worker.is_some() => {}
-            Some(OrderState::Failed { .. }) | None if self.orders.unanswered >= UNANSWERED => {}
+            Some(OrderState::Failed { .. }) | None if self.unanswered >= UNANSWERED => {}
             Some(OrderState::Failed { .. }) | None => {
-                self.orders.unanswered += 1;
-                self.orders.by_machine.insert(name.clone(), Order { starts, stage: OrderState::Asked });
+                self.unanswered += 1;
+                self.by_machine.insert(name.clone(), Order { starts, stage: OrderState::Asked });
                 let task = if starts { FleetTask::Start } else { FleetTask::Stop };
                 tell(desk, look, task, &machine.group, Some(machine));
             }
@@ -157,31 +149,27 @@ impl Pools {
     }
 
     /// The fleet has done what it was asked to, or couldn't.
-    pub(crate) fn done(&mut self, desk: &mut Desk, done: FleetDone) {
+    pub fn done(&mut self, desk: &mut Desk, needs: &mut Needs, done: FleetDone) {
         let FleetDone { order, result } = done;
-        let Some(look) = super::look(desk, order.pool.clone()) else { return };
+        let Some(look) = Look::at(desk, order.pool.clone()) else { return };
         let unchanged = (look.count(), look.count());
         if let FleetTask::Publish(_) = order.task {
-            if let Err(why) = &result {
-                self.decide(desk, &look.name, unchanged, format!("the scaling policy can't start machines: {why}"));
-            }
-            self.by_name.entry(look.name).or_default().trouble = result.err();
-            return;
+            return needs.published(desk, &look, result.err());
         }
         if order.task == FleetTask::List {
             return match result {
-                Ok(workers) => self.compare(desk, &look, &order.group, &workers),
-                Err(why) => self.decide(desk, &look.name, unchanged, format!("a group can't be listed: {why}")),
+                Ok(workers) => self.compare(desk, needs, &look, &order.group, &workers),
+                Err(why) => needs.decide(desk, &look.name, unchanged, format!("a group can't be listed: {why}")),
             };
         }
         let (name, starts, now_ms) = (&order.machine, order.task == FleetTask::Start, desk.now_ms());
-        let known = self.orders.by_machine.get_mut(name).filter(|known| known.starts == starts);
+        let known = self.by_machine.get_mut(name).filter(|known| known.starts == starts);
         let Some(known) = known else { return };
         let why = match result {
             Ok(workers) => {
                 known.stage = OrderState::Done(workers.into_iter().next());
-                if starts && let Some(pool) = self.by_name.get_mut(&look.name) {
-                    pool.rested_ms.remove(&order.group);
+                if starts {
+                    needs.started(&look.name, &order.group);
                 }
                 return;
             }
@@ -189,51 +177,33 @@ impl Pools {
         };
         known.stage = OrderState::Failed { again_ms: now_ms + AGAIN_MS };
         if starts {
-            let known = self.by_name.entry(look.name.clone()).or_default();
-            let rest_ms = known.rested_ms.entry(order.group.clone()).or_default();
-            // Starts that were ordered together are one try.
-            let factor = if known.rests.contains_key(&order.group) { 1 } else { 2 };
-            *rest_ms = (*rest_ms * factor).clamp(REST_MS, LONGEST_REST_MS);
-            known.rests.insert(order.group.clone(), (now_ms + *rest_ms, why.clone()));
-            self.replace(desk, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
+            needs.rest(&look.name, &order.group, now_ms, &why);
+            needs.replace(desk, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
         } else {
-            self.decide(desk, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
+            needs.decide(desk, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
         }
     }
 
     /// Reconciles the state with a group's instances. Adopts those that the group started by itself, e.g. as
     /// replacements, and retires machines whose instance is gone.
-    fn compare(&mut self, desk: &mut Desk, look: &Look, group: &str, workers: &[String]) {
+    fn compare(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, group: &str, workers: &[String]) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
         let known: BTreeSet<&str> = look.machines.iter().filter_map(|machine| machine.worker.as_deref()).collect();
         // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
-        let is_starting = look.machines.iter().any(|machine| self.orders.is_starting(&machine.name));
+        let is_starting = look.machines.iter().any(|machine| self.is_starting(&machine.name));
         for worker in there.difference(&known).take(if is_starting { 0 } else { FOUND_AT_ONCE }) {
             name_machine(desk, look, group, "", (*worker).to_owned());
         }
-        let (_, asked_log_ms) = self.orders.compared.get(&look.name).copied().unwrap_or_default();
+        let (_, asked_log_ms) = self.compared.get(&look.name).copied().unwrap_or_default();
         let is_gone = |machine: &&MachineView| {
             let was_there = machine.since_ms.saturating_add(LISTED_MS) < asked_log_ms;
             let is_missing = machine.worker.as_deref().is_some_and(|worker| !there.contains(worker));
             machine.group == group && machine.session.is_none() && was_there && is_missing
         };
         for machine in look.kept().filter(is_gone) {
-            self.replace(desk, (&look.name, look.count()), &machine.name, "its instance is gone");
+            needs.replace(desk, (&look.name, look.count()), &machine.name, "its instance is gone");
         }
     }
-}
-
-pub(super) fn tell(desk: &mut Desk, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
-    let known = look.terms.groups.iter().find(|one| one.name == group);
-    let (name, worker) = machine.map_or((None, None), |machine| (Some(&machine.name), machine.worker.as_ref()));
-    desk.emit(Effect::Fleet(FleetOrder {
-        task,
-        pool: look.name.clone(),
-        group: group.to_owned(),
-        machine: name.cloned().unwrap_or_default(),
-        worker: worker.cloned().unwrap_or_default(),
-        capacity: known.and_then(|group| group.machine).unwrap_or_default(),
-    }));
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.
