@@ -1,25 +1,26 @@
 //! The core itself: what each input does, and in which order a batch of them is answered.
 
 pub(crate) mod desk;
-mod followers;
 mod outcomes;
 mod routes;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use proto::internal::{Caller, Entry, MemberReport, Tick, call_request::Request, command::Command};
+use proto::internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command};
 use proto::v1::{StreamJobsRequest, WorkerMessage, worker_message::Message};
-use scheduler::{Applied, Event, State};
+use scheduler::{Applied, Event, Outcome, Rejection, State};
 
-use self::desk::{Desk, Leadership};
 #[cfg(test)]
 pub(crate) use self::routes::need_of;
 pub use self::routes::{allows, answered_anywhere, roles_of};
+use self::{
+    desk::{Desk, Leadership},
+    routes::Parts,
+};
 use crate::{
     answers::Answers,
     audit,
-    clock::Clock,
     execs::Execs,
     grants::{self, Sheet, Specs},
     history::History,
@@ -37,10 +38,10 @@ use crate::{
     proposals::Waiter,
     reads::Reader,
     refusal,
-    sessions::Sessions,
+    sessions::{self, Sessions},
     settings::Settings,
     snapshots::Snapshots,
-    streams::Streams,
+    streams::{self, Streams},
     watches::Watches,
 };
 
@@ -48,8 +49,6 @@ use crate::{
 #[derive(Debug)]
 pub struct Core {
     desk: Desk,
-    /// Somebody else leads, and this coordinator's replica knows who.
-    led: bool,
     /// Calls that wait for a newly elected leader to apply the first entry of its term.
     parked: VecDeque<(CallId, Arrived)>,
     sessions: Sessions,
@@ -71,7 +70,7 @@ pub struct Core {
     tick_flying: bool,
     /// After a dropped proposal, no tick is proposed before this local time.
     tick_not_before_ms: u64,
-    figures: Figures,
+    stored_snapshots: u64,
 }
 
 /// A new call, or a further message on an open stream.
@@ -96,19 +95,19 @@ const LEADERS_TURNS: &[fn(&mut Core)] = &[
     |core| core.history.tend(&mut core.desk),
     |core| core.sent.tend(&mut core.desk),
     Core::propose,
-    Core::begin_round,
+    |core| core.desk.begin_round(),
     |core| core.watches.feed(&mut core.desk, &mut core.history, &core.answers),
     Core::tend_member,
 ];
 
-const FOLLOWERS_TURNS: &[fn(&mut Core)] = &[Core::answer_ready, Core::tend_followers_reads, Core::tend_member];
+const FOLLOWERS_TURNS: &[fn(&mut Core)] =
+    &[Core::answer_ready, |core| core.desk.tend_followers_reads(), Core::tend_member];
 
 impl Core {
     /// A core that follows, with everything up to `index` in `state`.
     pub fn new(settings: Settings, index: u64, state: State) -> Self {
         let mut core = Self {
             desk: Desk::new(settings, index, state),
-            led: false,
             parked: VecDeque::new(),
             sessions: Sessions::default(),
             watches: Watches::beginning(index),
@@ -128,91 +127,80 @@ impl Core {
             snapshots: Snapshots::default(),
             tick_flying: false,
             tick_not_before_ms: 0,
-            figures: Figures::default(),
+            stored_snapshots: 0,
         };
-        core.check_rules();
+        core.desk.check_rules();
         core
     }
 
     /// Registers a callback that runs before each piece of work begins.
     pub fn observe(&mut self, tell: impl Fn(Work) + Send + 'static) {
-        self.desk.observer = Observer::telling(tell);
+        self.desk.observe(Observer::telling(tell));
     }
 
     /// The replicated state as far as it is applied here.
     pub fn state(&self) -> &State {
-        &self.desk.state
+        self.desk.state()
     }
 
     /// Highest index that is applied.
     pub fn applied_index(&self) -> u64 {
-        self.desk.applied
+        self.desk.applied_index()
     }
 
     /// Whether this coordinator leads and has applied the first entry of its term.
     pub fn leads(&self) -> bool {
-        matches!(self.desk.leadership, Leadership::Leading { .. })
+        self.desk.leads()
     }
 
     /// Counts for the metrics.
     pub fn figures(&self) -> Figures {
         Figures {
-            applied_index: self.desk.applied,
-            open_calls: self.desk.calls.len() as u64,
             attached_sessions: self.sessions.attached() as u64,
-            sessions: self.desk.state.sessions().len() as u64,
-            backlog: self.desk.state.backlog(),
             watches: self.watches.len() as u64,
             granted_tasks: self.planning.granted_tasks(),
-            waiting_bytes: self.desk.proposals.waiting_bytes() as u64,
-            leading: u64::from(self.leads()),
+            snapshots: self.stored_snapshots,
             split: u64::from(self.is_split()),
-            clock_off_ms: self.desk.wall.off_ms().unsigned_abs(),
-            clock_jumps: self.desk.wall.jumps(),
             pool_stuck_ms: self.pools.needs().stuck_ms(self.desk.now_ms()),
-            ..self.figures
+            ..self.desk.figures()
         }
     }
 
     /// Calls that wait for one answer; not streams, which wait for whatever comes.
     pub fn waiting_callers(&self) -> usize {
-        self.desk.calls.len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
+        self.desk.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
     }
 
     /// Takes one input in. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock, for people alone.
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
-        self.set_time(now_ms, wall_ms);
+        self.desk.set_time(now_ms, wall_ms);
         self.desk.begin(Work::Upkeep);
         match input {
             Input::Committed { index, term, data } => self.committed(index, term, &data),
             Input::Restored { index, state } => self.restored(index, *state),
             Input::Role { term, leading } => self.role(term, leading),
-            Input::Members { voters, leaving } => {
-                (self.desk.settings.members, self.desk.settings.leaving) = (voters, leaving);
-            }
-            Input::Led(led) => self.led(led),
-            Input::ReadReady { context, index } => self.desk.reads.confirm(context, index, self.desk.now_ms),
-            Input::ReadLost { context } => self.read_lost(context),
+            Input::Members { voters, leaving } => self.desk.set_members(voters, leaving),
+            Input::Led(led) => self.desk.set_led(led),
+            Input::ReadReady { context, index } => self.desk.confirm_round(context, index),
+            Input::ReadLost { context } => self.desk.read_lost(context),
             Input::Dropped { sequence } => self.dropped(sequence),
-            Input::Open { call, caller, request } => {
-                match self.desk.calls.add(call, &caller, matches!(request, Request::TaskCall(_))) {
-                    Ok(()) => self.arrived(call, Arrived::Call(caller, request)),
-                    Err(refused) => self.desk.emit(Effect::Finish { call, result: Err(refused) }),
-                }
-            }
+            Input::Open { call, caller, request } => match self.desk.open(call, &caller, &request) {
+                Ok(()) => self.arrived(call, Arrived::Call(caller, request)),
+                Err(refused) => self.desk.emit(Effect::Finish { call, result: Err(refused) }),
+            },
             Input::Worker { call, message } => self.arrived(call, Arrived::Worker(message)),
             Input::Stream { call, message } => self.arrived(call, Arrived::Stream(message)),
             Input::Taken { call, count } => {
-                self.watches.taken(call, count, self.desk.now_ms);
-                self.logs.taken(call, count, self.desk.now_ms);
+                self.watches.taken(call, count, self.desk.now_ms());
+                self.logs.taken(call, count, self.desk.now_ms());
             }
             Input::Hangup { call } => self.hang_up(call),
             Input::SnapshotEnded { stored, .. } => {
                 self.snapshots.ended();
-                self.figures.snapshots += u64::from(stored);
+                self.stored_snapshots += u64::from(stored);
             }
             Input::SnapshotWanted => self.snapshots.want(),
-            Input::DiskLow(low) => self.desk.disk_is_low = low,
+            Input::DiskLow(low) => self.desk.set_disk_low(low),
             Input::EndsSent { position } => self.sent.advance(position),
             Input::Digested { index, digest, took_ms } => self.marks.digested(index, digest, took_ms),
             Input::SegmentsHeld { first, last } => {
@@ -222,7 +210,7 @@ impl Core {
             }
             Input::HistoryRead { ticket, archives } => {
                 if let Some((call, purpose)) = self.history.fetched(&mut self.desk, ticket, archives) {
-                    self.go_on(call, purpose);
+                    self.parts().go_on(call, purpose);
                 }
             }
             Input::Reported(report) => self.reported(&report),
@@ -234,14 +222,14 @@ impl Core {
 
     /// Ends a batch of inputs: everything that waits together goes out together.
     pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
-        self.set_time(now_ms, wall_ms);
+        self.desk.set_time(now_ms, wall_ms);
         let turns: &[fn(&mut Self)] = if self.leads() { LEADERS_TURNS } else { FOLLOWERS_TURNS };
         for turn in turns {
             turn(self);
             self.forget_ended();
         }
         self.snapshots.take(&mut self.desk, &self.history);
-        std::mem::take(&mut self.desk.effects)
+        self.desk.take_effects()
     }
 
     /// The newest digest of the whole state: of which index, and what it is.
@@ -256,48 +244,30 @@ impl Core {
 
     /// By how many milliseconds this machine's wall clock is ahead of the one that entries are stamped with.
     pub fn clock_off_ms(&self) -> i64 {
-        self.desk.wall.off_ms()
-    }
-
-    /// Halts this member, and returns false, if the grid's rules version is newer than it supports.
-    fn check_rules(&mut self) -> bool {
-        let (rules, newest) = (self.desk.state.rules_version(), self.desk.settings.newest_rules);
-        if rules > newest {
-            let reason =
-                format!("the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release");
-            self.desk.emit(Effect::Halt { reason });
-        }
-        rules <= newest
-    }
-
-    fn set_time(&mut self, now_ms: u64, wall_ms: i64) {
-        self.desk.now_ms = self.desk.now_ms.max(now_ms);
-        self.desk.wall.read(self.desk.now_ms, wall_ms);
+        self.desk.clock_off_ms()
     }
 
     /// Handles another member's status report.
     fn reported(&mut self, report: &MemberReport) {
-        let Desk { settings, now_ms, wall, .. } = &mut self.desk;
-        if report.cluster_id == settings.cluster_id && settings.members.contains(&report.from) {
+        if self.desk.hear(report) {
             self.history.note(report.from, report.held_segments, report.newest_rules);
-            wall.heard(report.from, *now_ms, report.wall_ms);
             self.marks.reported(report);
         }
     }
 
     fn committed(&mut self, index: u64, term: u64, data: &Bytes) {
-        if index <= self.desk.applied {
+        if index <= self.desk.applied_index() {
             return;
         }
         self.desk.begin(Work::Entry(index));
         if data.is_empty() {
-            self.desk.applied = index;
+            self.desk.skip(index);
             self.snapshots.applied(term, 0, 0);
         } else {
             match proto::entry::decode(data) {
                 Ok(entry) => {
                     self.apply(index, term, &entry, data.len());
-                    if !self.check_rules() {
+                    if !self.desk.check_rules() {
                         return;
                     }
                 }
@@ -308,28 +278,24 @@ impl Core {
             }
         }
         self.desk.emit(Effect::Applied { index });
-        if matches!(self.desk.leadership, Leadership::Elected { term: elected } if elected == term) {
+        if matches!(self.desk.leadership(), Leadership::Elected { term: elected } if elected == term) {
             self.take_office(term);
         }
     }
 
     fn apply(&mut self, index: u64, term: u64, entry: &Entry, bytes: usize) {
-        let applied = self.desk.state.apply(index, entry);
-        self.desk.applied = index;
+        let applied = self.desk.apply(index, entry);
         self.snapshots.applied(term, bytes, entry.commands.len());
-        self.figures.applied_entries += 1;
-        self.figures.applied_commands += entry.commands.len() as u64;
-        self.figures.rejected_commands += applied.outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
         if audit::is_of_people(&entry.commands) {
             self.desk.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
         }
         self.history.store_segments(&mut self.desk, &applied.events);
-        self.watches.note(index, &applied.events, &self.desk.state, self.desk.now_ms);
+        self.watches.note(index, &applied.events, self.desk.state(), self.desk.now_ms());
         if self.leads() {
             self.tell_workers(index, &applied.events);
             self.logs.wake(&applied.events);
             self.inputs.end(&mut self.desk, &applied.events);
-            self.progress.forget(&self.desk.state, &applied.events);
+            self.progress.forget(self.desk.state(), &applied.events);
             self.planning.state_changed();
         }
         let mut decided = entry.commands.iter().zip(&applied.outcomes);
@@ -339,9 +305,9 @@ impl Core {
             _ => None,
         });
         if let Some(whole) = marks.reduce(|one, other| one | other) {
-            self.marks.note(&self.desk.state, whole);
+            self.marks.note(self.desk.state(), whole);
         }
-        if entry.proposer == self.desk.settings.proposer {
+        if entry.proposer == self.desk.settings().proposer {
             self.tick_flying = false;
             self.marks.landed();
             self.settle(entry.sequence, applied);
@@ -356,7 +322,7 @@ impl Core {
     fn tell_workers(&mut self, index: u64, events: &[Event]) {
         for event in events {
             match event {
-                Event::SessionOpened { session, .. } => self.sessions.began(*session, self.desk.now_ms),
+                Event::SessionOpened { session, .. } => self.sessions.began(*session, self.desk.now_ms()),
                 Event::SessionEnded { session, reason, .. } => {
                     self.sessions.ended(&mut self.desk, *session, &reason.to_string());
                     self.logs.ask_again(*session);
@@ -364,14 +330,14 @@ impl Core {
                 _ => {}
             }
         }
-        for (session, sheet) in grants::sheets(&self.desk.state, events) {
+        for (session, sheet) in grants::sheets(self.desk.state(), events) {
             self.instruct(session, index, &sheet);
         }
     }
 
     /// Ends all calls whose callers may have lost rights. The rights are checked again when they retry.
     fn ask_rights_again(&mut self) {
-        for call in self.desk.calls.bound() {
+        for call in self.desk.calls().bound() {
             self.desk.finish(call, Err(refusal::rights_changed()));
         }
     }
@@ -384,7 +350,7 @@ impl Core {
 
     /// Answers the waiters of this entry, and fails the waiters of earlier proposals, which were lost.
     fn settle(&mut self, sequence: u64, applied: Applied) {
-        let (waiters, lost) = self.desk.proposals.settle(sequence);
+        let (waiters, lost) = self.desk.settle(sequence);
         for waiter in lost {
             self.abandon(waiter, refusal::leader_changed());
         }
@@ -393,38 +359,88 @@ impl Core {
         }
     }
 
+    /// An applied command's outcome goes to whoever waits for it.
+    fn decided(&mut self, waiter: Waiter, outcome: Result<Outcome, Rejection>) {
+        match waiter {
+            Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
+            Waiter::Plan => self.planning.settled(),
+            Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms(), false),
+            Waiter::Exec(call) => match outcome {
+                Ok(_) => self.execs.send(&mut self.desk, call),
+                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
+            },
+            Waiter::OpenSession(call) => self.sessions.opened(&mut self.desk, call, outcome),
+            Waiter::Resume(call) => {
+                if let Some(back) = self.sessions.resumed(&mut self.desk, call) {
+                    self.logs.ask_again(back.session);
+                    let sheet = Sheet::anew(self.desk.state(), &back);
+                    self.instruct(back.session, self.desk.state().applied_index(), &sheet);
+                }
+            }
+            Waiter::Report { call, answers } => {
+                sessions::report_decided(&mut self.desk, &mut self.answers, call, answers, outcome);
+            }
+            Waiter::Stream { call, closing } => streams::decided(&mut self.desk, call, closing, outcome),
+            Waiter::Renewal { call, session, nonce } => {
+                self.sessions.silence_cleared(&mut self.desk, call, session, nonce);
+            }
+            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
+                Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
+                // The submit's parts were lost in a change of leader: the client sends the whole submit again.
+                Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
+                    self.desk.finish(call, Err(refusal::leader_changed()));
+                }
+                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
+            },
+        }
+    }
+
+    /// A command that won't be applied here, or whose fate is not known here any more: its caller is told why.
+    fn abandon(&mut self, waiter: Waiter, why: Refusal) {
+        match waiter {
+            Waiter::Nobody | Waiter::Renewal { .. } => {}
+            Waiter::Expiry(session) => self.sessions.expiry_lost(session),
+            Waiter::Reclaim(session) => self.sessions.reclaim_lost(session),
+            Waiter::Plan => self.planning.dropped(self.desk.now_ms()),
+            Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms(), true),
+            Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
+            | Waiter::Exec(call)
+            | Waiter::OpenSession(call)
+            | Waiter::Resume(call)
+            // The worker comes back and is told from where to send again.
+            | Waiter::Report { call, .. }
+            // Likewise the client, with everything that it has no answer to.
+            | Waiter::Stream { call, .. } => self.desk.finish(call, Err(why)),
+        }
+    }
+
     fn dropped(&mut self, sequence: u64) {
         self.tick_flying = false;
         self.marks.landed();
-        self.tick_not_before_ms = self.desk.now_ms + limits::DROPPED_PAUSE_MS;
-        for waiter in self.desk.proposals.dropped(sequence) {
+        self.tick_not_before_ms = self.desk.now_ms() + limits::DROPPED_PAUSE_MS;
+        for waiter in self.desk.dropped(sequence) {
             self.abandon(waiter, refusal::leader_changed());
         }
     }
 
     fn restored(&mut self, index: u64, state: State) {
-        self.desk.state = state;
-        self.desk.applied = index;
+        self.desk.restore(index, state);
         self.watches = Watches::beginning(index);
         self.specs = Specs::default();
         self.marks.restored();
         self.history.restored();
         self.snapshots.restored();
-        self.check_rules();
-        self.desk.emit(Effect::Applied { index });
     }
 
     fn role(&mut self, term: u64, leading: bool) {
-        match (leading, self.desk.leadership) {
+        match (leading, self.desk.leadership()) {
             (true, Leadership::Leading { term: before, .. }) if before == term => {}
             // Leadership was lost and won again between two looks: nothing of the earlier term holds.
             (true, Leadership::Leading { .. }) => {
                 self.resign();
-                self.desk.leadership = Leadership::Elected { term };
+                self.desk.elect(term);
             }
-            (true, Leadership::Following | Leadership::Elected { .. }) => {
-                self.desk.leadership = Leadership::Elected { term };
-            }
+            (true, Leadership::Following | Leadership::Elected { .. }) => self.desk.elect(term),
             (false, Leadership::Following) => {}
             (false, Leadership::Elected { .. } | Leadership::Leading { .. }) => self.resign(),
         }
@@ -432,9 +448,8 @@ impl Core {
 
     /// The first entry of the term is applied: from here on log time goes on, and everyone is served.
     fn take_office(&mut self, term: u64) {
-        self.desk.leadership =
-            Leadership::Leading { term, clock: Clock::starting(self.desk.state.time_ms(), self.desk.now_ms) };
-        self.sessions = Sessions::of_new_leader(&self.desk.state, self.desk.now_ms, &self.desk.settings);
+        self.desk.take_office(term);
+        self.sessions = Sessions::of_new_leader(self.desk.state(), self.desk.now_ms(), self.desk.settings());
         self.planning.begin_anew();
         self.pools = Pools::default();
         self.tick_flying = false;
@@ -448,16 +463,14 @@ impl Core {
 
     /// Leadership is gone. What was proposed may still be committed; nobody here will learn of it.
     fn resign(&mut self) {
-        self.desk.leadership = Leadership::Following;
-        for waiter in self.desk.proposals.abandon() {
+        for waiter in self.desk.resign() {
             self.abandon(waiter, refusal::leader_changed());
         }
-        let readers = self.desk.reads.abandon();
-        self.turn_away(readers);
+        self.desk.abandon_reads();
         for (call, _) in std::mem::take(&mut self.parked) {
             self.desk.finish(call, Err(refusal::not_leader()));
         }
-        for call in self.desk.calls.all() {
+        for call in self.desk.calls().all() {
             self.desk.finish(call, Err(refusal::leader_changed()));
         }
         self.sessions = Sessions::default();
@@ -472,8 +485,10 @@ impl Core {
     }
 
     fn arrived(&mut self, call: CallId, arrived: Arrived) {
-        match (self.desk.leadership, arrived) {
-            (Leadership::Following, Arrived::Call(caller, request)) => self.arrived_at_follower(call, caller, request),
+        match (self.desk.leadership(), arrived) {
+            (Leadership::Following, Arrived::Call(caller, request)) => {
+                self.parts().arrived_at_follower(call, caller, request)
+            }
             // Messages of streams are void here: the streams ended with this coordinator's leadership.
             (Leadership::Following, _) => {}
             (Leadership::Leading { .. }, arrived) => self.take_in(call, arrived),
@@ -484,12 +499,33 @@ impl Core {
     fn take_in(&mut self, call: CallId, arrived: Arrived) {
         self.desk.begin(Work::Call(call));
         match arrived {
-            Arrived::Call(caller, request) => self.open(call, caller, request),
+            Arrived::Call(caller, request) => self.parts().open(call, caller, request),
             Arrived::Worker(message) => self.worker_message(call, message),
             Arrived::Stream(message) => {
                 self.streams.message(&mut self.desk, &self.marks, &mut self.paces, call, message)
             }
         }
+    }
+
+    /// Lends the parts that calls need to the routing table.
+    fn parts(&mut self) -> Parts<'_> {
+        let Self {
+            desk,
+            specs,
+            sessions,
+            history,
+            marks,
+            inputs,
+            execs,
+            logs,
+            watches,
+            streams,
+            paces,
+            pools,
+            progress,
+            ..
+        } = self;
+        Parts { desk, specs, sessions, history, marks, inputs, execs, logs, watches, streams, paces, pools, progress }
     }
 
     fn park(&mut self, call: CallId, parked: Arrived) {
@@ -513,9 +549,9 @@ impl Core {
     }
 
     fn answer_ready(&mut self) {
-        for reader in self.desk.reads.ready(self.desk.applied) {
+        for reader in self.desk.take_ready_readers() {
             match reader {
-                Reader::Query { asker, request } => self.answer(asker, request),
+                Reader::Query { asker, request } => self.parts().answer(asker, request),
                 Reader::Renewal { call, session, nonce } => {
                     self.desk.begin(Work::Upkeep);
                     self.sessions.answer_renewal(&mut self.desk, call, session, nonce);
@@ -533,31 +569,19 @@ impl Core {
     }
 
     fn fire_timers(&mut self) {
-        let due = self.desk.state.next_timer_ms().is_some_and(|timer| timer <= self.desk.log_ms());
-        if due && !self.tick_flying && self.desk.now_ms >= self.tick_not_before_ms {
+        let due = self.desk.state().next_timer_ms().is_some_and(|timer| timer <= self.desk.log_ms());
+        if due && !self.tick_flying && self.desk.now_ms() >= self.tick_not_before_ms {
             self.tick_flying = true;
             self.desk.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
     }
 
     fn propose(&mut self) {
-        let (time_ms, wall_ms) = (self.desk.log_ms(), self.desk.wall_ms());
-        self.planning.plan_with_submits(&mut self.desk, self.sessions.heard(), self.sessions.caches(), time_ms);
-        for (waiter, refused) in self.desk.proposals.take_refused() {
+        self.planning.plan_with_submits(&mut self.desk, self.sessions.heard(), self.sessions.caches());
+        for (waiter, refused) in self.desk.take_refused() {
             self.abandon(waiter, refused);
         }
-        let proposer = self.desk.settings.proposer;
-        while let Some((sequence, entry)) = self.desk.proposals.next_entry(proposer, time_ms, wall_ms) {
-            self.figures.proposed_entries += 1;
-            self.desk.emit(Effect::Propose { sequence, data: proto::entry::encode(&entry) });
-        }
-    }
-
-    fn begin_round(&mut self) {
-        if let Some(context) = self.desk.reads.next_round(self.desk.now_ms) {
-            self.figures.read_rounds += 1;
-            self.desk.emit(Effect::Read { context });
-        }
+        self.desk.propose_entries();
     }
 
     /// What every member does, whoever leads.
@@ -567,15 +591,13 @@ impl Core {
     }
 
     fn hang_up(&mut self, call: CallId) {
-        if self.desk.calls.remove(call) {
-            self.desk.ended.push(call);
-        }
+        self.desk.hang_up(call);
         self.parked.retain(|(parked, _)| *parked != call);
     }
 
     /// Tells all parts which calls have ended since the last time.
     fn forget_ended(&mut self) {
-        while let Some(call) = self.desk.ended.pop() {
+        while let Some(call) = self.desk.next_ended() {
             self.sessions.detach(call);
             self.watches.remove(call);
             self.logs.remove(call);

@@ -13,7 +13,6 @@ mod answers;
 mod audit;
 mod calls;
 mod certified;
-mod clock;
 mod execs;
 mod fleet;
 pub mod folders;

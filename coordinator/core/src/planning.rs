@@ -91,7 +91,7 @@ impl Planning {
     /// could be granted then is proposed behind it. The entry is the next one after this very state, or will never be
     /// committed; so what it meets is what was planned for, and `apply` looks again all the same. It saves the start of
     /// a job a whole round of three disks. `heard`: the sessions that may get grants.
-    pub(crate) fn plan_with_submits(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches, time_ms: u64) {
+    pub(crate) fn plan_with_submits(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches) {
         let backlog = desk.state().backlog();
         let idle = self.flying == 0
             && desk.now_ms() >= self.not_before_ms
@@ -101,7 +101,7 @@ impl Planning {
         let commands = if idle { desk.lonely_submits(limits::IDLE_COMMANDS) } else { None };
         let Some(commands) = commands else { return };
         let mut next = desk.state().clone();
-        let entry = Entry { proposer: 0, sequence: 0, time_ms, wall_ms: desk.wall_ms(), commands };
+        let entry = Entry { proposer: 0, sequence: 0, time_ms: desk.log_ms(), wall_ms: desk.wall_ms(), commands };
         next.apply(desk.applied_index() + 1, &entry);
         let plan = caches.plan(&next, heard, &Cursor::default(), limits::IDLE_PLAN_STEPS);
         if !plan.grants.is_empty() {

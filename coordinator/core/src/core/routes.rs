@@ -3,28 +3,58 @@
 
 use proto::internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command};
 use proto::v1::{self, Role};
+use scheduler::Outcome;
 
-use super::{Core, desk::Desk};
+use super::{desk::Desk, outcomes};
 use crate::{
     access, audit,
     calls::Asker,
+    execs::Execs,
     folders,
-    history::{self, Purpose},
-    holdings, jobs, limits,
+    grants::Specs,
+    history::{self, History, Purpose},
+    holdings,
+    inputs::Inputs,
+    jobs, limits,
+    logs::Logs,
+    marks::Marks,
     messages::CallId,
     observer::Work,
     operations,
+    paces::Paces,
+    pools::Pools,
+    progress::Progress,
     proposals::Waiter,
     queries,
     reads::Reader,
     refusal,
     rights::{Deed, Need, Rights},
-    task_calls, watches,
+    sessions::Sessions,
+    streams::Streams,
+    task_calls,
+    watches::{self, Watches},
 };
 
 const CLIENTS: &[Role] = &[Role::Client];
 const WORKERS: &[Role] = &[Role::Worker];
 const COORDINATORS: &[Role] = &[Role::Coordinator];
+
+/// The arguments of every handler: the parts of the core, lent for one call.
+pub(super) struct Parts<'a> {
+    pub desk: &'a mut Desk,
+    pub specs: &'a mut Specs,
+    pub sessions: &'a mut Sessions,
+    pub history: &'a mut History,
+    pub marks: &'a mut Marks,
+    pub inputs: &'a mut Inputs,
+    pub execs: &'a mut Execs,
+    pub logs: &'a mut Logs,
+    pub watches: &'a mut Watches,
+    pub streams: &'a mut Streams,
+    pub paces: &'a mut Paces,
+    pub pools: &'a mut Pools,
+    pub progress: &'a mut Progress,
+}
 
 /// When a call is taken up, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -104,16 +134,16 @@ macro_rules! calls {
             }
         }
 
-        impl Core {
+        impl Parts<'_> {
             /// Takes a call up, when its kind says that it is time.
             fn take_up(&mut self, $asker: Asker, request: Request) {
                 let call = $asker.call;
                 if let Err(refused) = self.check_rights(&$asker, &request) {
                     return self.desk.finish(call, Err(refused));
                 }
-                let Self { $($part,)* .. } = self;
+                $(let $part = &mut *self.$part;)*
                 let given = match request {
-                    $(Request::$call($request) => $answer.give(&mut self.desk, call),)*
+                    $(Request::$call($request) => $answer.give(self.desk, call),)*
                 };
                 if let Err(refused) = given {
                     self.desk.finish(call, Err(refused));
@@ -246,7 +276,7 @@ fn not_here() -> Result<(), Refusal> {
     Err(refusal::refusal(refusal::Code::FailedPrecondition, "NOT_HERE", message, ""))
 }
 
-impl Core {
+impl Parts<'_> {
     /// Takes up a call, once this coordinator leads.
     pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
         if self.desk.state().rules_version() < scheduler::ACCESS_RULES {
@@ -267,10 +297,29 @@ impl Core {
         }
     }
 
+    /// A call arrives where somebody else leads.
+    pub(super) fn arrived_at_follower(&mut self, call: CallId, caller: Caller, request: Request) {
+        if !self.is_allowed(call, &caller, &request) {
+            return;
+        }
+        if self.desk.is_led() && answered_anywhere(&request) {
+            self.desk.read(Reader::Query { asker: Asker { call, caller, parent: None }, request });
+        } else {
+            self.desk.finish(call, Err(refusal::not_leader()));
+        }
+    }
+
+    /// Answers a write, once the jobs that it shows are at hand.
+    pub(super) fn answer_write(&mut self, call: CallId, waiter: Waiter, outcome: Outcome) {
+        let purpose = self.history.fetch_first(self.desk, call, Purpose::Write(waiter, outcome), &[]);
+        let Some(Purpose::Write(waiter, outcome)) = purpose else { return };
+        outcomes::answer(self.desk, self.history, self.pools.needs(), call, waiter, outcome);
+    }
+
     /// Answers a read from the state as it is now.
     pub(super) fn answer(&mut self, asker: Asker, request: Request) {
         let call = asker.call;
-        if !self.desk.calls.contains(call) {
+        if !self.desk.calls().contains(call) {
             return;
         }
         self.desk.begin(Work::Call(call));
@@ -279,7 +328,7 @@ impl Core {
             Ok((asker, request)) => {
                 let asked = if asker.caller.grant.is_some() { need_of(&request).jobs() } else { Vec::new() };
                 let purpose = Purpose::Query(asker, request);
-                let purpose = self.history.fetch_first(&mut self.desk, call, purpose, &asked);
+                let purpose = self.history.fetch_first(self.desk, call, purpose, &asked);
                 if let Some(Purpose::Query(asker, request)) = purpose {
                     self.take_up(asker, request);
                 }
@@ -292,7 +341,7 @@ impl Core {
     fn unfold(&mut self, asker: Asker, request: Request) -> Result<(Asker, Request), Refusal> {
         match request {
             Request::TaskCall(asked) => {
-                task_calls::unfold((&self.desk.state, &mut self.specs), asker.call, &asker.caller, *asked)
+                task_calls::unfold((self.desk.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
             }
             request => Ok((asker, request)),
         }
@@ -313,12 +362,12 @@ impl Core {
             return Ok(());
         };
         if refused.code == refusal::Code::PermissionDenied as i32 {
-            if !self.leads() {
+            if !self.desk.leads() {
                 // The front then asks the leader, who alone can write to the log.
                 return Err(refusal::not_leader());
             }
             let jobs = need_of(request).jobs();
-            audit::note_refusal(&mut self.desk, &asker.caller, (call_name(request), request), &jobs, &refused);
+            audit::note_refusal(self.desk, &asker.caller, (call_name(request), request), &jobs, &refused);
         }
         Err(refused)
     }
@@ -329,7 +378,7 @@ impl Core {
             return Ok(());
         }
         let need = need_of(request);
-        let whose = |job: u64| self.history.state_for(&self.desk, asker.call, job).whose(job);
+        let whose = |job: u64| self.history.state_for(self.desk, asker.call, job).whose(job);
         Rights::of(self.desk.state(), caller).check(&need, whose)?;
         self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
@@ -343,7 +392,7 @@ impl Core {
         };
         // A request with more jobs is refused for their number.
         let mut specs = specs.iter().take(limits::JOBS_IN_A_SUBMIT);
-        specs.try_for_each(|spec| access::check_job(&self.desk, &asker.caller, spec))
+        specs.try_for_each(|spec| access::check_job(self.desk, &asker.caller, spec))
     }
 
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
@@ -364,7 +413,7 @@ impl Core {
     }
 
     /// Refuses a call that the caller's role may not make.
-    pub(super) fn is_allowed(&mut self, call: CallId, caller: &Caller, request: &Request) -> bool {
+    fn is_allowed(&mut self, call: CallId, caller: &Caller, request: &Request) -> bool {
         let allowed = allows(request).contains(&Role::try_from(caller.role).unwrap_or_default());
         if !allowed {
             let message = "this certificate's role may not make this call";
