@@ -11,9 +11,9 @@ use proto::internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::
 use proto::v1::{StreamJobsRequest, WorkerMessage, worker_message::Message};
 use scheduler::{Applied, Event, Outcome, Rejection, State};
 
-#[cfg(test)]
-pub(crate) use self::routes::need_of;
 pub use self::routes::{allows, answered_anywhere, roles_of};
+#[cfg(test)]
+pub(crate) use self::routes::{need_of, row};
 use self::{
     desk::{Desk, Leadership},
     routes::Parts,

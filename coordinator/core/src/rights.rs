@@ -285,9 +285,7 @@ pub(crate) fn grant_of_task(spec: &[u8]) -> Grant {
 }
 
 #[cfg(test)]
-#[path = "rights/methods.rs"]
 #[allow(clippy::unwrap_used)]
 mod methods;
 #[cfg(test)]
-#[path = "rights/tests.rs"]
 mod tests;

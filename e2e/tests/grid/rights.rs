@@ -12,17 +12,17 @@ use tonic::{Code, Response, Status};
 
 use crate::{SOON, access::User};
 
-const TABLE: &str = include_str!("../../../coordinator/core/src/rights/methods.txt");
+const TABLE: &str = include_str!("../../../coordinator/core/src/rights/audiences.txt");
 /// The queues of the table's three jobs.
 const QUEUES: [&str; 3] = ["gpu", "gpu", "cpu"];
 
 /// The ways that are tried, each with the row that it has to follow.
 const WAYS: [(Way, &str); 5] = [
-    (Way::Read, "get_job"),
-    (Way::Write, "hold_job"),
-    (Way::Batch, "submit_jobs"),
-    (Way::Stream, "submit_job"),
-    (Way::Labels, "watch_jobs"),
+    (Way::Read, "Viewers"),
+    (Way::Write, "Owners"),
+    (Way::Batch, "Submitters"),
+    (Way::Stream, "Submitters"),
+    (Way::Labels, "Viewers"),
 ];
 
 #[derive(Debug, Clone, Copy)]
@@ -54,14 +54,14 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
         // Two of the three relay.
         for endpoint in grid.variable("MILLGRID_ENDPOINT").split(',') {
             let (raw, admin) = (bob.connect(endpoint), ada.connect(endpoint));
-            for ((way, method), job) in WAYS.into_iter().flat_map(|way| [1, 2, 3].map(|job| (way, job))) {
+            for ((way, audience), job) in WAYS.into_iter().flat_map(|way| [1, 2, 3].map(|job| (way, job))) {
                 let stream_id = format!("{column}-{}-{job}", endpoint.rsplit(':').next().unwrap());
                 let allowed = match runtime.block_on(raw.call(|channel| attempt(channel, &admin, way, job, &stream_id)))
                 {
                     Err(refused) if refused.code() == Code::PermissionDenied => false,
                     answer => answer.unwrap(),
                 };
-                let cell = rows.iter().find(|row| row[0] == method).unwrap()[column + 1];
+                let cell = rows.iter().find(|row| row[0] == audience).unwrap()[column + 1];
                 assert_eq!(allowed, cell.contains(&job.to_string()), "{role}, {way:?}, job {job}, at {endpoint}");
             }
         }

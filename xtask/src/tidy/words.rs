@@ -12,12 +12,7 @@ const PURE: [Pure; 6] = [
         files: &["replication/src/directory", "replication/src/volume/file"],
         floats: &["replication/src/"],
     },
-    // A test writes down who may make which call.
-    Pure {
-        folder: "coordinator/core/src/",
-        files: &["coordinator/core/src/rights/methods.rs"],
-        floats: &["coordinator/core/src/"],
-    },
+    Pure { folder: "coordinator/core/src/", files: &[], floats: &["coordinator/core/src/"] },
     Pure { folder: "worker/core/src/", files: &[], floats: &["worker/core/src/"] },
     // Its main prints, and measures how much faster than the world it is.
     Pure { folder: "simulation/src/", files: &["simulation/src/main.rs"], floats: &["simulation/src/"] },

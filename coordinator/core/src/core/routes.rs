@@ -35,9 +35,40 @@ use crate::{
     watches::{self, Watches},
 };
 
-const CLIENTS: &[Role] = &[Role::Client];
-const WORKERS: &[Role] = &[Role::Worker];
-const COORDINATORS: &[Role] = &[Role::Coordinator];
+/// Who may make a call. Among clients the call's [`Need`] decides; a test holds every need to its audience's line in
+/// `rights/audiences.txt`.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Audience {
+    /// Clients with any role.
+    Clients,
+    /// The job's owner, and the viewers of its queue.
+    Viewers,
+    /// The job's owner, and the operators of its queue.
+    Owners,
+    /// Like `Owners`, but the owner must still be a submitter.
+    Editors,
+    /// The job's owner while a submitter, and admins.
+    Guests,
+    /// The submitters of the queue.
+    Submitters,
+    AnySubmitter,
+    QueueOperators,
+    /// The operators of the whole grid.
+    Operators,
+    Admins,
+    Workers,
+    Coordinators,
+}
+
+impl Audience {
+    fn roles(self) -> &'static [Role] {
+        match self {
+            Self::Workers => &[Role::Worker],
+            Self::Coordinators => &[Role::Coordinator],
+            _ => &[Role::Client],
+        }
+    }
+}
 
 /// The arguments of every handler: the parts of the core, lent for one call.
 pub(super) struct Parts<'a> {
@@ -58,7 +89,7 @@ pub(super) struct Parts<'a> {
 
 /// When a call is taken up, and where.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(crate) enum Kind {
     /// The call reads only replicated state: any coordinator answers, once it knows that its state is current.
     Read,
     /// The call also reads leader-only state (sessions, watches, logs). It is answered once leadership is confirmed.
@@ -100,14 +131,14 @@ impl<T: Answer> Answer for Result<T, Refusal> {
     }
 }
 
-/// Reads rows of `Call(request) ROLES Kind need => answer;`. The need may look at the request; an answer may use the parts of
+/// Reads rows of `Call(request) Audience Kind need => answer;`. The need may look at the request; an answer may use the parts of
 /// the core that are named in front, and who asks.
 macro_rules! calls {
     (parts: $($part:ident)*; who asks: $asker:ident;
-     $($call:ident($request:pat) $roles:ident $kind:ident $need:expr => $answer:expr;)*) => {
-        fn row(request: &Request) -> (&'static [Role], Kind) {
+     $($call:ident($request:pat) $audience:ident $kind:ident $need:expr => $answer:expr;)*) => {
+        pub(crate) fn row(request: &Request) -> (Audience, Kind) {
             match request {
-                $(Request::$call(_) => ($roles, Kind::$kind),)*
+                $(Request::$call(_) => (Audience::$audience, Kind::$kind),)*
             }
         }
 
@@ -129,7 +160,7 @@ macro_rules! calls {
         /// The roles that may make the call of this name; none for an unknown one.
         pub fn roles_of(call: &str) -> &'static [Role] {
             match call {
-                $(stringify!($call) => $roles,)*
+                $(stringify!($call) => Audience::$audience.roles(),)*
                 _ => &[],
             }
         }
@@ -157,93 +188,96 @@ calls! {
     parts: desk specs sessions history marks inputs execs logs watches streams paces pools progress;
     who asks: asker;
 
-    SubmitJob(asked)      CLIENTS Write Need::submit(&asked.spec) =>
+    SubmitJob(asked)      Submitters Write Need::submit(&asked.spec) =>
         jobs::alone(asked).and_then(|asked| jobs::submit(desk, (marks, paces), &asker, asked));
-    SubmitJobs(asked)     CLIENTS Write Need::submit(&asked.specs) =>
+    SubmitJobs(asked)     Submitters Write Need::submit(&asked.specs) =>
         jobs::submit(desk, (marks, paces), &asker, asked)
             .and_then(|submit| desk.propose(submit, Waiter::Jobs(asker.call)));
-    StreamConnect(_)      CLIENTS Write Need::SubmitSomewhere => streams.connected(asker);
-    UploadBlob(asked)     CLIENTS Write Need::SubmitSomewhere => jobs::upload_blob(desk, marks, &asker, asked);
-    PlanJobs(asked)       CLIENTS Read Need::submit(&asked.specs) => queries::plan_jobs(desk, asked);
-    GetJob(asked)         CLIENTS Read if asked.last { Need::AnyRole } else { Need::see(asked.job_id) } => queries::get_job(desk, history, &asker, &asked);
-    ListJobs(asked)       CLIENTS Read Need::AnyRole => queries::list_jobs(desk, history, &asker, &asked);
-    ListTasks(asked)      CLIENTS Read Need::see(asked.job_id) =>
+    StreamConnect(_)      AnySubmitter Write Need::SubmitSomewhere => streams.connected(asker);
+    UploadBlob(asked)     AnySubmitter Write Need::SubmitSomewhere => jobs::upload_blob(desk, marks, &asker, asked);
+    PlanJobs(asked)       Submitters Read Need::submit(&asked.specs) => queries::plan_jobs(desk, asked);
+    GetJob(asked)         Viewers Read if asked.last { Need::AnyRole } else { Need::see(asked.job_id) } =>
+        queries::get_job(desk, history, &asker, &asked);
+    ListJobs(asked)       Clients Read Need::AnyRole => queries::list_jobs(desk, history, &asker, &asked);
+    ListTasks(asked)      Viewers Read Need::see(asked.job_id) =>
         queries::list_tasks(history.state_for(desk, asker.call, asked.job_id), &asked);
     // A worker resolves `job:N/PATH` inputs by it, as a call of the task that has them.
-    ListOutputs(asked)    CLIENTS Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
+    ListOutputs(asked)    Owners Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
     // Only the leader has the workers' staging reports.
-    ExplainJob(asked)     CLIENTS LeaderRead Need::see(asked.job_id) => queries::explain(desk, history, (sessions, pools.needs()), &asker, &asked);
-    WatchJobs(asked)      CLIENTS LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
-    ReadLogs(asked)       CLIENTS LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
-    WriteInput(asked)     CLIENTS Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
-    ExecTask(asked)       CLIENTS Write Need::Jobs(Deed::Enter, vec![asked.job_id]) => execs.step(desk, sessions, &asker, asked);
-    ReportProgress(asked) CLIENTS Write Need::AnyRole => progress.report(&asker, &asked);
+    ExplainJob(asked)     Viewers LeaderRead Need::see(asked.job_id) =>
+        queries::explain(desk, history, (sessions, pools.needs()), &asker, &asked);
+    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
+    ReadLogs(asked)       Owners LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
+    WriteInput(asked)     Editors Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
+    ExecTask(asked)       Guests Write Need::Jobs(Deed::Enter, vec![asked.job_id]) => execs.step(desk, sessions, &asker, asked);
+    ReportProgress(asked) Clients Write Need::AnyRole => progress.report(&asker, &asked);
     // Jobs that the caller may not see are left out, as in any list.
-    ListProgress(asked)   CLIENTS LeaderRead Need::AnyRole => progress.list(desk.state(), sessions, &asker, &asked);
-    CancelJob(asked)      CLIENTS Write Need::stop(asked.job_id) => jobs::cancel(desk, &asker, asked);
-    RetryJob(asked)       CLIENTS Write Need::change(asked.job_id) => jobs::retry(desk, specs, &asker, asked);
-    HoldJob(asked)        CLIENTS Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);
-    ReleaseJob(asked)     CLIENTS Write Need::change(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, false);
-    SetJob(asked)         CLIENTS Write Need::change(asked.job_id) => operations::set_job(&asker, asked);
-    RemoveJob(asked)      CLIENTS Write Need::change(asked.job_id) => jobs::remove(desk, &asker, asked);
+    ListProgress(asked)   Clients LeaderRead Need::AnyRole => progress.list(desk.state(), sessions, &asker, &asked);
+    CancelJob(asked)      Owners Write Need::stop(asked.job_id) => jobs::cancel(desk, &asker, asked);
+    RetryJob(asked)       Editors Write Need::change(asked.job_id) => jobs::retry(desk, specs, &asker, asked);
+    HoldJob(asked)        Owners Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);
+    ReleaseJob(asked)     Editors Write Need::change(asked.job_id) =>
+        jobs::set_hold(&asker, asked.request_id, asked.job_id, false);
+    SetJob(asked)         Editors Write Need::change(asked.job_id) => operations::set_job(&asker, asked);
+    RemoveJob(asked)      Editors Write Need::change(asked.job_id) => jobs::remove(desk, &asker, asked);
 
-    GetQueue(asked)       CLIENTS Read Need::AnyRole => queries::get_queue(desk, &asker, &asked);
-    ListQueues(_)         CLIENTS Read Need::AnyRole => queries::list_queues(desk);
-    CreateQueue(asked)    CLIENTS Write Need::all() => operations::create_queue(&asker, asked);
-    SetQueue(asked)       CLIENTS Write Need::Operate(asked.name.clone()) => operations::set_queue(&asker, asked);
-    DeleteQueue(asked)    CLIENTS Write Need::all() => operations::delete_queue(&asker, asked);
-    SetQuota(asked)       CLIENTS Write Need::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
-    GetFairShare(_)       CLIENTS Read Need::AnyRole => operations::fair_share(desk.state().half_life_ms());
-    SetFairShare(asked)   CLIENTS Write Need::all() => operations::set_fair_share(&asker, asked);
-    ListLicenses(_)       CLIENTS Read Need::AnyRole => queries::list_licenses(desk);
-    SetLicense(asked)     CLIENTS Write Need::all() => operations::set_license(&asker, asked);
-    ListOwners(_)         CLIENTS Read Need::all() => queries::list_owners(desk);
-    GetHistory(_)         CLIENTS Read Need::AnyRole => history::view(desk.state());
-    SetHistory(asked)     CLIENTS Write Need::all() => operations::set_history(&asker, asked);
+    GetQueue(asked)       Clients Read Need::AnyRole => queries::get_queue(desk, &asker, &asked);
+    ListQueues(_)         Clients Read Need::AnyRole => queries::list_queues(desk);
+    CreateQueue(asked)    Operators Write Need::all() => operations::create_queue(&asker, asked);
+    SetQueue(asked)       QueueOperators Write Need::Operate(asked.name.clone()) => operations::set_queue(&asker, asked);
+    DeleteQueue(asked)    Operators Write Need::all() => operations::delete_queue(&asker, asked);
+    SetQuota(asked)       QueueOperators Write Need::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
+    GetFairShare(_)       Clients Read Need::AnyRole => operations::fair_share(desk.state().half_life_ms());
+    SetFairShare(asked)   Operators Write Need::all() => operations::set_fair_share(&asker, asked);
+    ListLicenses(_)       Clients Read Need::AnyRole => queries::list_licenses(desk);
+    SetLicense(asked)     Operators Write Need::all() => operations::set_license(&asker, asked);
+    ListOwners(_)         Operators Read Need::all() => queries::list_owners(desk);
+    GetHistory(_)         Clients Read Need::AnyRole => history::view(desk.state());
+    SetHistory(asked)     Operators Write Need::all() => operations::set_history(&asker, asked);
 
-    GetCaller(_)          CLIENTS Read Need::Nothing => access::get_caller(desk, &asker);
-    GetFolders(asked)     CLIENTS LeaderRead folders::need(asked) =>
+    GetCaller(_)          Clients Read Need::Nothing => access::get_caller(desk, &asker);
+    GetFolders(asked)     Submitters LeaderRead folders::need(asked) =>
         folders::get(desk.state(), &desk.settings().folders, &asker.caller.name, &asked);
-    CreateToken(asked)    CLIENTS Write Need::Admin => access::create_token(&asker, asked);
-    ListTokens(_)         CLIENTS Read Need::Admin =>
+    CreateToken(asked)    Admins Write Need::Admin => access::create_token(&asker, asked);
+    ListTokens(_)         Admins Read Need::Admin =>
         Response::ListTokens(v1::ListTokensResponse { tokens: desk.state().tokens() });
-    RevokeToken(asked)    CLIENTS Write Need::Admin => access::revoke_token(&asker, asked);
-    ListRoles(_)          CLIENTS Read Need::Admin =>
+    RevokeToken(asked)    Admins Write Need::Admin => access::revoke_token(&asker, asked);
+    ListRoles(_)          Admins Read Need::Admin =>
         Response::ListRoles(v1::ListRolesResponse { roles: desk.state().roles() });
-    SetRole(asked)        CLIENTS Write Need::Admin => access::set_role(&asker, asked);
-    ListRevocations(_)    CLIENTS Read Need::Admin =>
+    SetRole(asked)        Admins Write Need::Admin => access::set_role(&asker, asked);
+    ListRevocations(_)    Admins Read Need::Admin =>
         Response::ListRevocations(v1::ListRevocationsResponse { revocations: desk.state().revoked() });
-    SetRevocation(asked)  CLIENTS Write Need::Admin => access::set_revocation(&asker, asked);
-    ListSecrets(_)        CLIENTS Read Need::Admin =>
+    SetRevocation(asked)  Admins Write Need::Admin => access::set_revocation(&asker, asked);
+    ListSecrets(_)        Admins Read Need::Admin =>
         Response::ListSecrets(v1::ListSecretsResponse { secrets: desk.state().secrets() });
-    SetSecret(asked)      CLIENTS Write Need::Admin => access::set_secret(&asker, asked);
+    SetSecret(asked)      Admins Write Need::Admin => access::set_secret(&asker, asked);
     // Sent by a front that is asked for a certificate.
-    Admit(asked)          COORDINATORS Write Need::Nothing => access::admit(desk, &asker, asked);
+    Admit(asked)          Coordinators Write Need::Nothing => access::admit(desk, &asker, asked);
     // Sent by a front to authorize a call that it answers itself.
-    CheckAdmin(_)         CLIENTS Read Need::Admin => access::allowed();
-    Audit(asked)          COORDINATORS Write Need::Nothing => audit::note_call(desk, asked);
+    CheckAdmin(_)         Admins Read Need::Admin => access::allowed();
+    Audit(asked)          Coordinators Write Need::Nothing => audit::note_call(desk, asked);
 
-    GetWorker(asked)      CLIENTS LeaderRead Need::AnyRole => queries::get_worker(desk, sessions, &asked);
-    ListWorkers(asked)    CLIENTS LeaderRead Need::AnyRole => queries::list_workers(desk, sessions, &asked);
-    DrainWorker(asked)    CLIENTS Write Need::all() => operations::drain_worker(&asker, asked);
-    CordonWorker(asked)   CLIENTS Write Need::all() => operations::cordon_worker(&asker, asked);
-    UncordonWorker(asked) CLIENTS Write Need::all() => operations::uncordon_worker(&asker, asked);
+    GetWorker(asked)      Clients LeaderRead Need::AnyRole => queries::get_worker(desk, sessions, &asked);
+    ListWorkers(asked)    Clients LeaderRead Need::AnyRole => queries::list_workers(desk, sessions, &asked);
+    DrainWorker(asked)    Operators Write Need::all() => operations::drain_worker(&asker, asked);
+    CordonWorker(asked)   Operators Write Need::all() => operations::cordon_worker(&asker, asked);
+    UncordonWorker(asked) Operators Write Need::all() => operations::uncordon_worker(&asker, asked);
 
-    GetPool(asked)        CLIENTS LeaderRead Need::AnyRole => queries::get_pool(desk, pools.needs(), &asked);
-    ListPools(_)          CLIENTS LeaderRead Need::AnyRole => queries::list_pools(desk, pools.needs());
-    SetPool(asked)        CLIENTS Write Need::all() => operations::set_pool(&asker, asked);
-    DeletePool(asked)     CLIENTS Write Need::all() => operations::delete_pool(&asker, asked);
+    GetPool(asked)        Clients LeaderRead Need::AnyRole => queries::get_pool(desk, pools.needs(), &asked);
+    ListPools(_)          Clients LeaderRead Need::AnyRole => queries::list_pools(desk, pools.needs());
+    SetPool(asked)        Operators Write Need::all() => operations::set_pool(&asker, asked);
+    DeletePool(asked)     Operators Write Need::all() => operations::delete_pool(&asker, asked);
 
-    WorkerConnect(asked)  WORKERS Write Need::Nothing => sessions.connected(asker, asked.certificate_expire_s);
-    FetchBlob(asked)      WORKERS LeaderRead Need::Nothing => holdings::fetch_blob(desk, &asker, &asked);
-    CheckSecrets(asked)   WORKERS LeaderRead Need::Nothing => holdings::check_secrets(desk, &asker, &asked);
+    WorkerConnect(asked)  Workers Write Need::Nothing => sessions.connected(asker, asked.certificate_expire_s);
+    FetchBlob(asked)      Workers LeaderRead Need::Nothing => holdings::fetch_blob(desk, &asker, &asked);
+    CheckSecrets(asked)   Workers LeaderRead Need::Nothing => holdings::check_secrets(desk, &asker, &asked);
     // A task's call is unwrapped into a call of its owner before this table is consulted.
-    TaskCall(_)           WORKERS Write Need::Nothing => not_here();
+    TaskCall(_)           Workers Write Need::Nothing => not_here();
 
     // The front moves leadership, without the core.
-    TransferLeader(_)     CLIENTS Write Need::Admin => not_here();
+    TransferLeader(_)     Admins Write Need::Admin => not_here();
     // Sent by a front that a client asked for the cluster's status.
-    Mark(_)               COORDINATORS Write Need::Nothing =>
+    Mark(_)               Coordinators Write Need::Nothing =>
         desk.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
 }
 
@@ -257,10 +291,10 @@ fn asked(request: &Request) -> Option<&Request> {
 
 /// The roles that may make this call. The front asks before it relays, and the leader asks again.
 pub fn allows(request: &Request) -> &'static [Role] {
-    let roles = asked(request).map_or(&[][..], |asked| row(asked).0);
+    let roles = asked(request).map_or(&[][..], |asked| row(asked).0.roles());
     match request {
         // A worker hands on what a client may ask for, and nothing else.
-        Request::TaskCall(_) if roles.contains(&Role::Client) => WORKERS,
+        Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
         Request::TaskCall(_) => &[],
         _ => roles,
     }

@@ -1,7 +1,6 @@
-//! Who may make which call, for every call that there is: `methods.txt`, generated from the messages. A new call adds a line to it,
-//! which somebody has to read before it goes in: `UPDATE_GOLDEN=1 cargo test --release -p coordinator-core --lib every_call`.
+//! Every call that the messages know is open to the audience that its row names, as `audiences.txt` spells it out.
 
-use std::{collections::BTreeMap, fs};
+use std::collections::BTreeMap;
 
 use prost::{Message, encoding};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
@@ -12,13 +11,7 @@ use super::{
     Grant, Rights, RoleBinding, UserRole,
     tests::{bob, state, whose},
 };
-use crate::core::{allows, need_of};
-
-const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/src/rights/methods.txt");
-const HEAD: &str = "\
-# What bob may do by each role: to job 1, his own in queue `gpu`, to job 2, another's there, and to job 3, another's in `cpu`.
-# Calls that are about no job are about its queue, or about none: then it is all or nothing.
-";
+use crate::core::{allows, need_of, row};
 
 /// All messages, by their full names.
 fn messages() -> BTreeMap<String, DescriptorProto> {
@@ -52,36 +45,25 @@ fn call(messages: &BTreeMap<String, DescriptorProto>, field: &FieldDescriptorPro
 #[test]
 fn every_call_says_who_may_make_it() {
     let (messages, state) = (messages(), state(&[]));
-    let roles = [UserRole::Viewer, UserRole::Submitter, UserRole::Operator, UserRole::Admin];
-    let of_gpu = roles[..3].iter().map(|role| (*role, "gpu"));
-    let columns: Vec<(UserRole, &str)> = roles.iter().map(|role| (*role, "")).chain(of_gpu).collect();
-    let name = |(role, queue): &(UserRole, &str)| {
-        let role = role.as_str_name().trim_start_matches("USER_ROLE_").to_lowercase();
-        if queue.is_empty() { role } else { format!("{role}@{queue}") }
-    };
-    let line = |first: &str, cells: Vec<String>| {
-        let cells: String = cells.iter().map(|cell| format!(" {cell:<13}")).collect();
-        format!("{first:<20}{cells}").trim_end().to_owned() + "\n"
-    };
-    let mut table = HEAD.to_owned() + &line("", columns.iter().map(name).collect());
+    let lines = include_str!("audiences.txt").lines().filter(|line| !line.starts_with('#'));
+    let table: Vec<Vec<&str>> = lines.map(|line| line.split_whitespace().collect()).collect();
     for field in &messages[".millgrid.internal.v1.CallRequest"].field {
         let calls: Vec<Request> = (1..=3).map(|job| call(&messages, field, job)).collect();
         if !allows(&calls[0]).contains(&Role::Client) {
             continue;
         }
-        let allowed = |(role, queue): &(UserRole, &str)| {
-            let roles =
-                vec![RoleBinding { role: (*role).into(), queue: (*queue).to_owned(), ..RoleBinding::default() }];
+        let allowed = |&column: &&str| {
+            let (role, queue) = column.split_once('@').unwrap_or((column, ""));
+            let role = UserRole::from_str_name(&format!("USER_ROLE_{}", role.to_uppercase())).unwrap();
+            let roles = vec![RoleBinding { role: role.into(), queue: queue.to_owned(), ..RoleBinding::default() }];
             let caller = bob(Some(Grant { roles, ..Grant::default() }));
             let rights = Rights::of(&state, &caller);
             let jobs = calls.iter().zip(1..).filter(|(call, _)| rights.check(&need_of(call), whose).is_ok());
             let jobs: String = jobs.map(|(_, job): (_, u64)| job.to_string()).collect();
             if jobs.is_empty() { "-".to_owned() } else { jobs }
         };
-        table += &line(field.name(), columns.iter().map(allowed).collect());
+        let audience = format!("{:?}", row(&calls[0]).0);
+        let expected = table.iter().find(|line| line[0] == audience).unwrap();
+        assert_eq!(table[0].iter().map(allowed).collect::<Vec<_>>(), &expected[1..], "{}: {audience}", field.name());
     }
-    if std::env::var_os("UPDATE_GOLDEN").is_some() {
-        fs::write(PATH, &table).unwrap();
-    }
-    assert_eq!(table, fs::read_to_string(PATH).unwrap_or_default(), "read {PATH} with `UPDATE_GOLDEN=1`");
 }
