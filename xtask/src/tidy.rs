@@ -1,9 +1,9 @@
 //! The house rules that a program can check.
 
-mod circles;
 mod dependencies;
 mod files;
 mod layers;
+mod modules;
 mod words;
 
 use std::{
@@ -53,7 +53,8 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
     Ok(vec![
         Finding { rule: "every crate imports only what its layer may", broken: layers::check(&workspace.packages) },
         Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },
-        Finding { rule: "the parts of the coordinator's core import in no circle", broken: circles::check(&sources) },
+        Finding { rule: "the parts of the coordinator's core import in no circle", broken: modules::circles(&sources) },
+        Finding { rule: "the parts of the coordinator's core own their fields", broken: modules::fields(&sources) },
         Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
         Finding { rule: "nothing is left to do later", broken: words::unfinished(&sources) },
         Finding { rule: "no file is longer than it can be read", broken: files::long(&sources) },
