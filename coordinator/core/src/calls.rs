@@ -37,6 +37,16 @@ pub fn share(most: usize, others: usize) -> usize {
     scheduler::share(most as u64, others as u64) as usize
 }
 
+/// Removes a call from the set under `key`, and drops the set if it is then empty.
+pub(crate) fn leave<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<CallId>>, key: &K, call: CallId) {
+    if let Some(calls) = lists.get_mut(key) {
+        calls.remove(&call);
+        if calls.is_empty() {
+            lists.remove(key);
+        }
+    }
+}
+
 impl Calls {
     /// Opens a call, unless its caller has too many. A task's call counts against its worker.
     pub(crate) fn add(&mut self, call: CallId, caller: &Caller, of_task: bool) -> Result<(), Refusal> {

@@ -42,9 +42,7 @@ impl Specs {
         }
         self.jobs.get_mut(&job)
     }
-}
 
-impl Specs {
     /// Whether tasks of one job have outputs of another as inputs.
     pub(crate) fn reads_from(&mut self, state: &State, reader: u64, job: u64) -> bool {
         let spec = self.of(state, reader).and_then(|spec| spec.job.spec.as_ref());

@@ -323,13 +323,8 @@ impl History {
             Some(archives) => self.bring(desk.state(), &read, &archives),
             None => Err(unavailable("no member that can be reached has the segment of the history that holds it")),
         };
-        match brought {
-            Ok(()) => Some((read.call, read.purpose)),
-            Err(refused) => {
-                desk.finish(read.call, Err(refused));
-                None
-            }
-        }
+        brought.map_err(|refused| desk.finish(read.call, Err(refused))).ok()?;
+        Some((read.call, read.purpose))
     }
 
     /// Loads the jobs of a read from the archives and keeps them for its call.

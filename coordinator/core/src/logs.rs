@@ -12,8 +12,8 @@ use proto::v1::{
 use scheduler::{Detail, Event, LogLocation, State};
 
 use crate::{
-    core::desk::Desk, history::History, limits, messages::CallId, observer::Work, refusal, sessions::Sessions,
-    untaken::Untaken,
+    calls::leave, core::desk::Desk, history::History, limits, messages::CallId, observer::Work, refusal,
+    sessions::Sessions, untaken::Untaken,
 };
 
 /// Interval between checks for abandoned reads, in milliseconds.
@@ -70,12 +70,7 @@ impl Logs {
         for asked in read.streams.iter().filter_map(|stream| stream.asked) {
             self.requests.remove(&asked.request);
         }
-        if let Some(calls) = self.by_job.get_mut(&read.job) {
-            calls.remove(&call);
-            if calls.is_empty() {
-                self.by_job.remove(&read.job);
-            }
-        }
+        leave(&mut self.by_job, &read.job, call);
         self.stirred.remove(&call);
     }
 

@@ -8,13 +8,13 @@ use scheduler::Cursor;
 use crate::{core::desk::Desk, limits, locality::Caches, proposals::Waiter};
 
 /// What is known of the last plan. All but the count of granted tasks dies with leadership.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Planning {
     cursor: Cursor,
     /// Commands of the plan that is on its way into the log.
     flying: u32,
-    /// Something changed since the last full pass that changed nothing.
-    dirty: bool,
+    /// Nothing changed since the last full pass that changed nothing.
+    clean: bool,
     /// The cursor is in the middle of a pass.
     in_pass: bool,
     /// Something changed since that pass began: what lies before the cursor may be of interest again.
@@ -24,21 +24,6 @@ pub(crate) struct Planning {
     /// Tasks that were proposed to be granted since the start of the process.
     granted_tasks: u64,
     just_granted: bool,
-}
-
-impl Default for Planning {
-    fn default() -> Self {
-        Self {
-            cursor: Cursor::default(),
-            flying: 0,
-            dirty: true,
-            in_pass: false,
-            changed_in_pass: false,
-            not_before_ms: 0,
-            granted_tasks: 0,
-            just_granted: false,
-        }
-    }
 }
 
 impl Planning {
@@ -56,7 +41,7 @@ impl Planning {
     }
 
     pub(crate) fn state_changed(&mut self) {
-        self.dirty = true;
+        self.clean = false;
         self.changed_in_pass = true;
     }
 
@@ -84,7 +69,7 @@ impl Planning {
     fn planned(&mut self, cursor: Cursor, finished: bool, proposes: bool) {
         self.cursor = cursor;
         self.in_pass = !finished;
-        self.dirty = !finished || proposes || self.changed_in_pass;
+        self.clean = finished && !proposes && !self.changed_in_pass;
     }
 
     /// On an idle grid a job and its start go into one entry: what waits is applied to a clone of the state, and what
@@ -119,7 +104,7 @@ impl Planning {
     /// Proposes grants, when there may be some and the last plan is decided.
     pub(crate) fn plan(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches) {
         self.just_granted = false;
-        if self.flying > 0 || !self.dirty || desk.now_ms() < self.not_before_ms || heard.is_empty() {
+        if self.flying > 0 || self.clean || desk.now_ms() < self.not_before_ms || heard.is_empty() {
             return;
         }
         self.begin();
@@ -150,7 +135,7 @@ mod tests {
     fn plan(planning: &mut Planning, finished: bool) -> bool {
         planning.begin();
         planning.planned(Cursor::default(), finished, false);
-        planning.dirty
+        !planning.clean
     }
 
     #[test]

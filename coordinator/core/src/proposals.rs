@@ -86,9 +86,8 @@ pub(crate) struct Proposals {
 impl Proposals {
     /// Puts a command that keeps work or sessions going in front of all submits.
     pub(crate) fn push_urgent(&mut self, command: command::Command, waiter: Waiter) {
-        if let Some(waiting) = self.waiting(command, waiter) {
-            self.urgent.push_back(waiting);
-        }
+        let waiting = self.waiting(command, waiter);
+        self.urgent.extend(waiting);
     }
 
     /// Puts a command behind those that wait; `Err` when too much waits already.
@@ -96,9 +95,7 @@ impl Proposals {
         if self.bytes > limits::WAITING_BYTES {
             return Err(());
         }
-        if let Some(waiting) = self.waiting(command, waiter) {
-            self.ordinary.push_back(waiting);
-        }
+        self.push_last(command, waiter);
         Ok(())
     }
 
@@ -135,9 +132,8 @@ impl Proposals {
 
     /// Queues a command at the back, ignoring the queue's size limit.
     pub(crate) fn push_last(&mut self, command: command::Command, waiter: Waiter) {
-        if let Some(waiting) = self.waiting(command, waiter) {
-            self.ordinary.push_back(waiting);
-        }
+        let waiting = self.waiting(command, waiter);
+        self.ordinary.extend(waiting);
     }
 
     /// The next entry, when something waits and there is room for one.
@@ -147,16 +143,14 @@ impl Proposals {
         if self.flying.len() >= room || (self.urgent.is_empty() && self.ordinary.is_empty()) {
             return None;
         }
-        let (mut commands, mut waiters, mut size) = (Vec::new(), Vec::new(), 0);
-        while let Some(queue) = self.next_queue() {
-            if queue.front().is_none_or(|next| size + next.size > limits::ENTRY_BYTES && !commands.is_empty()) {
-                break;
-            }
-            if let Some(next) = queue.pop_front() {
-                size += next.size;
-                commands.push(next.command);
-                waiters.push(next.waiter);
-            }
+        let (mut commands, mut waiters, mut size) = (Vec::new(), Vec::new(), 0_usize);
+        loop {
+            let queue = if self.urgent.is_empty() { &mut self.ordinary } else { &mut self.urgent };
+            let fits = |next: &mut Waiting| commands.is_empty() || size + next.size <= limits::ENTRY_BYTES;
+            let Some(next) = queue.pop_front_if(fits) else { break };
+            size += next.size;
+            commands.push(next.command);
+            waiters.push(next.waiter);
         }
         self.bytes -= size;
         self.next_sequence += 1;
@@ -165,39 +159,22 @@ impl Proposals {
         Some((sequence, Entry { proposer, sequence, time_ms, wall_ms, commands }))
     }
 
-    fn next_queue(&mut self) -> Option<&mut VecDeque<Waiting>> {
-        if !self.urgent.is_empty() {
-            Some(&mut self.urgent)
-        } else if !self.ordinary.is_empty() {
-            Some(&mut self.ordinary)
-        } else {
-            None
-        }
-    }
-
     /// The waiters of an applied entry, one for each of its commands, and those of entries that it passed over.
     pub(crate) fn settle(&mut self, sequence: u64) -> (Vec<Waiter>, Vec<Waiter>) {
         let mut lost = Vec::new();
-        while let Some(front) = self.flying.front() {
-            if front.sequence > sequence {
-                break;
+        while let Some(front) = self.flying.pop_front_if(|front| front.sequence <= sequence) {
+            if front.sequence == sequence {
+                return (front.waiters, lost);
             }
-            let found = front.sequence == sequence;
-            let waiters = self.flying.pop_front().map(|flying| flying.waiters).unwrap_or_default();
-            if found {
-                return (waiters, lost);
-            }
-            lost.extend(waiters);
+            lost.extend(front.waiters);
         }
         (Vec::new(), lost)
     }
 
     /// The waiters of an entry that will never be committed.
     pub(crate) fn dropped(&mut self, sequence: u64) -> Vec<Waiter> {
-        match self.flying.iter().position(|flying| flying.sequence == sequence) {
-            Some(position) => self.flying.remove(position).map(|flying| flying.waiters).unwrap_or_default(),
-            None => Vec::new(),
-        }
+        let position = self.flying.iter().position(|flying| flying.sequence == sequence);
+        position.and_then(|position| self.flying.remove(position)).map(|flying| flying.waiters).unwrap_or_default()
     }
 
     /// Leadership is gone: all waiters, of entries whose fate is unknown and of commands that were never proposed.

@@ -68,12 +68,9 @@ pub(crate) fn not_leader() -> Refusal {
 }
 
 pub(crate) fn leader_changed() -> Refusal {
-    refusal(
-        Code::Unavailable,
-        LEADER_CHANGED,
-        "the leader changed before the outcome was known",
-        "call again with the same request id",
-    )
+    let message = "the leader changed before the outcome was known";
+    let hint = "call again with the same request id";
+    refusal(Code::Unavailable, LEADER_CHANGED, message, hint)
 }
 
 /// What the caller may do has changed while the call was under way.
@@ -84,12 +81,8 @@ pub(crate) fn rights_changed() -> Refusal {
 /// A stream whose messages nobody takes.
 pub fn not_read() -> Refusal {
     let message = "nothing was read from this stream for too long, and no more can be kept for it";
-    refusal(
-        Code::Unavailable,
-        NOT_READ,
-        message,
-        "open it again from where you were: with the last resume token or offset",
-    )
+    let hint = "open it again from where you were: with the last resume token or offset";
+    refusal(Code::Unavailable, NOT_READ, message, hint)
 }
 
 pub(crate) fn overloaded(what: &str) -> Refusal {

@@ -209,18 +209,14 @@ impl<'c> Rights<'c> {
 
     fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
         let who = self.name;
+        let denied =
+            |message: String, hint: &str| refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", message, hint);
         if self.task {
-            let hint = "call it from outside, with a certificate of your own";
-            return refusal::refusal(
-                Code::PermissionDenied,
-                "PERMISSION_DENIED",
-                format!("a task may not {what}"),
-                hint,
-            );
+            return denied(format!("a task may not {what}"), "call it from outside, with a certificate of your own");
         }
         let place = if queue.is_empty() { String::new() } else { format!(" --queue {queue}") };
         let hint = format!("an admin can allow it: `millgrid role grant {who} {role}{place}`");
-        refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", format!("`{who}` may not {what}"), &hint)
+        denied(format!("`{who}` may not {what}"), &hint)
     }
 }
 

@@ -13,7 +13,7 @@ use proto::Timestamp;
 use proto::internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command};
 use proto::v1::{
     self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged, coordinator_message::Message,
-    report_item, worker_message,
+    report_item, worker_message::Message as Said,
 };
 use scheduler::{MACHINE_RULES, NAME_TAKEN, Outcome, Rejection, SessionView, State, Verdict};
 
@@ -58,7 +58,7 @@ pub(crate) struct Sessions {
     caches: Caches,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Liveness {
     /// When the session is given up unless it renews: local time.
     expires_ms: u64,
@@ -77,17 +77,7 @@ struct Liveness {
 
 impl Liveness {
     fn new(expires_ms: u64, silent_ms: u64, notes: Notes) -> Self {
-        Self {
-            expires_ms,
-            renewed_ms: None,
-            silent_ms,
-            expiring: false,
-            noting: false,
-            reclaiming: false,
-            notes,
-            staging: Vec::new(),
-            attached: None,
-        }
+        Self { expires_ms, silent_ms, notes, ..Self::default() }
     }
 }
 
@@ -235,10 +225,10 @@ impl Sessions {
     }
 
     /// A worker's stream has sent a message that isn't for another part of the core.
-    pub(crate) fn message(&mut self, desk: &mut Desk, call: CallId, message: Option<worker_message::Message>) {
+    pub(crate) fn message(&mut self, desk: &mut Desk, call: CallId, message: Option<Said>) {
         let Some(stream) = self.streams.get(&call) else { return };
         match (stream, message) {
-            (Stream::New { worker, grant }, Some(worker_message::Message::Open(mut open))) => {
+            (Stream::New { worker, grant }, Some(Said::Open(mut open))) => {
                 let (worker, grant) = (worker.clone(), grant.clone());
                 if desk.settings().folders.limit() && !open.knows_folders {
                     let message = "this grid limits the folders of jobs, which this worker's release would ignore";
@@ -249,7 +239,7 @@ impl Sessions {
                 }
                 self.open_stream(desk, call, worker, grant, open);
             }
-            (Stream::Attached { session }, Some(worker_message::Message::Renew(renew))) => {
+            (Stream::Attached { session }, Some(Said::Renew(renew))) => {
                 let session = *session;
                 self.renewals.push((call, session, renew.nonce));
                 if let Some(standing) = self.standings.get_mut(&session) {
@@ -262,33 +252,23 @@ impl Sessions {
                     self.caches.set(session, &renew.cached_inputs);
                 }
             }
-            (Stream::Attached { session }, Some(worker_message::Message::Report(mut report))) => {
+            (Stream::Attached { session }, Some(Said::Report(mut report))) => {
                 let answers = answers::take(&mut report);
                 check_proofs(&mut report, desk.state().rules_version());
                 reuse::fit_report(desk.state(), *session, &mut report);
                 let report = WorkerReport { session: *session, report: Some(report) };
                 desk.propose_urgent(Command::WorkerReport(report), Waiter::Report { call, answers });
             }
-            (Stream::Attached { session }, Some(worker_message::Message::SpotNotice(_))) => {
-                let session = *session;
-                self.reclaimed(desk, session);
-            }
+            (&Stream::Attached { session }, Some(Said::SpotNotice(_))) => self.reclaimed(desk, session),
             // Messages before the session is attached are an older connection's, and void. Log data, wants for input
             // and answers of commands go to other parts of the core.
             (Stream::Opening { .. }, _)
-            | (
-                Stream::Attached { .. },
-                Some(
-                    worker_message::Message::LogData(_)
-                    | worker_message::Message::WantInput(_)
-                    | worker_message::Message::Exec(_),
-                ),
-            ) => {}
+            | (Stream::Attached { .. }, Some(Said::LogData(_) | Said::WantInput(_) | Said::Exec(_))) => {}
             (Stream::New { .. }, _) => {
                 let message = "the first message of a worker's stream must be `open`";
                 desk.finish(call, Err(invalid("message", message, "send OpenSession first")));
             }
-            (Stream::Attached { .. }, Some(worker_message::Message::Open(_)) | None) => {
+            (Stream::Attached { .. }, Some(Said::Open(_)) | None) => {
                 let message = "this stream is open already";
                 desk.finish(call, Err(invalid("message", message, "send renewals, reports and log data")));
             }
@@ -541,20 +521,14 @@ pub(crate) fn report_decided(
     answers: Vec<Answer>,
     outcome: Result<Outcome, Rejection>,
 ) {
-    match outcome {
-        Ok(Outcome::Reported { applied_sequence, gap, verdicts }) => {
-            if !gap {
-                held.accept(answers, &verdicts);
-            }
-            let verdict =
-                |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict { sequence, outcome: verdict as i32 };
-            let verdicts = verdicts.into_iter().map(verdict).collect();
-            desk.send_worker(call, Message::Acknowledged(Acknowledged { sequence: applied_sequence, gap, verdicts }));
-        }
-        Ok(_) => {}
-        // The session is over: its stream is told by the event that ended it.
-        Err(_) => {}
+    // A rejection means that the session is over: its stream is told by the event that ended it.
+    let Ok(Outcome::Reported { applied_sequence, gap, verdicts }) = outcome else { return };
+    if !gap {
+        held.accept(answers, &verdicts);
     }
+    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict { sequence, outcome: verdict as i32 };
+    let verdicts = verdicts.into_iter().map(verdict).collect();
+    desk.send_worker(call, Message::Acknowledged(Acknowledged { sequence: applied_sequence, gap, verdicts }));
 }
 
 /// Clears log proofs and image digests that have the wrong length, or that the rules version doesn't know yet.

@@ -185,20 +185,12 @@ pub(crate) fn decided(desk: &mut Desk, call: CallId, closing: bool, outcome: Res
     if !whole {
         let refused = if none {
             let message = format!("the grid knows this stream up to number {last} only");
-            refusal::refusal(
-                refusal::Code::FailedPrecondition,
-                "STREAM_FORGOTTEN",
-                message,
-                "look which jobs were accepted, and send the others in a new stream",
-            )
+            let hint = "look which jobs were accepted, and send the others in a new stream";
+            refusal::refusal(refusal::Code::FailedPrecondition, "STREAM_FORGOTTEN", message, hint)
         } else {
             let hint = "say by `answered_sequence` how far the answers arrived, and go on from there";
-            refusal::refusal(
-                refusal::Code::Unavailable,
-                "STREAM_FULL",
-                "too many jobs of this stream are unanswered",
-                hint,
-            )
+            let message = "too many jobs of this stream are unanswered";
+            refusal::refusal(refusal::Code::Unavailable, "STREAM_FULL", message, hint)
         };
         desk.finish(call, Err(refused));
     }

@@ -18,7 +18,7 @@ use scheduler::{Event, Sight, State};
 use self::watcher::{Change, Wanted, Watcher, resume_index};
 use crate::{
     answers::Answers,
-    calls::{Asker, share},
+    calls::{Asker, leave, share},
     core::desk::Desk,
     history::History,
     limits,
@@ -33,7 +33,7 @@ use crate::{
 type ByLabel = BTreeMap<String, BTreeMap<String, BTreeSet<CallId>>>;
 
 /// The recent changes, and the watches that are fed from them.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Watches {
     recent: VecDeque<(u64, Change)>,
     /// Everything above this index is in `recent`.
@@ -47,16 +47,6 @@ pub(crate) struct Watches {
     by_owner: BTreeSet<CallId>,
     /// How many jobs and labels each caller's watches name.
     by_caller: BTreeMap<Arc<str>, usize>,
-}
-
-/// Removes a call from the set under `key`, and drops the set if it is then empty.
-fn leave<K: Ord>(lists: &mut BTreeMap<K, BTreeSet<CallId>>, key: &K, call: CallId) {
-    if let Some(calls) = lists.get_mut(key) {
-        calls.remove(&call);
-        if calls.is_empty() {
-            lists.remove(key);
-        }
-    }
 }
 
 /// Watching tasks needs the right to read, because their ends carry their output.
@@ -106,16 +96,7 @@ fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
 impl Watches {
     /// Starts with no record of the changes up to `index`.
     pub(crate) fn beginning(index: u64) -> Self {
-        Self {
-            recent: VecDeque::new(),
-            complete_above: index,
-            noted: index,
-            watchers: BTreeMap::new(),
-            by_job: BTreeMap::new(),
-            by_label: ByLabel::new(),
-            by_owner: BTreeSet::new(),
-            by_caller: BTreeMap::new(),
-        }
+        Self { complete_above: index, noted: index, ..Self::default() }
     }
 
     /// Notes what an entry changed; `state` has it applied.
@@ -233,11 +214,8 @@ impl Watches {
     }
 
     pub(crate) fn forget_watchers(&mut self) {
-        self.watchers.clear();
-        self.by_job.clear();
-        self.by_label.clear();
-        self.by_owner.clear();
-        self.by_caller.clear();
+        let recent = std::mem::take(&mut self.recent);
+        *self = Self { recent, complete_above: self.complete_above, ..Self::beginning(self.noted) };
     }
 
     pub(crate) fn taken(&mut self, call: CallId, count: u32, now_ms: u64) {

@@ -13,15 +13,9 @@ impl Held {
             return;
         }
         let (mut first, mut last) = (first, last);
-        let touching: Vec<u32> = self
-            .0
-            .range(..=last.saturating_add(1))
-            .rev()
-            .take_while(|(_, end)| end.saturating_add(1) >= first)
-            .map(|(start, _)| *start)
-            .collect();
-        for start in touching {
-            let end = self.0.remove(&start).unwrap_or(start);
+        let touching = self.overlapping(first.saturating_sub(1), last.saturating_add(1));
+        for (start, end) in touching {
+            self.0.remove(&start);
             (first, last) = (first.min(start), last.max(end));
         }
         self.0.insert(first, last);
@@ -29,14 +23,7 @@ impl Held {
 
     /// Takes all from `first` to `last` out.
     pub(crate) fn remove(&mut self, first: u32, last: u32) {
-        let touching: Vec<(u32, u32)> = self
-            .0
-            .range(..=last)
-            .rev()
-            .take_while(|(_, end)| **end >= first)
-            .map(|(start, end)| (*start, *end))
-            .collect();
-        for (start, end) in touching {
+        for (start, end) in self.overlapping(first, last) {
             self.0.remove(&start);
             if start < first {
                 self.0.insert(start, first - 1);
@@ -45,6 +32,12 @@ impl Held {
                 self.0.insert(last + 1, end);
             }
         }
+    }
+
+    /// The runs that hold any number from `first` to `last`.
+    fn overlapping(&self, first: u32, last: u32) -> Vec<(u32, u32)> {
+        let runs = self.0.range(..=last).rev().map(|(start, end)| (*start, *end));
+        runs.take_while(|(_, end)| *end >= first).collect()
     }
 
     /// The highest `n` such that all of `1..=n` are in the set; 0 if 1 is missing.
