@@ -1,26 +1,22 @@
 //! What a worker's certificate, and the attempts that it holds, entitle it to.
 
 use coordinator_core::{CallId, Core, Input, Settings, folders::Patterns};
-use proto::internal::{
-    CallRequest, Caller, Grant, TaskCall, WorkerConnect, call_request::Request, call_response::Response,
-};
+use proto::internal::{Caller, Grant, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, Ended, GetFoldersRequest, JobSpec, Manifest, ManifestEntry, OpenSession, Output,
-    PoolSettings, Role, SetPoolRequest, SubmitJobRequest, WorkerMessage, open_session::Resume, worker_message,
+    Capacity, Ended, GetFoldersRequest, JobSpec, Manifest, ManifestEntry, OpenSession, Output, PoolSettings, Role,
+    SetPoolRequest, open_session::Resume,
 };
 use scheduler::State;
 
-use super::office::Office;
-
-const ATTEMPT: AttemptKey = AttemptKey { job_id: 1, ordinal: 0, attempt: 1 };
+use crate::{
+    office::{Office, settings},
+    sample::{self, FIRST},
+};
 
 /// A grid that limits folders, with the worker `w1` of pool `cpu`.
 fn office() -> Office {
     let folders = Patterns { read: Vec::new(), write: vec!["s3://b/{queue}/{owner}/".to_owned()] };
-    let core = Core::new(Settings { folders, ..Settings::new("c".to_owned(), 7) }, 0, State::new());
-    let mut office = Office { core, ..Office::new() };
-    office.elect();
-    office.take_office();
+    let mut office = Office::new(Settings { folders, ..settings() }).leading();
     connect(&mut office, 1, worker("w1", "cpu"), None);
     office
 }
@@ -31,10 +27,7 @@ fn worker(name: &str, pool: &str) -> Caller {
 }
 
 fn connect(office: &mut Office, call: u64, caller: Caller, resume: Option<Resume>) {
-    let (call, capacity) = (CallId(call), Some(Capacity { cpu_milli: 1_000, ..Capacity::default() }));
-    office.step(Input::Open { call, caller, request: Request::WorkerConnect(WorkerConnect::default()) });
-    let open = OpenSession { capacity, resume, knows_folders: true, ..OpenSession::default() };
-    office.step(Input::Worker { call, message: WorkerMessage { message: Some(worker_message::Message::Open(open)) } });
+    office.connect(call, caller, OpenSession { resume, knows_folders: true, ..sample::opening() });
 }
 
 #[test]
@@ -48,12 +41,7 @@ fn a_worker_that_would_ignore_folders_gets_no_session() {
 fn a_session_is_not_resumed_with_a_certificate_for_another_pool() {
     let mut office = office();
     for (call, pool) in [(2, "other"), (3, "cpu")] {
-        connect(
-            &mut office,
-            call,
-            worker("w1", pool),
-            Some(Resume { session: 1, connection: call, ..Resume::default() }),
-        );
+        resumes(&mut office, call, worker("w1", pool), 1);
     }
     assert_eq!(office.sessions(), [(CallId(1), 1), (CallId(3), 1)]);
 }
@@ -86,10 +74,8 @@ fn a_session_needs_the_labels_that_opened_it_whatever_becomes_of_pool_and_leader
     assert!(former.refused.is_empty(), "{:?}", former.refused);
 
     let state = State::decode(former.core.state().encode()).unwrap();
-    let core = Core::new(Settings::new("c".to_owned(), 7), former.index, state);
-    let mut office = Office { core, index: former.index, ..Office::new() };
-    office.elect();
-    office.take_office();
+    let core = Core::new(settings(), former.index, state);
+    let mut office = Office { core, index: former.index, ..Office::new(settings()) }.leading();
     assert!(!resumes(&mut office, 5, labelled("token:2", None), 2));
     assert!(!resumes(&mut office, 6, labelled("token:3", Some("public")), 2));
     assert!(resumes(&mut office, 7, labelled("token:1", Some("clinical")), 2));
@@ -107,13 +93,11 @@ fn asking_for_the_session_of_another_worker_makes_no_entry() {
 #[test]
 fn a_certificate_with_other_terms_makes_no_calls_for_the_tasks_of_its_name() {
     let mut office = office();
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
-    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    office.submit(2, sample::job());
     let relabelled = Caller { name: "w1".to_owned(), ..labelled("token:2", Some("public")) };
     for (call, caller) in [(3, worker("w1", "other")), (4, relabelled), (5, worker("w1", "cpu"))] {
-        let request = Some(Request::GetFolders(GetFoldersRequest::default()));
-        let asked = TaskCall { attempt: Some(ATTEMPT), request: Some(Box::new(CallRequest { request })) };
-        office.step(Input::Open { call: CallId(call), caller, request: Request::TaskCall(Box::new(asked)) });
+        let request = sample::of_task(FIRST, Request::GetFolders(GetFoldersRequest::default()));
+        office.open(call, caller, request);
     }
     let refused: Vec<_> = office.refused.iter().map(|(call, why)| (call.0, why.reason.as_str())).collect();
     assert_eq!(refused, [(3, "TASK_IS_OVER"), (4, "TASK_IS_OVER")]);
@@ -123,15 +107,16 @@ fn a_certificate_with_other_terms_makes_no_calls_for_the_tasks_of_its_name() {
 fn folders_are_for_the_worker_that_runs_or_publishes_the_attempt() {
     let mut office = office();
     let outputs = vec![Output { glob: "a".to_owned(), prefix: "s3://b/default/ann/".to_owned(), ..Output::default() }];
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], outputs, ..JobSpec::default() });
-    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    office.submit(2, JobSpec { outputs, ..sample::job() });
     connect(&mut office, 3, worker("w2", "cpu"), None);
     let folders = |office: &mut Office| {
         ["w1", "w2"].map(|name| {
-            let request = Some(Request::GetFolders(GetFoldersRequest { queue: "other".to_owned(), credentials: true }));
-            let asked = TaskCall { attempt: Some(ATTEMPT), request: Some(Box::new(CallRequest { request })) };
+            let request = sample::of_task(
+                FIRST,
+                Request::GetFolders(GetFoldersRequest { queue: "other".to_owned(), credentials: true }),
+            );
             let call = CallId(100 + office.finished.len() as u64);
-            office.step(Input::Open { call, caller: worker(name, "cpu"), request: Request::TaskCall(Box::new(asked)) });
+            office.step(Input::Open { call, caller: worker(name, "cpu"), request });
             match office.answers.iter().find(|(to, _)| *to == call) {
                 Some((_, Response::Folders(folders))) => folders.write.concat(),
                 _ => office.refused.last().unwrap().1.reason.clone(),
@@ -140,6 +125,6 @@ fn folders_are_for_the_worker_that_runs_or_publishes_the_attempt() {
     };
     assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
     let manifest = Some(Manifest { entries: vec![ManifestEntry::default()], entry_count: 1, ..Manifest::default() });
-    office.report_end(1, ATTEMPT, Ended { cause: Cause::ExitCode.into(), manifest, ..Ended::default() });
+    office.report_end(1, 1, FIRST, Ended { manifest, ..sample::success() });
     assert_eq!(folders(&mut office), ["s3://b/default/ann/", "TASK_IS_OVER"]);
 }

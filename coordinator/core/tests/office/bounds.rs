@@ -2,40 +2,34 @@
 
 use std::time::{Duration, Instant};
 
-use coordinator_core::{CallId, Input};
-use proto::internal::{Caller, call_request::Request, call_response::Response};
+use coordinator_core::{CallId, Settings};
+use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    CancelJobRequest, Capacity, Constraint, CordonWorkerRequest, CreateQueueRequest, DrainWorkerRequest,
-    HoldJobRequest, IndexRange, JobSpec, ListTasksRequest, OpenSession, PlanJobsRequest, Resources, RetryJobRequest,
-    Role, Rows, SubmitJobRequest, SubmitJobsRequest, TaskArray, TaskState, UploadBlobRequest, WorkerMessage,
-    submit_jobs_request::Edge, worker_message,
+    CancelJobRequest, Constraint, CordonWorkerRequest, CreateQueueRequest, DrainWorkerRequest, HoldJobRequest,
+    IndexRange, JobSpec, ListTasksRequest, OpenSession, Output, PlanJobsRequest, Resources, RetryJobRequest, Role,
+    Rows, SubmitJobRequest, SubmitJobsRequest, TaskArray, TaskState, UploadBlobRequest, submit_jobs_request::Edge,
 };
 
 use scheduler::NEWEST_RULES;
 
-use crate::office::Office;
+use crate::{
+    office::{Office, settings},
+    sample,
+};
 
 fn range(first: u64, last: u64, step: u64) -> IndexRange {
     IndexRange { first, last, step }
 }
 
 fn array(ranges: Vec<IndexRange>) -> JobSpec {
-    JobSpec { command: vec!["true".to_owned()], array: Some(TaskArray { ranges, rows: None }), ..JobSpec::default() }
-}
-
-fn led(newest_rules: u32) -> Office {
-    let mut office = Office::with(newest_rules);
-    office.elect();
-    office.take_office();
-    office
+    JobSpec { array: Some(TaskArray { ranges, rows: None }), ..sample::job() }
 }
 
 /// A grid with job 1, an array.
 fn submitted(newest_rules: u32, ranges: Vec<IndexRange>) -> Office {
-    let mut office = led(newest_rules);
+    let mut office = Office::new(Settings { newest_rules, ..settings() }).leading();
     assert_eq!(office.core.state().rules_version(), newest_rules);
-    let submit = SubmitJobRequest { spec: Some(array(ranges)), request_id: String::new() };
-    office.ask(1, Request::SubmitJob(submit));
+    office.submit(1, array(ranges));
     assert_eq!(office.refused, []);
     office
 }
@@ -45,8 +39,7 @@ impl Office {
     fn field(&mut self, request: Request) -> Option<String> {
         let call = 1_000 + self.finished.len() as u64;
         let role = coordinator_core::allows(&request)[0];
-        let caller = Caller { name: "ann".to_owned(), role: role.into(), ..Caller::default() };
-        self.step(Input::Open { call: CallId(call), caller, request });
+        self.open(call, sample::caller("ann", role), request);
         assert!(self.finished.contains(&CallId(call)), "it is answered");
         self.refused.iter().find(|(of, _)| *of == CallId(call)).map(|(_, refusal)| {
             assert!(!refusal.hint.is_empty(), "{refusal:?}");
@@ -67,36 +60,31 @@ fn a_command_that_an_older_member_cannot_read_takes_no_entry() {
 fn a_job_with_a_field_that_an_older_member_would_drop_takes_no_entry() {
     let mut office = submitted(6, vec![range(0, 9, 1)]);
     let before = office.index;
-    let output = proto::v1::Output {
-        glob: "a".to_owned(),
-        prefix: "s3://lab/out/".to_owned(),
-        stream: true,
-        ..Default::default()
-    };
+    let output =
+        Output { glob: "a".to_owned(), prefix: "s3://lab/out/".to_owned(), stream: true, ..Default::default() };
     let spec = JobSpec { outputs: vec![output], ..array(vec![range(0, 9, 1)]) };
-    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec: Some(spec), request_id: String::new() }));
+    office.submit(2, spec);
     assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("RULES_TOO_OLD", before));
 }
 
 #[test]
 fn a_user_cannot_aim_a_command_at_the_job_that_is_submitted_next() {
-    let mut office = led(NEWEST_RULES);
-    let mut caller = Caller { name: "eve".to_owned(), role: Role::Client.into(), ..Caller::default() };
+    let mut office = Office::leader();
+    let mut caller = sample::caller("eve", Role::Client);
     let role = proto::v1::RoleBinding { role: proto::v1::UserRole::Submitter.into(), ..Default::default() };
     caller.grant.get_or_insert_default().roles.push(role);
     let request = Request::HoldJob(HoldJobRequest { request_id: String::new(), job_id: 1 });
     let before = office.index;
-    office.step(Input::Open { call: CallId(1), caller, request });
+    office.open(1, caller, request);
     assert_eq!((office.refused[0].1.reason.as_str(), office.index), ("NOT_FOUND", before));
 }
 
 #[test]
 fn a_command_beyond_a_limit_is_refused_without_an_entry() {
-    let mut office = led(NEWEST_RULES);
+    let mut office = Office::leader();
     let retried = |retries| {
         let retry = Some(proto::v1::RetryPolicy { retries, ..Default::default() });
-        let spec = Some(JobSpec { retry, ..array(vec![range(0, 9, 1)]) });
-        Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() })
+        sample::submit("", JobSpec { retry, ..array(vec![range(0, 9, 1)]) })
     };
     let before = office.index;
     office.ask(1, retried(proto::limits::RETRIES + 1));
@@ -118,7 +106,7 @@ fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
         ("reason", Request::CordonWorker(CordonWorkerRequest { reason: long(), ..Default::default() })),
         ("name", Request::CreateQueue(CreateQueueRequest { name: long(), ..Default::default() })),
         ("data", Request::UploadBlob(UploadBlobRequest { data: long().into() })),
-        ("spec", Request::SubmitJob(SubmitJobRequest { spec: Some(constrained), request_id: String::new() })),
+        ("spec", sample::submit("", constrained)),
         ("request_id", Request::SubmitJob(SubmitJobRequest { spec: Some(spec()), request_id: long() })),
     ];
     for (field, request) in calls {
@@ -132,15 +120,10 @@ fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
 
 #[test]
 fn a_worker_that_says_too_much_is_sent_away_and_the_others_are_not() {
-    let mut office = led(NEWEST_RULES);
-    office.connect_worker(1);
-    let call = CallId(2);
-    let caller = Caller { name: "worker-2".to_owned(), role: Role::Worker.into(), ..Caller::default() };
-    office.step(Input::Open { call, caller, request: Request::WorkerConnect(Default::default()) });
-    let capacity = Some(Capacity { cpu_milli: 1_000, ..Default::default() });
-    let open = OpenSession { version: "x".repeat(3 << 20), capacity, ..OpenSession::default() };
-    office.step(Input::Worker { call, message: WorkerMessage { message: Some(worker_message::Message::Open(open)) } });
-    assert_eq!(office.finished, [call]);
+    let mut office = Office::leader().with_worker(1);
+    let open = OpenSession { version: "x".repeat(3 << 20), ..sample::opening() };
+    office.connect(2, sample::caller("worker-2", Role::Worker), open);
+    assert_eq!(office.finished, [CallId(2)]);
     office.connect_worker(3);
     assert_eq!(office.sessions().len(), 2);
 }
@@ -148,11 +131,11 @@ fn a_worker_that_says_too_much_is_sent_away_and_the_others_are_not() {
 #[test]
 fn half_of_a_long_array_is_cancelled_by_a_few_bytes() {
     let mut office = submitted(NEWEST_RULES, vec![range(0, 2_999_999, 1)]);
-    let before = office.log.len();
+    let before = office.log.concat().len();
     let ranges = vec![range(0, 2_999_999, 2)];
     let cancel = CancelJobRequest { job_id: 1, ranges: ranges.clone(), ..CancelJobRequest::default() };
     assert_eq!(office.field(Request::CancelJob(cancel)), None);
-    assert!(office.log.len() - before < 200, "{} bytes", office.log.len() - before);
+    assert!(office.log.concat().len() - before < 200, "{} bytes", office.log.concat().len() - before);
     let cancelled = |office: &Office| office.core.state().job(1).unwrap().tasks.unwrap().cancelled;
     assert_eq!(cancelled(&office), 1_500_000);
     let state = |office: &Office, ordinal| office.core.state().task(1, ordinal, false).unwrap().state();
@@ -199,7 +182,7 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
     let states = vec![TaskState::Failed.into(); 1 << 20];
     assert_eq!(asked("states", Request::ListTasks(ListTasksRequest { states, ..list(Vec::new()) })), None);
 
-    let submit = |spec| Request::SubmitJob(SubmitJobRequest { spec: Some(spec), request_id: String::new() });
+    let submit = |spec| sample::submit("", spec);
     // Pairwise without a common index, which takes arithmetic to see.
     let apart = |count: u64| -> Vec<IndexRange> {
         (0..count).map(|at| range(at, far, count * ((1 << 30) + 2 * at + 1))).collect()
@@ -222,7 +205,7 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
 
     // Each of many jobs waits for an array of many ranges.
     let singles: Vec<IndexRange> = (0..10_000).map(|at| range(2 * at, 2 * at, 1)).collect();
-    let small = JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() };
+    let small = sample::job();
     let specs = std::iter::once(array(singles)).chain(vec![small; 999]).collect();
     let edges =
         (1..1_000).flat_map(|to| (0..100).map(move |_| Edge { from: 0, to, condition: 1, exit_codes: Vec::new() }));
@@ -232,12 +215,12 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
 
 #[test]
 fn a_refusal_is_short_whatever_it_quotes() {
-    let mut office = led(NEWEST_RULES);
+    let mut office = Office::leader();
     let plain = array(vec![range(0, 0, 1)]);
     let relative = JobSpec { chdir: "€".repeat(50_000), ..plain.clone() };
     let unknown = JobSpec { command: vec![format!("{{{}}}", "a".repeat(100_000))], ..plain };
     for (call, spec, why) in [(1, relative, "not an absolute path"), (2, unknown, "has no value")] {
-        office.ask(call, Request::SubmitJob(SubmitJobRequest { spec: Some(spec), request_id: String::new() }));
+        office.submit(call, spec);
         let (_, refused) = office.refused.pop().unwrap();
         assert!(refused.message.len() + refused.hint.len() <= 2 << 10 && refused.message.contains(why), "{why}");
     }

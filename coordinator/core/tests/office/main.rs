@@ -1,27 +1,38 @@
-//! A newly elected leader: calls that arrive before it can serve are answered once it can.
+//! The core through its inputs and effects. The tests in this file are of a newly elected leader: calls that arrive before
+//! it can serve are answered once it can.
 #![allow(clippy::unwrap_used)]
 
 mod access;
 mod bounds;
+mod disk;
+mod followers;
+mod grid;
+mod history;
+mod marks;
 mod office;
 mod one_caller;
 mod pools;
+mod sample;
+mod streams;
 mod task_calls;
 mod watches;
 mod workers;
 
 use coordinator_core::{CallId, Input};
-use proto::internal::{Caller, call_request, call_response};
+use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, CancelJobRequest, Cause, Ended, JobSpec, JobState, Role, SubmitJobRequest, SubmitJobsRequest, Task,
-    TaskState, WatchJobsRequest, submit_jobs_request::Edge,
+    CancelJobRequest, Ended, JobSpec, JobState, SubmitJobsRequest, Task, TaskState, WatchJobsRequest,
+    submit_jobs_request::Edge,
 };
 
-use office::{Office, TERM};
+use crate::{
+    office::{Office, TERM, settings},
+    sample::FIRST,
+};
 
 #[test]
 fn workers_that_come_between_election_and_office_get_their_sessions() {
-    let mut office = Office::new();
+    let mut office = Office::new(settings());
     office.elect();
     office.connect_worker(1);
     office.connect_worker(2);
@@ -33,7 +44,7 @@ fn workers_that_come_between_election_and_office_get_their_sessions() {
 
 #[test]
 fn who_hangs_up_before_the_office_is_taken_gets_nothing() {
-    let mut office = Office::new();
+    let mut office = Office::new(settings());
     office.elect();
     office.connect_worker(1);
     office.step(Input::Hangup { call: CallId(1) });
@@ -44,7 +55,7 @@ fn who_hangs_up_before_the_office_is_taken_gets_nothing() {
 
 #[test]
 fn who_is_elected_and_deposed_at_once_sends_everybody_away() {
-    let mut office = Office::new();
+    let mut office = Office::new(settings());
     office.elect();
     office.connect_worker(1);
     office.step(Input::Role { term: TERM + 1, leading: false });
@@ -56,9 +67,7 @@ fn who_is_elected_and_deposed_at_once_sends_everybody_away() {
 #[test]
 fn a_flow_of_ten_thousand_jobs_is_accepted_whole() {
     const JOBS: u32 = 10_000;
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
+    let mut office = Office::leader();
     let spec = |number: u32| JobSpec {
         name: format!("step-{number}"),
         command: vec!["./step".to_owned(), number.to_string()],
@@ -71,10 +80,8 @@ fn a_flow_of_ten_thousand_jobs_is_accepted_whole() {
     assert!(edges.len() > 49_900);
     let request = SubmitJobsRequest { request_id: "flow".to_owned(), specs: (0..JOBS).map(spec).collect(), edges };
     let submit = |office: &mut Office, call: u64| {
-        let request = call_request::Request::SubmitJobs(request.clone());
-        let caller = Caller { name: "ann".to_owned(), role: Role::Client.into(), ..Caller::default() };
-        office.step(Input::Open { call: CallId(call), caller, request });
-        let Some((_, call_response::Response::SubmitJobs(answer))) = office.answers.pop() else { panic!("no answer") };
+        office.ask(call, Request::SubmitJobs(request.clone()));
+        let Some((_, Response::SubmitJobs(answer))) = office.answers.pop() else { panic!("no answer") };
         answer.jobs
     };
     let jobs = submit(&mut office, 1);
@@ -84,9 +91,7 @@ fn a_flow_of_ten_thousand_jobs_is_accepted_whole() {
     let again = submit(&mut office, 2);
     assert_eq!((again.len(), again[0].id, again[0].duplicate), (10_000, 1, true));
     let cancel = CancelJobRequest { job_id: 1, cascade: true, ..CancelJobRequest::default() };
-    let caller = Caller { name: "ann".to_owned(), role: Role::Client.into(), ..Caller::default() };
-    let request = call_request::Request::CancelJob(cancel);
-    office.step(Input::Open { call: CallId(3), caller, request });
+    office.ask(3, Request::CancelJob(cancel));
     let cancelled = |id: u64| office.core.state().job(id).is_some_and(|job| job.state() == JobState::Cancelled);
     assert!((1..=u64::from(JOBS)).all(cancelled));
     office.core.state().check().unwrap();
@@ -94,18 +99,11 @@ fn a_flow_of_ten_thousand_jobs_is_accepted_whole() {
 
 #[test]
 fn on_an_idle_grid_a_job_and_its_start_share_an_entry() {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
+    let mut office = Office::leader().with_worker(1);
     let submit = |office: &mut Office, call: u64| {
         let before = office.index;
-        let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
-        let request = call_request::Request::SubmitJob(SubmitJobRequest { spec, request_id: call.to_string() });
-        let caller = Caller { name: "ann".to_owned(), role: Role::Client.into(), ..Caller::default() };
-        office.step(Input::Open { call: CallId(call), caller, request });
-        let Some((_, call_response::Response::Job(job))) =
-            office.answers.iter().rfind(|(answered, _)| *answered == CallId(call))
+        office.ask(call, sample::submit(&call.to_string(), sample::job()));
+        let Some((_, Response::Job(job))) = office.answers.iter().rfind(|(answered, _)| *answered == CallId(call))
         else {
             panic!("no answer")
         };
@@ -124,22 +122,18 @@ fn on_an_idle_grid_a_job_and_its_start_share_an_entry() {
 #[test]
 fn what_a_task_wrote_is_told_with_its_end_and_is_not_in_the_log() {
     const ANSWER: &[u8] = b"an answer that nobody else would give";
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], answers: true, ..JobSpec::default() });
-    office.ask(2, call_request::Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    let mut office = Office::leader().with_worker(1);
+    office.submit(2, JobSpec { answers: true, ..sample::job() });
     let watch = WatchJobsRequest { job_ids: vec![1], tasks: true, ..WatchJobsRequest::default() };
-    office.ask(3, call_request::Request::WatchJobs(watch));
+    office.ask(3, Request::WatchJobs(watch));
     office.answers.clear();
 
-    let ended = Ended { cause: Cause::ExitCode.into(), answer: Some(ANSWER.into()), ..Ended::default() };
-    office.report_end(1, AttemptKey { job_id: 1, ordinal: 0, attempt: 1 }, ended);
+    let ended = Ended { answer: Some(ANSWER.into()), ..sample::success() };
+    office.report_end(1, 1, FIRST, ended);
 
     let told: Vec<Task> = office.told(3).into_iter().flat_map(|news| news.tasks).collect();
     let [task] = &told[..] else { panic!("{told:?}") };
     assert_eq!((task.state(), task.answer.as_deref()), (TaskState::Succeeded, Some(ANSWER)));
-    assert!(office.log.windows(4).any(|bytes| bytes == b"true"), "the log is what was proposed");
-    assert!(!office.log.windows(ANSWER.len()).any(|bytes| bytes == ANSWER));
+    assert!(office.log.concat().windows(4).any(|bytes| bytes == b"true"), "the log is what was proposed");
+    assert!(!office.log.concat().windows(ANSWER.len()).any(|bytes| bytes == ANSWER));
 }

@@ -2,42 +2,47 @@
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, FleetOrder, Input, Settings};
-use proto::internal::{Caller, Refusal, WorkerConnect, call_request, call_response};
+use proto::internal::{Caller, Refusal, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Capacity, CoordinatorMessage, Ended, OpenSession, Report, ReportItem, Role, WatchJobsResponse,
-    WorkerMessage, coordinator_message, report_item, worker_message,
+    AttemptKey, CoordinatorMessage, Ended, Instructions, JobSpec, OpenSession, Report, ReportItem, Role,
+    WatchJobsResponse, WorkerMessage, coordinator_message::Message as Down, report_item, worker_message::Message as Up,
 };
 use scheduler::State;
 
+use crate::sample;
+
 pub const TERM: u64 = 2;
 
-/// One coordinator whose proposals are committed at once, as in a grid of one.
+/// One coordinator whose proposals are committed at once, as in a grid of one, or by hand.
 pub struct Office {
     pub core: Core,
     pub index: u64,
     pub now_ms: u64,
-    pub answers: Vec<(CallId, call_response::Response)>,
+    pub answers: Vec<(CallId, Response)>,
     pub finished: Vec<CallId>,
     /// The finished calls that were refused.
     pub refused: Vec<(CallId, Refusal)>,
     /// Machines that were to be started or stopped.
     pub fleet: Vec<FleetOrder>,
-    /// Everything that was proposed.
-    pub log: Vec<u8>,
+    /// Every committed entry.
+    pub log: Vec<Bytes>,
+    /// Entries wait in `proposed`, and the newest round of reads in `round`, until the test lets them through.
+    pub by_hand: bool,
+    pub proposed: Vec<Bytes>,
+    pub round: Option<u64>,
+    /// Effects that are neither routine nor carried out here.
+    pub others: Vec<Effect>,
+}
+
+pub fn settings() -> Settings {
+    Settings::new("c".to_owned(), 7)
 }
 
 impl Office {
     /// The log is at its beginning and somebody else leads, if anybody.
-    pub fn new() -> Self {
-        Self::with(scheduler::NEWEST_RULES)
-    }
-
-    /// A coordinator that supports rules up to this version.
-    pub fn with(newest_rules: u32) -> Self {
-        let settings = Settings { newest_rules, ..Settings::new("c".to_owned(), 7) };
-        let core = Core::new(settings, 0, State::new());
+    pub fn new(settings: Settings) -> Self {
         Self {
-            core,
+            core: Core::new(settings, 0, State::new()),
             index: 0,
             now_ms: 1_000,
             answers: Vec::new(),
@@ -45,50 +50,68 @@ impl Office {
             refused: Vec::new(),
             fleet: Vec::new(),
             log: Vec::new(),
+            by_hand: false,
+            proposed: Vec::new(),
+            round: None,
+            others: Vec::new(),
         }
+    }
+
+    /// A leader with the usual settings.
+    pub fn leader() -> Self {
+        Self::new(settings()).leading()
+    }
+
+    pub fn leading(mut self) -> Self {
+        self.elect();
+        self.take_office();
+        self
+    }
+
+    pub fn with_worker(mut self, number: u64) -> Self {
+        self.connect_worker(number);
+        self
     }
 
     pub fn step(&mut self, input: Input) {
         self.core.step(input, self.now_ms, 0);
         loop {
-            let outputs = self.core.flush(self.now_ms, 0);
-            if outputs.is_empty() {
+            let effects = self.core.flush(self.now_ms, 0);
+            let is_last = effects.is_empty() || self.by_hand;
+            effects.into_iter().for_each(|effect| self.carry_out(effect));
+            if is_last {
                 return;
             }
-            for output in outputs {
-                match output {
-                    Effect::Propose { data, .. } => {
-                        self.log.extend_from_slice(&data);
-                        self.commit(data);
-                    }
-                    Effect::Respond { call, response } => self.answers.push((call, response)),
-                    Effect::Finish { call, result } => {
-                        self.finished.push(call);
-                        self.refused.extend(result.err().map(|refusal| (call, refusal)));
-                    }
-                    Effect::Fleet(order) => self.fleet.push(order),
-                    Effect::Read { context } => {
-                        let index = self.index;
-                        self.core.step(Input::ReadReady { context, index }, self.now_ms, 0);
-                    }
-                    Effect::Applied { .. }
-                    | Effect::Snapshot { .. }
-                    | Effect::Digest { .. }
-                    | Effect::StoreSegment { .. }
-                    | Effect::KeepSegments { .. }
-                    | Effect::ReadHistory { .. }
-                    | Effect::Audit(_)
-                    | Effect::Report(_)
-                    | Effect::Split { .. } => {}
-                    Effect::Halt { reason } => panic!("{reason}"),
-                }
-            }
         }
+    }
+
+    fn carry_out(&mut self, effect: Effect) {
+        match effect {
+            Effect::Propose { data, .. } if self.by_hand => self.proposed.push(data),
+            Effect::Propose { data, .. } => self.commit(data),
+            Effect::Read { context } if self.by_hand => self.round = Some(context),
+            Effect::Read { context } => self.core.step(Input::ReadReady { context, index: self.index }, self.now_ms, 0),
+            Effect::Respond { call, response } => self.answers.push((call, response)),
+            Effect::Finish { call, result } => {
+                self.finished.push(call);
+                self.refused.extend(result.err().map(|refusal| (call, refusal)));
+            }
+            Effect::Fleet(order) => self.fleet.push(order),
+            Effect::Halt { reason } => panic!("{reason}"),
+            Effect::Applied { .. } | Effect::KeepSegments { .. } | Effect::Report(_) => {}
+            other => self.others.push(other),
+        }
+    }
+
+    pub fn pass(&mut self, milliseconds: u64) {
+        self.now_ms += milliseconds;
+        self.step(Input::Tick);
     }
 
     pub fn commit(&mut self, data: Bytes) {
         assert!(data.len() <= proto::entry::MAX_BYTES, "an entry of {} bytes", data.len());
         self.index += 1;
+        self.log.push(data.clone());
         self.core.step(Input::Committed { index: self.index, term: TERM, data }, self.now_ms, 0);
     }
 
@@ -102,48 +125,75 @@ impl Office {
         self.step(Input::Tick);
     }
 
-    pub fn connect_worker(&mut self, number: u64) {
-        let call = CallId(number);
-        let caller = Caller { name: format!("worker-{number}"), role: Role::Worker.into(), ..Caller::default() };
-        let request = call_request::Request::WorkerConnect(WorkerConnect::default());
-        self.step(Input::Open { call, caller, request });
-        let capacity = Some(Capacity { cpu_milli: 1_000, ..Capacity::default() });
-        let open = worker_message::Message::Open(OpenSession { capacity, ..OpenSession::default() });
-        self.step(Input::Worker { call, message: WorkerMessage { message: Some(open) } });
+    pub fn change_leader(&mut self) {
+        self.step(Input::Role { term: TERM, leading: false });
+        self.elect();
+        self.take_office();
     }
 
-    /// Has a client make a call.
-    pub fn ask(&mut self, call: u64, request: call_request::Request) {
-        let caller = Caller { name: "ann".to_owned(), role: Role::Client.into(), ..Caller::default() };
+    pub fn open(&mut self, call: u64, caller: Caller, request: Request) {
         self.step(Input::Open { call: CallId(call), caller, request });
     }
 
-    /// Has worker 1 say how an attempt ended.
-    pub fn report_end(&mut self, first_sequence: u64, attempt: AttemptKey, ended: Ended) {
-        self.report_end_by(1, first_sequence, attempt, ended);
+    /// Has a client make a call.
+    pub fn ask(&mut self, call: u64, request: Request) {
+        self.open(call, sample::caller("ann", Role::Client), request);
+    }
+
+    pub fn submit(&mut self, call: u64, spec: JobSpec) {
+        self.ask(call, sample::submit("", spec));
+    }
+
+    pub fn connect(&mut self, call: u64, caller: Caller, open: OpenSession) {
+        self.open(call, caller, Request::WorkerConnect(WorkerConnect::default()));
+        self.say(call, Up::Open(open));
+    }
+
+    pub fn connect_worker(&mut self, number: u64) {
+        self.connect(number, sample::caller(&format!("worker-{number}"), Role::Worker), sample::opening());
+    }
+
+    /// Sends a message on a worker's stream.
+    pub fn say(&mut self, worker: u64, message: Up) {
+        self.step(Input::Worker { call: CallId(worker), message: WorkerMessage { message: Some(message) } });
     }
 
     /// Has a worker say how an attempt ended, whoever's it is.
-    pub fn report_end_by(&mut self, worker: u64, first_sequence: u64, attempt: AttemptKey, ended: Ended) {
+    pub fn report_end(&mut self, worker: u64, first_sequence: u64, attempt: AttemptKey, ended: Ended) {
         let items = vec![ReportItem { attempt: Some(attempt), item: Some(report_item::Item::Ended(ended)) }];
-        let report = worker_message::Message::Report(Report { first_sequence, items });
-        self.step(Input::Worker { call: CallId(worker), message: WorkerMessage { message: Some(report) } });
+        self.say(worker, Up::Report(Report { first_sequence, items }));
+    }
+
+    /// What a worker was told since the last look.
+    pub fn heard(&mut self, worker: u64) -> Vec<Down> {
+        let told = self.answers.extract_if(.., |(call, _)| *call == CallId(worker));
+        told.filter_map(|(_, response)| match response {
+            Response::Coordinator(CoordinatorMessage { message }) => message,
+            _ => None,
+        })
+        .collect()
+    }
+
+    /// The instructions among what a worker has heard.
+    pub fn instructions(&mut self, worker: u64) -> Vec<Instructions> {
+        let instructions = |message| if let Down::Instructions(given) = message { Some(given) } else { None };
+        self.heard(worker).into_iter().filter_map(instructions).collect()
     }
 
     /// What a watch was told.
     pub fn told(&self, call: u64) -> Vec<WatchJobsResponse> {
-        let of_watch = |(to, response): &'_ (CallId, call_response::Response)| match response {
-            call_response::Response::WatchJobs(news) if *to == CallId(call) => Some(news.clone()),
+        let of_watch = |(to, response): &'_ (CallId, Response)| match response {
+            Response::WatchJobs(news) if *to == CallId(call) => Some(news.clone()),
             _ => None,
         };
         self.answers.iter().filter_map(of_watch).collect()
     }
 
     pub fn sessions(&self) -> Vec<(CallId, u64)> {
-        let opened = |(call, response): &(CallId, call_response::Response)| match response {
-            call_response::Response::Coordinator(CoordinatorMessage {
-                message: Some(coordinator_message::Message::Opened(opened)),
-            }) => Some((*call, opened.session)),
+        let opened = |(call, response): &(CallId, Response)| match response {
+            Response::Coordinator(CoordinatorMessage { message: Some(Down::Opened(opened)) }) => {
+                Some((*call, opened.session))
+            }
             _ => None,
         };
         self.answers.iter().filter_map(opened).collect()

@@ -1,14 +1,13 @@
 //! Machines come when there is work for them, and go when there is none.
 
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
-use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
+use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Capacity, Cause, DeletePoolRequest, Ended, ExplainJobRequest, IndexRange, JobSpec, MachinePrice,
-    OpenSession, PoolSettings, Role, SetPoolRequest, SubmitJobRequest, TaskArray, WaitReason, WorkerMessage,
-    worker_message::Message as Up,
+    AttemptKey, Capacity, DeletePoolRequest, ExplainJobRequest, IndexRange, JobSpec, MachinePrice, OpenSession,
+    PoolSettings, Role, SetPoolRequest, TaskArray, WaitReason, worker_message::Message as Up,
 };
 
-use crate::office::Office;
+use crate::{office::Office, sample};
 
 const MACHINE: Capacity = Capacity { cpu_milli: 1_000, memory_mib: 0, gpus: 0, scratch_gib: 0 };
 
@@ -18,30 +17,23 @@ fn office() -> Office {
 }
 
 fn office_with(settings: PoolSettings) -> Office {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
+    let mut office = Office::leader();
     let seconds = |seconds| Some(prost_types::Duration { seconds, nanos: 0 });
     let settings = PoolSettings { max: Some(3), idle: seconds(10), boot: seconds(5), ..settings };
-    let (name, settings) = ("cpu".to_owned(), Some(settings));
-    office.ask(1, Request::SetPool(SetPoolRequest { name, settings, create: true, ..SetPoolRequest::default() }));
+    set(&mut office, "cpu", settings);
     office
 }
 
 fn submit(office: &mut Office, tasks: u64) {
     let ranges = vec![IndexRange { first: 1, last: tasks, step: 1 }];
     let array = Some(TaskArray { ranges, rows: None });
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], array, ..JobSpec::default() });
-    office.ask(2, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    office.submit(2, JobSpec { array, ..sample::job() });
 }
 
 /// Lets time pass; the names of the machines that were to be started since the last look, and of those to be stopped.
 fn pass(office: &mut Office, milliseconds: u64) -> (Vec<String>, Vec<String>) {
-    for _ in 0..milliseconds.div_ceil(500) {
-        office.now_ms += 500;
-        office.step(Input::Tick);
-    }
-    let (started, stopped): (Vec<_>, Vec<_>) = office.fleet.drain(..).partition(|order| order.task == FleetTask::Start);
+    let (started, stopped): (Vec<_>, Vec<_>) =
+        orders(office, milliseconds).into_iter().partition(|order| order.task == FleetTask::Start);
     let names = |orders: Vec<FleetOrder>| orders.into_iter().map(|order| order.machine).collect();
     (names(started), names(stopped))
 }
@@ -64,11 +56,8 @@ fn answer(office: &mut Office, order: FleetOrder, result: Result<&[&str], &str>)
 }
 
 fn join(office: &mut Office, call: u64, machine: &str) {
-    let caller = Caller { name: machine.to_owned(), role: Role::Worker.into(), ..Caller::default() };
-    let request = Request::WorkerConnect(WorkerConnect::default());
-    office.step(Input::Open { call: CallId(call), caller, request });
-    let open = OpenSession { pool: "cpu".to_owned(), capacity: Some(MACHINE), ..OpenSession::default() };
-    office.step(Input::Worker { call: CallId(call), message: WorkerMessage { message: Some(Up::Open(open)) } });
+    let open = OpenSession { pool: "cpu".to_owned(), ..sample::opening() };
+    office.connect(call, sample::caller(machine, Role::Worker), open);
 }
 
 fn reasons(office: &mut Office, call: u64) -> Vec<WaitReason> {
@@ -98,8 +87,8 @@ fn as_many_come_as_start_something_and_go_when_they_were_idle() {
     // One worker has ended its task, the other has not.
     let attempt = |ordinal| AttemptKey { job_id: 1, ordinal, attempt: 1 };
     let first = if office.core.state().holds(1, &attempt(0)) { 0 } else { 1 };
-    let ended = Ended { cause: Cause::ExitCode.into(), ..Ended::default() };
-    office.report_end_by(11, 1, attempt(first), ended);
+    let ended = sample::success();
+    office.report_end(11, 1, attempt(first), ended);
     assert_eq!(pass(&mut office, 9_000), (vec![], vec![]));
     assert_eq!(pass(&mut office, 2_000), (vec![], strings(&["cpu-1"])));
     assert!(office.core.state().holds(2, &attempt(1 - first)), "what runs is left alone");
@@ -138,8 +127,7 @@ fn the_next_leader_asks_for_the_same_machines() {
 /// What the fleet was told since the last look, once time has passed.
 fn orders(office: &mut Office, milliseconds: u64) -> Vec<FleetOrder> {
     for _ in 0..milliseconds.div_ceil(500) {
-        office.now_ms += 500;
-        office.step(Input::Tick);
+        office.pass(500);
     }
     office.fleet.drain(..).collect()
 }
@@ -185,20 +173,13 @@ fn a_group_and_the_log_are_compared() {
     let stop = all.into_iter().find(|order| order.task == FleetTask::Stop).expect("nothing is to be done");
     assert_eq!((&*stop.machine, &*stop.worker), ("cpu-1", "i-1"));
     // The instance lives on for a while, and stays retired for as long as its worker is heard.
-    let renew = WorkerMessage { message: Some(Up::Renew(Default::default())) };
-    office.step(Input::Worker { call: CallId(11), message: renew });
+    office.say(11, Up::Renew(Default::default()));
     answer(&mut office, stop, Ok(&[]));
     orders(&mut office, 2_000);
     assert_eq!(machines(&office).len(), 1);
     office.step(Input::Hangup { call: CallId(11) });
     orders(&mut office, 8_000);
     assert_eq!(machines(&office), []);
-}
-
-fn change_leader(office: &mut Office) {
-    office.step(Input::Role { term: crate::office::TERM, leading: false });
-    office.elect();
-    office.take_office();
 }
 
 fn set(office: &mut Office, name: &str, settings: PoolSettings) {
@@ -219,12 +200,12 @@ fn a_machine_is_stopped_again_once_no_start_can_be_under_way_whoever_leads() {
     done(&mut office, "cpu-1", false, None);
     pass(&mut office, 1_000);
     assert_eq!(machines(&office), [], "it takes no room meanwhile");
-    change_leader(&mut office);
+    office.change_leader();
     assert_eq!(pass(&mut office, 120_000).1, strings(&[]));
     assert_eq!(pass(&mut office, 40_000).1, ["cpu-1"]);
     done(&mut office, "cpu-1", false, None);
     pass(&mut office, 1_000);
-    change_leader(&mut office);
+    office.change_leader();
     assert_eq!(pass(&mut office, 200_000).1, strings(&[]));
 }
 
@@ -256,7 +237,7 @@ fn in_metrics_mode_the_need_is_published_and_the_grid_only_stops_machines() {
     submit(&mut office, 2);
     assert_eq!(published(&orders(&mut office, 30_000)), [(2, 0, 2); 3]);
     assert!(reasons(&mut office, 3).contains(&WaitReason::ScalingUp));
-    change_leader(&mut office);
+    office.change_leader();
     let first = orders(&mut office, 0);
     assert_eq!(published(&first), [(2, 0, 2)], "at once");
     let list = first.into_iter().find(|order| order.task == FleetTask::List).expect("the group is asked");
@@ -277,7 +258,7 @@ fn an_idle_machine_goes_although_no_leader_lasts_for_its_idle_time() {
     set(&mut office, "cpu", PoolSettings { min: Some(0), ..PoolSettings::default() });
     assert!(machines(&office)[0].2, "it has joined");
     let term_of_stop = (0..8).position(|term| {
-        change_leader(&mut office);
+        office.change_leader();
         join(&mut office, 12 + term, "cpu-1");
         pass(&mut office, 20_000).1 == ["cpu-1"]
     });
@@ -290,8 +271,7 @@ fn work_on_an_idle_grid_starts_a_machine_within_two_ticks() {
     pass(&mut office, 1_000);
     submit(&mut office, 1);
     for _ in 0..2 {
-        office.now_ms += 50;
-        office.step(Input::Tick);
+        office.pass(50);
     }
     assert_eq!(pass(&mut office, 0).0, ["cpu-1"]);
 }
@@ -307,7 +287,7 @@ fn a_stop_is_confirmed_although_its_pool_was_deleted() {
     pass(&mut office, 1_000);
     office.ask(1, Request::DeletePool(DeletePoolRequest { name: "cpu".to_owned(), request_id: String::new() }));
     assert_eq!(office.core.state().pool("cpu"), None);
-    change_leader(&mut office);
+    office.change_leader();
     assert_eq!(pass(&mut office, 160_000), (vec![], strings(&["cpu-1"])));
     done(&mut office, "cpu-1", false, None);
     pass(&mut office, 1_000);
@@ -320,8 +300,7 @@ fn a_drained_machine_is_replaced_although_the_pool_is_at_its_minimum() {
     set(&mut office, "cpu", PoolSettings { min: Some(1), max: Some(1), ..PoolSettings::default() });
     pass(&mut office, 1_000);
     join(&mut office, 11, "cpu-1");
-    let notice = WorkerMessage { message: Some(Up::SpotNotice(Default::default())) };
-    office.step(Input::Worker { call: CallId(11), message: notice });
+    office.say(11, Up::SpotNotice(Default::default()));
     submit(&mut office, 1);
     assert_eq!(pass(&mut office, 7_000).1, ["cpu-1"]);
     done(&mut office, "cpu-1", false, None);
@@ -351,8 +330,7 @@ fn with_an_automatic_idle_time_only_the_last_machine_stays() {
     set(&mut office, "cpu", PoolSettings { min: Some(0), ..PoolSettings::default() });
     assert_eq!(pass(&mut office, 7_000).1, ["cpu-1", "cpu-2"]);
     let stopped_in = (1..40).find(|_| {
-        let renew = WorkerMessage { message: Some(Up::Renew(Default::default())) };
-        office.step(Input::Worker { call: CallId(13), message: renew });
+        office.say(13, Up::Renew(Default::default()));
         pass(&mut office, 10_000).1 == ["cpu-3"]
     });
     assert_eq!(stopped_in, Some(6));

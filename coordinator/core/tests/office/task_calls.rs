@@ -1,45 +1,36 @@
 //! What tasks ask for through their workers.
 
 use coordinator_core::{CallId, Input};
-use proto::internal::{
-    CallRequest, Caller, Grant, TaskCall, WorkerConnect, call_request::Request, call_response::Response,
-};
+use proto::internal::{Caller, Grant, WorkerConnect, call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Cause, Ended, FetchBlobRequest, GetJobRequest, Input as JobInput, Job, JobSpec, ListOutputsRequest,
-    ParentTask, Role, RoleBinding, SubmitJobRequest, UserRole,
+    AttemptKey, FetchBlobRequest, GetJobRequest, Input as JobInput, Job, JobSpec, ListOutputsRequest, ParentTask, Role,
+    RoleBinding, UserRole,
 };
 
-use super::office::Office;
+use crate::{
+    office::Office,
+    sample::{self, FIRST},
+};
 
 /// Ann's job 1 runs on worker 1; worker 2 has nothing.
 fn office() -> Office {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
-    office.connect_worker(2);
+    let mut office = Office::leader().with_worker(1).with_worker(2);
     office.ask(3, submit(None));
     office
 }
 
 fn submit(parent: Option<ParentTask>) -> Request {
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], parent, ..JobSpec::default() });
-    Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() })
+    sample::submit("", JobSpec { parent, ..sample::job() })
 }
 
 fn inside(attempt: u32, request: Request) -> Request {
-    of_task(AttemptKey { job_id: 1, ordinal: 0, attempt }, request)
-}
-
-fn of_task(attempt: AttemptKey, request: Request) -> Request {
-    let attempt = Some(attempt);
-    Request::TaskCall(Box::new(TaskCall { attempt, request: Some(Box::new(CallRequest { request: Some(request) })) }))
+    sample::of_task(AttemptKey { job_id: 1, ordinal: 0, attempt }, request)
 }
 
 /// What a caller of this name and role is answered: a job, or the reason of the refusal.
 fn answer(office: &mut Office, (name, role): (&str, Role), request: Request) -> Result<Job, String> {
     let call = CallId(100 + office.finished.len() as u64);
-    let caller = Caller { name: name.to_owned(), role: role.into(), ..Caller::default() };
+    let caller = sample::caller(name, role);
     office.step(Input::Open { call, caller, request });
     match office.answers.iter().rfind(|(to, _)| *to == call) {
         Some((_, Response::Job(job))) => Ok(job.clone()),
@@ -79,8 +70,8 @@ fn a_worker_speaks_for_what_it_holds_and_for_nobody_else() {
     ] {
         assert_eq!(answer(&mut office, caller, request.clone()), Err(reason.to_owned()), "{caller:?} {request:?}");
     }
-    let ended = Ended { cause: Cause::ExitCode.into(), ..Ended::default() };
-    office.report_end(1, AttemptKey { job_id: 1, ordinal: 0, attempt: 1 }, ended);
+    let ended = sample::success();
+    office.report_end(1, 1, FIRST, ended);
     assert_eq!(answer(&mut office, HOLDER, inside(1, submit(None))), Err("TASK_IS_OVER".to_owned()));
 }
 
@@ -97,14 +88,13 @@ fn inputs_of_a_task_are_what_its_submitter_may_read() {
             office.connect_worker(worker);
         }
         let inputs = vec![JobInput { source: "job:{index}/result".to_owned(), path: "result".to_owned() }];
-        let spec = Some(JobSpec { command: vec!["true".to_owned()], inputs, ..JobSpec::default() });
-        let request = Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() });
+        let request = sample::submit("", JobSpec { inputs, ..sample::job() });
         let (role, request) = match inside_job {
             None => (Role::Client, request),
             Some(_) => (Role::Worker, inside(1, request)),
         };
         let caller = Caller { name: name.to_owned(), role: role.into(), grant, ..Caller::default() };
-        office.step(Input::Open { call: CallId(80 + worker), caller, request });
+        office.open(80 + worker, caller, request);
     }
     for (worker, reader, job, allowed) in [
         (1, 1, 1, true),
@@ -118,8 +108,8 @@ fn inputs_of_a_task_are_what_its_submitter_may_read() {
         let attempt = AttemptKey { job_id: reader, ordinal: 0, attempt: 1 };
         let list = Request::ListOutputs(ListOutputsRequest { job_id: job, ..ListOutputsRequest::default() });
         let call = CallId(100 * reader + job);
-        let caller = Caller { name: format!("worker-{worker}"), role: Role::Worker.into(), ..Caller::default() };
-        office.step(Input::Open { call, caller, request: of_task(attempt, list) });
+        let caller = sample::caller(&format!("worker-{worker}"), Role::Worker);
+        office.step(Input::Open { call, caller, request: sample::of_task(attempt, list) });
         let refused = office.refused.iter().find(|(to, _)| *to == call).map(|(_, refused)| &*refused.reason);
         assert_eq!(refused, (!allowed).then_some("PERMISSION_DENIED"), "job {reader} reads {job}");
     }

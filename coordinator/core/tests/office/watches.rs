@@ -3,26 +3,19 @@
 use coordinator_core::{CallId, Input};
 use proto::internal::call_request::Request;
 use proto::v1::{
-    AttemptKey, Cause, Ended, HoldJobRequest, JobSpec, ReleaseJobRequest, RemoveJobRequest, SubmitJobRequest,
-    TaskState, WatchJobsRequest, WatchJobsResponse,
+    HoldJobRequest, JobSpec, ReleaseJobRequest, RemoveJobRequest, TaskState, WatchJobsRequest, WatchJobsResponse,
 };
 
-use crate::office::Office;
+use crate::{
+    office::Office,
+    sample::{self, FIRST},
+};
 
 const WATCH: u64 = 50;
 
-fn office() -> Office {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
-    office
-}
-
 fn submit(office: &mut Office, call: u64, labels: &[(&str, &str)]) {
     let labels = labels.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], labels, ..JobSpec::default() });
-    office.ask(call, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
+    office.submit(call, JobSpec { labels, ..sample::job() });
 }
 
 fn watch(patience_ms: i32) -> WatchJobsRequest {
@@ -36,13 +29,9 @@ fn jobs(told: &[WatchJobsResponse]) -> Vec<Vec<u64>> {
     told.iter().map(|news| news.tasks.iter().map(|task| task.job_id).collect()).collect()
 }
 
-fn end(job_id: u64) -> (AttemptKey, Ended) {
-    (AttemptKey { job_id, ordinal: 0, attempt: 1 }, Ended { cause: Cause::ExitCode.into(), ..Ended::default() })
-}
-
 #[test]
 fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
-    let mut office = office();
+    let mut office = Office::leader().with_worker(1);
     submit(&mut office, 2, &[("of", "me"), ("run", "7")]);
     office.ask(WATCH, Request::WatchJobs(watch(0)));
     submit(&mut office, 3, &[("of", "me"), ("run", "8")]);
@@ -51,8 +40,7 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
     let told = office.told(WATCH);
     assert!(told[0].reset && told[0].jobs.is_empty(), "what is there already is listed");
     assert_eq!(jobs(&told[1..]), [[3]]);
-    let (key, ended) = end(1);
-    office.report_end(1, key, ended);
+    office.report_end(1, 1, FIRST, sample::success());
     let told = office.told(WATCH);
     let [.., last] = &told[..] else { panic!("{told:?}") };
     assert_eq!(
@@ -77,15 +65,13 @@ fn a_watch_by_labels_tells_of_jobs_that_come_later_and_of_no_others() {
 
 #[test]
 fn news_wait_for_company_and_ends_do_not() {
-    let mut office = office();
+    let mut office = Office::leader().with_worker(1);
     office.ask(WATCH, Request::WatchJobs(watch(20)));
     submit(&mut office, 2, &[("of", "me"), ("run", "7")]);
     assert_eq!(office.told(WATCH).len(), 1, "the reset alone");
-    office.now_ms += 19;
-    office.step(Input::Tick);
+    office.pass(19);
     assert_eq!(office.told(WATCH).len(), 1);
-    let (key, ended) = end(1);
-    office.report_end(1, key, ended);
+    office.report_end(1, 1, FIRST, sample::success());
     let told = office.told(WATCH);
     assert_eq!((told.len(), told[1].tasks[0].state()), (2, TaskState::Succeeded), "its start was never told alone");
     // Changes other than ends are sent once the delay is over.
@@ -94,14 +80,13 @@ fn news_wait_for_company_and_ends_do_not() {
     office.ask(4, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
     office.ask(5, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
     assert_eq!(office.told(WATCH).len(), 2);
-    office.now_ms += 20;
-    office.step(Input::Tick);
+    office.pass(20);
     assert_eq!(jobs(&office.told(WATCH))[2..], [[2]]);
 }
 
 #[test]
 fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
-    let (mut office, job_id) = (office(), 1);
+    let (mut office, job_id) = (Office::leader().with_worker(1), 1);
     submit(&mut office, 2, &[]);
     office.ask(WATCH, Request::WatchJobs(WatchJobsRequest { job_ids: vec![job_id], ..WatchJobsRequest::default() }));
     // The reader takes nothing, so these changes use up its room.
@@ -109,8 +94,7 @@ fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
         office.ask(call, Request::HoldJob(HoldJobRequest { job_id, request_id: String::new() }));
         office.ask(call + 1, Request::ReleaseJob(ReleaseJobRequest { job_id, request_id: String::new() }));
     }
-    let (key, ended) = end(job_id);
-    office.report_end(1, key, ended);
+    office.report_end(1, 1, FIRST, sample::success());
     for call in [3, 4] {
         office.ask(call, Request::RemoveJob(RemoveJobRequest { job_id, request_id: "once".to_owned() }));
     }
@@ -122,25 +106,17 @@ fn a_watch_ends_when_its_job_is_removed_before_the_end_was_told() {
 
 #[test]
 fn wrong_watches_are_refused() {
-    let mut office = office();
+    let mut office = Office::leader().with_worker(1);
     submit(&mut office, 2, &[]);
     let both = WatchJobsRequest { job_ids: vec![1], ..watch(0) };
     let nothing = WatchJobsRequest::default();
     let long = WatchJobsRequest { patience: Some(prost_types::Duration { seconds: 11, nanos: 0 }), ..watch(0) };
     let labels = (0..17).map(|number| (number.to_string(), String::new())).collect();
     let many = WatchJobsRequest { labels, ..WatchJobsRequest::default() };
-    for (number, (request, field)) in
-        [(both, "labels"), (nothing, "job_ids"), (long, "patience"), (many, "labels")].into_iter().enumerate()
+    for (call, (request, field)) in
+        (WATCH..).zip([(both, "labels"), (nothing, "job_ids"), (long, "patience"), (many, "labels")])
     {
-        let call = WATCH + number as u64;
-        let refused = refusal(&mut office, call, Request::WatchJobs(request));
-        assert_eq!(refused.as_deref(), Some(field));
+        office.ask(call, Request::WatchJobs(request));
+        assert_eq!(office.refused.pop().unwrap().1.field, field);
     }
-}
-
-/// The field that a call was refused for.
-fn refusal(office: &mut Office, call: u64, request: Request) -> Option<String> {
-    office.refused.clear();
-    office.ask(call, request);
-    office.refused.pop().map(|(_, refusal)| refusal.field)
 }

@@ -1,66 +1,41 @@
 //! A worker's reports and requests count only for what its session holds, and a session belongs to one machine.
 
 use coordinator_core::{CallId, Input};
-use proto::internal::{Caller, WorkerConnect, call_request::Request, call_response::Response};
+use proto::internal::{call_request::Request, call_response::Response};
 use proto::v1::{
-    AttemptKey, Blob, Capacity, Cause, CoordinatorMessage, Ended, ExecAnswer, ExecStart, ExecTaskRequest, ExecWrite,
-    FetchBlobRequest, IndexRange, JobSpec, ListTasksRequest, LocalFile, LogData, Machine, Manifest, ManifestEntry,
-    OpenSession, Output, ReadLog, ReadLogsRequest, Renew, Role, SubmitJobRequest, Task, TaskArray, UploadBlobRequest,
-    WantInput, WatchJobsRequest, WorkerMessage, WorkerState, WriteInputRequest, coordinator_message::Message as Down,
-    exec_answer, exec_task_request::Step, open_session::Resume, worker_message::Message as Up,
+    AttemptKey, Blob, Ended, ExecAnswer, ExecStart, ExecTaskRequest, ExecWrite, FetchBlobRequest, IndexRange, JobSpec,
+    ListTasksRequest, LocalFile, LogData, Machine, Manifest, ManifestEntry, OpenSession, Output, ReadLog,
+    ReadLogsRequest, Renew, Role, Task, TaskArray, UploadBlobRequest, WantInput, WatchJobsRequest, WorkerState,
+    WriteInputRequest, coordinator_message::Message as Down, exec_answer, exec_task_request::Step,
+    open_session::Resume, worker_message::Message as Up,
 };
 
-use crate::office::Office;
-
-const FIRST: AttemptKey = AttemptKey { job_id: 1, ordinal: 0, attempt: 1 };
+use crate::{
+    office::Office,
+    sample::{self, FIRST},
+};
 
 /// Workers 1 and 2 have a cpu each; the first has the task of job 1.
 fn office(spec: JobSpec) -> Office {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
-    submit(&mut office, 10, spec);
+    let mut office = Office::leader().with_worker(1);
+    office.submit(10, spec);
     office.connect_worker(2);
     assert!(office.core.state().holds(1, &FIRST));
     office.answers.clear();
     office
 }
 
-fn submit(office: &mut Office, call: u64, spec: JobSpec) {
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], ..spec });
-    office.ask(call, Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() }));
-}
-
-fn say(office: &mut Office, worker: u64, message: Up) {
-    office.step(Input::Worker { call: CallId(worker), message: WorkerMessage { message: Some(message) } });
-}
-
-/// What a worker was told since the last look.
-fn heard(office: &mut Office, worker: u64) -> Vec<Down> {
-    let told = office.answers.extract_if(.., |(call, _)| *call == CallId(worker));
-    told.filter_map(|(_, response)| match response {
-        Response::Coordinator(CoordinatorMessage { message }) => message,
-        _ => None,
-    })
-    .collect()
-}
-
 #[test]
 fn an_answer_is_of_who_had_the_task() {
-    let mut office = office(JobSpec { answers: true, ..JobSpec::default() });
+    let mut office = office(JobSpec { answers: true, ..sample::job() });
     let watch = WatchJobsRequest { job_ids: vec![1], tasks: true, ..WatchJobsRequest::default() };
     office.ask(11, Request::WatchJobs(watch));
-    let ended = |answer: &'static [u8]| Ended {
-        cause: Cause::ExitCode.into(),
-        answer: Some(answer.into()),
-        ..Ended::default()
-    };
-    office.report_end_by(2, 1, FIRST, ended(b"forged"));
+    let ended = |answer: &'static [u8]| Ended { answer: Some(answer.into()), ..sample::success() };
+    office.report_end(2, 1, FIRST, ended(b"forged"));
     // A report out of sequence is not accepted, even from the worker that holds the task.
-    office.report_end_by(1, 7, FIRST, ended(b"early"));
-    office.report_end_by(1, 1, FIRST, Ended { answer: None, ..ended(b"") });
-    office.report_end_by(2, 2, FIRST, ended(b"late"));
+    office.report_end(1, 7, FIRST, ended(b"early"));
+    office.report_end(1, 1, FIRST, Ended { answer: None, ..ended(b"") });
+    office.report_end(2, 2, FIRST, ended(b"late"));
     let told: Vec<Task> = office.told(11).into_iter().flat_map(|news| news.tasks).collect();
     let ends: Vec<&Task> = told.iter().filter(|task| task.end_time.is_some()).collect();
     assert!(!ends.is_empty() && ends.iter().all(|task| task.answer.is_none()), "{told:?}");
@@ -68,15 +43,10 @@ fn an_answer_is_of_who_had_the_task() {
 
 #[test]
 fn a_log_is_read_from_who_was_asked() {
-    let mut office = office(JobSpec::default());
+    let mut office = office(sample::job());
     office.ask(11, Request::ReadLogs(ReadLogsRequest { job_id: 1, follow: true, ..ReadLogsRequest::default() }));
-    let asked: Vec<ReadLog> = heard(&mut office, 1)
-        .into_iter()
-        .filter_map(|message| match message {
-            Down::ReadLog(read) => Some(read),
-            _ => None,
-        })
-        .collect();
+    let question = |message| if let Down::ReadLog(read) = message { Some(read) } else { None };
+    let asked: Vec<ReadLog> = office.heard(1).into_iter().filter_map(question).collect();
     assert_eq!(asked.len(), 2, "both streams");
     let data = |text: &'static [u8]| LogData { request: asked[0].request, data: text.into(), ..LogData::default() };
     let read = |office: &mut Office| -> Vec<u8> {
@@ -87,18 +57,18 @@ fn a_log_is_read_from_who_was_asked() {
         });
         text.flatten().collect()
     };
-    say(&mut office, 2, Up::LogData(data(b"forged")));
+    office.say(2, Up::LogData(data(b"forged")));
     assert_eq!(read(&mut office), b"");
-    say(&mut office, 1, Up::LogData(data(b"written")));
+    office.say(1, Up::LogData(data(b"written")));
     assert_eq!(read(&mut office), b"written");
     // A second answer to the same request is ignored.
-    say(&mut office, 1, Up::LogData(data(b"again")));
+    office.say(1, Up::LogData(data(b"again")));
     assert_eq!(read(&mut office), b"");
 }
 
 #[test]
 fn a_step_of_a_command_is_checked_bounded_and_answered_by_its_worker_alone() {
-    let mut office = office(JobSpec::default());
+    let mut office = office(sample::job());
     let step = |id: &str, step| {
         Request::ExecTask(ExecTaskRequest { job_id: 1, exec_id: id.into(), step, ..Default::default() })
     };
@@ -115,39 +85,35 @@ fn a_step_of_a_command_is_checked_bounded_and_answered_by_its_worker_alone() {
     office.ask(12, step("a", None));
     for (worker, counts) in [(2, false), (1, true)] {
         let result = Some(exec_answer::Result::Response(Default::default()));
-        say(&mut office, worker, Up::Exec(ExecAnswer { call: 12, result }));
+        office.say(worker, Up::Exec(ExecAnswer { call: 12, result }));
         assert_eq!(office.finished.contains(&CallId(12)), counts);
     }
 
     // Hanging up makes no room on the worker's stream; time does.
-    heard(&mut office, 1);
+    office.heard(1);
     for call in 100..300 {
         office.ask(call, step("a", None));
         office.step(Input::Hangup { call: CallId(call) });
     }
-    assert_eq!(heard(&mut office, 1).len(), 64);
-    office.now_ms += 9_000;
-    office.step(Input::Tick);
+    assert_eq!(office.heard(1).len(), 64);
+    office.pass(9_000);
     office.ask(300, step("a", None));
-    assert_eq!(heard(&mut office, 1).len(), 1);
+    assert_eq!(office.heard(1).len(), 1);
 }
 
 #[test]
 fn a_worker_gets_what_its_tasks_need_and_nothing_else() {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
+    let mut office = Office::leader();
     let data = b"a script".as_slice();
     office.ask(9, Request::UploadBlob(UploadBlobRequest { data: data.into() }));
     let hash = bytes::Bytes::copy_from_slice(blake3::hash(data).as_bytes());
     let blob = Some(Blob { chunk_hashes: vec![hash.clone()], size: data.len() as u64 });
     let files = vec![LocalFile { path: "script".to_owned(), blob, executable: false }];
-    submit(&mut office, 10, JobSpec { files, ..JobSpec::default() });
+    office.submit(10, JobSpec { files, ..sample::job() });
     office.connect_worker(1);
     office.connect_worker(2);
     let mut ask = |call: u64, worker: u64, request: Request| {
-        let caller = Caller { name: format!("worker-{worker}"), role: Role::Worker.into(), ..Caller::default() };
-        office.step(Input::Open { call: CallId(call), caller, request });
+        office.open(call, sample::caller(&format!("worker-{worker}"), Role::Worker), request);
         !office.refused.iter().any(|(refused, _)| *refused == CallId(call))
     };
     let mut fetch = |call, worker| ask(call, worker, Request::FetchBlob(FetchBlobRequest { hash: hash.clone() }));
@@ -156,12 +122,9 @@ fn a_worker_gets_what_its_tasks_need_and_nothing_else() {
 
 /// A worker `w` joins from a machine.
 fn join(office: &mut Office, call: u64, id: &str, boot: &str) -> Vec<Down> {
-    let caller = Caller { name: "w".to_owned(), role: Role::Worker.into(), ..Caller::default() };
-    office.step(Input::Open { call: CallId(call), caller, request: Request::WorkerConnect(WorkerConnect::default()) });
-    let capacity = Some(Capacity { cpu_milli: 1_000, ..Capacity::default() });
     let machine = Some(Machine { id: id.to_owned(), boot: boot.to_owned(), host: format!("host-{id}") });
-    say(office, call, Up::Open(OpenSession { capacity, machine, ..OpenSession::default() }));
-    heard(office, call)
+    office.connect(call, sample::caller("w", Role::Worker), OpenSession { machine, ..sample::opening() });
+    office.heard(call)
 }
 
 fn opens(told: &[Down]) -> bool {
@@ -174,9 +137,7 @@ fn waits(told: &[Down]) -> bool {
 
 #[test]
 fn a_second_machine_waits_and_the_same_one_takes_over() {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
+    let mut office = Office::leader();
     let told = join(&mut office, 1, "a", "1");
     assert!(opens(&told), "{told:?}");
     // The second machine retries every 3 s, as told; the log notes it once.
@@ -184,7 +145,7 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
         let told = join(&mut office, call, "b", "7");
         assert!(waits(&told), "{told:?}");
         office.now_ms += 3_000;
-        say(&mut office, 1, Up::Renew(Renew { nonce: call, ..Renew::default() }));
+        office.say(1, Up::Renew(Renew { nonce: call, ..Renew::default() }));
     }
     let shown = office.core.state().worker("w").unwrap();
     assert!(shown.reason.contains("`host-b`") && shown.session == 1, "{shown:?}");
@@ -195,26 +156,21 @@ fn a_second_machine_waits_and_the_same_one_takes_over() {
     // An agent that restarts on the same machine takes over at once.
     assert!(opens(&join(&mut office, 8, "a", "2")));
     assert!(waits(&join(&mut office, 9, "b", "7")));
-    office.now_ms += 36_000;
-    office.step(Input::Tick);
+    office.pass(36_000);
     assert!(opens(&join(&mut office, 10, "b", "7")));
     assert_eq!(office.core.state().worker("w").unwrap().reason, "");
 }
 
 #[test]
 fn a_worker_with_a_full_disk_gets_nothing_until_it_has_room() {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
+    let mut office = Office::leader().with_worker(1);
     let renew = |office: &mut Office, full_disk: &str| {
         office.now_ms += 1_500;
-        say(office, 1, Up::Renew(Renew { full_disk: full_disk.to_owned(), ..Renew::default() }));
-        office.now_ms += 200;
-        office.step(Input::Tick);
+        office.say(1, Up::Renew(Renew { full_disk: full_disk.to_owned(), ..Renew::default() }));
+        office.pass(200);
     };
     renew(&mut office, "/scratch");
-    submit(&mut office, 10, JobSpec::default());
+    office.submit(10, sample::job());
     let worker = office.core.state().worker("worker-1").unwrap();
     assert_eq!((worker.state(), worker.running, &*worker.reason), (WorkerState::DiskFull, 0, "/scratch"));
     renew(&mut office, "");
@@ -225,24 +181,21 @@ fn a_worker_with_a_full_disk_gets_nothing_until_it_has_room() {
 #[test]
 fn only_a_job_that_takes_input_is_cancelled_for_want_of_it() {
     for takes_input in [false, true] {
-        let mut office = office(JobSpec { takes_input, ..JobSpec::default() });
-        say(&mut office, 1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 0 }));
+        let mut office = office(JobSpec { takes_input, ..sample::job() });
+        office.say(1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 0 }));
         for _ in 0..13 {
             office.now_ms += 5_000;
-            say(&mut office, 1, Up::Renew(Renew::default()));
+            office.say(1, Up::Renew(Renew::default()));
             office.step(Input::Tick);
         }
-        let killed = heard(&mut office, 1).iter().any(|message| match message {
-            Down::Instructions(instructions) => !instructions.kills.is_empty(),
-            _ => false,
-        });
+        let killed = office.instructions(1).iter().any(|given| !given.kills.is_empty());
         assert_eq!(killed, takes_input);
     }
 }
 
 #[test]
 fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
-    let mut office = office(JobSpec { takes_input: true, ..JobSpec::default() });
+    let mut office = office(JobSpec { takes_input: true, ..sample::job() });
     let write = |writer, number, data: &'static [u8]| {
         let data = data.into();
         Request::WriteInput(WriteInputRequest { job_id: 1, data, writer, number, ..WriteInputRequest::default() })
@@ -250,9 +203,8 @@ fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
     office.ask(11, write(7, 2, b"text"));
     office.ask(12, write(7, 1, b""));
     assert_eq!(office.finished.last(), Some(&CallId(12)));
-    say(&mut office, 1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 0 }));
-    let had =
-        heard(&mut office, 1).into_iter().any(|message| matches!(message, Down::Input(input) if input.data == "text"));
+    office.say(1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 0 }));
+    let had = office.heard(1).into_iter().any(|message| matches!(message, Down::Input(input) if input.data == "text"));
     assert!(had && office.finished.last() == Some(&CallId(11)));
     // A later call of another writer displaces the waiting call.
     office.ask(13, write(7, 3, b""));
@@ -262,10 +214,10 @@ fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
 
 #[test]
 fn a_page_begins_where_its_token_says_and_never_behind_the_end() {
-    let mut office = office(JobSpec::default());
+    let mut office = office(sample::job());
     let ranges = vec![IndexRange { first: 0, last: 9, step: 1 }];
     let array = Some(TaskArray { ranges, rows: None });
-    submit(&mut office, 11, JobSpec { array, hold: true, ..JobSpec::default() });
+    office.submit(11, JobSpec { array, hold: true, ..sample::job() });
     for (token, expected) in [("", 5), ("4", 3), ("10", 0), ("4294967295", 0)] {
         let ranges = vec![IndexRange { first: 0, last: 9, step: 2 }];
         let page_token = token.to_owned();
@@ -277,29 +229,19 @@ fn a_page_begins_where_its_token_says_and_never_behind_the_end() {
 
 #[test]
 fn publications_that_have_piled_up_reach_a_worker_in_several_messages() {
-    let mut office = Office::new();
-    office.elect();
-    office.take_office();
-    office.connect_worker(1);
+    let mut office = Office::leader().with_worker(1);
     let outputs = vec![Output { glob: "*".to_owned(), prefix: "s3://b/".to_owned(), ..Output::default() }];
     let entries = vec![ManifestEntry { key: "k".repeat(1_000), ..ManifestEntry::default() }; 7];
     let manifest = Some(Manifest { entries, entry_count: 7, ..Manifest::default() });
-    let ended = Ended { cause: Cause::ExitCode.into(), manifest, ..Ended::default() };
+    let ended = Ended { manifest, ..sample::success() };
     for job_id in 1..=200 {
-        submit(&mut office, 10 + job_id, JobSpec { outputs: outputs.clone(), ..JobSpec::default() });
-        office.now_ms += 10;
-        office.step(Input::Tick);
-        office.report_end(job_id, AttemptKey { job_id, ..FIRST }, ended.clone());
+        office.submit(10 + job_id, JobSpec { outputs: outputs.clone(), ..sample::job() });
+        office.pass(10);
+        office.report_end(1, job_id, AttemptKey { job_id, ..FIRST }, ended.clone());
     }
 
-    let caller = Caller { name: "worker-1".to_owned(), role: Role::Worker.into(), ..Caller::default() };
-    office.step(Input::Open { call: CallId(2), caller, request: Request::WorkerConnect(WorkerConnect::default()) });
     let resume = Some(Resume { session: 1, connection: 2, ..Resume::default() });
-    say(&mut office, 2, Up::Open(OpenSession { resume, ..OpenSession::default() }));
-    let count = |message| match message {
-        Down::Instructions(instructions) => Some(instructions.publications.len()),
-        _ => None,
-    };
-    let counts: Vec<usize> = heard(&mut office, 2).into_iter().filter_map(count).collect();
+    office.connect(2, sample::caller("worker-1", Role::Worker), OpenSession { resume, ..OpenSession::default() });
+    let counts: Vec<usize> = office.instructions(2).iter().map(|given| given.publications.len()).collect();
     assert_eq!((counts.len(), counts.iter().sum::<usize>()), (2, 200));
 }

@@ -1,17 +1,16 @@
 //! Jobs that move to the history, and rules that rise.
-#![allow(clippy::unwrap_used)]
 
-mod grid;
-
-use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input};
 use proto::{
     internal::{call_request::Request, call_response::Response},
-    v1::{self, GetJobRequest, ListJobsRequest, ListTasksRequest, ReadLogsRequest, SubmitJobRequest, WatchJobsRequest},
+    v1::{self, GetJobRequest, ListJobsRequest, ListTasksRequest, ReadLogsRequest, WatchJobsRequest},
 };
 use scheduler::State;
 
-use self::grid::{Grid, TERM, settings};
+use crate::{
+    grid::{Grid, TERM, settings},
+    sample,
+};
 
 const NEWEST: [u32; 3] = [scheduler::NEWEST_RULES; 3];
 
@@ -42,12 +41,8 @@ fn what_has_moved_is_read_as_before() {
     let (job, other) = (grid.ended_job("a"), grid.ended_job("b"));
     let tasks = Request::ListTasks(ListTasksRequest { job_id: job, attempts: true, ..ListTasksRequest::default() });
     let list = Request::ListJobs(ListJobsRequest { all: true, ..ListJobsRequest::default() });
-    let repeat = SubmitJobRequest {
-        spec: Some(v1::JobSpec { command: vec!["true".to_owned()], ..v1::JobSpec::default() }),
-        request_id: "a".to_owned(),
-    };
-    let cancel = v1::CancelJobRequest { job_id: job, ..v1::CancelJobRequest::default() };
-    let requests = [get(job), tasks, list, Request::SubmitJob(repeat), Request::CancelJob(cancel), get(other), get(99)];
+    let requests =
+        [get(job), tasks, list, sample::submit("a", sample::job()), sample::cancel(job), get(other), get(99)];
     let before: Vec<_> = requests.iter().map(|request| grid.ask(request.clone())).collect();
     assert_eq!((grid.reads, before[6].is_err()), (0, true));
     grid.keep_nothing();
@@ -91,9 +86,7 @@ fn a_watch_and_a_log_of_what_has_moved_end_as_before() {
 fn a_slow_watch_sees_the_end_of_a_job_that_has_moved_meanwhile() {
     let mut grid = Grid::new(NEWEST);
     grid.keep_nothing();
-    let spec = Some(v1::JobSpec { command: vec!["true".to_owned()], ..v1::JobSpec::default() });
-    let submit = SubmitJobRequest { spec, request_id: String::new() };
-    let Ok(Response::Job(job)) = grid.ask(Request::SubmitJob(submit)) else { panic!() };
+    let Ok(Response::Job(job)) = grid.ask(sample::submit("", sample::job())) else { panic!() };
     let watch = WatchJobsRequest { job_ids: vec![job.id], tasks: true, ..WatchJobsRequest::default() };
     let call = grid.open(Request::WatchJobs(watch));
     let mut shown = grid.answers(call);
@@ -104,8 +97,7 @@ fn a_slow_watch_sees_the_end_of_a_job_that_has_moved_meanwhile() {
         let request = if round % 2 == 0 { Request::HoldJob(hold) } else { Request::ReleaseJob(release) };
         assert!(grid.ask(request).is_ok());
     }
-    let cancel = v1::CancelJobRequest { job_id: job.id, ..v1::CancelJobRequest::default() };
-    assert!(grid.ask(Request::CancelJob(cancel)).is_ok());
+    assert!(grid.ask(sample::cancel(job.id)).is_ok());
     grid.ended_job("next");
     assert!(grid.state().gone(job.id).is_some());
     shown.extend(grid.answers(call));
@@ -151,7 +143,6 @@ fn a_member_that_took_a_snapshot_over_says_what_must_be_on_its_disk() {
     grid.keep_nothing();
     grid.ended_job("a");
     grid.ended_job("b");
-    let pieces: Vec<Bytes> = grid.state().encode().collect();
     let index = grid.state().applied_index();
     let mut core = Core::new(settings(3, 2), 0, State::new());
     let kept = |core: &mut Core| {
@@ -161,7 +152,7 @@ fn a_member_that_took_a_snapshot_over_says_what_must_be_on_its_disk() {
         })
     };
     assert_eq!(kept(&mut core), Some(0));
-    core.step(Input::Restored { index, state: Box::new(State::decode(pieces).unwrap()) }, 0, 0);
+    core.step(Input::Restored { index, state: Box::new(State::decode(grid.state().encode()).unwrap()) }, 0, 0);
     assert_eq!((kept(&mut core), kept(&mut core)), (Some(1), None));
 }
 
@@ -178,9 +169,9 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     assert!(grid.halted.is_empty());
 
     // The older release is replaced, and goes on from what it had.
-    let pieces: Vec<Bytes> = grid.cores[1].state().encode().collect();
-    let (applied, state) = (grid.cores[1].applied_index(), State::decode(pieces).unwrap());
-    let old = std::mem::replace(&mut grid.cores[1], Core::new(settings(2, scheduler::NEWEST_RULES), applied, state));
+    let (applied, state) = (grid.cores[1].applied_index(), State::decode(grid.cores[1].state().encode()).unwrap());
+    let mut old =
+        std::mem::replace(&mut grid.cores[1], Core::new(settings(2, scheduler::NEWEST_RULES), applied, state));
     grid.settle();
     assert_eq!(grid.cores.iter().map(|core| core.state().rules_version()).collect::<Vec<_>>(), NEWEST);
     grid.keep_nothing();
@@ -190,7 +181,6 @@ fn two_releases_of_the_rules_meet_in_one_log() {
     assert!(digests[0] == digests[1] && digests[1] == digests[2]);
 
     // The older release, if it came back, reads on up to the entry that raises the rules, and stops there.
-    let mut old = old;
     let mut reason = None;
     for (index, data) in grid.log.iter().skip(applied as usize) {
         old.step(Input::Committed { index: *index, term: TERM, data: data.clone() }, 0, 0);
@@ -205,8 +195,8 @@ fn two_releases_of_the_rules_meet_in_one_log() {
         Some("the grid follows rules 2, this coordinator no more than 1: run a newer release")
     );
     // Nor does it start from a snapshot of the new rules.
-    let pieces: Vec<Bytes> = grid.state().encode().collect();
-    let mut late = Core::new(settings(2, 1), grid.state().applied_index(), State::decode(pieces).unwrap());
+    let mut late =
+        Core::new(settings(2, 1), grid.state().applied_index(), State::decode(grid.state().encode()).unwrap());
     let reason = halt(late.flush(0, 0));
     let newest = scheduler::NEWEST_RULES;
     let expected = format!("the grid follows rules {newest}, this coordinator no more than 1: run a newer release");

@@ -7,12 +7,15 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, Input, Settings};
-use proto::internal::{Caller, Refusal, call_request::Request, call_response::Response};
-use proto::v1::{CancelJobRequest, JobSpec, Role, SetHistoryRequest, SubmitJobRequest};
+use proto::internal::{Refusal, call_request::Request, call_response::Response};
+use proto::v1::{Role, SetHistoryRequest};
 use scheduler::{Archive, State};
+
+use crate::sample;
 
 pub const TERM: u64 = 1;
 
+#[derive(Default)]
 pub struct Grid {
     pub cores: Vec<Core>,
     /// Members whose disk takes segments.
@@ -51,14 +54,10 @@ impl Grid {
             storing: BTreeSet::from([0, 1, 2]),
             segments: vec![BTreeMap::new(); 3],
             readable: true,
-            log: Vec::new(),
-            halted: BTreeMap::new(),
             snapshots: vec![Vec::new(); 3],
-            reads: 0,
-            answers: BTreeMap::new(),
-            calls: 0,
             now_ms: 1,
             digests: vec![BTreeMap::new(); 3],
+            ..Self::default()
         };
         grid.cores[0].step(Input::Role { term: TERM, leading: true }, 1, 1);
         grid.commit(Bytes::new());
@@ -127,13 +126,7 @@ impl Grid {
             Effect::Finish { call, result: Err(refused) } => {
                 self.answers.entry(call).or_default().push(Err(refused));
             }
-            Effect::Finish { result: Ok(()), .. }
-            | Effect::Applied { .. }
-            | Effect::Digest { .. }
-            | Effect::KeepSegments { .. }
-            | Effect::Fleet(_)
-            | Effect::Audit(_)
-            | Effect::Split { .. } => {}
+            _ => {}
         }
     }
 
@@ -146,7 +139,7 @@ impl Grid {
     pub fn open(&mut self, request: Request) -> CallId {
         self.calls += 1;
         let call = CallId(self.calls);
-        let caller = Caller { role: Role::Client as i32, name: "ada".to_owned(), ..Caller::default() };
+        let caller = sample::caller("ada", Role::Client);
         self.tell(0, Input::Open { call, caller, request });
         call
     }
@@ -163,11 +156,9 @@ impl Grid {
 
     /// Submits and cancels a job; returns its id.
     pub fn ended_job(&mut self, request_id: &str) -> u64 {
-        let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
-        let submit = SubmitJobRequest { spec, request_id: request_id.to_owned() };
-        let Ok(Response::Job(job)) = self.ask(Request::SubmitJob(submit)) else { panic!("a job is accepted") };
-        let cancel = CancelJobRequest { job_id: job.id, ..CancelJobRequest::default() };
-        assert!(self.ask(Request::CancelJob(cancel)).is_ok());
+        let submit = sample::submit(request_id, sample::job());
+        let Ok(Response::Job(job)) = self.ask(submit) else { panic!("a job is accepted") };
+        assert!(self.ask(sample::cancel(job.id)).is_ok());
         job.id
     }
 

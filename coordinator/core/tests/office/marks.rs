@@ -1,15 +1,16 @@
 //! Digests of three members, compared by each of them.
-#![allow(clippy::unwrap_used)]
 
 use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, Input, Settings};
-use proto::internal::{Caller, Command, Entry, Mark, MarkDigests, MemberReport, StreamConnect, call_request, command};
-use proto::v1::{JobSpec, Role, StreamJobsRequest, SubmitJobRequest};
+use proto::internal::{Command, Entry, Mark, MarkDigests, MemberReport, StreamConnect, call_request::Request, command};
+use proto::v1::{Role, StreamJobsRequest};
 use scheduler::State;
+
+use crate::{office::settings, sample};
 
 /// Member 1 of three, which leads, with a mark of the whole state at index 2.
 fn leader() -> (Core, MarkDigests) {
-    let settings = Settings { member: 1, members: vec![1, 2, 3], ..Settings::new("c".to_owned(), 7) };
+    let settings = Settings { member: 1, members: vec![1, 2, 3], ..settings() };
     let mut core = Core::new(settings, 0, State::new());
     core.step(Input::Role { term: 1, leading: true }, 0, 0);
     core.step(Input::Committed { index: 1, term: 1, data: Bytes::new() }, 0, 0);
@@ -35,23 +36,22 @@ fn mark(core: &mut Core, index: u64) -> MarkDigests {
     told.expect("what was computed is told")
 }
 
-/// Delivers another member's digests. Returns whether the core halts.
-fn hear(core: &mut Core, from: u64, said: &MarkDigests) -> bool {
-    let report = MemberReport {
-        cluster_id: "c".to_owned(),
-        from,
-        boot: from,
-        marks: vec![said.clone()],
-        ..MemberReport::default()
-    };
+/// Delivers another member's digests.
+fn report(core: &mut Core, from: u64, said: &MarkDigests) -> Vec<Effect> {
+    let marks = vec![said.clone()];
+    let report = MemberReport { cluster_id: "c".to_owned(), from, boot: from, marks, ..MemberReport::default() };
     core.step(Input::Reported(Box::new(report)), 0, 0);
-    core.flush(0, 0).iter().any(|output| matches!(output, Effect::Halt { .. }))
+    core.flush(0, 0)
+}
+
+/// Whether the core halts at another member's digests.
+fn hear(core: &mut Core, from: u64, said: &MarkDigests) -> bool {
+    report(core, from, said).iter().any(|output| matches!(output, Effect::Halt { .. }))
 }
 
 fn submit(core: &mut Core) -> Result<(), String> {
-    let caller = Caller { role: Role::Client as i32, name: "ada".to_owned(), ..Caller::default() };
-    let spec = Some(JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() });
-    let request = call_request::Request::SubmitJob(SubmitJobRequest { spec, request_id: String::new() });
+    let caller = sample::caller("ada", Role::Client);
+    let request = sample::submit("", sample::job());
     core.step(Input::Open { call: CallId(1), caller, request }, 0, 0);
     refusal(core)
 }
@@ -123,21 +123,18 @@ fn what_a_stranger_says_counts_for_nothing() {
 #[test]
 fn what_is_heard_is_not_answered_with_a_report() {
     let (mut core, digests) = leader();
-    let report =
-        MemberReport { cluster_id: "c".to_owned(), from: 2, boot: 2, marks: vec![digests], ..MemberReport::default() };
-    core.step(Input::Reported(Box::new(report)), 0, 0);
-    let outputs = core.flush(0, 0);
+    let outputs = report(&mut core, 2, &digests);
     assert!(!outputs.iter().any(|output| matches!(output, Effect::Report(_))), "{outputs:?}");
 }
 
 #[test]
 fn an_open_stream_takes_no_jobs_once_replicas_differ() {
     let (mut core, digests) = leader();
-    let caller = Caller { role: Role::Client as i32, name: "ada".to_owned(), ..Caller::default() };
-    let request = call_request::Request::StreamConnect(StreamConnect {});
+    let caller = sample::caller("ada", Role::Client);
+    let request = Request::StreamConnect(StreamConnect {});
     core.step(Input::Open { call: CallId(1), caller, request }, 0, 0);
     let send = |core: &mut Core, first_sequence, jobs| {
-        let specs = vec![JobSpec { command: vec!["true".to_owned()], ..JobSpec::default() }; jobs];
+        let specs = vec![sample::job(); jobs];
         let message = StreamJobsRequest { stream_id: "s".to_owned(), first_sequence, specs, ..Default::default() };
         core.step(Input::Stream { call: CallId(1), message }, 0, 0);
         refusal(core)
