@@ -1,10 +1,9 @@
 //! Who comes in, and who may do what: from requests to commands and answers.
 
 use bytes::Bytes;
-use prost_types::Timestamp;
 use proto::internal::{
-    AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, RevokeToken, SetRevocation, SetRole,
-    SetSecret, UseToken, admit_request::Proof, call_response::Response, command::Command,
+    AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, UseToken, admit_request::Proof,
+    call_response::Response, command::Command,
 };
 use proto::v1::{self, Role};
 use scheduler::{State, TOKEN, token_id};
@@ -30,7 +29,7 @@ pub(crate) fn get_caller(desk: &Desk, asker: &Asker) -> Response {
         name: caller.name.clone(),
         groups: caller.grant.as_ref().map(|grant| grant.groups.clone()).unwrap_or_default(),
         roles: Rights::of(desk.state(), caller).roles(),
-        certificate_expire_time: None::<Timestamp>,
+        certificate_expire_time: None,
     })
 }
 
@@ -51,28 +50,8 @@ pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> 
     }))
 }
 
-pub(crate) fn revoke_token(asker: &Asker, mut asked: v1::RevokeTokenRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::RevokeToken(RevokeToken { request, id: asked.id })
-}
-
-pub(crate) fn set_role(asker: &Asker, mut asked: v1::SetRoleRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetRole(SetRole { request, binding: asked.binding, revoked: asked.revoked })
-}
-
-pub(crate) fn set_secret(asker: &Asker, mut asked: v1::SetSecretRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetSecret(SetSecret { request, grant: asked.grant, revoked: asked.revoked })
-}
-
-pub(crate) fn set_revocation(asker: &Asker, mut asked: v1::SetRevocationRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetRevocation(SetRevocation { request, subject: subject_of(&asked.subject), lifted: asked.lifted })
-}
-
 /// Normalizes a revocation's subject: the serial number `0A:3F` becomes `a3f`, the form used for lookups.
-fn subject_of(text: &str) -> String {
+pub(crate) fn subject_of(text: &str) -> String {
     let Some(number) = text.strip_prefix("serial:") else { return text.to_owned() };
     let digits = number.replace(':', "").to_ascii_lowercase();
     format!("serial:{}", digits.trim_start_matches('0'))

@@ -1,12 +1,40 @@
 //! What operators set, and what submitters change of a job: from requests to commands.
 
 use proto::internal::{
-    CreateQueue, DeleteQueue, DrainWorker, Refusal, SetCordon, SetFairShare, SetHistory, SetJob, SetLicense, SetPool,
-    SetQueue, SetQuota, call_response::Response, command::Command,
+    CreateQueue, DeleteQueue, DrainWorker, Refusal, RevokeToken, SetCordon, SetFairShare, SetHistory, SetJob,
+    SetLicense, SetPool, SetQueue, SetQuota, SetRevocation, SetRole, SetSecret, call_response::Response,
+    command::Command,
 };
 use proto::v1;
 
-use crate::{calls::Asker, jobs::stamp, submission::duration_ms};
+use crate::{access::subject_of, calls::Asker, jobs::stamp, submission::duration_ms};
+
+/// Reads rows of `function(Request { fields }) => Command { fields };`, for requests that the rules alone check.
+macro_rules! commands {
+    ($($function:ident($asked:ident { $($field:ident),* }) => $command:ident { $($given:tt)* };)*) => {$(
+        pub(crate) fn $function(asker: &Asker, mut asked: v1::$asked) -> Command {
+            let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+            let v1::$asked { $($field,)* .. } = asked;
+            Command::$command($command { request, $($given)* })
+        }
+    )*};
+}
+
+commands! {
+    create_queue(CreateQueueRequest { name, settings }) => CreateQueue { name, settings };
+    set_queue(SetQueueRequest { name, settings }) => SetQueue { name, settings };
+    delete_queue(DeleteQueueRequest { name }) => DeleteQueue { name };
+    set_quota(SetQuotaRequest { queue, owner, settings, removed }) => SetQuota { queue, owner, settings, removed };
+    set_license(SetLicenseRequest { name, total }) => SetLicense { name, total };
+    delete_pool(DeletePoolRequest { name }) => SetPool { name, removed: true, ..SetPool::default() };
+    drain_worker(DrainWorkerRequest { name, reason }) => DrainWorker { worker: name, reason, session: 0 };
+    cordon_worker(CordonWorkerRequest { name, reason }) => SetCordon { worker: name, cordoned: true, reason };
+    uncordon_worker(UncordonWorkerRequest { name }) => SetCordon { worker: name, cordoned: false, reason: String::new() };
+    revoke_token(RevokeTokenRequest { id }) => RevokeToken { id };
+    set_role(SetRoleRequest { binding, revoked }) => SetRole { binding, revoked };
+    set_secret(SetSecretRequest { grant, revoked }) => SetSecret { grant, revoked };
+    set_revocation(SetRevocationRequest { subject, lifted }) => SetRevocation { subject: subject_of(&subject), lifted };
+}
 
 pub(crate) fn set_job(asker: &Asker, mut asked: v1::SetJobRequest) -> Result<Command, Refusal> {
     Ok(Command::SetJob(SetJob {
@@ -21,36 +49,10 @@ pub(crate) fn set_job(asker: &Asker, mut asked: v1::SetJobRequest) -> Result<Com
     }))
 }
 
-pub(crate) fn create_queue(asker: &Asker, mut asked: v1::CreateQueueRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::CreateQueue(CreateQueue { request, name: asked.name, settings: asked.settings })
-}
-
-pub(crate) fn set_queue(asker: &Asker, mut asked: v1::SetQueueRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetQueue(SetQueue { request, name: asked.name, settings: asked.settings })
-}
-
-pub(crate) fn delete_queue(asker: &Asker, mut asked: v1::DeleteQueueRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::DeleteQueue(DeleteQueue { request, name: asked.name })
-}
-
-pub(crate) fn set_quota(asker: &Asker, mut asked: v1::SetQuotaRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    let v1::SetQuotaRequest { queue, owner, settings, removed, .. } = asked;
-    Command::SetQuota(SetQuota { request, queue, owner, settings, removed })
-}
-
 pub(crate) fn set_fair_share(asker: &Asker, mut asked: v1::SetFairShareRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let half_life_ms = duration_ms(asked.half_life.as_ref(), "half_life")?.unwrap_or_default();
     Ok(Command::SetFairShare(SetFairShare { request, half_life_ms }))
-}
-
-pub(crate) fn set_license(asker: &Asker, mut asked: v1::SetLicenseRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetLicense(SetLicense { request, name: asked.name, total: asked.total })
 }
 
 pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
@@ -76,26 +78,6 @@ pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<C
         metrics,
         auto_idle,
     }))
-}
-
-pub(crate) fn delete_pool(asker: &Asker, mut asked: v1::DeletePoolRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetPool(SetPool { request, name: asked.name, removed: true, ..SetPool::default() })
-}
-
-pub(crate) fn drain_worker(asker: &Asker, mut asked: v1::DrainWorkerRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::DrainWorker(DrainWorker { request, worker: asked.name, reason: asked.reason, session: 0 })
-}
-
-pub(crate) fn cordon_worker(asker: &Asker, mut asked: v1::CordonWorkerRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetCordon(SetCordon { request, worker: asked.name, cordoned: true, reason: asked.reason })
-}
-
-pub(crate) fn uncordon_worker(asker: &Asker, mut asked: v1::UncordonWorkerRequest) -> Command {
-    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
-    Command::SetCordon(SetCordon { request, worker: asked.name, cordoned: false, reason: String::new() })
 }
 
 pub(crate) fn set_history(asker: &Asker, mut asked: v1::SetHistoryRequest) -> Result<Command, Refusal> {

@@ -241,16 +241,16 @@ calls! {
     CreateToken(asked)    Admins Write Need::Admin => access::create_token(&asker, asked);
     ListTokens(_)         Admins Read Need::Admin =>
         Response::ListTokens(v1::ListTokensResponse { tokens: desk.state().tokens() });
-    RevokeToken(asked)    Admins Write Need::Admin => access::revoke_token(&asker, asked);
+    RevokeToken(asked)    Admins Write Need::Admin => operations::revoke_token(&asker, asked);
     ListRoles(_)          Admins Read Need::Admin =>
         Response::ListRoles(v1::ListRolesResponse { roles: desk.state().roles() });
-    SetRole(asked)        Admins Write Need::Admin => access::set_role(&asker, asked);
+    SetRole(asked)        Admins Write Need::Admin => operations::set_role(&asker, asked);
     ListRevocations(_)    Admins Read Need::Admin =>
         Response::ListRevocations(v1::ListRevocationsResponse { revocations: desk.state().revoked() });
-    SetRevocation(asked)  Admins Write Need::Admin => access::set_revocation(&asker, asked);
+    SetRevocation(asked)  Admins Write Need::Admin => operations::set_revocation(&asker, asked);
     ListSecrets(_)        Admins Read Need::Admin =>
         Response::ListSecrets(v1::ListSecretsResponse { secrets: desk.state().secrets() });
-    SetSecret(asked)      Admins Write Need::Admin => access::set_secret(&asker, asked);
+    SetSecret(asked)      Admins Write Need::Admin => operations::set_secret(&asker, asked);
     // Sent by a front that is asked for a certificate.
     Admit(asked)          Coordinators Write Need::Nothing => access::admit(desk, &asker, asked);
     // Sent by a front to authorize a call that it answers itself.
