@@ -4,6 +4,10 @@
 //! Each is run twice: as it is, and with the state swapped for decode(encode(state)) after every line.
 #![allow(clippy::unwrap_used)]
 
+#[path = "transcripts/commands.rs"]
+mod commands;
+#[path = "transcripts/fields.rs"]
+mod fields;
 #[path = "transcripts/line.rs"]
 mod line;
 #[path = "transcripts/render.rs"]
@@ -103,8 +107,9 @@ fn each_verb_is_explained_with_an_example_from_a_transcript() {
     let examples: BTreeSet<&str> = include_str!("../transcripts/README.md").lines().filter_map(example).collect();
     assert_eq!(examples.difference(&commands).collect::<Vec<_>>(), [&""; 0], "these stand in no transcript");
     let verb = |command: &&str| command.split(' ').next().unwrap().to_owned();
-    let (used, explained): (BTreeSet<_>, BTreeSet<_>) =
-        (commands.iter().map(verb).collect(), examples.iter().map(verb).collect());
+    // The name of a command is explained by `command.proto`.
+    let used: BTreeSet<_> = commands.iter().map(verb).filter(|verb| !verb.starts_with(char::is_uppercase)).collect();
+    let explained: BTreeSet<_> = examples.iter().map(verb).collect();
     assert_eq!(used, explained, "transcripts/README.md explains each verb");
 }
 
@@ -131,6 +136,16 @@ fn difference(name: &str, written: &str, found: &str) -> String {
     let lines = written.lines().zip(found.lines()).filter(|(written, found)| written != found);
     let lines: Vec<String> = lines.map(|(written, found)| format!("  - {written}\n  + {found}")).collect();
     format!("{name}:\n{}", lines.join("\n"))
+}
+
+#[test]
+#[should_panic(expected = "SetHold has no field for `hodl`")]
+fn a_command_goes_by_its_own_name_and_a_misspelt_word_is_noticed() {
+    let mut world = World::new(false);
+    world.obey(0, "submit");
+    world.obey(0, "SetHold job=1 hold id=h");
+    assert!(world.obey(0, "show job=1").contains("held"));
+    world.obey(0, "SetHold job=1 hodl");
 }
 
 /// Too long for a transcript. Spot reclaims of a job with a checkpoint go far beyond the infrastructure's ten attempts.

@@ -1,5 +1,6 @@
 //! The words of a line: `key=value`, or a flag alone.
 
+use bytes::Bytes;
 use proto::{
     internal::OrdinalRange,
     v1::{AttemptKey, IndexRange},
@@ -16,6 +17,11 @@ impl<'a> Line<'a> {
 
     pub fn verb(&self) -> &'a str {
         self.words[0]
+    }
+
+    /// All words but those with these keys.
+    pub fn without(&self, keys: &[&str]) -> Vec<&'a str> {
+        self.words.iter().copied().filter(|word| !keys.contains(&word.split('=').next().unwrap())).collect()
     }
 
     pub fn flag(&self, name: &str) -> bool {
@@ -45,18 +51,20 @@ impl<'a> Line<'a> {
             attempt: attempt.parse().unwrap(),
         }
     }
+}
 
-    /// `tasks=0-3,7,8-20:2`: positions.
-    pub fn positions(&self) -> Vec<OrdinalRange> {
-        let spans = self.get("tasks").map_or_else(Vec::new, spans);
-        spans
-            .into_iter()
-            .map(|span| {
-                let step = if span.step > 1 { span.step as u32 } else { 0 };
-                OrdinalRange { first: span.first as u32, count: span.count() as u32, step }
-            })
-            .collect()
-    }
+/// `0-3,7,8-20:2`.
+pub fn positions(text: &str) -> Vec<OrdinalRange> {
+    let range = |span: IndexRange| {
+        let step = if span.step > 1 { span.step as u32 } else { 0 };
+        OrdinalRange { first: span.first as u32, count: span.count() as u32, step }
+    };
+    spans(text).into_iter().map(range).collect()
+}
+
+/// The hash that a word stands for.
+pub fn hash(text: &str) -> Bytes {
+    Bytes::copy_from_slice(blake3::hash(text.as_bytes()).as_bytes())
 }
 
 /// `0-9:2,20`.

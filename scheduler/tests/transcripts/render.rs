@@ -294,11 +294,12 @@ pub fn instructions(instructions: &[Instruction]) -> String {
             format!("publish {} of {} @{index}", key(of), manifest.entries.len())
         }
     };
-    if instructions.is_empty() {
-        "none".to_owned()
-    } else {
-        instructions.iter().map(one).collect::<Vec<_>>().join("; ")
-    }
+    list(instructions.iter().map(one), "; ")
+}
+
+pub fn list(items: impl Iterator<Item = String>, between: &str) -> String {
+    let items: Vec<String> = items.collect();
+    if items.is_empty() { "none".to_owned() } else { items.join(between) }
 }
 
 pub fn published(published: Option<(u32, Manifest, Vec<String>)>) -> String {
