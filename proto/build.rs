@@ -1,9 +1,9 @@
 //! Compiles the .proto files without protoc, and keeps their descriptors for reflection and for the test
 //! that enumerates every method.
 
-use std::{collections::BTreeMap, env, error::Error, fs, path::PathBuf};
+use std::{cmp::Reverse, collections::BTreeMap, env, error::Error, fs, path::PathBuf};
 
-use prost_types::FileDescriptorSet;
+use prost_types::{FileDescriptorProto, FileDescriptorSet};
 
 const FILES: [&str; 12] = [
     "millgrid/v1/spec.proto",
@@ -26,6 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
+    fs::write(out.join("skew.rs"), skew(&descriptors))?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     tonic_prost_build::configure()
         .build_client(grpc)
@@ -58,4 +59,35 @@ fn variants<'a>(descriptors: &'a FileDescriptorSet, name: &str) -> BTreeMap<&'a 
     let fields = messages.filter(|message| message.name() == name).flat_map(|message| &message.field);
     let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
     fields.map(|field| (field.type_name(), field.name().split('_').map(capital).collect::<String>())).collect()
+}
+
+/// The table of `src/skew.rs`.
+fn skew(descriptors: &FileDescriptorSet) -> String {
+    let file = descriptors.file.iter().find(|file| file.name() == "millgrid/v1/spec.proto").expect("it was compiled");
+    let mut fields = new_fields(file, ".millgrid.v1.JobSpec");
+    fields.sort_by_key(|(path, rules, _)| (Reverse(*rules), path.contains('.')));
+    let rows: Vec<_> = fields.iter().map(|(path, rules, test)| format!("({path:?}, {rules}, |one| {test})")).collect();
+    format!("&[{}]", rows.join(",\n"))
+}
+
+/// The fields with a version in a message and its parts: the path, the version, and code that tells whether `one` uses it.
+fn new_fields(file: &FileDescriptorProto, message: &str) -> Vec<(String, u32, String)> {
+    let mut found = Vec::new();
+    let name = message.trim_start_matches(".millgrid.v1.");
+    let Some(at) = file.message_type.iter().position(|one| one.name() == name) else { return found };
+    for (field, position) in file.message_type[at].field.iter().zip(0_i32..) {
+        let name = field.name();
+        // In descriptor.proto, 4 is the number of a file's messages and 2 that of a message's fields.
+        let mut places = file.source_code_info.iter().flat_map(|source| &source.location);
+        let place = places.find(|place| place.path == [4, at as i32, 2, position]).expect("a field has a place");
+        if let Some(comment) = &place.trailing_comments {
+            let rules = comment.trim().trim_start_matches("Since rules ").trim_end_matches('.').parse::<u32>();
+            let rules = rules.unwrap_or_else(|_| panic!("the comment behind `{name}` isn't `Since rules N.`"));
+            found.push((name.to_owned(), rules, format!("is_set(&one.{name})")));
+        }
+        for (path, rules, test) in new_fields(file, field.type_name()) {
+            found.push((format!("{name}.{path}"), rules, format!("one.{name}.iter().any(|one| {test})")));
+        }
+    }
+    found
 }

@@ -7,6 +7,7 @@ import shutil
 import subprocess
 import sys
 import tempfile
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
@@ -44,10 +45,39 @@ def generate(into: Path = PACKAGE) -> None:
         out = Path(folder) / "out"
         out.mkdir()
         command = [sys.executable, "-m", "grpc_tools.protoc", f"-I{folder}", f"--python_out={out}", f"--pyi_out={out}"]
-        subprocess.run([*command, *names], check=True)
+        descriptors = Path(folder) / "descriptors.bin"
+        subprocess.run([*command, f"--descriptor_set_out={descriptors}", "--include_source_info", *names], check=True)
+        table = skew(descriptors.read_bytes())
         shutil.rmtree(into, ignore_errors=True)
         shutil.copytree(out / "millgrid/_generated", into)
-    (into / "__init__.py").write_text(f'"""Generated from the protos; private."""\n\nSOURCES = "{digest()}"\n')
+    (into / "__init__.py").write_text(f'"""Generated from the protos; private."""\n\nSOURCES = "{digest()}"\n{table}')
+
+
+def skew(descriptors: bytes) -> str:
+    """The table of `_skew.py`, newest field first. `proto/build.rs` makes that of Rust likewise."""
+    from google.protobuf.descriptor_pb2 import FileDescriptorSet
+
+    file = next(file for file in FileDescriptorSet.FromString(descriptors).file if file.name.endswith("/spec.proto"))
+    fields = sorted(new_fields(file, ".millgrid.v1.JobSpec"), key=lambda row: (-row[1], "." in row[0]))
+    rows = "".join(f"    ({path!r}, {rules}, lambda one: {test}),\n" for path, rules, test in fields)
+    return f"NEW_FIELDS = (\n{rows})\n"
+
+
+def new_fields(file: Any, message: str, value: str = "one") -> Iterator[tuple[str, int, str]]:
+    """The fields with a version in a message and its parts: the path, the version, and code that tells whether `value` uses it."""
+    at = next((at for at, one in enumerate(file.message_type) if f".millgrid.v1.{one.name}" == message), None)
+    if at is None:
+        return
+    comments = {tuple(place.path): place.trailing_comments.strip() for place in file.source_code_info.location}
+    for position, field in enumerate(file.message_type[at].field):
+        part, is_list = f"{value}.{field.name}", field.label == field.LABEL_REPEATED
+        # In descriptor.proto, 4 is the number of a file's messages and 2 that of a message's fields.
+        if comment := comments[4, at, 2, position]:
+            may_be_absent = field.proto3_optional or (field.type == field.TYPE_MESSAGE and not is_list)
+            test = f"{value}.HasField({field.name!r})" if may_be_absent else f"bool({part})"
+            yield field.name, int(comment.removeprefix("Since rules ").rstrip(".")), test
+        for path, rules, test in new_fields(file, field.type_name, "one" if is_list else part):
+            yield f"{field.name}.{path}", rules, f"any({test} for one in {part})" if is_list else test
 
 
 try:

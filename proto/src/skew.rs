@@ -1,9 +1,17 @@
 //! Fields of a job that a coordinator of an older release drops without a word, as a front or as the leader.
 //!
 //! The version of a grid's rules rises only when all its coordinators know the next one, so it tells which fields are
-//! safe. `python/src/millgrid/_skew.py` has the same table.
+//! safe. Each field states its version in `spec.proto`.
 
 use crate::v1::JobSpec;
+
+/// A field's path, its version, and whether a job uses it.
+type Row = (&'static str, u32, fn(&JobSpec) -> bool);
+
+const NEWEST_FIRST: &[Row] = include!(concat!(env!("OUT_DIR"), "/skew.rs"));
+
+/// The highest version that a field needs.
+pub const NEWEST_FIELD_RULES: u32 = NEWEST_FIRST[0].1;
 
 /// A field of a job that older releases don't know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,15 +30,7 @@ impl NewField {
 
     /// The newest field that a job uses; `None` if every release would run the job as it is written.
     pub fn of(spec: &JobSpec) -> Option<Self> {
-        let newest_first = [
-            ("image", 7, spec.image.is_some()),
-            ("reuse", 7, spec.reuse),
-            ("outputs.stream", 7, spec.outputs.iter().any(|output| output.stream)),
-            ("checkpoint", 6, spec.checkpoint.is_some()),
-            ("requeue_exit", 6, spec.requeue_exit != 0),
-            ("secrets", 5, !spec.secrets.is_empty()),
-        ];
-        newest_first.into_iter().find_map(|(name, rules, is_used)| is_used.then_some(Self { name, rules }))
+        NEWEST_FIRST.iter().find_map(|&(name, rules, is_used)| is_used(spec).then_some(Self { name, rules }))
     }
 
     /// The message of a refusal; `None` if a grid that follows these rules knows the field.
@@ -38,4 +38,8 @@ impl NewField {
         let Self { name, rules } = self;
         (followed < rules).then(|| format!("the grid follows rules {followed}, and `{name}` needs {rules}"))
     }
+}
+
+fn is_set<T: Default + PartialEq>(value: &T) -> bool {
+    *value != T::default()
 }

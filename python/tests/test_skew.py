@@ -15,7 +15,7 @@ from millgrid._grid import Grid
 from millgrid._skew import FIELDS
 from millgrid._wire import GET_HISTORY, PLAN_JOBS, SUBMIT_JOB, SUBMIT_JOBS, jobs
 
-TABLE = [(name, rules) for name, rules, _ in FIELDS]
+RELEASED = [("image", 7), ("reuse", 7), ("outputs.stream", 7), ("checkpoint", 6), ("requeue_exit", 6), ("secrets", 5)]
 USES = {
     "image": jobs.JobSpec(image=jobs.Image(reference="debian")),
     "reuse": jobs.JobSpec(reuse=True),
@@ -26,12 +26,14 @@ USES = {
 }
 
 
-def test_the_table_is_that_of_the_coordinators() -> None:
-    source = (Path(__file__).parents[2] / "proto/src/skew.rs").read_text()
-    assert [(name, int(rules)) for name, rules in re.findall(r'\("([\w.]+)", (\d+),', source)] == TABLE
+def test_the_table_has_every_version_that_the_spec_states() -> None:
+    source = (Path(__file__).parents[2] / "proto/proto/millgrid/v1/spec.proto").read_text()
+    stated = set(re.findall(r"(\w+) = \d+; +// Since rules (\d+)", source))
+    assert {(name.split(".")[-1], str(rules)) for name, rules, _ in FIELDS} == stated
+    assert [(name, rules) for name, rules, _ in FIELDS if name in USES] == RELEASED
 
 
-@pytest.mark.parametrize(("field", "rules"), TABLE)
+@pytest.mark.parametrize(("field", "rules"), RELEASED)
 def test_a_new_field_waits_for_the_rules_that_know_it(field: str, rules: int, monkeypatch: pytest.MonkeyPatch) -> None:
     history = jobs.History(rules_version=rules - 1)
     called: list[Any] = []

@@ -25,6 +25,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
 pub const NEWEST_RULES: u32 = 7;
+const _: () = assert!(proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES, "a field of spec.proto needs newer rules");
 
 /// The first version that knows a history.
 pub(crate) const HISTORY_RULES: u32 = 2;

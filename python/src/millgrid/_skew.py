@@ -1,21 +1,15 @@
-"""Keeps a job from a grid that would run it without one of its fields. `proto/src/skew.rs` has the same table."""
+"""Keeps a job from a grid that would run it without one of its fields. Each states its version in `spec.proto`."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 
 from ._errors import Conflict
+from ._generated import NEW_FIELDS
 from ._wire import Message, jobs
 
 #: Fields that older coordinators drop: the name, the first version of the rules that knows it, and whether a job uses it.
-FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = (
-    ("image", 7, lambda spec: spec.HasField("image")),
-    ("reuse", 7, lambda spec: spec.reuse),
-    ("outputs.stream", 7, lambda spec: any(output.stream for output in spec.outputs)),
-    ("checkpoint", 6, lambda spec: spec.HasField("checkpoint")),
-    ("requeue_exit", 6, lambda spec: spec.requeue_exit != 0),
-    ("secrets", 5, lambda spec: len(spec.secrets) > 0),
-)
+FIELDS: tuple[tuple[str, int, Callable[[jobs.JobSpec], bool]], ...] = NEW_FIELDS
 
 
 class Rules:
