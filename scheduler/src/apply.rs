@@ -33,12 +33,9 @@ use std::collections::BTreeSet;
 use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command};
 
 use crate::{
-    Event, OUTBOX_RULES, Outcome, Rejection, State,
+    Event, Outcome, Rejection, State,
     job::{Moment, Span},
-    rules::{
-        ACCESS_RULES, HISTORY_RULES, LOG_TIME_RULES, MACHINE_RULES, OLDEST_RULES, POOL_RULES, QUOTA_RULES,
-        REMOVAL_RULES, SECRET_RULES,
-    },
+    rules::LOG_TIME_RULES,
 };
 
 /// The application of one entry.
@@ -57,7 +54,9 @@ pub(crate) struct Step<'s> {
 
 /// Generates the dispatch of commands from the table below, so that a new command needs only a new row.
 macro_rules! commands {
-    ($($command:ident $(($request:ident))? since $rules:ident: $admit:ident, $obey:ident;)*) => {
+    ($($command:ident $(($request:ident))? since $rules:literal: $admit:ident, $obey:ident;)*) => {
+        $(const _: () = assert!($rules <= crate::NEWEST_RULES, "a command needs newer rules");)*
+
         /// The request that a command answers once, however often it is sent.
         #[allow(unused_variables)]
         pub fn request_of(command: &Command) -> Option<&Request> {
@@ -107,55 +106,55 @@ macro_rules! commands {
 // Columns: the command; `(request)` if a repeat gets the first answer again; the first version of the rules that has
 // the command; the function that validates it; the function that applies it.
 commands! {
-    SubmitJobs (request)    since OLDEST_RULES:  admit_submit,       submit;
-    StreamJobs              since OLDEST_RULES:  admit_stream,       stream;
-    PutBlob                 since OLDEST_RULES:  admit_blob,         put_blob;
-    CancelTasks (request)   since OLDEST_RULES:  admit_cancel,       cancel;
-    RetryTasks (request)    since OLDEST_RULES:  admit_retry,        retry;
-    SetHold (request)       since OLDEST_RULES:  admit_hold,         hold;
-    SetJob (request)        since OLDEST_RULES:  admit_set_job,      set_job;
-    RemoveJob (request)     since REMOVAL_RULES: admit_remove,       remove;
+    SubmitJobs (request)    since 1: admit_submit,       submit;
+    StreamJobs              since 1: admit_stream,       stream;
+    PutBlob                 since 1: admit_blob,         put_blob;
+    CancelTasks (request)   since 1: admit_cancel,       cancel;
+    RetryTasks (request)    since 1: admit_retry,        retry;
+    SetHold (request)       since 1: admit_hold,         hold;
+    SetJob (request)        since 1: admit_set_job,      set_job;
+    RemoveJob (request)     since 6: admit_remove,       remove;
 
-    OpenSession             since OLDEST_RULES:  admit_session,      open_session;
-    ExpireSession           since OLDEST_RULES:  admit_expiry,       expire_session;
-    NoteSilence             since OLDEST_RULES:  admit_silence,      note_silence;
-    NoteWorker              since MACHINE_RULES: admit_note,         note_worker;
-    WorkerReport            since OLDEST_RULES:  admit_report,       report;
-    DrainWorker (request)   since OLDEST_RULES:  admit_drain,        drain;
-    SetCordon (request)     since OLDEST_RULES:  admit_cordon,       set_cordon;
+    OpenSession             since 1: admit_session,      open_session;
+    ExpireSession           since 1: admit_expiry,       expire_session;
+    NoteSilence             since 1: admit_silence,      note_silence;
+    NoteWorker              since 3: admit_note,         note_worker;
+    WorkerReport            since 1: admit_report,       report;
+    DrainWorker (request)   since 1: admit_drain,        drain;
+    SetCordon (request)     since 1: admit_cordon,       set_cordon;
 
-    GrantTasks              since OLDEST_RULES:  admit_grants,       grant;
-    AssignPublications      since OLDEST_RULES:  admit_always,       assign_publications;
-    Reserve                 since OLDEST_RULES:  admit_always,       reserve;
+    GrantTasks              since 1: admit_grants,       grant;
+    AssignPublications      since 1: admit_always,       assign_publications;
+    Reserve                 since 1: admit_always,       reserve;
 
-    CreateQueue (request)   since OLDEST_RULES:  admit_create_queue, create_queue;
-    SetQueue (request)      since OLDEST_RULES:  admit_set_queue,    set_queue;
-    DeleteQueue (request)   since OLDEST_RULES:  admit_delete_queue, delete_queue;
-    SetQuota (request)      since QUOTA_RULES:   admit_quota,        set_quota;
-    SetFairShare (request)  since OLDEST_RULES:  admit_fair_share,   set_fair_share;
-    SetLicense (request)    since OLDEST_RULES:  admit_license,      set_license;
+    CreateQueue (request)   since 1: admit_create_queue, create_queue;
+    SetQueue (request)      since 1: admit_set_queue,    set_queue;
+    DeleteQueue (request)   since 1: admit_delete_queue, delete_queue;
+    SetQuota (request)      since 5: admit_quota,        set_quota;
+    SetFairShare (request)  since 1: admit_fair_share,   set_fair_share;
+    SetLicense (request)    since 1: admit_license,      set_license;
 
-    CreateToken (request)   since ACCESS_RULES:  admit_create_token, create_token;
-    RevokeToken (request)   since ACCESS_RULES:  admit_revoke_token, revoke_token;
-    UseToken (request)      since ACCESS_RULES:  admit_use_token,    use_token;
-    SetRole (request)       since ACCESS_RULES:  admit_set_role,     set_role;
-    SetRevocation (request) since ACCESS_RULES:  admit_revocation,   set_revocation;
-    SetPool (request)       since POOL_RULES:    admit_pool,         set_pool;
-    StartMachines           since POOL_RULES:    admit_always,       start_machines;
-    RetireMachine           since POOL_RULES:    admit_always,       retire_machine;
-    ForgetMachine           since POOL_RULES:    admit_always,       forget_machine;
-    NameMachine             since POOL_RULES:    admit_always,       name_machine;
+    CreateToken (request)   since 4: admit_create_token, create_token;
+    RevokeToken (request)   since 4: admit_revoke_token, revoke_token;
+    UseToken (request)      since 4: admit_use_token,    use_token;
+    SetRole (request)       since 4: admit_set_role,     set_role;
+    SetRevocation (request) since 4: admit_revocation,   set_revocation;
+    SetPool (request)       since 5: admit_pool,         set_pool;
+    StartMachines           since 5: admit_always,       start_machines;
+    RetireMachine           since 5: admit_always,       retire_machine;
+    ForgetMachine           since 5: admit_always,       forget_machine;
+    NameMachine             since 5: admit_always,       name_machine;
 
-    SetSecret (request)     since SECRET_RULES:  admit_secret,       set_secret;
-    NoteRefusal             since ACCESS_RULES:  admit_always,       note_refusal;
+    SetSecret (request)     since 5: admit_secret,       set_secret;
+    NoteRefusal             since 4: admit_always,       note_refusal;
 
-    SetHistory (request)    since HISTORY_RULES: admit_history,      set_history;
-    CutSegment              since HISTORY_RULES: admit_cut,          cut_segment;
-    SettleSegments          since HISTORY_RULES: admit_settle,       settle_segments;
-    SetOutbox               since OUTBOX_RULES:  admit_always,       set_outbox;
-    RaiseRules              since OLDEST_RULES:  admit_raise,        raise_rules;
-    Tick                    since OLDEST_RULES:  admit_always,       tick;
-    Mark                    since OLDEST_RULES:  admit_always,       mark;
+    SetHistory (request)    since 2: admit_history,      set_history;
+    CutSegment              since 2: admit_cut,          cut_segment;
+    SettleSegments          since 2: admit_settle,       settle_segments;
+    SetOutbox               since 6: admit_always,       set_outbox;
+    RaiseRules              since 1: admit_raise,        raise_rules;
+    Tick                    since 1: admit_always,       tick;
+    Mark                    since 1: admit_always,       mark;
 }
 
 impl State {

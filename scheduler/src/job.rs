@@ -31,7 +31,7 @@ pub(crate) use self::{
     record::{Kill, Lease, Phase, Publication, Published, Record},
     span::Span,
     tasks::{CHUNK, Chunk, Place, Tasks},
-    terms::{Asked, Rule, Terms},
+    terms::{Asked, Rule, Terms, admit_terms, admit_time_limit, backoff_of},
     text::Text,
 };
 

@@ -68,10 +68,6 @@ pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
 pub(crate) const QUOTA_RULES: u32 = 5;
 /// The first version with the same bound on retries as clients have.
 const RETRY_RULES: u32 = 6;
-/// The first version that knows pools whose machines come and go.
-pub(crate) const POOL_RULES: u32 = 5;
-/// The first version in which jobs can be removed.
-pub(crate) const REMOVAL_RULES: u32 = 6;
 /// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
 pub(crate) const POOL_LABEL_RULES: u32 = 6;
 /// The first version in which new pools have a backlog and an automatic idle time.

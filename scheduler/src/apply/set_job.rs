@@ -4,11 +4,11 @@ use std::sync::Arc;
 
 use proto::internal::SetJob;
 
-use super::{Step, needs::admit_time_limit};
+use super::Step;
 use crate::{
     Event, Outcome, Rejection, State,
     ask::Ask,
-    job::{Phase, Terms},
+    job::{Phase, Terms, admit_time_limit},
     limits,
 };
 

@@ -15,7 +15,7 @@ use super::{Step, dependencies::state_word};
 use crate::{
     Code, Event, Outcome, Rejection, State,
     blobs::Hash,
-    job::{Array, Asked, Counts, Edge, Extra, Indexed, Job, Moment, Place, Runs, Tasks, Terms, Text},
+    job::{Array, Asked, Counts, Edge, Extra, Indexed, Job, Moment, Place, Runs, Tasks, Terms, Text, backoff_of},
     limits,
     owners::{self, Holdings},
     queue::DEFAULT,
@@ -299,15 +299,6 @@ fn name_of(asked: &str, job: u64, rules: u32) -> String {
 
 fn queue_of(job: &JobSubmission) -> &str {
     if job.queue.is_empty() { DEFAULT } else { &job.queue }
-}
-
-/// Shortest and longest wait before a retry.
-pub(super) fn backoff_of(job: &JobSubmission) -> (u64, u64) {
-    let low = if job.min_backoff_ms == 0 { limits::MIN_BACKOFF_MS } else { job.min_backoff_ms };
-    let high = if job.max_backoff_ms == 0 { limits::MAX_BACKOFF_MS.max(low) } else { job.max_backoff_ms };
-    // A maximum below the default minimum lowers the minimum to match.
-    let low = if job.min_backoff_ms == 0 { low.min(high) } else { low };
-    (low, high)
 }
 
 impl Step<'_> {

@@ -1,6 +1,6 @@
 //! A job's terms: its settings apart from name and size, shared by all jobs with equal settings.
 //!
-//! Each setting has the same field name in a submission and in a snapshot. This file has all conversions.
+//! Each setting has the same field name in a submission and in a snapshot. This file has all conversions, and the checks.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -9,7 +9,7 @@ use proto::{
     v1::{self, Cause},
 };
 
-use crate::{ask::Ask, limits, shape::Shape};
+use crate::{Rejection, ask::Ask, limits, shape::Shape};
 
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Terms {
@@ -179,4 +179,94 @@ impl From<&Rule> for v1::RetryRule {
             max_memory_mib: rule.max_memory_mib,
         }
     }
+}
+
+/// Refuses terms that are out of bounds or contradict each other.
+pub(crate) fn admit_terms(job: &JobSubmission, most_retries: u32) -> Result<(), Rejection> {
+    admit_retries(job, most_retries)?;
+    admit_requeues(job)?;
+    let limits = [
+        ("time_limit", job.time_limit_ms),
+        ("queue_time_limit", job.queue_time_limit_ms),
+        ("total_time_limit", job.total_time_limit_ms),
+    ];
+    limits.into_iter().try_for_each(|(field, limit)| admit_time_limit(field, limit))
+}
+
+/// Shortest and longest wait before a retry.
+pub(crate) fn backoff_of(job: &JobSubmission) -> (u64, u64) {
+    let low = if job.min_backoff_ms == 0 { limits::MIN_BACKOFF_MS } else { job.min_backoff_ms };
+    let high = if job.max_backoff_ms == 0 { limits::MAX_BACKOFF_MS.max(low) } else { job.max_backoff_ms };
+    // A maximum below the default minimum lowers the minimum to match.
+    let low = if job.min_backoff_ms == 0 { low.min(high) } else { low };
+    (low, high)
+}
+
+pub(crate) fn admit_time_limit(field: &'static str, limit_ms: u64) -> Result<(), Rejection> {
+    if limit_ms <= limits::TIME_LIMIT_MS {
+        return Ok(());
+    }
+    Err(Rejection::invalid(field, format!("{limit_ms} ms is more than a thousand years")))
+}
+
+fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
+    if job.retries > most {
+        let message = format!("{} retries are asked for, {most} at most", job.retries);
+        return Err(Rejection::invalid("retry.retries", message));
+    }
+    let (low, high) = backoff_of(job);
+    if low > high || high > limits::BACKOFF_MS {
+        let message = format!("a back-off from {low} ms to {high} ms isn't a rising span up to one day");
+        return Err(Rejection::invalid("retry.max_backoff", message));
+    }
+    if job.retry_rules.len() > limits::RETRY_RULES {
+        let message = format!("{} rules of retry, {} at most", job.retry_rules.len(), limits::RETRY_RULES);
+        return Err(Rejection::invalid("retry.rules", message));
+    }
+    job.retry_rules.iter().try_for_each(|rule| admit_rule(rule, job))
+}
+
+fn admit_requeues(job: &JobSubmission) -> Result<(), Rejection> {
+    if job.requeue_exit > 255 {
+        let message = format!("{} is no exit code", job.requeue_exit);
+        return Err(Rejection::invalid("requeue_exit", message).hint("give one from 1 to 255"));
+    }
+    if job.at_most_once && (job.has_checkpoint || job.requeue_exit != 0) {
+        let field = if job.has_checkpoint { "checkpoint" } else { "requeue_exit" };
+        let message = "a job with `at_most_once` has no next attempt";
+        return Err(Rejection::invalid(field, message).hint("give one of the two"));
+    }
+    Ok(())
+}
+
+fn admit_rule(rule: &v1::RetryRule, job: &JobSubmission) -> Result<(), Rejection> {
+    let invalid = |message: String| Err(Rejection::invalid("retry.rules", message));
+    let cause = rule.cause();
+    let own = [Cause::ExitCode, Cause::Signal, Cause::OutOfMemory, Cause::TimeLimit];
+    if !own.contains(&cause) {
+        let word = cause.as_str_name().trim_start_matches("CAUSE_").to_lowercase();
+        let message = format!("ends by {word} can't be retried by a rule");
+        return Err(Rejection::invalid("retry.rules", message)
+            .hint("name exit_code, signal, out_of_memory or time_limit; what the grid lost is tried again anyway"));
+    }
+    if !rule.exit_codes.is_empty() && cause != Cause::ExitCode {
+        return invalid("exit codes belong to the cause exit_code".to_owned());
+    }
+    if rule.exit_codes.len() > limits::EXIT_CODES || rule.exit_codes.iter().any(|code| !(1..=255).contains(code)) {
+        return invalid(format!("a rule names 1 to {} exit codes, each from 1 to 255", limits::EXIT_CODES));
+    }
+    if rule.memory_factor_milli == 0 {
+        return Ok(());
+    }
+    if cause != Cause::OutOfMemory {
+        return invalid("memory grows after out_of_memory alone".to_owned());
+    }
+    if !limits::MEMORY_FACTOR_MILLI.contains(&rule.memory_factor_milli) {
+        return invalid("memory grows by a factor above 1, 100 at most".to_owned());
+    }
+    if job.resources.is_none_or(|resources| resources.memory_mib == 0) {
+        return Err(Rejection::invalid("retry.rules", "memory can't grow that isn't asked for")
+            .hint("say with `--mem` how much the first attempt gets"));
+    }
+    Ok(())
 }
