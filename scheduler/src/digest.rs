@@ -52,6 +52,16 @@ fn put_text(bytes: &mut Vec<u8>, text: &str) {
     bytes.put_slice(text.as_bytes());
 }
 
+fn put_number(bytes: &mut Vec<u8>, kind: u8, number: u64) {
+    bytes.put_u8(kind);
+    bytes.put_u64_le(number);
+}
+
+fn put_name(bytes: &mut Vec<u8>, kind: u8, name: &str) {
+    bytes.put_u8(kind);
+    put_text(bytes, name);
+}
+
 fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
     match outcome {
         // Only the code is hashed, because a rejection's wording may change with a release.
@@ -60,8 +70,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             bytes.put_u8(rejection.code as u8);
         }
         Ok(Outcome::Jobs { first, count, duplicate }) => {
-            bytes.put_u8(1);
-            bytes.put_u64_le(*first);
+            put_number(bytes, 1, *first);
             bytes.put_u32_le(*count);
             bytes.put_u8(u8::from(*duplicate));
         }
@@ -70,47 +79,29 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             bytes.put_slice(hash);
         }
         Ok(Outcome::Cancelled { job, count, note: _ }) => {
-            bytes.put_u8(3);
-            bytes.put_u64_le(*job);
+            put_number(bytes, 3, *job);
             bytes.put_u64_le(u64::from(*count));
         }
-        Ok(Outcome::Job(job)) => {
-            bytes.put_u8(4);
-            bytes.put_u64_le(*job);
-        }
-        Ok(Outcome::Session(session)) => {
-            bytes.put_u8(5);
-            bytes.put_u64_le(*session);
-        }
+        Ok(Outcome::Job(job)) => put_number(bytes, 4, *job),
+        Ok(Outcome::Session(session)) => put_number(bytes, 5, *session),
         Ok(Outcome::Reported { applied_sequence, gap, verdicts }) => {
-            bytes.put_u8(6);
-            bytes.put_u64_le(*applied_sequence);
+            put_number(bytes, 6, *applied_sequence);
             bytes.put_u8(u8::from(*gap));
             for (sequence, verdict) in verdicts {
                 bytes.put_u64_le(*sequence);
                 bytes.put_u8(*verdict as u8);
             }
         }
-        Ok(Outcome::Worker(name)) => {
-            bytes.put_u8(7);
-            put_text(bytes, name);
-        }
+        Ok(Outcome::Worker(name)) => put_name(bytes, 7, name),
         Ok(Outcome::Count(count)) => {
             bytes.put_u8(8);
             bytes.put_u32_le(*count);
         }
         Ok(Outcome::Nothing) => bytes.put_u8(9),
-        Ok(Outcome::Queue(name)) => {
-            bytes.put_u8(10);
-            put_text(bytes, name);
-        }
-        Ok(Outcome::FairShare(half_life_ms)) => {
-            bytes.put_u8(11);
-            bytes.put_u64_le(*half_life_ms);
-        }
+        Ok(Outcome::Queue(name)) => put_name(bytes, 10, name),
+        Ok(Outcome::FairShare(half_life_ms)) => put_number(bytes, 11, *half_life_ms),
         Ok(Outcome::Streamed { last, whole, decided }) => {
-            bytes.put_u8(13);
-            bytes.put_u64_le(*last);
+            put_number(bytes, 13, *last);
             bytes.put_u8(u8::from(*whole));
             for one in decided {
                 match one {
@@ -127,31 +118,17 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
             }
         }
         Ok(Outcome::History) => bytes.put_u8(14),
-        Ok(Outcome::License(name)) => {
-            bytes.put_u8(12);
-            put_text(bytes, name);
-        }
-        Ok(Outcome::Token(id)) => {
-            bytes.put_u8(15);
-            put_text(bytes, id);
-        }
+        Ok(Outcome::License(name)) => put_name(bytes, 12, name),
+        Ok(Outcome::Token(id)) => put_name(bytes, 15, id),
         Ok(Outcome::Role(binding)) => {
-            bytes.put_u8(16);
-            put_text(bytes, &binding.subject);
+            put_name(bytes, 16, &binding.subject);
             put_text(bytes, &binding.queue);
             bytes.put_i32_le(binding.role);
         }
-        Ok(Outcome::Revocation(subject)) => {
-            bytes.put_u8(17);
-            put_text(bytes, subject);
-        }
-        Ok(Outcome::Pool(name)) => {
-            bytes.put_u8(19);
-            put_text(bytes, name);
-        }
+        Ok(Outcome::Revocation(subject)) => put_name(bytes, 17, subject),
+        Ok(Outcome::Pool(name)) => put_name(bytes, 19, name),
         Ok(Outcome::Secret(grant)) => {
-            bytes.put_u8(18);
-            put_text(bytes, &grant.source);
+            put_name(bytes, 18, &grant.source);
             put_text(bytes, &grant.owner);
             put_text(bytes, &grant.queue);
         }
@@ -159,8 +136,7 @@ fn put_outcome(bytes: &mut Vec<u8>, outcome: &Result<Outcome, Rejection>) {
 }
 
 fn put_attempt(bytes: &mut Vec<u8>, kind: u8, session: u64, key: &proto::v1::AttemptKey) {
-    bytes.put_u8(kind);
-    bytes.put_u64_le(session);
+    put_number(bytes, kind, session);
     bytes.put_u64_le(key.job_id);
     bytes.put_u32_le(key.ordinal);
     bytes.put_u32_le(key.attempt);
@@ -168,13 +144,9 @@ fn put_attempt(bytes: &mut Vec<u8>, kind: u8, session: u64, key: &proto::v1::Att
 
 fn put_event(bytes: &mut Vec<u8>, event: &Event) {
     match event {
-        Event::JobChanged { job } => {
-            bytes.put_u8(1);
-            bytes.put_u64_le(*job);
-        }
+        Event::JobChanged { job } => put_number(bytes, 1, *job),
         Event::TasksChanged { job, tasks } => {
-            bytes.put_u8(2);
-            bytes.put_u64_le(*job);
+            put_number(bytes, 2, *job);
             bytes.put_u32_le(tasks.first);
             bytes.put_u32_le(tasks.count);
         }
@@ -200,10 +172,7 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
                 End::Publishing => bytes.put_u8(2),
                 End::Failed => bytes.put_u8(3),
                 End::Cancelled => bytes.put_u8(4),
-                End::Retried { not_before_ms } => {
-                    bytes.put_u8(5);
-                    bytes.put_u64_le(*not_before_ms);
-                }
+                End::Retried { not_before_ms } => put_number(bytes, 5, *not_before_ms),
             }
         }
         Event::KillAsked { session, key, cause } => {
@@ -211,35 +180,25 @@ fn put_event(bytes: &mut Vec<u8>, event: &Event) {
             bytes.put_i32_le(*cause as i32);
         }
         Event::TimeLimitChanged { job, time_limit_ms } => {
-            bytes.put_u8(15);
-            bytes.put_u64_le(*job);
+            put_number(bytes, 15, *job);
             bytes.put_u64_le(*time_limit_ms);
         }
         Event::PublicationAssigned { session, key } => put_attempt(bytes, 8, *session, key),
         Event::Published { session, key } => put_attempt(bytes, 9, *session, key),
         Event::SessionOpened { session, worker } => {
-            bytes.put_u8(10);
-            bytes.put_u64_le(*session);
+            put_number(bytes, 10, *session);
             put_text(bytes, worker);
         }
         Event::SessionChanged { session, silent, draining } => {
-            bytes.put_u8(11);
-            bytes.put_u64_le(*session);
+            put_number(bytes, 11, *session);
             bytes.put_u8(u8::from(*silent) | u8::from(*draining) << 1);
         }
         Event::SessionEnded { session, worker, reason } => {
-            bytes.put_u8(12);
-            bytes.put_u64_le(*session);
+            put_number(bytes, 12, *session);
             put_text(bytes, worker);
             match reason {
-                SessionEnd::Expired(reason) => {
-                    bytes.put_u8(1);
-                    put_text(bytes, reason);
-                }
-                SessionEnd::Replaced(by) => {
-                    bytes.put_u8(2);
-                    bytes.put_u64_le(*by);
-                }
+                SessionEnd::Expired(reason) => put_name(bytes, 1, reason),
+                SessionEnd::Replaced(by) => put_number(bytes, 2, *by),
             }
         }
         Event::BlobStored { hash } => {

@@ -1,5 +1,7 @@
 //! What the rules answer when they say no.
 
+use std::{fmt::Display, ops::RangeInclusive};
+
 use proto::internal::Refusal;
 
 /// The canonical kind of a rejection; numbers are gRPC's.
@@ -60,6 +62,26 @@ impl Rejection {
 
     pub(crate) fn invalid(field: &'static str, message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, "INVALID_ARGUMENT", field, message)
+    }
+
+    /// Refuses a count above its bound. `found` begins the message, with `{}` for the count.
+    pub(crate) fn at_most<T: Ord + Display>(field: &'static str, count: T, most: T, found: &str) -> Result<(), Self> {
+        if count <= most {
+            return Ok(());
+        }
+        Err(Self::invalid(field, format!("{}, {most} at most", found.replace("{}", &count.to_string()))))
+    }
+
+    /// Refuses a value outside its bounds.
+    pub(crate) fn within<T: Ord + Display>(
+        field: &'static str,
+        value: T,
+        bounds: RangeInclusive<T>,
+    ) -> Result<(), Self> {
+        if bounds.contains(&value) {
+            return Ok(());
+        }
+        Err(Self::invalid(field, format!("the {field} {value} isn't between {} and {}", bounds.start(), bounds.end())))
     }
 
     pub(crate) fn job_not_found(field: &'static str, job: u64) -> Self {

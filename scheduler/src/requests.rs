@@ -153,11 +153,7 @@ impl Requests {
     /// The stored answer to a request, if any; a conflict if its id was used for other content.
     pub fn answered(&self, request: Option<&Request>) -> Result<Option<&Answer>, Rejection> {
         let Some(request) = request.filter(|request| !request.id.is_empty()) else { return Ok(None) };
-        if request.id.len() > limits::REQUEST_ID_BYTES {
-            let message =
-                format!("the request id has {} bytes, {} at most", request.id.len(), limits::REQUEST_ID_BYTES);
-            return Err(Rejection::invalid("request_id", message));
-        }
+        Rejection::at_most("request_id", request.id.len(), limits::REQUEST_ID_BYTES, "the request id has {} bytes")?;
         match self.answers.get(&key_of(request)) {
             None => Ok(None),
             Some(stored) if stored.payload == payload_of(request) => Ok(Some(&stored.answer)),

@@ -22,11 +22,7 @@ use crate::{
 impl State {
     pub(crate) fn admit_grants(&self, grants: &GrantTasks) -> Result<(), Rejection> {
         let tasks: u64 = grants.runs.iter().map(|run| run.tasks.map_or(0, |tasks| u64::from(tasks.count))).sum();
-        if tasks > limits::GRANTS_IN_AN_ENTRY as u64 {
-            let message = format!("the entry grants {tasks} tasks, {} at most", limits::GRANTS_IN_AN_ENTRY);
-            return Err(Rejection::invalid("runs", message));
-        }
-        Ok(())
+        Rejection::at_most("runs", tasks, limits::GRANTS_IN_AN_ENTRY as u64, "the entry grants {} tasks")
     }
 }
 

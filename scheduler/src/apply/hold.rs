@@ -13,9 +13,7 @@ impl State {
         }
         Ok(())
     }
-}
 
-impl State {
     /// Whether a job has ended, including a job that has moved to the history.
     pub(super) fn has_ended(&self, field: &'static str, id: u64) -> Result<bool, Rejection> {
         match self.jobs.get(id) {

@@ -12,10 +12,7 @@ impl State {
             return Err(Rejection::invalid("resources", "the resources are missing"));
         };
         admit_resources(resources)?;
-        if job.alternatives.len() > limits::ALTERNATIVES {
-            let message = format!("{} alternatives, {} at most", job.alternatives.len(), limits::ALTERNATIVES);
-            return Err(Rejection::invalid("alternatives", message));
-        }
+        Rejection::at_most("alternatives", job.alternatives.len(), limits::ALTERNATIVES, "{} alternatives")?;
         job.alternatives.iter().try_for_each(admit_resources)?;
         admit_constraints(job)?;
         self.admit_licenses(&job.licenses)?;
@@ -23,10 +20,7 @@ impl State {
     }
 
     fn admit_licenses(&self, needed: &BTreeMap<String, u32>) -> Result<(), Rejection> {
-        if needed.len() > limits::LICENSES_OF_A_JOB {
-            let message = format!("{} licenses, {} at most", needed.len(), limits::LICENSES_OF_A_JOB);
-            return Err(Rejection::invalid("licenses", message));
-        }
+        Rejection::at_most("licenses", needed.len(), limits::LICENSES_OF_A_JOB, "{} licenses")?;
         for (name, count) in needed {
             if *count == 0 {
                 return Err(Rejection::invalid("licenses", format!("none of the license `{name}` is asked for")));
@@ -51,21 +45,14 @@ impl State {
 }
 
 fn admit_constraints(job: &JobSubmission) -> Result<(), Rejection> {
-    if job.constraints.len() > limits::CONSTRAINTS {
-        let message = format!("{} constraints, {} at most", job.constraints.len(), limits::CONSTRAINTS);
-        return Err(Rejection::invalid("constraints", message));
-    }
+    Rejection::at_most("constraints", job.constraints.len(), limits::CONSTRAINTS, "{} constraints")?;
     let long = |text: &String| text.len() > limits::LABEL_BYTES;
     for one in &job.constraints {
         if one.label.is_empty() || long(&one.label) || one.values.iter().any(long) {
             let message = format!("a constraint has no label, or more than {} bytes", limits::LABEL_BYTES);
             return Err(Rejection::invalid("constraints", message));
         }
-        if one.values.len() > limits::CONSTRAINT_VALUES {
-            let message =
-                format!("a constraint names {} values, {} at most", one.values.len(), limits::CONSTRAINT_VALUES);
-            return Err(Rejection::invalid("constraints", message));
-        }
+        Rejection::at_most("constraints", one.values.len(), limits::CONSTRAINT_VALUES, "a constraint names {} values")?;
     }
     Ok(())
 }

@@ -93,10 +93,7 @@ impl State {
 
     pub(crate) fn admit_license(&self, set: &SetLicense) -> Result<(), Rejection> {
         admit_name(&set.name)?;
-        if set.total > limits::LICENSE_TOTAL {
-            let message = format!("{} licenses, {} at most", set.total, limits::LICENSE_TOTAL);
-            return Err(Rejection::invalid("total", message));
-        }
+        Rejection::at_most("total", set.total, limits::LICENSE_TOTAL, "{} licenses")?;
         let known = self.licenses.by_name.contains_key(set.name.as_str());
         if !known && self.licenses.by_name.len() >= limits::LICENSES {
             let message = format!("there are {} licenses, the most there may be", self.licenses.by_name.len());
@@ -121,10 +118,7 @@ pub(super) fn admit_name(name: &str) -> Result<(), Rejection> {
 }
 
 fn admit_settings(settings: &QueueSettings) -> Result<(), Rejection> {
-    if let Some(weight) = settings.weight.filter(|weight| !limits::WEIGHT.contains(weight)) {
-        let (low, high) = (limits::WEIGHT.start(), limits::WEIGHT.end());
-        return Err(Rejection::invalid("weight", format!("the weight {weight} isn't between {low} and {high}")));
-    }
+    settings.weight.map_or(Ok(()), |weight| Rejection::within("weight", weight, limits::WEIGHT))?;
     let unknown = |placement: i32| !matches!(Placement::try_from(placement), Ok(Placement::Spread | Placement::Pack));
     if settings.placement.is_some_and(unknown) {
         return Err(Rejection::invalid("placement", "the placement is neither spread nor pack"));

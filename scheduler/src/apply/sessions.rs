@@ -144,10 +144,7 @@ impl State {
 fn admit_texts(machine: &Machine) -> Result<(), Rejection> {
     let texts = [("machine.id", &machine.id), ("machine.boot", &machine.boot), ("machine.host", &machine.host)];
     for (field, text) in texts {
-        if text.len() > limits::NAME_BYTES {
-            let (long, most) = (text.len(), limits::NAME_BYTES);
-            return Err(Rejection::invalid(field, format!("it has {long} bytes, {most} at most")));
-        }
+        Rejection::at_most(field, text.len(), limits::NAME_BYTES, "it has {} bytes")?;
     }
     Ok(())
 }

@@ -10,6 +10,7 @@ use crate::{
     ask::Ask,
     job::{Phase, Terms, admit_time_limit},
     limits,
+    shape::Shape,
 };
 
 impl State {
@@ -18,11 +19,7 @@ impl State {
             let message = format!("job {} has ended and can't be changed", set.job_id);
             return Err(Rejection::conflict("JOB_ENDED", message));
         }
-        if let Some(priority) = set.priority.filter(|priority| !limits::PRIORITY.contains(priority)) {
-            let (low, high) = (limits::PRIORITY.start(), limits::PRIORITY.end());
-            let message = format!("the priority {priority} isn't between {low} and {high}");
-            return Err(Rejection::invalid("priority", message));
-        }
+        set.priority.map_or(Ok(()), |priority| Rejection::within("priority", priority, limits::PRIORITY))?;
         let limits = [
             ("time_limit", set.time_limit_ms),
             ("queue_time_limit", set.queue_time_limit_ms),
@@ -102,11 +99,7 @@ impl Step<'_> {
     }
 
     /// The same terms with other resources.
-    pub(super) fn with_shapes(
-        &mut self,
-        terms: &Arc<Terms>,
-        shape: impl Fn(&crate::shape::Shape) -> crate::shape::Shape,
-    ) -> Terms {
+    pub(super) fn with_shapes(&mut self, terms: &Arc<Terms>, shape: impl Fn(&Shape) -> Shape) -> Terms {
         let ask = Ask { shapes: terms.ask.shapes.iter().map(shape).collect(), ..Ask::clone(&terms.ask) };
         Terms { ask: self.state.indexes.intern_ask(ask), ..Terms::clone(terms) }
     }

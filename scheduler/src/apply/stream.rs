@@ -11,18 +11,11 @@ impl State {
     pub(crate) fn admit_stream(&self, stream: &StreamJobs) -> Result<(), Rejection> {
         let request = stream.request.as_ref().filter(|request| !request.id.is_empty());
         let Some(request) = request else { return Err(Rejection::invalid("stream_id", "the stream has no id")) };
-        if request.id.len() > limits::REQUEST_ID_BYTES {
-            let message =
-                format!("the stream's id has {} bytes, {} at most", request.id.len(), limits::REQUEST_ID_BYTES);
-            return Err(Rejection::invalid("stream_id", message));
-        }
+        Rejection::at_most("stream_id", request.id.len(), limits::REQUEST_ID_BYTES, "the stream's id has {} bytes")?;
         if stream.first_sequence == 0 || stream.first_sequence > u64::MAX / 2 {
             return Err(Rejection::invalid("first_sequence", "jobs of a stream are numbered from 1"));
         }
-        if stream.items.len() > limits::JOBS_IN_A_MESSAGE {
-            let message = format!("{} jobs in one message, {} at most", stream.items.len(), limits::JOBS_IN_A_MESSAGE);
-            return Err(Rejection::invalid("specs", message));
-        }
+        Rejection::at_most("specs", stream.items.len(), limits::JOBS_IN_A_MESSAGE, "{} jobs in one message")?;
         let known = self.streams.known.contains_key(&requests::key_of(request));
         if !known && self.has_shares() {
             self.admit_share(&request.owner, ONE_STREAM)?;

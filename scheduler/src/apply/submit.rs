@@ -124,21 +124,14 @@ impl State {
             let message = format!("the spec has {} bytes, {} at most", job.spec.len(), limits::SPEC_BYTES);
             return Err(Rejection::invalid("spec", message).hint("put large values into blobs or on S3"));
         }
-        if job.name.len() > limits::NAME_BYTES {
-            let message = format!("the name has {} bytes, {} at most", job.name.len(), limits::NAME_BYTES);
-            return Err(Rejection::invalid("name", message));
-        }
+        Rejection::at_most("name", job.name.len(), limits::NAME_BYTES, "the name has {} bytes")?;
         if !self.queues.contains_key(queue_of(job)) {
             let message = format!("there is no queue `{}`", job.queue);
             return Err(Rejection::new(Code::NotFound, "QUEUE_NOT_FOUND", "queue", message)
                 .hint("list them with `millgrid queue ls`"));
         }
         admit_labels(&job.labels)?;
-        if !limits::PRIORITY.contains(&job.priority) {
-            let (low, high) = (limits::PRIORITY.start(), limits::PRIORITY.end());
-            let message = format!("the priority {} isn't between {low} and {high}", job.priority);
-            return Err(Rejection::invalid("priority", message));
-        }
+        Rejection::within("priority", job.priority, limits::PRIORITY)?;
         self.admit_needs(job)?;
         // The effort of comparing the ranges was bounded before the command was proposed.
         let tasks = ranges::validate_within(&mut Effort::unbounded(), &job.ranges)
@@ -147,10 +140,7 @@ impl State {
             return Err(Rejection::invalid("array.ranges", "a job that isn't an array has the index 0 alone"));
         }
         self.admit_dependencies(job, tasks, sizes)?;
-        if job.blobs.len() > limits::BLOBS_OF_A_JOB {
-            let message = format!("the job refers to {} blobs, {} at most", job.blobs.len(), limits::BLOBS_OF_A_JOB);
-            return Err(Rejection::invalid("array.rows", message));
-        }
+        Rejection::at_most("array.rows", job.blobs.len(), limits::BLOBS_OF_A_JOB, "the job refers to {} blobs")?;
         for hash in &job.blobs {
             let known = Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
             if !known {
@@ -271,10 +261,7 @@ fn admit_exit_codes(dependency: &Dependency) -> Result<(), Rejection> {
 }
 
 pub(super) fn admit_labels(labels: &BTreeMap<String, String>) -> Result<(), Rejection> {
-    if labels.len() > limits::LABELS {
-        let message = format!("there are {} labels, {} at most", labels.len(), limits::LABELS);
-        return Err(Rejection::invalid("labels", message));
-    }
+    Rejection::at_most("labels", labels.len(), limits::LABELS, "there are {} labels")?;
     let bad = |text: &str| text.len() > limits::LABEL_BYTES;
     match labels.iter().find(|(name, value)| name.is_empty() || bad(name) || bad(value)) {
         None => Ok(()),

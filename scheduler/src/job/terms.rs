@@ -210,19 +210,13 @@ pub(crate) fn admit_time_limit(field: &'static str, limit_ms: u64) -> Result<(),
 }
 
 fn admit_retries(job: &JobSubmission, most: u32) -> Result<(), Rejection> {
-    if job.retries > most {
-        let message = format!("{} retries are asked for, {most} at most", job.retries);
-        return Err(Rejection::invalid("retry.retries", message));
-    }
+    Rejection::at_most("retry.retries", job.retries, most, "{} retries are asked for")?;
     let (low, high) = backoff_of(job);
     if low > high || high > limits::BACKOFF_MS {
         let message = format!("a back-off from {low} ms to {high} ms isn't a rising span up to one day");
         return Err(Rejection::invalid("retry.max_backoff", message));
     }
-    if job.retry_rules.len() > limits::RETRY_RULES {
-        let message = format!("{} rules of retry, {} at most", job.retry_rules.len(), limits::RETRY_RULES);
-        return Err(Rejection::invalid("retry.rules", message));
-    }
+    Rejection::at_most("retry.rules", job.retry_rules.len(), limits::RETRY_RULES, "{} rules of retry")?;
     job.retry_rules.iter().try_for_each(|rule| admit_rule(rule, job))
 }
 
