@@ -1,36 +1,23 @@
 //! Explanations agree with the planner: a job starts exactly when `explain` gives no reason to wait.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet};
+#[path = "fixtures/commands.rs"]
+mod commands;
 
+use commands::{apply_at, plan_all, submit};
 use proptest::prelude::*;
 use proto::{
-    internal::{
-        Command, CreateQueue, Entry, JobSubmission, OpenSession, SetCordon, SetLicense, SubmitJobs,
-        command::Command as C,
-    },
+    internal::{CreateQueue, JobSubmission, OpenSession, SetCordon, SetLicense, command::Command as C},
     v1::{Capacity, Constraint, IndexRange, QueueSettings, Resources},
 };
-use scheduler::{Cursor, Pool, State, plan};
+use scheduler::{Pool, State};
 
 /// The largest worker that there may be.
 const LARGEST: Capacity = Capacity { cpu_milli: 4_000, memory_mib: 4, gpus: 1, scratch_gib: 4 };
 
 fn apply(state: &mut State, command: C) -> bool {
-    let index = state.applied_index() + 1;
-    let commands = vec![Command { command: Some(command) }];
-    let entry = Entry { proposer: 1, sequence: index, time_ms: index, wall_ms: index as i64, commands };
-    state.apply(index, &entry).outcomes[0].is_ok()
-}
-
-/// What is granted when everybody is heard.
-fn granted(state: &State) -> BTreeMap<u64, u32> {
-    let heard: BTreeSet<u64> = state.sessions().map(|session| session.id).collect();
-    let mut granted = BTreeMap::new();
-    for run in plan(state, &heard, &Cursor::default(), usize::MAX).grants {
-        *granted.entry(run.job_id).or_default() += run.tasks.unwrap().count;
-    }
-    granted
+    let time_ms = state.applied_index() + 1;
+    apply_at(state, time_ms, command).outcomes[0].is_ok()
 }
 
 type Amounts = (u64, u64, u32, u64);
@@ -82,10 +69,6 @@ fn submission(asked: &Asked) -> JobSubmission {
     }
 }
 
-fn submit(state: &mut State, job: JobSubmission) -> bool {
-    apply(state, C::SubmitJobs(SubmitJobs { jobs: vec![job], ..SubmitJobs::default() }))
-}
-
 /// Workers with something running on them, a license of which one may be in use, and a queue for one task.
 fn grid(workers: &[(Amounts, u8, Amounts, bool)], license_in_use: bool) -> State {
     let mut state = State::new();
@@ -110,9 +93,8 @@ fn grid(workers: &[(Amounts, u8, Amounts, bool)], license_in_use: bool) -> State
         let there = Constraint { label: "name".to_owned(), values: vec![worker.clone()], ..Constraint::default() };
         let licenses = u32::from(license_in_use && number == 0);
         let busy = Asked { first: *taken, other: None, zone: None, licenses, limited_queue: number == 1 };
-        submit(&mut state, JobSubmission { constraints: vec![there], ..submission(&busy) });
-        let heard: BTreeSet<u64> = state.sessions().map(|session| session.id).collect();
-        let runs = plan(&state, &heard, &Cursor::default(), usize::MAX).grants;
+        apply(&mut state, submit(vec![JobSubmission { constraints: vec![there], ..submission(&busy) }]));
+        let runs = plan_all(&state).grants;
         apply(&mut state, C::GrantTasks(proto::internal::GrantTasks { runs }));
         // A job that didn't fit is cancelled, so that it can't compete with the job under test.
         let last = state.newest_job_of("").unwrap();
@@ -134,13 +116,13 @@ proptest! {
         asked in asked(),
     ) {
         let mut state = grid(&workers, license_in_use);
-        if !submit(&mut state, submission(&asked)) {
+        if !apply(&mut state, submit(vec![submission(&asked)])) {
             return Ok(());
         }
         let id = state.newest_job_of("").unwrap();
         let pools = [Pool { name: "local".to_owned(), largest: LARGEST }];
         let explained = state.explain(id, None, &pools).unwrap();
-        let starts = granted(&state).contains_key(&id);
+        let starts = plan_all(&state).grants.iter().any(|run| run.job_id == id);
         prop_assert_eq!(starts, explained.reasons.is_empty(), "{:?}", explained);
         for reason in &explained.reasons {
             prop_assert!(!reason.detail.is_empty(), "{:?}", explained);

@@ -1,18 +1,17 @@
 //! A minute of a saturated grid, event by event: each queue gets its weight's part of it, within five percent.
 #![allow(clippy::unwrap_used)]
 
-use std::collections::{BTreeMap, BTreeSet, BinaryHeap, VecDeque};
+#[path = "fixtures/commands.rs"]
+mod commands;
 
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
+
+use commands::{apply_at, array, join, plan_all, report, submit};
 use proto::{
-    internal::{
-        Command, CreateQueue, Entry, GrantTasks, JobSubmission, OpenSession, Reserve, SubmitJobs, WorkerReport,
-        command::Command as C,
-    },
-    v1::{
-        AttemptKey, Capacity, Cause, Ended, IndexRange, QueueSettings, Report, ReportItem, Resources, report_item::Item,
-    },
+    internal::{CreateQueue, GrantTasks, JobSubmission, Reserve, command::Command as C},
+    v1::{AttemptKey, Cause, Ended, QueueSettings, report_item::Item},
 };
-use scheduler::{Applied, Cursor, Event, State, plan};
+use scheduler::{Applied, Event, State};
 
 const MINUTE_MS: u64 = 60_000;
 
@@ -47,33 +46,19 @@ impl Grid {
             random: 7,
         };
         for worker in 0..workers {
-            let capacity = Some(Capacity { cpu_milli: cpus * 1000, ..Capacity::default() });
-            grid.apply(C::OpenSession(OpenSession {
-                worker: format!("w{worker}"),
-                capacity,
-                ..OpenSession::default()
-            }));
+            grid.apply(join(&format!("w{worker}"), "", cpus));
         }
         for (name, weight, cpus, _) in loads {
             let settings = Some(QueueSettings { weight: Some(*weight), ..QueueSettings::default() });
             grid.apply(C::CreateQueue(CreateQueue { name: (*name).to_owned(), settings, ..CreateQueue::default() }));
-            let job = JobSubmission {
-                queue: (*name).to_owned(),
-                resources: Some(Resources { cpu_milli: cpus * 1000, ..Resources::default() }),
-                ranges: vec![IndexRange { first: 0, last: 999_999, step: 1 }],
-                is_array: true,
-                ..JobSubmission::default()
-            };
-            grid.apply(C::SubmitJobs(SubmitJobs { jobs: vec![job], ..SubmitJobs::default() }));
+            let job = JobSubmission { queue: (*name).to_owned(), ..array(1_000_000, cpus * 1000) };
+            grid.apply(submit(vec![job]));
         }
         grid
     }
 
     fn apply(&mut self, command: C) -> Applied {
-        let index = self.state.applied_index() + 1;
-        let commands = vec![Command { command: Some(command) }];
-        let entry = Entry { proposer: 1, sequence: index, time_ms: self.now_ms, wall_ms: self.now_ms as i64, commands };
-        let applied = self.state.apply(index, &entry);
+        let applied = apply_at(&mut self.state, self.now_ms, command);
         assert!(applied.outcomes[0].is_ok(), "{:?}", applied.outcomes);
         applied
     }
@@ -84,8 +69,7 @@ impl Grid {
     }
 
     fn grant(&mut self, loads: &[Load]) {
-        let heard: BTreeSet<u64> = self.state.sessions().map(|session| session.id).collect();
-        let planned = plan(&self.state, &heard, &Cursor::default(), usize::MAX);
+        let planned = plan_all(&self.state);
         if !planned.reservations.is_empty() {
             self.apply(C::Reserve(Reserve { reservations: planned.reservations }));
         }
@@ -133,10 +117,8 @@ impl Grid {
             let sequence = self.sequences.entry(session).or_default();
             *sequence += 1;
             let ended = Ended { cause: Cause::ExitCode as i32, run_ms, start_time_ms: 1, ..Ended::default() };
-            let key = AttemptKey { job_id, ordinal, attempt };
-            let items = vec![ReportItem { attempt: Some(key), item: Some(Item::Ended(ended)) }];
-            let report = Some(Report { first_sequence: *sequence, items });
-            self.apply(C::WorkerReport(WorkerReport { session, report }));
+            let end = report(session, *sequence, &[AttemptKey { job_id, ordinal, attempt }], &Item::Ended(ended));
+            self.apply(end);
             self.grant(loads);
         }
         let all: u64 = self.used.values().sum();
@@ -145,7 +127,8 @@ impl Grid {
 }
 
 /// Each queue's part is its weight's, within five percent of it.
-fn assert_fair(shares: &[f64], loads: &[Load]) {
+fn assert_fair(workers: u64, cpus: u64, loads: &[Load]) {
+    let shares = Grid::new(workers, cpus, loads).run(MINUTE_MS, loads);
     let weights: u32 = loads.iter().map(|(_, weight, ..)| weight).sum();
     for (share, (name, weight, ..)) in shares.iter().zip(loads) {
         let due = f64::from(*weight) / f64::from(weights);
@@ -158,32 +141,20 @@ fn assert_fair(shares: &[f64], loads: &[Load]) {
 
 #[test]
 fn saturated_queues_share_by_their_weights() {
-    let loads: [Load; 3] = [("a", 5, 1, (200, 1_500)), ("b", 2, 1, (500, 900)), ("c", 1, 1, (300, 400))];
-    let mut grid = Grid::new(4, 4, &loads);
-    let shares = grid.run(MINUTE_MS, &loads);
-    assert_fair(&shares, &loads);
+    assert_fair(4, 4, &[("a", 5, 1, (200, 1_500)), ("b", 2, 1, (500, 900)), ("c", 1, 1, (300, 400))]);
 }
 
 #[test]
 fn two_places_are_shared_by_weights_that_do_not_divide_them() {
-    let loads: [Load; 2] = [("a", 3, 1, (200, 300)), ("b", 2, 1, (100, 600))];
-    let mut grid = Grid::new(1, 2, &loads);
-    let shares = grid.run(MINUTE_MS, &loads);
-    assert_fair(&shares, &loads);
+    assert_fair(1, 2, &[("a", 3, 1, (200, 300)), ("b", 2, 1, (100, 600))]);
 }
 
 #[test]
 fn wide_tasks_get_no_less_than_narrow_ones() {
-    let loads: [Load; 2] = [("wide", 1, 4, (300, 500)), ("narrow", 1, 1, (300, 500))];
-    let mut grid = Grid::new(4, 4, &loads);
-    let shares = grid.run(MINUTE_MS, &loads);
-    assert_fair(&shares, &loads);
+    assert_fair(4, 4, &[("wide", 1, 4, (300, 500)), ("narrow", 1, 1, (300, 500))]);
 }
 
 #[test]
 fn very_short_tasks_that_are_granted_ahead_share_as_well() {
-    let loads: [Load; 2] = [("a", 3, 1, (5, 15)), ("b", 1, 1, (10, 30))];
-    let mut grid = Grid::new(2, 2, &loads);
-    let shares = grid.run(MINUTE_MS, &loads);
-    assert_fair(&shares, &loads);
+    assert_fair(2, 2, &[("a", 3, 1, (5, 15)), ("b", 1, 1, (10, 30))]);
 }

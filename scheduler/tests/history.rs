@@ -1,15 +1,19 @@
 //! Jobs that are larger than a segment, and what a state says that has some of their segments and not all.
 #![allow(clippy::unwrap_used)]
 
+#[path = "fixtures/commands.rs"]
+mod commands;
+
 use std::sync::Arc;
 
 use bytes::Bytes;
+use commands::{apply_at, array, join, submit};
 use proto::{
     internal::{
-        Command, CutSegment, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, OrdinalRange, RaiseRules,
-        RetryTasks, SetHistory, SettleSegments, SubmitJobs, WorkerReport, command::Command as C,
+        CutSegment, GrantRun, GrantTasks, OrdinalRange, RaiseRules, RetryTasks, SetHistory, SettleSegments,
+        WorkerReport, command::Command as C,
     },
-    v1::{AttemptKey, Capacity, Cause, Ended, IndexRange, Report, ReportItem, Resources, report_item::Item},
+    v1::{AttemptKey, Cause, Ended, Report, ReportItem, report_item::Item},
 };
 use scheduler::{Archive, Detail, Event, JobFilter, Outcome, State};
 
@@ -26,16 +30,13 @@ impl Grid {
         let mut grid = Self { state: State::new(), archives: Vec::new(), sequence: 0 };
         grid.apply(C::RaiseRules(RaiseRules { version: 2 }));
         grid.apply(C::SetHistory(SetHistory { keep_jobs: Some(0), ..SetHistory::default() }));
-        let capacity = Some(Capacity { cpu_milli: 1_000_000, ..Capacity::default() });
-        grid.apply(C::OpenSession(OpenSession { worker: "w".to_owned(), capacity, ..OpenSession::default() }));
+        grid.apply(join("w", "", 1_000));
         grid
     }
 
     fn apply(&mut self, command: C) -> Outcome {
-        let index = self.state.applied_index() + 1;
-        let commands = vec![Command { command: Some(command) }];
-        let entry = Entry { time_ms: index, wall_ms: index as i64, commands, ..Entry::default() };
-        let applied = self.state.apply(index, &entry);
+        let time_ms = self.state.applied_index() + 1;
+        let applied = apply_at(&mut self.state, time_ms, command);
         for event in applied.events {
             if let Event::SegmentCut { number, data, .. } = event {
                 let segment = self.state.segments()[number as usize - 1].clone();
@@ -48,10 +49,7 @@ impl Grid {
     }
 
     fn submit(&mut self, tasks: u32) {
-        let resources = Some(Resources { cpu_milli: 1, ..Resources::default() });
-        let ranges = vec![IndexRange { first: 0, last: u64::from(tasks) - 1, step: 1 }];
-        let job = JobSubmission { resources, ranges, is_array: true, ..JobSubmission::default() };
-        self.apply(C::SubmitJobs(SubmitJobs { jobs: vec![job], ..SubmitJobs::default() }));
+        self.apply(submit(vec![array(u64::from(tasks), 1)]));
     }
 
     fn run(&mut self, job_id: u64, tasks: u32, attempt: u32) {

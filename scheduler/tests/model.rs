@@ -12,6 +12,7 @@ mod pair;
 use operation::{Kind, Operation};
 use pair::Pair;
 use proptest::prelude::*;
+use proto::v1::DependencyCondition as On;
 
 proptest! {
     #![proptest_config(ProptestConfig { max_shrink_iters: 2_000, ..ProptestConfig::default() })]
@@ -45,7 +46,7 @@ fn an_edge_stays_met_though_its_job_was_skipped_for_another_one() {
     for operation in [
         Operation::Open { worker: 0, cpu: 1 },
         submit(vec![]),
-        submit(vec![(0, 0), (0, 2)]),
+        submit(vec![(0, On::Success), (0, On::Failure)]),
         Operation::Plan,
         end(Kind::FailedForGood),
         retry(0),

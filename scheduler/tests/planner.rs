@@ -1,48 +1,42 @@
 //! What the planner costs and how it shares, apart from what it decides (which the transcripts show).
 #![allow(clippy::unwrap_used)]
 
+#[path = "fixtures/commands.rs"]
+mod commands;
 #[path = "planner/publications.rs"]
 mod publications;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use commands::{apply_at, array, join, plan_all, report, submit};
 use proto::{
     internal::{
-        Command, Entry, GrantRun, GrantTasks, JobSubmission, OpenSession, RaiseRules, SetHold, SetPool, SetQueue,
-        SubmitJobs, WorkerReport, command::Command as C,
+        GrantRun, GrantTasks, JobSubmission, OpenSession, RaiseRules, SetHold, SetPool, SetQueue, SubmitJobs,
+        command::Command as C,
     },
     v1::{
-        AttemptKey, Capacity, Cause, Constraint, Ended, IndexRange, MachinePrice, QueueSettings, Report, ReportItem,
-        Resources, WaitReason, report_item::Item,
+        AttemptKey, Capacity, Cause, Constraint, Ended, MachinePrice, QueueSettings, Resources, WaitReason,
+        report_item::Item,
     },
 };
 use scheduler::{Applied, Cursor, Event, Holders, Locality, Plan, State, limits, plan, plan_near, plan_with};
 
 struct Grid {
     state: State,
-    index: u64,
     time_ms: u64,
 }
 
 impl Grid {
     fn new(workers: u64, cpus: u64) -> Self {
-        let mut grid = Self { state: State::new(), index: 0, time_ms: 0 };
+        let mut grid = Self { state: State::new(), time_ms: 0 };
         for worker in 0..workers {
-            let capacity = Some(Capacity { cpu_milli: cpus * 1000, ..Capacity::default() });
-            grid.apply(C::OpenSession(OpenSession {
-                worker: format!("w{worker}"),
-                capacity,
-                ..OpenSession::default()
-            }));
+            grid.apply(join(&format!("w{worker}"), "", cpus));
         }
         grid
     }
 
     fn try_apply(&mut self, command: C) -> Applied {
-        self.index += 1;
-        let commands = vec![Command { command: Some(command) }];
-        let entry = Entry { proposer: 1, sequence: self.index, time_ms: self.time_ms, wall_ms: 0, commands };
-        self.state.apply(self.index, &entry)
+        apply_at(&mut self.state, self.time_ms, command)
     }
 
     fn apply(&mut self, command: C) -> Applied {
@@ -52,15 +46,9 @@ impl Grid {
     }
 
     fn submit(&mut self, jobs: usize, tasks: u64, cpus: impl Fn(usize) -> u64) {
-        let job = |number: usize| JobSubmission {
-            resources: Some(Resources { cpu_milli: cpus(number) * 1000, ..Resources::default() }),
-            ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }],
-            is_array: true,
-            ..JobSubmission::default()
-        };
-        let jobs: Vec<JobSubmission> = (0..jobs).map(job).collect();
+        let jobs: Vec<JobSubmission> = (0..jobs).map(|number| array(tasks, cpus(number) * 1000)).collect();
         for some in jobs.chunks(limits::JOBS_IN_A_SUBMIT) {
-            self.apply(C::SubmitJobs(SubmitJobs { jobs: some.to_vec(), ..SubmitJobs::default() }));
+            self.apply(submit(some.to_vec()));
         }
     }
 
@@ -80,9 +68,18 @@ impl Grid {
 
     fn end(&mut self, session: u64, first_sequence: u64, keys: &[AttemptKey]) {
         let ended = Ended { cause: Cause::ExitCode as i32, start_time_ms: 1, run_ms: 1, ..Ended::default() };
-        let item = |key: &AttemptKey| ReportItem { attempt: Some(*key), item: Some(Item::Ended(ended.clone())) };
-        let report = Some(Report { first_sequence, items: keys.iter().map(item).collect() });
-        self.apply(C::WorkerReport(WorkerReport { session, report }));
+        self.apply(report(session, first_sequence, keys, &Item::Ended(ended)));
+    }
+
+    /// Ends eight tasks on each of two workers, which proves that the tasks are short.
+    fn prove_short(&mut self) {
+        for sequence in 1..=8 {
+            let planned = self.plan(&Cursor::default(), 1_000);
+            assert_eq!(tasks_in(&planned.grants), 2, "nothing ahead before it is proven");
+            for (session, key) in self.grant(planned.grants) {
+                self.end(session, sequence, &[key]);
+            }
+        }
     }
 }
 
@@ -94,7 +91,7 @@ fn tasks_in(runs: &[GrantRun]) -> u32 {
 fn a_full_grid_is_planned_without_a_look_at_the_queued_jobs() {
     let mut grid = Grid::new(3, 2);
     grid.submit(20_000, 10, |number| 1 + number as u64 % 2);
-    let first = grid.plan(&Cursor::default(), usize::MAX);
+    let first = plan_all(&grid.state);
     grid.grant(first.grants);
     // Two shapes and three workers: a dozen steps are plenty, however much is queued.
     let full = grid.plan(&Cursor::default(), 30);
@@ -145,7 +142,7 @@ fn a_budget_below_the_number_of_workers_still_gets_on() {
 fn an_entry_never_grants_more_than_its_limit() {
     let mut grid = Grid::new(10, 1_000);
     grid.submit(1, 20_000, |_| 1);
-    let planned = grid.plan(&Cursor::default(), usize::MAX);
+    let planned = plan_all(&grid.state);
     assert_eq!(tasks_in(&planned.grants) as usize, limits::GRANTS_IN_AN_ENTRY);
     assert!(!planned.finished);
     assert!(planned.grants.len() <= 10, "each worker gets one run of neighbours: {}", planned.grants.len());
@@ -155,26 +152,16 @@ fn an_entry_never_grants_more_than_its_limit() {
 fn work_ahead_is_bounded_even_and_topped_up_in_large_pieces() {
     let mut grid = Grid::new(2, 1);
     grid.submit(1, 100_000, |_| 1);
-    let mut sequences = BTreeMap::from([(1u64, 1u64), (2, 1)]);
-    // Sixteen ends prove that the tasks are short.
-    for _ in 0..8 {
-        let planned = grid.plan(&Cursor::default(), 1_000);
-        assert_eq!(tasks_in(&planned.grants), 2, "nothing ahead before it is proven");
-        for (session, key) in grid.grant(planned.grants) {
-            let sequence = sequences.get_mut(&session).unwrap();
-            grid.end(session, *sequence, &[key]);
-            *sequence += 1;
-        }
-    }
+    grid.prove_short();
     let planned = grid.plan(&Cursor::default(), 10_000);
     let granted = grid.grant(planned.grants);
     let by_session = |session: u64| granted.iter().filter(|(by, _)| *by == session).count();
     // Tasks of 1 ms: one that runs and a hundred ahead.
     assert_eq!((by_session(1), by_session(2)), (101, 101));
     let first: Vec<AttemptKey> = granted.iter().filter(|(by, _)| *by == 1).map(|(_, key)| *key).collect();
-    grid.end(1, sequences[&1], &first[..40]);
+    grid.end(1, 9, &first[..40]);
     assert!(grid.plan(&Cursor::default(), 10_000).grants.is_empty(), "more than half is left");
-    grid.end(1, sequences[&1] + 40, &first[40..60]);
+    grid.end(1, 9 + 40, &first[40..60]);
     assert_eq!(tasks_in(&grid.plan(&Cursor::default(), 10_000).grants), 60);
     grid.state.check().unwrap();
 }
@@ -183,15 +170,7 @@ fn work_ahead_is_bounded_even_and_topped_up_in_large_pieces() {
 fn the_last_tasks_are_shared_evenly() {
     let mut grid = Grid::new(2, 1);
     grid.submit(1, 16 + 2 + 50, |_| 1);
-    let mut sequences = BTreeMap::from([(1u64, 1u64), (2, 1)]);
-    for _ in 0..8 {
-        let planned = grid.plan(&Cursor::default(), 1_000);
-        for (session, key) in grid.grant(planned.grants) {
-            let sequence = sequences.get_mut(&session).unwrap();
-            grid.end(session, *sequence, &[key]);
-            *sequence += 1;
-        }
-    }
+    grid.prove_short();
     let planned = grid.plan(&Cursor::default(), 10_000);
     let granted = grid.grant(planned.grants);
     let of_first = granted.iter().filter(|(session, _)| *session == 1).count();
@@ -201,12 +180,7 @@ fn the_last_tasks_are_shared_evenly() {
 #[test]
 fn tasks_are_placed_on_workers_that_have_not_joined_yet() {
     let mut grid = Grid::new(1, 2);
-    let job = |cpus: u64, constraints: Vec<Constraint>| JobSubmission {
-        resources: Some(Resources { cpu_milli: cpus * 1000, ..Resources::default() }),
-        ranges: vec![IndexRange { first: 0, last: 0, step: 1 }],
-        constraints,
-        ..JobSubmission::default()
-    };
+    let job = |cpus: u64, constraints| JobSubmission { constraints, is_array: false, ..array(1, cpus * 1000) };
     let labelled = |label: &str, value: &str| {
         vec![Constraint { label: label.to_owned(), values: vec![value.to_owned()], ..Constraint::default() }]
     };
@@ -217,7 +191,7 @@ fn tasks_are_placed_on_workers_that_have_not_joined_yet() {
         job(1, labelled("disk", "fast")),
         job(9, Vec::new()),
     ];
-    grid.apply(C::SubmitJobs(SubmitJobs { jobs, ..SubmitJobs::default() }));
+    grid.apply(submit(jobs));
     let planned = |pool: &str, cpus: u64, disk: &str| OpenSession {
         pool: pool.to_owned(),
         capacity: Some(Capacity { cpu_milli: cpus * 1000, ..Capacity::default() }),
@@ -247,17 +221,8 @@ impl Locality for Held<'_> {
 fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
     let sessions = |tasks: u64, constraints: &[Constraint], held: &[&[(u64, u32)]]| {
         let mut grid = Grid::new(3, 2);
-        let capacity = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
-        let (worker, pool) = ("other".to_owned(), "other".to_owned());
-        grid.apply(C::OpenSession(OpenSession { worker, pool, capacity, ..OpenSession::default() }));
-        let jobs = vec![JobSubmission {
-            resources: Some(Resources { cpu_milli: 1_000, ..Resources::default() }),
-            ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }],
-            is_array: true,
-            constraints: constraints.to_vec(),
-            ..JobSubmission::default()
-        }];
-        grid.apply(C::SubmitJobs(SubmitJobs { jobs, ..SubmitJobs::default() }));
+        grid.apply(join("other", "other", 2));
+        grid.apply(submit(vec![JobSubmission { constraints: constraints.to_vec(), ..array(tasks, 1_000) }]));
         let plan = plan_near(&grid.state, &(1..=4).collect(), &mut Held(held), &Cursor::default(), usize::MAX);
         grid.grant(plan.grants).into_iter().map(|(session, _)| session).collect::<Vec<u64>>()
     };
@@ -278,16 +243,10 @@ fn pooled() -> Grid {
     for version in 2..=7 {
         grid.apply(C::RaiseRules(RaiseRules { version }));
     }
-    let capacity = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
-    grid.apply(C::SetPool(SetPool {
-        name: "cpu".into(),
-        create: true,
-        max: Some(3),
-        machine: capacity,
-        ..SetPool::default()
-    }));
-    for worker in ["a", "b", "c"].map(String::from) {
-        grid.apply(C::OpenSession(OpenSession { worker, pool: "cpu".into(), capacity, ..OpenSession::default() }));
+    let machine = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
+    grid.apply(C::SetPool(SetPool { name: "cpu".into(), create: true, max: Some(3), machine, ..SetPool::default() }));
+    for worker in ["a", "b", "c"] {
+        grid.apply(join(worker, "cpu", 2));
     }
     grid
 }
@@ -300,7 +259,7 @@ fn machines_of_pools_are_preferred_for_inputs_that_they_hold() {
         plan_near(&grid.state, &(1..=3).collect(), &mut Held(held), &Cursor::default(), usize::MAX).grants
     };
     assert_eq!(grants(&[&[(2, 20), (3, 20)]]).iter().map(|run| run.session).collect::<Vec<_>>(), [2]);
-    assert_eq!(grants(&[&[], &[]]), grid.plan(&Cursor::default(), usize::MAX).grants);
+    assert_eq!(grants(&[&[], &[]]), plan_all(&grid.state).grants);
 }
 
 #[test]
@@ -319,27 +278,24 @@ fn a_task_waits_for_gpus_until_they_are_free() {
     let mut grid = Grid::new(0, 0);
     let capacity = Some(Capacity { cpu_milli: 8_000, gpus: 3, ..Capacity::default() });
     grid.apply(C::OpenSession(OpenSession { worker: "w".into(), capacity, ..OpenSession::default() }));
-    let job = JobSubmission {
-        resources: Some(Resources { cpu_milli: 1_000, gpus: 2, ..Resources::default() }),
-        ranges: vec![IndexRange { first: 0, last: 0, step: 1 }],
-        ..JobSubmission::default()
-    };
-    grid.apply(C::SubmitJobs(SubmitJobs { jobs: vec![job; 2], ..SubmitJobs::default() }));
-    let granted = grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    let resources = Some(Resources { cpu_milli: 1_000, gpus: 2, ..Resources::default() });
+    let job = JobSubmission { resources, is_array: false, ..array(1, 1_000) };
+    grid.apply(submit(vec![job; 2]));
+    let granted = grid.grant(plan_all(&grid.state).grants);
     let reasons = grid.state.explain(2, None, &[]).unwrap().reasons;
     let told: Vec<_> = reasons.iter().map(|one| (one.reason(), one.detail.as_str())).collect();
     assert_eq!(told, [(WaitReason::ResourcesGpu, "1 of 1 workers: gpus 2 asked, 1 free at most")]);
     grid.end(1, 1, &[granted[0].1]);
-    assert_eq!(tasks_in(&grid.plan(&Cursor::default(), usize::MAX).grants), 1);
+    assert_eq!(tasks_in(&plan_all(&grid.state).grants), 1);
 }
 
 #[test]
 fn no_start_is_promised_behind_a_task_that_outlasts_the_earlier_ones() {
     let mut grid = Grid::new(1, 1);
     grid.submit(3, 1, |_| 1);
-    let short = grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    let short = grid.grant(plan_all(&grid.state).grants);
     grid.end(1, 1, &[short[0].1]);
-    grid.grant(grid.plan(&Cursor::default(), usize::MAX).grants);
+    grid.grant(plan_all(&grid.state).grants);
     assert!(grid.state.explain(3, None, &[]).unwrap().estimated_start_time.is_some());
     grid.time_ms = 10_000;
     grid.submit(1, 1, |_| 1);

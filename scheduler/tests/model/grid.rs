@@ -1,6 +1,6 @@
 //! The model: every task is a record of its own, and whatever can be counted is counted anew.
 
-use proto::v1::{JobState, TaskState};
+use proto::v1::{DependencyCondition as On, JobState, TaskState};
 
 use crate::operation::{Kind, Submit};
 
@@ -26,7 +26,7 @@ pub struct Job {
     pub asked: Submit,
     pub cpu: u64,
     pub tasks: Vec<Task>,
-    pub after: Vec<(usize, u8, bool)>,
+    pub after: Vec<(usize, On, bool)>,
     pub held: bool,
     pub released: bool,
     pub released_ms: u64,
@@ -150,17 +150,24 @@ impl Job {
         }
     }
 
-    fn room(&self) -> bool {
-        self.max_running == 0 || self.active() < self.max_running
-    }
-
     /// What a task takes of its worker's memory.
     pub fn memory_of(&self, ordinal: usize) -> u64 {
         u64::from(self.asked.memory).max(self.tasks[ordinal].memory)
     }
 
     fn by_task(&self) -> bool {
-        self.after.iter().any(|(_, on, _)| *on == 4)
+        self.after.iter().any(|(_, on, _)| *on == On::Element)
+    }
+
+    /// Whether the job meets a dependency on it as a whole; `None` until it has ended, and for one task by task.
+    fn meets(&self, on: On) -> Option<bool> {
+        self.ended().then_some(match on {
+            On::Success => self.state() == JobState::Succeeded,
+            On::Any => true,
+            On::Failure => self.state() == JobState::Failed,
+            On::ExitCode => matches!(self.exit_code(), Some(0 | 3)),
+            On::Element | On::Unspecified => return None,
+        })
     }
 
     /// The exit code that dependencies on the job are checked against.
@@ -177,37 +184,31 @@ impl Job {
 }
 
 impl Grid {
-    pub fn used(&self, session: usize) -> u64 {
-        let of = |at: &At| match at {
-            At::Leased { session: by, ahead: false, cpu, .. } if *by == session => *cpu,
-            _ => 0,
-        };
-        self.jobs.iter().flat_map(|job| &job.tasks).map(|task| of(&task.at)).sum()
+    /// The cpus and the memory that a session has left.
+    pub fn free(&self, session: usize) -> (u64, u64) {
+        let all = (self.sessions[session - 1].cpu, self.sessions[session - 1].memory);
+        self.jobs.iter().flat_map(|job| &job.tasks).fold(all, |free, task| match task.at {
+            At::Leased { session: by, ahead: false, cpu, memory, .. } if by == session => {
+                (free.0 - cpu, free.1 - memory)
+            }
+            _ => free,
+        })
     }
 
-    pub fn free(&self, session: usize) -> u64 {
-        self.sessions[session - 1].cpu - self.used(session)
+    pub fn fits(&self, session: usize, job: &Job, ordinal: usize) -> bool {
+        let (cpu, memory) = self.free(session);
+        job.cpu <= cpu && job.memory_of(ordinal) <= memory
     }
 
-    pub fn free_memory(&self, session: usize) -> u64 {
-        let of = |at: &At| match at {
-            At::Leased { session: by, ahead: false, memory, .. } if *by == session => *memory,
-            _ => 0,
-        };
-        let used: u64 = self.jobs.iter().flat_map(|job| &job.tasks).map(|task| of(&task.at)).sum();
-        self.sessions[session - 1].memory - used
-    }
-
-    pub fn free_licenses(&self) -> u64 {
-        let leased = |job: &Job| job.count(|at| matches!(at, At::Leased { .. })) as u64 * u64::from(job.asked.license);
-        self.licenses.saturating_sub(self.jobs.iter().map(leased).sum())
-    }
-
-    /// Whether the job's queue lets one more of its tasks start.
-    pub fn queue_room(&self, id: usize) -> bool {
+    /// Whether a job's own limit, its queue and the licenses let one more of its tasks start.
+    pub fn has_room(&self, id: usize) -> bool {
         let leased = |job: &Job| job.count(|at| matches!(at, At::Leased { .. }));
         let running: usize = self.jobs.iter().filter(|job| job.asked.aside).map(leased).sum();
-        !self.jobs[id].asked.aside || (!self.paused && (self.max_running == 0 || running < self.max_running))
+        let licensed: u64 = self.jobs.iter().map(|job| leased(job) as u64 * u64::from(job.asked.license)).sum();
+        let job = &self.jobs[id];
+        (job.max_running == 0 || job.active() < job.max_running)
+            && (!job.asked.aside || (!self.paused && (self.max_running == 0 || running < self.max_running)))
+            && self.licenses.saturating_sub(licensed) >= u64::from(job.asked.license)
     }
 
     pub fn live(&self, session: usize) -> bool {
@@ -229,7 +230,7 @@ impl Grid {
             .collect()
     }
 
-    pub fn submit(&mut self, asked: &Submit, after: Vec<(usize, u8)>) {
+    pub fn submit(&mut self, asked: &Submit, after: Vec<(usize, On)>) {
         let after: Vec<_> = after.into_iter().map(|(job, on)| (job, on, false)).collect();
         let mut job = Job {
             asked: asked.clone(),
@@ -262,25 +263,13 @@ impl Grid {
                 if self.jobs[id].released || self.jobs[id].ended() {
                     continue;
                 }
-                let states: Vec<(JobState, Option<u32>)> = self.jobs[id]
-                    .after
-                    .iter()
-                    .map(|(job, ..)| (self.jobs[*job].state(), self.jobs[*job].exit_code()))
-                    .collect();
-                let now_ms = self.time_ms;
-                let job = &mut self.jobs[id];
+                let (older, rest) = self.jobs.split_at_mut(id);
+                let job = &mut rest[0];
                 let mut impossible = false;
-                for ((_, on, met), (state, code)) in job.after.iter_mut().zip(states).filter(|((_, on, _), _)| *on != 4)
-                {
-                    let ended = !matches!(state, JobState::Waiting | JobState::Queued | JobState::Running);
-                    let good = match on {
-                        0 => state == JobState::Succeeded,
-                        1 => true,
-                        2 => state == JobState::Failed,
-                        _ => matches!(code, Some(0 | 3)),
-                    };
-                    *met |= ended && good;
-                    impossible |= ended && !*met;
+                for (other, on, met) in &mut job.after {
+                    let Some(meets) = older[*other].meets(*on) else { continue };
+                    *met |= meets;
+                    impossible |= !*met;
                 }
                 if impossible {
                     job.tasks.iter_mut().for_each(|task| {
@@ -289,8 +278,8 @@ impl Grid {
                         }
                     });
                     changed = true;
-                } else if job.after.iter().all(|(_, on, met)| *met || *on == 4) {
-                    (job.released, job.released_ms) = (true, now_ms);
+                } else if job.after.iter().all(|(_, on, met)| *met || *on == On::Element) {
+                    (job.released, job.released_ms) = (true, self.time_ms);
                     changed = true;
                 }
             }
@@ -307,7 +296,7 @@ impl Grid {
             if self.jobs[id].tasks[ordinal].at != At::Blocked {
                 continue;
             }
-            let twins = self.jobs[id].after.iter().filter(|(_, on, _)| *on == 4);
+            let twins = self.jobs[id].after.iter().filter(|(_, on, _)| *on == On::Element);
             let states: Vec<At> = twins.map(|(job, ..)| self.jobs[*job].tasks[ordinal].at).collect();
             let good = At::Ended(TaskState::Succeeded);
             let to = if states.iter().any(|at| matches!(at, At::Ended(_)) && *at != good) {
@@ -340,10 +329,9 @@ impl Grid {
             if grown && ordinal != first {
                 continue;
             }
-            let fits = job.cpu <= self.free(session) && memory <= self.free_memory(session);
+            let fits = self.fits(session, job, ordinal);
             let may_wait = ahead && !job.asked.at_most_once && job.asked.license == 0;
-            let licensed = self.free_licenses() >= u64::from(job.asked.license);
-            let open = job.released && !job.held && job.room() && self.queue_room(id) && licensed;
+            let open = job.released && !job.held && self.has_room(id);
             if !open || !(fits || may_wait) {
                 break;
             }
@@ -439,7 +427,8 @@ impl Grid {
                     _ => None,
                 });
             let Some((_, job, ordinal, cpu, memory)) = waiting.min() else { return };
-            if cpu > self.free(session) || memory > self.free_memory(session) {
+            let (free_cpu, free_memory) = self.free(session);
+            if cpu > free_cpu || memory > free_memory {
                 return;
             }
             if let At::Leased { ahead, .. } = &mut self.jobs[job].tasks[ordinal].at {
@@ -449,10 +438,8 @@ impl Grid {
     }
 
     fn end(&mut self, id: usize, ordinal: usize, kind: Kind, session: Option<usize>, not_before: Option<u64>) {
-        let (retries, once, outputs) =
-            (u32::from(self.jobs[id].asked.retries), self.jobs[id].asked.at_most_once, self.jobs[id].asked.outputs);
-        let (picky, grows, memory) =
-            (self.jobs[id].asked.picky, self.jobs[id].asked.grows, self.jobs[id].memory_of(ordinal));
+        let Submit { retries, at_most_once: once, outputs, picky, grows, .. } = self.jobs[id].asked;
+        let memory = self.jobs[id].memory_of(ordinal);
         let task = &mut self.jobs[id].tasks[ordinal];
         task.started = true;
         (task.why, task.ended_attempt) = (why(kind), task.attempt);
@@ -477,7 +464,7 @@ impl Grid {
             Kind::Succeeded => At::Ended(TaskState::Succeeded),
             _ if overdue => At::Ended(TaskState::Failed),
             Kind::Failed | Kind::FailedOtherwise | Kind::OutOfMemory if named(kind) => {
-                let next = again(&mut task.failures, retries);
+                let next = again(&mut task.failures, u32::from(retries));
                 if kind == Kind::OutOfMemory && grows && matches!(next, At::Backoff(_)) {
                     let grown = (memory * 2).min(4).max(memory);
                     task.memory = if grown > memory { grown } else { task.memory };
@@ -571,17 +558,7 @@ impl Grid {
         let any = job.tasks[tasks.clone()].iter().any(selected);
         let twice =
             job.asked.at_most_once && job.tasks[tasks.clone()].iter().any(|task| selected(task) && task.started);
-        let ended_badly = |(other, on, met): &(usize, u8, bool)| {
-            let state = self.jobs[*other].state();
-            let ended = self.jobs[*other].ended();
-            !*met
-                && *on != 4
-                && ended
-                && !(*on == 1
-                    || (*on == 3 && matches!(self.jobs[*other].exit_code(), Some(0 | 3)))
-                    || (*on == 0 && state == JobState::Succeeded)
-                    || (*on == 2 && state == JobState::Failed))
-        };
+        let ended_badly = |&(other, on, met): &(usize, On, bool)| !met && self.jobs[other].meets(on) == Some(false);
         if publishing || !any || twice || (!job.released && job.after.iter().any(ended_badly)) {
             return false;
         }

@@ -1,6 +1,8 @@
 //! The random operations. Their small numbers are mapped onto existing jobs and sessions when they are applied.
 
+use proptest::bool::{ANY, weighted};
 use proptest::prelude::*;
+use proto::v1::DependencyCondition as On;
 
 #[derive(Debug, Clone)]
 pub enum Operation {
@@ -81,7 +83,7 @@ pub enum Operation {
     Settle,
 }
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Submit {
     pub tasks: u8,
     pub cpu: u8,
@@ -104,32 +106,14 @@ pub struct Submit {
     /// Seconds; 0: none.
     pub queue_s: u8,
     pub total_s: u8,
-    /// How many jobs back, and on what: success, any end, failure, exit code 0 or 3, task by task.
-    pub after: Vec<(u8, u8)>,
+    /// How many jobs back, and on what; the exit codes are 0 and 3.
+    pub after: Vec<(u8, On)>,
 }
 
 impl Submit {
     /// A job of one task that asks for nothing special.
-    pub fn plain(after: Vec<(u8, u8)>) -> Self {
-        Self {
-            tasks: 1,
-            cpu: 1,
-            retries: 0,
-            priority: 0,
-            max_running: 0,
-            max_failures: 0,
-            at_most_once: false,
-            outputs: false,
-            hold: false,
-            aside: false,
-            license: 0,
-            memory: 0,
-            grows: false,
-            picky: false,
-            queue_s: 0,
-            total_s: 0,
-            after,
-        }
+    pub fn plain(after: Vec<(u8, On)>) -> Self {
+        Self { tasks: 1, cpu: 1, after, ..Self::default() }
     }
 }
 
@@ -168,9 +152,10 @@ fn kind() -> impl Strategy<Value = Kind> {
 fn submit() -> impl Strategy<Value = Submit> {
     let sizes = (1..8u8, 1..3u8, 0..3u8, -1..2i8);
     let limits = (0..4u8, 0..3u8);
-    let flags = (prop::bool::weighted(0.15), prop::bool::weighted(0.3), prop::bool::weighted(0.1));
-    let after = prop::collection::vec((0..4u8, 0..5u8), 0..3);
-    let needs = (prop::bool::weighted(0.3), 0..3u8, 0..3u8, any_bool(), prop::bool::weighted(0.3));
+    let flags = (weighted(0.15), weighted(0.3), weighted(0.1));
+    let on = (0..5u8).prop_map(|on| [On::Success, On::Any, On::Failure, On::ExitCode, On::Element][usize::from(on)]);
+    let after = prop::collection::vec((0..4u8, on), 0..3);
+    let needs = (weighted(0.3), 0..3u8, 0..3u8, ANY, weighted(0.3));
     let seldom = || prop_oneof![4 => Just(0u8), 1 => 1..30u8];
     (sizes, limits, flags, after, needs, seldom(), seldom()).prop_map(
         |(sizes, limits, flags, after, needs, queue_s, total_s)| Submit {
@@ -205,29 +190,25 @@ pub fn any() -> impl Strategy<Value = Operation> {
         3 => (0..3u8, 1..4u8).prop_map(|(worker, cpu)| Operation::Open { worker, cpu }),
         1 => (0..8u8).prop_map(|session| Operation::Expire { session }),
         1 => (0..3u8).prop_map(|worker| Operation::Drain { worker }),
-        4 => (0..8u8, 0..8u8, 0..8u8, 1..6u8, any_bool())
+        4 => (0..8u8, 0..8u8, 0..8u8, 1..6u8, ANY)
             .prop_map(|(session, job, first, count, ahead)| Operation::Grant { session, job, first, count, ahead }),
         6 => Just(Operation::Plan),
         16 => (0..8u8, 0..8u8, kind()).prop_map(|(session, nth, kind)| Operation::Report { session, nth, kind }),
         2 => (0..8u8, 0..8u8, 0..8u8, 0..4u8, kind()).prop_map(|(session, job, ordinal, attempt, kind)| {
             Operation::Stray { session, job, ordinal, attempt, kind }
         }),
-        1 => (0..8u8, any_bool()).prop_map(|(session, back)| Operation::OutOfTurn { session, back }),
-        2 => (0..8u8, range(), any_bool()).prop_map(|(job, range, cascade)| Operation::Cancel { job, range, cascade }),
+        1 => (0..8u8, ANY).prop_map(|(session, back)| Operation::OutOfTurn { session, back }),
+        2 => (0..8u8, range(), ANY).prop_map(|(job, range, cascade)| Operation::Cancel { job, range, cascade }),
         1 => (0..8u8, 0..4u8, prop::option::of(0..30u8))
             .prop_map(|(job, max_running, total_s)| Operation::Set { job, max_running, total_s }),
-        1 => (prop::bool::weighted(0.3), 0..4u8, 0..4u8)
+        1 => (weighted(0.3), 0..4u8, 0..4u8)
             .prop_map(|(paused, max_running, quota)| Operation::Queue { paused, max_running, quota }),
         1 => (1..5u8).prop_map(|total| Operation::License { total }),
-        2 => (0..8u8, any_bool(), range(), 0..3u8)
+        2 => (0..8u8, ANY, range(), 0..3u8)
             .prop_map(|(job, failed_only, range, cpu)| Operation::Retry { job, failed_only, range, cpu }),
-        1 => (0..8u8, any_bool()).prop_map(|(job, hold)| Operation::Hold { job, hold }),
+        1 => (0..8u8, ANY).prop_map(|(job, hold)| Operation::Hold { job, hold }),
         3 => (0..20_000u16).prop_map(|ms| Operation::Wait { ms }),
         2 => Just(Operation::Cut),
         2 => Just(Operation::Settle),
     ]
-}
-
-fn any_bool() -> impl Strategy<Value = bool> {
-    prop::bool::ANY
 }

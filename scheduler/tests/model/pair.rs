@@ -8,10 +8,10 @@ use proto::{
         AssignPublications, CancelTasks, Command, CreateQueue, CutSegment, Dependency, DrainWorker, Entry,
         ExpireSession, GrantRun, GrantTasks, JobSubmission, OpenSession, OrdinalRange, RaiseRules, Request, Reserve,
         RetryTasks, SetHistory, SetHold, SetJob, SetLicense, SetQueue, SetQuota, SettleSegments, SubmitJobs, Tick,
-        WorkerReport, command::Command as C, dependency::On,
+        WorkerReport, command::Command as C, dependency::On::JobId,
     },
     v1::{
-        AttemptKey, Capacity, Cause, DependencyCondition, Ended, IndexRange, JobState, Manifest, ManifestEntry,
+        AttemptKey, Capacity, Cause, DependencyCondition as On, Ended, IndexRange, JobState, Manifest, ManifestEntry,
         PublicationFailed, Published, QueueSettings, QuotaSettings, Report, ReportItem, Resources, RetryRule, Returned,
         Started, TaskState, report_item::Item,
     },
@@ -236,27 +236,19 @@ impl Pair {
 
     fn submit(&mut self, asked: &Submit) {
         let jobs = self.grid.jobs.len();
-        let after: Vec<(usize, u8)> = asked
+        // Task by task needs arrays of one size. Nor is it known of a job that moved which of its tasks succeeded.
+        let has_twins = |job: usize| {
+            self.grid.jobs[job].tasks.len() == usize::from(asked.tasks)
+                && (!self.has_moved(job) || self.grid.jobs[job].state() == JobState::Succeeded)
+        };
+        let after: Vec<(usize, On)> = asked
             .after
             .iter()
             .filter(|(back, _)| usize::from(*back) < jobs)
             .map(|(back, on)| (jobs - 1 - usize::from(*back), *on))
-            // Task by task needs arrays of one size.
-            .map(|(job, on)| match on {
-                4 if self.grid.jobs[job].tasks.len() != usize::from(asked.tasks) => (job, 1),
-                // Nor is it known of a job that moved which of its tasks succeeded.
-                4 if self.has_moved(job) && self.grid.jobs[job].state() != JobState::Succeeded => (job, 1),
-                on => (job, on),
-            })
+            .map(|(job, on)| (job, if on == On::Element && !has_twins(job) { On::Any } else { on }))
             .collect();
         let asked = &Submit { license: asked.license.min(self.grid.licenses as u8), ..asked.clone() };
-        let condition = |on: u8| match on {
-            0 => DependencyCondition::Success,
-            1 => DependencyCondition::Any,
-            2 => DependencyCondition::Failure,
-            3 => DependencyCondition::ExitCode,
-            _ => DependencyCondition::Element,
-        };
         let rule = |cause: Cause| RetryRule { cause: cause as i32, ..RetryRule::default() };
         let mut rules = match asked.picky {
             true => vec![RetryRule { exit_codes: vec![3], ..rule(Cause::ExitCode) }],
@@ -290,9 +282,9 @@ impl Pair {
             after: after
                 .iter()
                 .map(|(job, on)| Dependency {
-                    on: Some(On::JobId(*job as u64 + 1)),
-                    condition: condition(*on) as i32,
-                    exit_codes: if *on == 3 { vec![0, 3] } else { Vec::new() },
+                    on: Some(JobId(*job as u64 + 1)),
+                    condition: *on as i32,
+                    exit_codes: if *on == On::ExitCode { vec![0, 3] } else { Vec::new() },
                 })
                 .collect(),
             ..JobSubmission::default()
@@ -369,14 +361,9 @@ impl Pair {
         for session in 1..=self.grid.sessions.len() {
             let accepts = self.grid.live(session) && !self.grid.sessions[session - 1].draining;
             for (id, job) in self.grid.jobs.iter().enumerate().filter(|(_, job)| accepts && job.released && !job.held) {
-                let room = (job.max_running == 0 || job.active() < job.max_running)
-                    && self.grid.queue_room(id)
-                    && self.grid.free_licenses() >= u64::from(job.asked.license);
-                let fits = |ordinal: usize| {
-                    job.tasks[ordinal].at == At::Pending
-                        && job.cpu <= self.grid.free(session)
-                        && job.memory_of(ordinal) <= self.grid.free_memory(session)
-                };
+                let room = self.grid.has_room(id);
+                let fits =
+                    |ordinal: usize| job.tasks[ordinal].at == At::Pending && self.grid.fits(session, job, ordinal);
                 let waits = room && (0..job.tasks.len()).any(fits) && !kept.contains(&(session as u64));
                 assert!(!waits, "session {session} idles while a task waits: {job:?}");
             }
@@ -394,15 +381,8 @@ impl Pair {
             ..Manifest::default()
         });
         let ended = |cause: Cause, exit_code: i32, retryable: bool| {
-            let cause = cause as i32;
-            Item::Ended(Ended {
-                cause,
-                exit_code,
-                retryable,
-                run_ms: 5,
-                manifest: manifest.clone(),
-                ..Ended::default()
-            })
+            let (cause, manifest) = (cause as i32, manifest.clone());
+            Item::Ended(Ended { cause, exit_code, retryable, run_ms: 5, manifest, ..Ended::default() })
         };
         let item = match kind {
             Kind::Started => Item::Started(Started { start_time_ms: 1, ..Default::default() }),
@@ -465,27 +445,22 @@ impl Pair {
         }
     }
 
-    fn range(&self, id: usize, range: Option<(u8, u8)>) -> Option<(usize, usize)> {
-        let (first, count) = range?;
+    /// The tasks that a range selects: as a command names them, the first, and their count.
+    fn range(&self, id: usize, range: Option<(u8, u8)>) -> (Vec<OrdinalRange>, usize, usize) {
         let tasks = self.grid.jobs[id].tasks.len();
+        let Some((first, count)) = range else { return (Vec::new(), 0, tasks) };
         let first = usize::from(first) % tasks;
-        Some((first, usize::from(count).min(tasks - first)))
+        let count = usize::from(count).min(tasks - first);
+        (vec![OrdinalRange::run(first as u32, count as u32)], first, count)
     }
 
     fn cancel(&mut self, job: u8, range: Option<(u8, u8)>, cascade: bool) {
         let Some(id) = self.job(job) else { return };
-        let range = self.range(id, range);
-        let tasks = range.map(|(first, count)| OrdinalRange::run(first as u32, count as u32));
-        let cancel = CancelTasks {
-            job_id: id as u64 + 1,
-            tasks: tasks.into_iter().collect(),
-            cascade,
-            ..CancelTasks::default()
-        };
+        let (tasks, first, count) = self.range(id, range);
+        let cancel = CancelTasks { job_id: id as u64 + 1, tasks, cascade, ..CancelTasks::default() };
         let applied = self.apply(C::CancelTasks(cancel));
-        let (first, many) = range.unwrap_or((0, self.grid.jobs[id].tasks.len()));
         let ended = self.grid.jobs[id].ended();
-        let stopped = self.grid.stop(id, first, many);
+        let stopped = self.grid.stop(id, first, count);
         if cascade && !ended {
             let state = &self.state;
             self.grid.stop_dependents(id, &|job| state.gone(job as u64 + 1).is_some());
@@ -498,12 +473,11 @@ impl Pair {
 
     fn retry(&mut self, job: u8, failed_only: bool, range: Option<(u8, u8)>, cpu: u8) {
         let Some(id) = self.job(job) else { return };
-        let range = self.range(id, range);
-        let tasks = range.map(|(first, count)| OrdinalRange::run(first as u32, count as u32));
+        let (tasks, first, count) = self.range(id, range);
         let applied = self.apply(C::RetryTasks(RetryTasks {
             request: None,
             job_id: id as u64 + 1,
-            tasks: tasks.into_iter().collect(),
+            tasks,
             failed_only,
             resources: (cpu > 0).then(|| Resources { cpu_milli: u64::from(cpu) * 1000, ..Resources::default() }),
         }));
@@ -511,7 +485,6 @@ impl Pair {
             assert!(applied.outcomes[0].as_ref().is_err_and(|refused| refused.reason == "JOB_MOVED"));
             return;
         }
-        let (first, count) = range.unwrap_or((0, self.grid.jobs[id].tasks.len()));
         let allowed = self.grid.retry(id, failed_only, first, count, u64::from(cpu));
         assert_eq!(applied.outcomes[0].is_ok(), allowed, "{:?}", applied.outcomes);
     }
@@ -555,7 +528,7 @@ impl Pair {
         for (position, session) in self.grid.sessions.iter().enumerate().filter(|(_, session)| session.live) {
             let worker = self.state.worker(&format!("w{}", session.worker)).unwrap();
             assert_eq!(worker.session, position as u64 + 1);
-            assert_eq!(worker.free.unwrap().cpu_milli, self.grid.free(position + 1) * 1000);
+            assert_eq!(worker.free.unwrap().cpu_milli, self.grid.free(position + 1).0 * 1000);
             for (job, ordinal) in self.grid.held_by(position + 1) {
                 let attempt = self.grid.jobs[job].tasks[ordinal].attempt;
                 let key = AttemptKey { job_id: job as u64 + 1, ordinal: ordinal as u32, attempt };

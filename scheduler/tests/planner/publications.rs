@@ -19,18 +19,12 @@ fn roomy(rules: u32) -> Grid {
 impl Grid {
     /// Submits an array with outputs; returns all that is granted then.
     fn start(&mut self, owner: &str, tasks: u64) -> Vec<AttemptKey> {
-        let job = JobSubmission {
-            resources: Some(Resources { cpu_milli: 1000, ..Resources::default() }),
-            ranges: vec![IndexRange { first: 0, last: tasks - 1, step: 1 }],
-            is_array: true,
-            has_outputs: true,
-            ..JobSubmission::default()
-        };
+        let job = JobSubmission { has_outputs: true, ..array(tasks, 1000) };
         let request = Some(Request { owner: owner.to_owned(), ..Request::default() });
         self.apply(C::SubmitJobs(SubmitJobs { request, jobs: vec![job], ..SubmitJobs::default() }));
         let mut keys = Vec::new();
         loop {
-            let runs = self.plan(&Cursor::default(), usize::MAX).grants;
+            let runs = plan_all(&self.state).grants;
             if runs.is_empty() {
                 return keys;
             }
@@ -39,11 +33,6 @@ impl Grid {
             keys.extend(granted.into_iter().map(|(_, key)| key));
         }
     }
-}
-
-fn report(first_sequence: u64, keys: &[AttemptKey], item: &Item) -> C {
-    let items = keys.iter().map(|key| ReportItem { attempt: Some(*key), item: Some(item.clone()) }).collect();
-    C::WorkerReport(WorkerReport { session: 1, report: Some(Report { first_sequence, items }) })
 }
 
 fn success(outputs: usize) -> Item {
@@ -56,7 +45,7 @@ fn outputs_that_are_never_published_hold_up_their_owner_alone() {
     for (rules, of_another) in [(6, 0), (7, 1)] {
         let (mut grid, all) = (roomy(rules), limits::UNPUBLISHED as u64);
         let stuck = grid.start("eve", all);
-        grid.apply(report(1, &stuck, &success(1)));
+        grid.apply(report(1, 1, &stuck, &success(1)));
         assert!(grid.start("eve", 1).is_empty());
         let unplanned = GrantRun { session: 1, job_id: 2, tasks: Some(OrdinalRange::run(0, 1)), ..GrantRun::default() };
         assert!(grid.grant(vec![unplanned]).is_empty());
@@ -65,8 +54,8 @@ fn outputs_that_are_never_published_hold_up_their_owner_alone() {
 
         assert_eq!(grid.start("ann", 1).len(), of_another);
         grid.state.check().unwrap();
-        grid.apply(report(all + 1, &stuck, &Item::Published(Published::default())));
-        assert!(grid.plan(&Cursor::default(), usize::MAX).grants.iter().any(|run| run.job_id == 2));
+        grid.apply(report(1, all + 1, &stuck, &Item::Published(Published::default())));
+        assert!(plan_all(&grid.state).grants.iter().any(|run| run.job_id == 2));
     }
 }
 
@@ -77,8 +66,8 @@ fn a_publication_with_too_many_or_too_long_etags_fails() {
     {
         let mut grid = roomy(rules);
         let keys = grid.start("ann", 1);
-        grid.apply(report(1, &keys, &success(1)));
-        grid.apply(report(2, &keys, &Item::Published(Published { etags: vec!["e".repeat(bytes); count] })));
+        grid.apply(report(1, 1, &keys, &success(1)));
+        grid.apply(report(1, 2, &keys, &Item::Published(Published { etags: vec!["e".repeat(bytes); count] })));
         assert_eq!(grid.state.published(1, 0).is_some(), is_kept, "{count} of {bytes} bytes");
         assert!(grid.state.owners().all(|(_, holdings)| holdings.unpublished == 0));
         grid.state.check().unwrap();
@@ -90,6 +79,6 @@ fn a_short_manifest_of_too_many_entries_is_refused() {
     for (rules, entries, is_accepted) in [(7, 256, true), (7, 257, false), (6, 257, true)] {
         let mut grid = roomy(rules);
         let keys = grid.start("ann", 1);
-        assert_eq!(grid.try_apply(report(1, &keys, &success(entries))).outcomes[0].is_ok(), is_accepted);
+        assert_eq!(grid.try_apply(report(1, 1, &keys, &success(entries))).outcomes[0].is_ok(), is_accepted);
     }
 }

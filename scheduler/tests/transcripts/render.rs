@@ -1,6 +1,6 @@
 //! What is shown behind the arrow: as short as a person can read it.
 
-use proto::v1::{self, AttemptKey, Cause, JobState, Manifest, TaskState, WaitReason, WorkerState};
+use proto::v1::{self, AttemptKey, Cause, Manifest};
 use scheduler::{Applied, Decided, End, Event, Instruction, Note, Outcome, SessionEnd, Verdict};
 
 fn word(name: &str, prefix: &str) -> String {
@@ -153,8 +153,7 @@ fn event(event: &Event) -> Option<String> {
 }
 
 pub fn job(job: &v1::Job) -> String {
-    let state = JobState::try_from(job.state).unwrap();
-    let mut parts = vec![word(state.as_str_name(), "JOB_STATE_")];
+    let mut parts = vec![word(job.state().as_str_name(), "JOB_STATE_")];
     if job.held {
         parts.push("held".to_owned());
     }
@@ -171,7 +170,7 @@ pub fn job(job: &v1::Job) -> String {
     ];
     parts.extend(counts.into_iter().filter(|(_, count)| *count > 0).map(|(name, count)| format!("{name}={count}")));
     if job.cause != 0 {
-        parts.push(cause_word(Cause::try_from(job.cause).unwrap()));
+        parts.push(cause_word(job.cause()));
     }
     parts.extend(job.exit_code.map(|code| format!("exit={code}")));
     if job.signal != 0 {
@@ -182,7 +181,7 @@ pub fn job(job: &v1::Job) -> String {
         parts.push(format!("grid_failures={}", job.grid_failures));
     }
     for group in &job.failures {
-        let cause = cause_word(Cause::try_from(group.cause).unwrap());
+        let cause = cause_word(group.cause());
         let code = group.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
         let detail = if group.detail.is_empty() { String::new() } else { format!(" `{}`", group.detail) };
         parts.push(format!("[{cause}{code} x{} at {:?}{detail}]", group.count, group.indexes));
@@ -194,11 +193,10 @@ pub fn job(job: &v1::Job) -> String {
 }
 
 pub fn task(task: &v1::Task) -> String {
-    let state = TaskState::try_from(task.state).unwrap();
-    let mut parts = vec![format!("index {}", task.index), word(state.as_str_name(), "TASK_STATE_")];
+    let mut parts = vec![format!("index {}", task.index), word(task.state().as_str_name(), "TASK_STATE_")];
     parts.push(format!("attempt={}", task.attempt));
     if task.cause != 0 {
-        parts.push(cause_word(Cause::try_from(task.cause).unwrap()));
+        parts.push(cause_word(task.cause()));
     }
     parts.extend(task.exit_code.map(|code| format!("exit={code}")));
     if !task.worker.is_empty() {
@@ -214,9 +212,8 @@ pub fn task(task: &v1::Task) -> String {
         parts.push("publishing".to_owned());
     }
     for attempt in &task.attempts {
-        let state = TaskState::try_from(attempt.state).unwrap();
-        let cause = cause_word(Cause::try_from(attempt.cause).unwrap());
-        let state = word(state.as_str_name(), "TASK_STATE_");
+        let cause = cause_word(attempt.cause());
+        let state = word(attempt.state().as_str_name(), "TASK_STATE_");
         parts.push(format!("[{} {state} {cause} {}]", attempt.number, attempt.worker));
         if !attempt.image_digest.is_empty() {
             parts.push(format!("in {}", attempt.image_digest));
@@ -226,20 +223,16 @@ pub fn task(task: &v1::Task) -> String {
 }
 
 pub fn explanation(explained: &v1::Explanation) -> String {
-    let reasons: Vec<String> = explained
+    let reasons = explained
         .reasons
         .iter()
-        .map(|reason| {
-            let name = WaitReason::try_from(reason.reason).unwrap();
-            let name = word(name.as_str_name(), "WAIT_REASON_");
-            format!("{name} x{}: {}", reason.workers, reason.detail)
-        })
-        .collect();
+        .map(|one| format!("{} x{}: {}", word(one.reason().as_str_name(), "WAIT_REASON_"), one.workers, one.detail));
+    let reasons: Vec<String> = reasons.collect();
     let attempts: Vec<String> = explained
         .attempts
         .iter()
         .map(|one| {
-            let cause = cause_word(Cause::try_from(one.cause).unwrap());
+            let cause = cause_word(one.cause());
             let code = one.exit_code.map(|code| format!(" {code}")).unwrap_or_default();
             format!("#{} {cause}{code} on {}", one.number, one.worker)
         })
@@ -257,9 +250,8 @@ pub fn explanation(explained: &v1::Explanation) -> String {
 }
 
 pub fn worker(worker: &v1::Worker) -> String {
-    let state = WorkerState::try_from(worker.state).unwrap();
     let free = worker.free.unwrap();
-    let state = word(state.as_str_name(), "WORKER_STATE_");
+    let state = word(worker.state().as_str_name(), "WORKER_STATE_");
     let reason = if worker.reason.is_empty() { String::new() } else { format!(" because of {}", worker.reason) };
     format!(
         "{state}{reason} session={} running={} free cpu={} mem={}",
