@@ -4,6 +4,8 @@
 
 #[path = "model/grid.rs"]
 mod grid;
+#[path = "model/job.rs"]
+mod job;
 #[path = "model/operation.rs"]
 mod operation;
 #[path = "model/pair.rs"]

@@ -1,8 +1,11 @@
 //! The model: every task is a record of its own, and whatever can be counted is counted anew.
 
-use proto::v1::{DependencyCondition as On, JobState, TaskState};
+use proto::v1::{DependencyCondition as On, TaskState};
 
-use crate::operation::{Kind, Submit};
+use crate::{
+    job::{At, GRID, Job, OUT_OF_TIME, Task, why},
+    operation::{Kind, Submit},
+};
 
 const INFRASTRUCTURE_ATTEMPTS: u32 = 10;
 
@@ -22,83 +25,6 @@ pub struct Grid {
 }
 
 #[derive(Debug, Clone)]
-pub struct Job {
-    pub asked: Submit,
-    pub cpu: u64,
-    pub tasks: Vec<Task>,
-    pub after: Vec<(usize, On, bool)>,
-    pub held: bool,
-    pub released: bool,
-    pub released_ms: u64,
-    /// Seconds; 0: none, or over.
-    pub queue_s: u64,
-    pub total_s: u64,
-    pub queue_is_over: bool,
-    pub total_is_over: bool,
-    pub max_running: usize,
-    /// The job has had a time limit that counts from its release.
-    pub was_limited: bool,
-}
-
-#[derive(Debug, Clone, Default)]
-pub struct Task {
-    pub at: At,
-    pub attempt: u32,
-    pub failures: u32,
-    pub lost: u32,
-    /// The next attempt's memory, if the request has grown.
-    pub memory: u64,
-    /// The task was granted since the submit or the last retry.
-    pub tried: bool,
-    /// How its last ended attempt failed, and which that was.
-    pub why: Why,
-    pub ended_attempt: u32,
-    /// An attempt may have run.
-    pub started: bool,
-}
-
-/// A failure, ordered by precedence: whether the task itself is to blame, the shell's code, and the exit code.
-pub type Why = (bool, u32, Option<u32>);
-
-const OUT_OF_TIME: Why = (true, 124, None);
-const GRID: Why = (false, 125, None);
-
-fn why(kind: Kind) -> Why {
-    match kind {
-        Kind::Failed => (true, 3, Some(3)),
-        Kind::FailedForGood => (true, 4, Some(4)),
-        Kind::FailedOtherwise => (true, 5, Some(5)),
-        Kind::OutOfMemory => (true, 137, None),
-        Kind::NotFound => (true, 127, None),
-        _ => GRID,
-    }
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum At {
-    #[default]
-    Pending,
-    /// Waits for its twins.
-    Blocked,
-    Backoff(u64),
-    Leased {
-        session: usize,
-        index: u64,
-        ahead: bool,
-        runs: bool,
-        killed: bool,
-        /// Asked to stop since the time of its job is over.
-        overdue: bool,
-        cpu: u64,
-        memory: u64,
-    },
-    Publishing {
-        session: Option<usize>,
-    },
-    Ended(TaskState),
-}
-
-#[derive(Debug, Clone)]
 pub struct Session {
     pub worker: u8,
     pub cpu: u64,
@@ -106,81 +32,6 @@ pub struct Session {
     pub live: bool,
     pub draining: bool,
     pub sequence: u64,
-}
-
-impl Job {
-    pub fn count(&self, test: impl Fn(&At) -> bool) -> usize {
-        self.tasks.iter().filter(|task| test(&task.at)).count()
-    }
-
-    pub fn active(&self) -> usize {
-        self.count(|at| matches!(at, At::Leased { .. } | At::Publishing { .. }))
-    }
-
-    pub fn ended(&self) -> bool {
-        self.count(|at| matches!(at, At::Ended(_))) == self.tasks.len()
-    }
-
-    pub fn state(&self) -> JobState {
-        let ended_as = |state| self.count(|at| *at == At::Ended(state)) > 0;
-        match () {
-            () if self.active() > 0 => JobState::Running,
-            () if !self.ended()
-                && self.released
-                && self.count(|at| *at != At::Blocked && !matches!(at, At::Ended(_))) > 0 =>
-            {
-                JobState::Queued
-            }
-            () if !self.ended() => JobState::Waiting,
-            () if ended_as(TaskState::Failed) => JobState::Failed,
-            () if ended_as(TaskState::Cancelled) => JobState::Cancelled,
-            () if ended_as(TaskState::Skipped) => JobState::Skipped,
-            () => JobState::Succeeded,
-        }
-    }
-
-    pub fn task_state(&self, ordinal: usize) -> TaskState {
-        match self.tasks[ordinal].at {
-            At::Pending if self.released => TaskState::Queued,
-            At::Pending | At::Blocked => TaskState::Waiting,
-            At::Backoff(_) => TaskState::Queued,
-            At::Leased { runs: false, .. } => TaskState::Leased,
-            At::Leased { .. } | At::Publishing { .. } => TaskState::Running,
-            At::Ended(state) => state,
-        }
-    }
-
-    /// What a task takes of its worker's memory.
-    pub fn memory_of(&self, ordinal: usize) -> u64 {
-        u64::from(self.asked.memory).max(self.tasks[ordinal].memory)
-    }
-
-    fn by_task(&self) -> bool {
-        self.after.iter().any(|(_, on, _)| *on == On::Element)
-    }
-
-    /// Whether the job meets a dependency on it as a whole; `None` until it has ended, and for one task by task.
-    fn meets(&self, on: On) -> Option<bool> {
-        self.ended().then_some(match on {
-            On::Success => self.state() == JobState::Succeeded,
-            On::Any => true,
-            On::Failure => self.state() == JobState::Failed,
-            On::ExitCode => matches!(self.exit_code(), Some(0 | 3)),
-            On::Element | On::Unspecified => return None,
-        })
-    }
-
-    /// The exit code that dependencies on the job are checked against.
-    fn exit_code(&self) -> Option<u32> {
-        match self.state() {
-            JobState::Succeeded => Some(0),
-            JobState::Failed => {
-                let failed = self.tasks.iter().filter(|task| task.at == At::Ended(TaskState::Failed));
-                failed.map(|task| task.why).max_by_key(|(own, code, _)| (*own, *code)).and_then(|(_, _, code)| code)
-            }
-            _ => None,
-        }
-    }
 }
 
 impl Grid {

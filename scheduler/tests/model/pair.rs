@@ -21,7 +21,8 @@ use scheduler::{
 };
 
 use crate::{
-    grid::{At, Grid, Session},
+    grid::{Grid, Session},
+    job::At,
     operation::{Kind, Operation, Submit},
 };
 
