@@ -35,12 +35,7 @@ const BACKLOG_MS: u64 = 480_000;
 const BOOT_MS: u64 = 60_000;
 
 /// The assumed capacity of a group's machines until the first of them joins.
-const LARGEST: Shape = Shape {
-    cpu_milli: limits::CPU_MILLI,
-    memory_mib: limits::MEMORY_MIB,
-    scratch_gib: limits::SCRATCH_GIB,
-    gpus: limits::GPUS,
-};
+const LARGEST: Shape = Shape::MOST;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pool {

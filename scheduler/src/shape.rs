@@ -2,6 +2,8 @@
 
 use proto::v1::{Capacity, Resources};
 
+use crate::limits::{CPU_MILLI, GPUS, MEMORY_MIB, SCRATCH_GIB};
+
 /// What one task needs, or what a worker has, or has left. Ordered only so that it can be a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Shape {
@@ -47,6 +49,9 @@ impl Resource {
 }
 
 impl Shape {
+    /// The most that a worker may have.
+    pub const MOST: Self = Self { cpu_milli: CPU_MILLI, memory_mib: MEMORY_MIB, scratch_gib: SCRATCH_GIB, gpus: GPUS };
+
     pub fn amount(&self, resource: Resource) -> u64 {
         match resource {
             Resource::Cpu => self.cpu_milli,
@@ -125,40 +130,25 @@ impl Shape {
 }
 
 impl From<&Resources> for Shape {
-    fn from(asked: &Resources) -> Self {
-        Self {
-            cpu_milli: asked.cpu_milli,
-            memory_mib: asked.memory_mib,
-            scratch_gib: asked.scratch_gib,
-            gpus: asked.gpus,
-        }
+    fn from(&Resources { cpu_milli, memory_mib, scratch_gib, gpus }: &Resources) -> Self {
+        Self { cpu_milli, memory_mib, scratch_gib, gpus }
     }
 }
 
 impl From<&Capacity> for Shape {
-    fn from(has: &Capacity) -> Self {
-        Self { cpu_milli: has.cpu_milli, memory_mib: has.memory_mib, scratch_gib: has.scratch_gib, gpus: has.gpus }
+    fn from(&Capacity { cpu_milli, memory_mib, scratch_gib, gpus }: &Capacity) -> Self {
+        Self { cpu_milli, memory_mib, scratch_gib, gpus }
     }
 }
 
 impl From<Shape> for Resources {
-    fn from(shape: Shape) -> Self {
-        Self {
-            cpu_milli: shape.cpu_milli,
-            memory_mib: shape.memory_mib,
-            gpus: shape.gpus,
-            scratch_gib: shape.scratch_gib,
-        }
+    fn from(Shape { cpu_milli, memory_mib, scratch_gib, gpus }: Shape) -> Self {
+        Self { cpu_milli, memory_mib, scratch_gib, gpus }
     }
 }
 
 impl From<Shape> for Capacity {
-    fn from(shape: Shape) -> Self {
-        Self {
-            cpu_milli: shape.cpu_milli,
-            memory_mib: shape.memory_mib,
-            gpus: shape.gpus,
-            scratch_gib: shape.scratch_gib,
-        }
+    fn from(Shape { cpu_milli, memory_mib, scratch_gib, gpus }: Shape) -> Self {
+        Self { cpu_milli, memory_mib, scratch_gib, gpus }
     }
 }

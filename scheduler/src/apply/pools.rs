@@ -121,14 +121,8 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
             Rejection::invalid("max", message).hint(format!("0 to {} machines, the least first", limits::MACHINES))
         );
     }
-    let most = Shape {
-        cpu_milli: limits::CPU_MILLI,
-        memory_mib: limits::MEMORY_MIB,
-        scratch_gib: limits::SCRATCH_GIB,
-        gpus: limits::GPUS,
-    };
     let machine = set.machine.as_ref().map(Shape::from);
-    if let Some(machine) = machine.filter(|machine| machine.cpu_milli == 0 || !machine.fits(&most)) {
+    if let Some(machine) = machine.filter(|machine| machine.cpu_milli == 0 || !machine.fits(&Shape::MOST)) {
         return Err(Rejection::invalid("machine", format!("a machine with {} isn't possible", machine.describe())));
     }
     let too_long = |limit: Option<u64>| limit.is_some_and(|limit| limit > limits::LONGEST_POOL_MS);

@@ -39,14 +39,8 @@ impl State {
         let Some(capacity) = &open.capacity else {
             return Err(Rejection::invalid("capacity", "a worker says what it has"));
         };
-        let most = Shape {
-            cpu_milli: limits::CPU_MILLI,
-            memory_mib: limits::MEMORY_MIB,
-            scratch_gib: limits::SCRATCH_GIB,
-            gpus: limits::GPUS,
-        };
         let shape = Shape::from(capacity);
-        if shape.cpu_milli == 0 || !shape.fits(&most) {
+        if shape.cpu_milli == 0 || !shape.fits(&Shape::MOST) {
             let message = format!("a worker with {} isn't possible", shape.describe());
             return Err(Rejection::invalid("capacity", message));
         }

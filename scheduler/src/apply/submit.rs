@@ -1,6 +1,6 @@
 //! Submits: the jobs of a request are accepted all together or not at all.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{borrow::Cow, collections::BTreeMap, sync::Arc};
 
 use imbl::OrdMap;
 use prost::Message;
@@ -24,14 +24,8 @@ use crate::{
 
 impl State {
     pub(crate) fn admit_submit(&self, submit: &SubmitJobs) -> Result<(), Rejection> {
-        let read;
-        let jobs = if submit.parts.is_empty() {
-            &submit.jobs
-        } else {
-            read = self.read_parts(submit)?;
-            &read
-        };
-        self.admit_jobs(submit.request.as_ref().map_or("", |request| &request.owner), jobs)
+        let jobs = self.jobs_in(submit)?;
+        self.admit_jobs(submit.request.as_ref().map_or("", |request| &request.owner), &jobs)
     }
 
     /// Validates all jobs of one submit.
@@ -192,8 +186,11 @@ impl State {
         Ok(())
     }
 
-    /// Reads the jobs of a submit that was too large for one entry from the blobs that hold its parts.
-    pub(super) fn read_parts(&self, submit: &SubmitJobs) -> Result<Vec<JobSubmission>, Rejection> {
+    /// The jobs of a submit; those of one that was too large for an entry are read from the blobs that hold its parts.
+    fn jobs_in<'a>(&self, submit: &'a SubmitJobs) -> Result<Cow<'a, [JobSubmission]>, Rejection> {
+        if submit.parts.is_empty() {
+            return Ok(Cow::Borrowed(submit.jobs.as_slice()));
+        }
         let mut jobs = Vec::new();
         for hash in &submit.parts {
             let blob = Hash::try_from(&hash[..]).ok().and_then(|hash| self.blobs.stored.get(&hash));
@@ -208,7 +205,7 @@ impl State {
                 break;
             }
         }
-        Ok(jobs)
+        Ok(Cow::Owned(jobs))
     }
 
     pub(crate) fn admit_blob(&self, put: &PutBlob) -> Result<(), Rejection> {
@@ -293,14 +290,8 @@ impl Step<'_> {
         let owner = submit.request.as_ref().map_or("", |request| &request.owner);
         let owner = self.state.indexes.owner(owner);
         let first = self.state.jobs.len() + 1;
-        let read;
-        let jobs = if submit.parts.is_empty() {
-            &submit.jobs
-        } else {
-            read = self.state.read_parts(submit).expect("the parts were looked at");
-            &read
-        };
-        for job in jobs {
+        let jobs = self.state.jobs_in(submit).expect("the parts were looked at");
+        for job in jobs.iter() {
             self.accept(owner.clone(), first, job);
         }
         let count = jobs.len() as u32;
