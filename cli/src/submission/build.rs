@@ -173,11 +173,7 @@ pub fn assemble(
         after,
         hold: options.hold,
         grace: options.grace.map(proto_duration),
-        fork_server: None,
-        answers: false,
-        takes_input: false,
-        parent: None,
-        grant: Bytes::new(),
+        ..JobSpec::default()
     };
     check(&spec)?;
     let mut first_rows = Vec::new();
