@@ -11,12 +11,14 @@ use crate::{colour, failure::Failure, globals::Format, table::Table, terminal, v
 #[derive(Debug, Clone, Copy)]
 pub struct Output {
     format: Option<Format>,
+    /// Whether the wide column `COST` comes second in every table.
+    pub cost: bool,
 }
 
 impl Output {
     /// With the format that was asked for; none: a table.
     pub fn new(format: Option<Format>) -> Self {
-        Self { format }
+        Self { format, cost: false }
     }
 
     /// The format that was asked for, if any.
@@ -61,14 +63,25 @@ impl Output {
     pub fn rows<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match self.format() {
             Format::Json => line(&json(&rows)?),
-            Format::Table | Format::Wide => {
-                line(&Table::new(rows, self.format() == Format::Wide).text(self.width(), colour::on_stdout()))
-            }
-            Format::Jsonl | Format::Csv | Format::Id => {
-                let mut part = Part::new(self);
-                part.add(rows)
+            Format::Table | Format::Wide => line(&self.table(rows).text(self.width(), colour::on_stdout())),
+            Format::Jsonl | Format::Csv | Format::Id => Part::new(self).add(rows),
+        }
+    }
+
+    /// The rows with the columns that were asked for.
+    pub fn table<T: Row>(self, rows: &[T]) -> Table {
+        let mut columns = T::TABLE.to_vec();
+        for &(header, cell) in T::WIDE {
+            if self.cost && header == "COST" {
+                columns.insert(1, (header, cell));
+            } else if self.format() == Format::Wide {
+                match columns.iter().position(|(usual, _)| *usual == header) {
+                    Some(at) => columns[at] = (header, cell),
+                    None => columns.push((header, cell)),
+                }
             }
         }
+        Table::new(rows, &columns)
     }
 }
 
@@ -93,11 +106,11 @@ impl Part {
             Format::Csv => {
                 let mut writer = csv::Writer::from_writer(&mut out);
                 if !self.begun {
-                    writer.write_record(T::columns()).map_err(csv_failure)?;
+                    writer.write_record(T::CSV.split(' ')).map_err(csv_failure)?;
                 }
                 for row in rows {
                     let value = serde_json::to_value(row).map_err(|error| Failure::local(error.to_string()))?;
-                    writer.write_record(T::columns().iter().map(|column| cell(&value, column))).map_err(csv_failure)?;
+                    writer.write_record(T::CSV.split(' ').map(|column| cell(&value, column))).map_err(csv_failure)?;
                 }
                 writer.flush()?;
             }
@@ -107,8 +120,7 @@ impl Part {
                 }
             }
             Format::Table | Format::Wide => {
-                let table = Table::new(rows, self.output.format() == Format::Wide);
-                out.write_all(table.continued(&mut self.widths).as_bytes())?;
+                out.write_all(self.output.table(rows).continued(&mut self.widths).as_bytes())?;
             }
             Format::Json if rows.is_empty() => return Ok(()),
             Format::Json => {

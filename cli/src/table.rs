@@ -3,7 +3,10 @@
 use comfy_table::{Cell, Color, ContentArrangement, presets::NOTHING};
 use unicode_width::UnicodeWidthStr;
 
-use crate::{colour, terminal, view::Row};
+use crate::{
+    colour, terminal,
+    view::{Column, Row},
+};
 
 /// Blanks between two columns.
 pub const GAP: usize = 2;
@@ -25,10 +28,15 @@ pub struct Table {
 }
 
 impl Table {
-    /// The usual columns of these rows, or all.
-    pub fn new<T: Row>(rows: &[T], wide: bool) -> Self {
-        let cells = |row: &T| row.cells(wide).iter().map(|cell| terminal::one_line(cell).into_owned()).collect();
-        Self { headers: T::headers(wide), rows: rows.iter().map(cells).collect() }
+    /// These columns of the rows.
+    pub fn new<T>(rows: &[T], columns: &[Column<T>]) -> Self {
+        let cells = |row: &T| columns.iter().map(|(_, cell)| terminal::one_line(&cell(row)).into_owned()).collect();
+        Self { headers: columns.iter().map(|(header, _)| *header).collect(), rows: rows.iter().map(cells).collect() }
+    }
+
+    /// The usual columns of the rows.
+    pub fn of<T: Row>(rows: impl Iterator<Item = T>) -> Self {
+        Self::new(&Vec::from_iter(rows), T::TABLE)
     }
 
     /// The width that each column needs.

@@ -34,16 +34,22 @@ pub mod examples;
 #[cfg(test)]
 mod tests;
 
+/// A column of a table: its header, and the cell of a row.
+pub type Column<T> = (&'static str, fn(&T) -> String);
+
 /// Something that stands in a list.
-pub trait Row: Serialize {
-    /// Headers of the table, and of the wide one, which begins with the same.
-    fn headers(wide: bool) -> Vec<&'static str>;
-    /// One cell for each header.
-    fn cells(&self, wide: bool) -> Vec<String>;
-    /// Columns of CSV: paths into the JSON, e.g. `tasks.running`.
-    fn columns() -> &'static [&'static str];
-    /// The id that names this row in other commands.
-    fn id(&self) -> String;
+pub trait Row: Serialize + Sized + 'static {
+    /// The columns of the usual table.
+    const TABLE: &'static [Column<Self>];
+    /// The columns that `-o wide` adds. A column with the header of a usual one takes its place.
+    const WIDE: &'static [Column<Self>] = &[];
+    /// The columns of CSV, with a blank between two: paths into the JSON, e.g. `tasks.running`.
+    const CSV: &'static str;
+
+    /// The id that names this row in other commands; by default its first cell.
+    fn id(&self) -> String {
+        (Self::TABLE[0].1)(self)
+    }
 }
 
 /// None for what the API leaves empty.
@@ -59,6 +65,11 @@ pub fn counted(count: u64, noun: &str) -> String {
 /// An amount in the currency of the pools' prices; small ones keep their digits.
 pub fn money(amount: f64) -> String {
     if amount < 0.01 { format!("{amount:.4}") } else { format!("{amount:.2}") }
+}
+
+/// Bytes in MiB, to one decimal.
+pub fn mib(bytes: u64) -> String {
+    format!("{:.1}", bytes as f64 / f64::from(1 << 20))
 }
 
 /// `a=1,b=2`.

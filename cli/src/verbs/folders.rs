@@ -4,7 +4,12 @@ use proto::v1::GetFoldersRequest;
 use serde::Serialize;
 use serde_json::json;
 
-use crate::{failure::Failure, output, scope::Scope, view::Row};
+use crate::{
+    failure::Failure,
+    output,
+    scope::Scope,
+    view::{Column, Row},
+};
 
 /// Arguments of folders.
 #[derive(Debug, Clone, clap::Args)]
@@ -55,19 +60,7 @@ struct Folder {
 }
 
 impl Row for Folder {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["FOLDER", "ACCESS"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![self.url.clone(), self.access.to_owned()]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["url", "access"]
-    }
-
-    fn id(&self) -> String {
-        self.url.clone()
-    }
+    const TABLE: &'static [Column<Self>] =
+        &[("FOLDER", |folder| folder.url.clone()), ("ACCESS", |folder| folder.access.to_owned())];
+    const CSV: &'static str = "url access";
 }

@@ -19,7 +19,7 @@ use crate::{
     scope::{self, Scope},
     submission::job_file::export,
     targets::{ENDED, Targets, UNENDED},
-    view::{self, Row},
+    view::{self, Column, Row},
 };
 
 /// Arguments of job.
@@ -166,26 +166,15 @@ impl Object {
 }
 
 impl Row for Object {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["TASK", "PATH", "SIZE", "URL"];
-        if wide {
-            headers.extend(["ATTEMPT", "ETAG"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let task = format!("{}.{}", self.job_id, self.index);
-        let mut cells = vec![task, self.path.clone(), self.size.to_string(), self.url.clone()];
-        if wide {
-            cells.extend([self.attempt.to_string(), view::or_dash(self.etag.as_ref())]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["job_id", "index", "attempt", "path", "url", "size", "etag"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("TASK", |object| format!("{}.{}", object.job_id, object.index)),
+        ("PATH", |object| object.path.clone()),
+        ("SIZE", |object| object.size.to_string()),
+        ("URL", |object| object.url.clone()),
+    ];
+    const WIDE: &'static [Column<Self>] =
+        &[("ATTEMPT", |object| object.attempt.to_string()), ("ETAG", |object| view::or_dash(object.etag.as_ref()))];
+    const CSV: &'static str = "job_id index attempt path url size etag";
 
     fn id(&self) -> String {
         self.url.clone()

@@ -83,12 +83,11 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let grid = scope.grid()?;
     let table = matches!(scope.output.format(), Format::Table | Format::Wide);
     let limit = args.limit.map(|limit| limit as usize);
+    let mut output = scope.output;
+    output.cost = args.cost;
     if args.watch {
         let limit = limit.unwrap_or(if table { TABLE_ROWS } else { usize::MAX });
-        let ended = match args.cost {
-            true => watch::run(&grid, request, limit, |job| view::job::Priced(job.into()), scope).await,
-            false => watch::run(&grid, request, limit, |job| view::job::Job::from(job), scope).await,
-        };
+        let ended = watch::run(&grid, request, limit, output).await;
         return ended.map_err(|failure| board::ended_by_timeout(failure, &grid));
     }
     if table {
@@ -104,18 +103,16 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             scope.note(&format!("no jobs{all}"));
             return Ok(0);
         }
+        output.rows(&rows)?;
         if args.cost {
             let sum: f64 = rows.iter().filter_map(|job| job.cost).sum();
             let priced = rows.iter().filter(|job| job.cost.is_some()).count();
             let all = rows.len();
-            scope.output.rows(&rows.into_iter().map(view::job::Priced).collect::<Vec<_>>())?;
             scope.note(&match priced {
                 0 => "no prices are known: `millgrid pool set NAME --price TYPE=0.71` says what a machine costs"
                     .to_owned(),
                 _ => format!("about {sum:.2} for the {priced} of {all} jobs that ran on machines with a price"),
             });
-        } else {
-            scope.output.rows(&rows)?;
         }
         if more {
             scope.note(&format!("the newest {shown}; `--limit N` shows more"));

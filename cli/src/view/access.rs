@@ -6,7 +6,7 @@ use proto::v1::{self, UserRole};
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, pairs, text,
+    Column, Row, or_dash, pairs, text,
     times::{Moment, age, from_now, local, moment},
 };
 
@@ -38,17 +38,12 @@ impl Binding {
 }
 
 impl Row for Binding {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["NAME", "ROLE", "QUEUE"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![or_dash(self.name.clone()), self.role.clone(), self.queue.clone().unwrap_or_else(|| "all".to_owned())]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "role", "queue"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |binding| or_dash(binding.name.as_ref())),
+        ("ROLE", |binding| binding.role.clone()),
+        ("QUEUE", |binding| binding.queue.as_deref().unwrap_or("all").to_owned()),
+    ];
+    const CSV: &'static str = "name role queue";
 
     fn id(&self) -> String {
         self.name.clone().unwrap_or_default()
@@ -78,22 +73,12 @@ impl Secret {
 }
 
 impl Row for Secret {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["SOURCE", "OWNER", "QUEUE"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let all = |name: &Option<String>| name.clone().unwrap_or_else(|| "all".to_owned());
-        vec![self.source.clone(), all(&self.owner), all(&self.queue)]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["source", "owner", "queue"]
-    }
-
-    fn id(&self) -> String {
-        self.source.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("SOURCE", |secret| secret.source.clone()),
+        ("OWNER", |secret| secret.owner.as_deref().unwrap_or("all").to_owned()),
+        ("QUEUE", |secret| secret.queue.as_deref().unwrap_or("all").to_owned()),
+    ];
+    const CSV: &'static str = "source owner queue";
 }
 
 /// A token, without its secret, which nobody has but whoever was given it.
@@ -129,39 +114,23 @@ impl From<&v1::Token> for Token {
 }
 
 impl Row for Token {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["ID", "ROLE", "POOL/QUEUE", "USES LEFT", "EXPIRES", "DESCRIPTION"];
-        if wide {
-            headers.extend(["CREATED", "BY", "LABELS"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let mut cells = vec![
-            self.id.clone(),
-            self.role.clone(),
-            match (&self.pool, &self.queue) {
-                (Some(pool), Some(queue)) => format!("{pool}, queue {queue}"),
-                (pool, queue) => or_dash(pool.as_ref().or(queue.as_ref())),
-            },
-            self.uses_left.map_or("any".to_owned(), |left| left.to_string()),
-            from_now(self.expire_time),
-            or_dash(self.description.clone()),
-        ];
-        if wide {
-            cells.extend([age(self.create_time), or_dash(self.creator.clone()), or_dash(text(&pairs(&self.labels)))]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["id", "role", "pool", "queue", "uses_left", "create_time", "expire_time", "creator", "description"]
-    }
-
-    fn id(&self) -> String {
-        self.id.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("ID", |token| token.id.clone()),
+        ("ROLE", |token| token.role.clone()),
+        ("POOL/QUEUE", |token| match (&token.pool, &token.queue) {
+            (Some(pool), Some(queue)) => format!("{pool}, queue {queue}"),
+            (pool, queue) => or_dash(pool.as_ref().or(queue.as_ref())),
+        }),
+        ("USES LEFT", |token| token.uses_left.map_or("any".to_owned(), |left| left.to_string())),
+        ("EXPIRES", |token| from_now(token.expire_time)),
+        ("DESCRIPTION", |token| or_dash(token.description.as_ref())),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("CREATED", |token| age(token.create_time)),
+        ("BY", |token| or_dash(token.creator.as_ref())),
+        ("LABELS", |token| or_dash(text(&pairs(&token.labels)))),
+    ];
+    const CSV: &'static str = "id role pool queue uses_left create_time expire_time creator description";
 }
 
 /// A subject that has been revoked.
@@ -178,21 +147,9 @@ impl From<&v1::Revocation> for Revoked {
 }
 
 impl Row for Revoked {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["SUBJECT", "REVOKED"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![self.subject.clone(), age(self.revoke_time)]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["subject", "revoke_time"]
-    }
-
-    fn id(&self) -> String {
-        self.subject.clone()
-    }
+    const TABLE: &'static [Column<Self>] =
+        &[("SUBJECT", |revoked| revoked.subject.clone()), ("REVOKED", |revoked| age(revoked.revoke_time))];
+    const CSV: &'static str = "subject revoke_time";
 }
 
 /// Who the caller is.

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Row, or_dash};
+use super::{Column, Row, or_dash};
 
 /// An action as coordinators write it down.
 #[derive(Debug, Serialize, Deserialize)]
@@ -19,36 +19,20 @@ pub struct Action {
 }
 
 impl Row for Action {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["TIME", "OWNER", "FROM", "ACTION", "TARGET", "OUTCOME"];
-        if wide {
-            headers.extend(["INDEX", "REQUEST ID"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let outcome = match &self.reason {
-            Some(reason) => format!("{}: {reason}", self.outcome),
-            None => self.outcome.clone(),
-        };
-        let mut cells = vec![
-            self.time.clone(),
-            self.owner.clone(),
-            or_dash(self.from.as_ref()),
-            self.action.clone(),
-            or_dash(self.target.as_ref()),
-            outcome,
-        ];
-        if wide {
-            cells.extend([self.index.to_string(), or_dash(self.request_id.as_ref())]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["time", "index", "owner", "from", "request_id", "action", "target", "outcome", "reason"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("TIME", |action| action.time.clone()),
+        ("OWNER", |action| action.owner.clone()),
+        ("FROM", |action| or_dash(action.from.as_ref())),
+        ("ACTION", |action| action.action.clone()),
+        ("TARGET", |action| or_dash(action.target.as_ref())),
+        ("OUTCOME", |action| match &action.reason {
+            Some(reason) => format!("{}: {reason}", action.outcome),
+            None => action.outcome.clone(),
+        }),
+    ];
+    const WIDE: &'static [Column<Self>] =
+        &[("INDEX", |action| action.index.to_string()), ("REQUEST ID", |action| or_dash(action.request_id.as_ref()))];
+    const CSV: &'static str = "time index owner from request_id action target outcome reason";
 
     fn id(&self) -> String {
         self.index.to_string()

@@ -4,7 +4,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row,
+    Column, Row, mib,
     times::{Moment, age, moment},
 };
 
@@ -26,20 +26,11 @@ impl From<&v1::Backup> for Backup {
 }
 
 impl Row for Backup {
-    fn headers(_: bool) -> Vec<&'static str> {
-        vec!["BACKUP", "AGE", "INDEX", "MIB"]
-    }
-
-    fn cells(&self, _: bool) -> Vec<String> {
-        let mib = self.size_bytes as f64 / f64::from(1 << 20);
-        vec![self.url.clone(), age(self.create_time), self.index.to_string(), format!("{mib:.1}")]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["url", "cluster_id", "create_time", "index", "size_bytes"]
-    }
-
-    fn id(&self) -> String {
-        self.url.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("BACKUP", |backup| backup.url.clone()),
+        ("AGE", |backup| age(backup.create_time)),
+        ("INDEX", |backup| backup.index.to_string()),
+        ("MIB", |backup| mib(backup.size_bytes)),
+    ];
+    const CSV: &'static str = "url cluster_id create_time index size_bytes";
 }

@@ -4,7 +4,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, text,
+    Column, Row, or_dash, text,
     times::{Moment, certificate_remark, moment},
 };
 
@@ -98,62 +98,25 @@ impl Member {
 }
 
 impl Row for Member {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["NAME", "ROLE", "STATE", "ADDRESS", "REACHABLE", "APPLIED", "DIGEST"];
-        if wide {
-            headers.extend(["ID", "TERM", "COMMITTED", "DIGEST AT", "ZONE", "RELEASE", "LAG"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let digest = self.digest.as_ref();
-        let mut cells = vec![
-            self.name.clone(),
-            or_dash(self.role.as_ref()),
-            or_dash(self.state.as_ref()),
-            self.address.clone(),
-            if self.reachable { "yes" } else { "no" }.to_owned(),
-            or_dash(self.applied_index),
-            or_dash(digest.map(|digest| if wide { digest.clone() } else { digest.chars().take(12).collect() })),
-        ];
-        if wide {
-            cells.extend([
-                self.id.to_string(),
-                or_dash(self.term),
-                or_dash(self.commit_index),
-                or_dash(self.digest_index),
-                or_dash(self.zone.as_ref()),
-                or_dash(self.release.as_ref()),
-                or_dash(self.lag),
-            ]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "id",
-            "name",
-            "role",
-            "address",
-            "reachable",
-            "term",
-            "commit_index",
-            "applied_index",
-            "digest_index",
-            "digest",
-            "state_digest_index",
-            "state_digest",
-            "certificate_expire_time",
-            "zone",
-            "release",
-            "state",
-            "lag",
-        ]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |member| member.name.clone()),
+        ("ROLE", |member| or_dash(member.role.as_ref())),
+        ("STATE", |member| or_dash(member.state.as_ref())),
+        ("ADDRESS", |member| member.address.clone()),
+        ("REACHABLE", |member| String::from(if member.reachable { "yes" } else { "no" })),
+        ("APPLIED", |member| or_dash(member.applied_index)),
+        ("DIGEST", |member| format!("{:.12}", or_dash(member.digest.as_ref()))),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("DIGEST", |member| or_dash(member.digest.as_ref())),
+        ("ID", |member| member.id.to_string()),
+        ("TERM", |member| or_dash(member.term)),
+        ("COMMITTED", |member| or_dash(member.commit_index)),
+        ("DIGEST AT", |member| or_dash(member.digest_index)),
+        ("ZONE", |member| or_dash(member.zone.as_ref())),
+        ("RELEASE", |member| or_dash(member.release.as_ref())),
+        ("LAG", |member| or_dash(member.lag)),
+    ];
+    const CSV: &'static str = "id name role address reachable term commit_index applied_index digest_index digest \
+        state_digest_index state_digest certificate_expire_time zone release state lag";
 }

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::{Row, or_dash, text};
+use super::{Column, Row, or_dash, text};
 
 /// A context in a list.
 #[derive(Debug, Serialize)]
@@ -31,39 +31,21 @@ pub struct Setting {
 }
 
 impl Row for Listed {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["NAME", "CURRENT", "QUEUE", "ENDPOINTS"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let current = if self.current { "*" } else { "" };
-        vec![self.name.clone(), current.to_owned(), or_dash(self.queue.as_ref()), self.endpoints.join(",")]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "current", "endpoints", "queue"]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |context| context.name.clone()),
+        ("CURRENT", |context| String::from(if context.current { "*" } else { "" })),
+        ("QUEUE", |context| or_dash(context.queue.as_ref())),
+        ("ENDPOINTS", |context| context.endpoints.join(",")),
+    ];
+    const CSV: &'static str = "name current endpoints queue";
 }
 
 impl Row for Setting {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["SETTING", "VALUE", "FROM", "OVERRIDES"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let overrides = or_dash(text(&self.overrides.join(", ")));
-        vec![self.name.to_owned(), or_dash(self.value.as_ref()), self.source.clone(), overrides]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "value", "source", "overrides"]
-    }
-
-    fn id(&self) -> String {
-        self.name.to_owned()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("SETTING", |setting| setting.name.to_owned()),
+        ("VALUE", |setting| or_dash(setting.value.as_ref())),
+        ("FROM", |setting| setting.source.clone()),
+        ("OVERRIDES", |setting| or_dash(text(&setting.overrides.join(", ")))),
+    ];
+    const CSV: &'static str = "name value source overrides";
 }

@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::{Row, money, or_dash};
+use super::{Column, Row, money, or_dash};
 
 /// The jobs of one owner, of one queue, or with one value of a label.
 #[derive(Debug, Default, Serialize)]
@@ -37,19 +37,11 @@ impl Sum {
 }
 
 impl Row for Sum {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["NAME", "COST", "JOBS", "PRICED"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![self.id(), or_dash(self.cost.map(money)), self.jobs.to_string(), self.priced_jobs.to_string()]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "cost", "jobs", "priced_jobs"]
-    }
-
-    fn id(&self) -> String {
-        or_dash(self.name.as_ref())
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |sum| or_dash(sum.name.as_ref())),
+        ("COST", |sum| or_dash(sum.cost.map(money))),
+        ("JOBS", |sum| sum.jobs.to_string()),
+        ("PRICED", |sum| sum.priced_jobs.to_string()),
+    ];
+    const CSV: &'static str = "name cost jobs priced_jobs";
 }

@@ -5,7 +5,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, text,
+    Column, Row, or_dash, text,
     times::{Moment, local, moment},
 };
 use crate::{grammar::words::Word, outcome};
@@ -95,22 +95,22 @@ impl Event {
 }
 
 impl Row for Event {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["TIME", "OF", "ATTEMPT", "EVENT", "WORKER", "DETAIL"]
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let short = |time: jiff::Timestamp| time.to_zoned(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string();
-        let words =
-            [self.cause.clone(), self.exit_code.or(self.signal).map(|number| number.to_string()), self.detail.clone()];
-        let words: Vec<String> = words.into_iter().flatten().filter(|_| self.event != "succeeded").collect();
-        let time = if wide { local(self.time) } else { or_dash(self.time.map(short)) };
-        vec![time, self.id(), or_dash(self.attempt), self.event.clone(), or_dash(self.worker.as_ref()), words.join(" ")]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["time", "job_id", "index", "attempt", "event", "worker", "cause", "exit_code", "signal", "detail"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("TIME", |event| {
+            or_dash(event.time.map(|time| time.to_zoned(TimeZone::system()).strftime("%b %d %H:%M:%S").to_string()))
+        }),
+        ("OF", Self::id),
+        ("ATTEMPT", |event| or_dash(event.attempt)),
+        ("EVENT", |event| event.event.clone()),
+        ("WORKER", |event| or_dash(event.worker.as_ref())),
+        ("DETAIL", |event| {
+            let number = event.exit_code.or(event.signal).map(|number| number.to_string());
+            let words = [event.cause.clone(), number, event.detail.clone()].into_iter().flatten();
+            words.filter(|_| event.event != "succeeded").collect::<Vec<_>>().join(" ")
+        }),
+    ];
+    const WIDE: &'static [Column<Self>] = &[("TIME", |event| local(event.time))];
+    const CSV: &'static str = "time job_id index attempt event worker cause exit_code signal detail";
 
     fn id(&self) -> String {
         self.index.map_or(self.job_id.to_string(), |index| format!("{}.{index}", self.job_id))

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use super::Row;
+use super::{Column, Row};
 
 /// The result of one check.
 #[derive(Debug, Serialize)]
@@ -49,22 +49,17 @@ impl Finding {
 }
 
 impl Row for Finding {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["", "WHAT", "HOW IT IS", "WHAT TO DO"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let mark = match self.judgement {
-            Judgement::Good => "ok",
-            Judgement::Doubtful => "look",
-            Judgement::Wrong => "WRONG",
-        };
-        vec![mark.to_owned(), self.name.clone(), self.detail.clone(), self.advice.clone()]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "judgement", "detail", "advice"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("", |finding| match finding.judgement {
+            Judgement::Good => "ok".to_owned(),
+            Judgement::Doubtful => "look".to_owned(),
+            Judgement::Wrong => "WRONG".to_owned(),
+        }),
+        ("WHAT", |finding| finding.name.clone()),
+        ("HOW IT IS", |finding| finding.detail.clone()),
+        ("WHAT TO DO", |finding| finding.advice.clone()),
+    ];
+    const CSV: &'static str = "name judgement detail advice";
 
     fn id(&self) -> String {
         self.name.clone()

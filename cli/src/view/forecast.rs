@@ -5,7 +5,7 @@ use std::time::Duration;
 use forecast::Outcome;
 use serde::Serialize;
 
-use super::{Row, or_dash};
+use super::{Column, Row, or_dash};
 use crate::grammar::duration;
 
 /// What came of a trace under one policy.
@@ -42,45 +42,23 @@ impl Forecast {
 }
 
 impl Row for Forecast {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let all =
-            ["POLICY", "MEAN WAIT", "95% WAIT", "MACHINE HOURS", "COST", "MACHINES", "LONGEST WAIT", "STARTED", "LOST"];
-        all[..if wide { all.len() } else { 6 }].to_vec()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("POLICY", |forecast| forecast.policy.to_owned()),
+        ("MEAN WAIT", |forecast| span(forecast.mean_wait_seconds)),
+        ("95% WAIT", |forecast| span(forecast.p95_wait_seconds)),
+        ("MACHINE HOURS", |forecast| format!("{:.1}", forecast.machine_hours)),
+        ("COST", |forecast| or_dash(forecast.cost.map(|cost| format!("{cost:.2}")))),
+        ("MACHINES", |forecast| forecast.most_machines.to_string()),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("LONGEST WAIT", |forecast| span(forecast.max_wait_seconds)),
+        ("STARTED", |forecast| forecast.started_machines.to_string()),
+        ("LOST", |forecast| forecast.lost_attempts.to_string()),
+    ];
+    const CSV: &'static str = "policy tasks mean_wait_seconds p95_wait_seconds max_wait_seconds machine_hours cost \
+        most_machines started_machines lost_attempts";
+}
 
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let span = |seconds: f64| duration::short(Duration::from_secs_f64(seconds.round()));
-        let mut cells = vec![
-            self.policy.to_owned(),
-            span(self.mean_wait_seconds),
-            span(self.p95_wait_seconds),
-            format!("{:.1}", self.machine_hours),
-            or_dash(self.cost.map(|cost| format!("{cost:.2}"))),
-            self.most_machines.to_string(),
-        ];
-        if wide {
-            let more = [self.started_machines.to_string(), self.lost_attempts.to_string()];
-            cells.extend(std::iter::once(span(self.max_wait_seconds)).chain(more));
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "policy",
-            "tasks",
-            "mean_wait_seconds",
-            "p95_wait_seconds",
-            "max_wait_seconds",
-            "machine_hours",
-            "cost",
-            "most_machines",
-            "started_machines",
-            "lost_attempts",
-        ]
-    }
-
-    fn id(&self) -> String {
-        self.policy.to_owned()
-    }
+fn span(seconds: f64) -> String {
+    duration::short(Duration::from_secs_f64(seconds.round()))
 }

@@ -6,7 +6,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, pairs,
+    Column, Row, money, or_dash, pairs,
     progress::Progress,
     spec::Spec,
     task::Task,
@@ -116,113 +116,33 @@ impl From<&v1::Job> for Job {
 }
 
 impl Row for Job {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["ID", "NAME", "STATE", "DONE", "QUEUE", "OWNER", "AGE"];
-        if wide {
-            headers.extend([
-                "RUNNING", "FAILED", "PRIORITY", "EXIT", "CAUSE", "LABELS", "CREATED", "STARTED", "ENDED", "COST",
-            ]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let counts = &self.tasks;
-        let done = counts.succeeded + counts.failed + counts.cancelled + counts.skipped;
-        let held = if self.held { " (held)" } else { "" };
-        let mut cells = vec![
-            self.id.to_string(),
-            self.name.clone(),
-            format!("{}{held}", or_dash(self.state.as_ref())),
-            format!("{done}/{}{}", self.task_count, self.progress.as_ref().map(Progress::percent).unwrap_or_default()),
-            self.queue.clone(),
-            self.owner.clone(),
-            age(self.create_time),
-        ];
-        if wide {
-            cells.extend([
-                (counts.running + counts.leased).to_string(),
-                counts.failed.to_string(),
-                self.priority.to_string(),
-                or_dash(self.exit_code),
-                or_dash(self.cause.as_ref()),
-                pairs(&self.labels),
-                local(self.create_time),
-                local(self.start_time),
-                local(self.end_time),
-                self.price(),
-            ]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "id",
-            "name",
-            "state",
-            "held",
-            "queue",
-            "owner",
-            "labels",
-            "priority",
-            "task_count",
-            "tasks.waiting",
-            "tasks.queued",
-            "tasks.leased",
-            "tasks.running",
-            "tasks.succeeded",
-            "tasks.failed",
-            "tasks.cancelled",
-            "tasks.skipped",
-            "exit_code",
-            "cause",
-            "create_time",
-            "start_time",
-            "end_time",
-            "cost",
-        ]
-    }
-
-    fn id(&self) -> String {
-        self.id.to_string()
-    }
-}
-
-impl Job {
-    /// Its cost for people.
-    pub fn price(&self) -> String {
-        or_dash(self.cost.map(super::money))
-    }
-}
-
-/// A job that is listed with its cost.
-#[derive(Debug, Serialize)]
-#[serde(transparent)]
-pub struct Priced(pub Job);
-
-impl Row for Priced {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = Job::headers(wide);
-        headers.retain(|header| *header != "COST");
-        headers.insert(1, "COST");
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let mut cells = self.0.cells(wide);
-        cells.truncate(Self::headers(wide).len() - 1);
-        cells.insert(1, self.0.price());
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        Job::columns()
-    }
-
-    fn id(&self) -> String {
-        self.0.id()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("ID", |job| job.id.to_string()),
+        ("NAME", |job| job.name.clone()),
+        ("STATE", |job| format!("{}{}", or_dash(job.state.as_ref()), if job.held { " (held)" } else { "" })),
+        ("DONE", |job| {
+            let done = job.tasks.succeeded + job.tasks.failed + job.tasks.cancelled + job.tasks.skipped;
+            format!("{done}/{}{}", job.task_count, job.progress.as_ref().map(Progress::percent).unwrap_or_default())
+        }),
+        ("QUEUE", |job| job.queue.clone()),
+        ("OWNER", |job| job.owner.clone()),
+        ("AGE", |job| age(job.create_time)),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("RUNNING", |job| (job.tasks.running + job.tasks.leased).to_string()),
+        ("FAILED", |job| job.tasks.failed.to_string()),
+        ("PRIORITY", |job| job.priority.to_string()),
+        ("EXIT", |job| or_dash(job.exit_code)),
+        ("CAUSE", |job| or_dash(job.cause.as_ref())),
+        ("LABELS", |job| pairs(&job.labels)),
+        ("CREATED", |job| local(job.create_time)),
+        ("STARTED", |job| local(job.start_time)),
+        ("ENDED", |job| local(job.end_time)),
+        ("COST", |job| or_dash(job.cost.map(money))),
+    ];
+    const CSV: &'static str = "id name state held queue owner labels priority task_count tasks.waiting tasks.queued \
+        tasks.leased tasks.running tasks.succeeded tasks.failed tasks.cancelled tasks.skipped exit_code cause \
+        create_time start_time end_time cost";
 }
 
 /// What a job has reused, in words that follow "reused".
@@ -282,8 +202,8 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
             line(name, format!("{} ago   {}", age(moment), local(moment)));
         }
     }
-    if view.cost.is_some() {
-        line("cost", format!("about {}, by its share of machines and their prices", view.price()));
+    if let Some(cost) = view.cost {
+        line("cost", format!("about {}, by its share of machines and their prices", money(cost)));
     }
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);

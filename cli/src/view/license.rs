@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::Row;
+use super::{Column, Row};
 
 /// A license as JSON has it.
 #[derive(Debug, Serialize)]
@@ -20,21 +20,12 @@ impl From<&v1::License> for License {
 }
 
 impl Row for License {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["NAME", "TOTAL", "USED", "FREE"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |license| license.name.clone()),
+        ("TOTAL", |license| license.total.to_string()),
+        ("USED", |license| license.used.to_string()),
         // Running tasks keep their licenses when the total is lowered, so `used` may exceed it.
-        let free = self.total.saturating_sub(self.used);
-        vec![self.name.clone(), self.total.to_string(), self.used.to_string(), free.to_string()]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "total", "used"]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+        ("FREE", |license| license.total.saturating_sub(license.used).to_string()),
+    ];
+    const CSV: &'static str = "name total used";
 }

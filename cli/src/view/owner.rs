@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::Row;
+use super::{Column, Row, mib, or_dash, text};
 
 /// An owner as JSON has it.
 #[derive(Debug, Serialize)]
@@ -24,26 +24,16 @@ impl From<&v1::Owner> for Owner {
 }
 
 impl Row for Owner {
-    fn headers(_: bool) -> Vec<&'static str> {
-        vec!["OWNER", "UNENDED TASKS", "JOBS", "MIB OF JOBS", "MIB OF BLOBS", "STREAMS"]
-    }
-
-    fn cells(&self, _: bool) -> Vec<String> {
-        let mib = |bytes: u64| format!("{:.1}", bytes as f64 / f64::from(1 << 20));
-        vec![
-            // Streams and blobs from before owners were tracked have no owner's name.
-            if self.name.is_empty() { "-".to_owned() } else { self.name.clone() },
-            self.unended_tasks.to_string(),
-            self.jobs.to_string(),
-            mib(self.job_bytes),
-            mib(self.blob_bytes),
-            self.streams.to_string(),
-        ]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "jobs", "unended_tasks", "job_bytes", "blob_bytes", "streams"]
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        // Streams and blobs from before owners were tracked have no owner's name.
+        ("OWNER", |owner| or_dash(text(&owner.name))),
+        ("UNENDED TASKS", |owner| owner.unended_tasks.to_string()),
+        ("JOBS", |owner| owner.jobs.to_string()),
+        ("MIB OF JOBS", |owner| mib(owner.job_bytes)),
+        ("MIB OF BLOBS", |owner| mib(owner.blob_bytes)),
+        ("STREAMS", |owner| owner.streams.to_string()),
+    ];
+    const CSV: &'static str = "name jobs unended_tasks job_bytes blob_bytes streams";
 
     fn id(&self) -> String {
         self.name.clone()

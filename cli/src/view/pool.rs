@@ -6,7 +6,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row,
+    Column, Row,
     times::{Moment, age, moment, seconds},
     worker::{cpus, memory},
 };
@@ -137,21 +137,15 @@ impl Pool {
 }
 
 impl Row for Pool {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["NAME", "MIN", "MAX", "NEEDED", "PRESENT", "STARTING", "GOING", "MACHINE"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let counts = [self.min, self.max, self.needed, self.present, self.starting, self.draining];
-        let counts = counts.iter().map(ToString::to_string);
-        std::iter::once(self.name.clone()).chain(counts).chain([self.machine()]).collect()
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "min", "max", "needed", "desired", "present", "starting", "draining", "idle_seconds", "boot_seconds"]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |pool| pool.name.clone()),
+        ("MIN", |pool| pool.min.to_string()),
+        ("MAX", |pool| pool.max.to_string()),
+        ("NEEDED", |pool| pool.needed.to_string()),
+        ("PRESENT", |pool| pool.present.to_string()),
+        ("STARTING", |pool| pool.starting.to_string()),
+        ("GOING", |pool| pool.draining.to_string()),
+        ("MACHINE", Self::machine),
+    ];
+    const CSV: &'static str = "name min max needed desired present starting draining idle_seconds boot_seconds";
 }

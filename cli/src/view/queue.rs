@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::{Row, or_dash, text, worker};
+use super::{Column, Row, or_dash, text, worker};
 use crate::grammar::{duration, words::Word};
 
 /// A queue as JSON has it.
@@ -120,9 +120,7 @@ impl Queue {
             (true, true) => "paused, draining",
         }
     }
-}
 
-impl Queue {
     /// What each owner has and may have: first those who have no quota of their own, then whoever has one or has
     /// something here.
     pub fn owners(&self) -> Vec<Owner> {
@@ -167,22 +165,15 @@ pub struct Owner {
 }
 
 impl Row for Owner {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["OWNER", "RUNNING", "CPUS", "MEM", "QUEUED", "SUBMITS/S"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        let Self { name, running, cpus, memory, queued, submits } = self;
-        [name, running, cpus, memory, queued, submits].map(Clone::clone).to_vec()
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name", "running", "cpus", "memory", "queued", "submits"]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("OWNER", |owner| owner.name.clone()),
+        ("RUNNING", |owner| owner.running.clone()),
+        ("CPUS", |owner| owner.cpus.clone()),
+        ("MEM", |owner| owner.memory.clone()),
+        ("QUEUED", |owner| owner.queued.clone()),
+        ("SUBMITS/S", |owner| owner.submits.clone()),
+    ];
+    const CSV: &'static str = "name running cpus memory queued submits";
 }
 
 /// A queue that is gone, as JSON has it.
@@ -193,21 +184,8 @@ pub struct Deleted {
 }
 
 impl Row for Deleted {
-    fn headers(_wide: bool) -> Vec<&'static str> {
-        vec!["DELETED"]
-    }
-
-    fn cells(&self, _wide: bool) -> Vec<String> {
-        vec![self.name.clone()]
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &["name"]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[("DELETED", |queue| queue.name.clone())];
+    const CSV: &'static str = "name";
 }
 
 /// How the grid is shared among queues, as JSON has it.
@@ -235,62 +213,26 @@ impl FairShare {
 }
 
 impl Row for Queue {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["NAME", "STATE", "WEIGHT", "QUEUED", "RUNNING", "SHARE", "USAGE"];
-        if wide {
-            headers.extend(["MAX RUNNING", "MAX CPUS", "MAX MEM", "MAX QUEUED"]);
-            headers.extend(["GUARANTEED RUNNING", "GUARANTEED CPUS", "GUARANTEED MEM", "PLACEMENT"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let mut cells = vec![
-            self.name.clone(),
-            self.state().to_owned(),
-            self.weight.to_string(),
-            self.queued.to_string(),
-            self.running.to_string(),
-            format!("{:.0}%", self.share * 100.0),
-            format!("{:.0}%", self.usage * 100.0),
-        ];
-        if wide {
-            cells.extend([
-                or_dash(self.limits.max_running),
-                or_dash(self.limits.max_cpu_milli.map(worker::cpus)),
-                or_dash(self.limits.max_memory_mib.map(worker::memory)),
-                or_dash(self.limits.max_queued),
-                or_dash(self.guarantee.running),
-                or_dash(self.guarantee.cpu_milli.map(worker::cpus)),
-                or_dash(self.guarantee.memory_mib.map(worker::memory)),
-                or_dash(self.placement.as_ref()),
-            ]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "name",
-            "weight",
-            "paused",
-            "limits.max_running",
-            "limits.max_cpu_milli",
-            "limits.max_memory_mib",
-            "limits.max_queued",
-            "queued",
-            "running",
-            "share",
-            "draining",
-            "guarantee.running",
-            "guarantee.cpu_milli",
-            "guarantee.memory_mib",
-            "placement",
-            "usage",
-        ]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |queue| queue.name.clone()),
+        ("STATE", |queue| queue.state().to_owned()),
+        ("WEIGHT", |queue| queue.weight.to_string()),
+        ("QUEUED", |queue| queue.queued.to_string()),
+        ("RUNNING", |queue| queue.running.to_string()),
+        ("SHARE", |queue| format!("{:.0}%", queue.share * 100.0)),
+        ("USAGE", |queue| format!("{:.0}%", queue.usage * 100.0)),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("MAX RUNNING", |queue| or_dash(queue.limits.max_running)),
+        ("MAX CPUS", |queue| or_dash(queue.limits.max_cpu_milli.map(worker::cpus))),
+        ("MAX MEM", |queue| or_dash(queue.limits.max_memory_mib.map(worker::memory))),
+        ("MAX QUEUED", |queue| or_dash(queue.limits.max_queued)),
+        ("GUARANTEED RUNNING", |queue| or_dash(queue.guarantee.running)),
+        ("GUARANTEED CPUS", |queue| or_dash(queue.guarantee.cpu_milli.map(worker::cpus))),
+        ("GUARANTEED MEM", |queue| or_dash(queue.guarantee.memory_mib.map(worker::memory))),
+        ("PLACEMENT", |queue| or_dash(queue.placement.as_ref())),
+    ];
+    const CSV: &'static str = "name weight paused limits.max_running limits.max_cpu_milli limits.max_memory_mib \
+        limits.max_queued queued running share draining guarantee.running guarantee.cpu_milli guarantee.memory_mib \
+        placement usage";
 }

@@ -4,10 +4,10 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, text,
-    times::{Moment, age, between, local, moment},
+    Column, Row, or_dash, text,
+    times::{Moment, age, local, moment},
 };
-use crate::grammar::{duration, words::Word};
+use crate::grammar::words::Word;
 
 /// A task as JSON has it; an attempt has the same fields.
 #[derive(Debug, Clone, Serialize)]
@@ -105,63 +105,29 @@ impl Task {
 }
 
 impl Row for Task {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["TASK", "STATE", "ATTEMPT", "EXIT", "CAUSE", "WORKER", "TOOK", "DETAIL"];
-        if wide {
-            headers.extend(["CPU", "MEMORY", "CREATED", "STARTED", "ENDED"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let took = match (self.start_time, self.end_time) {
-            (Some(_), Some(_)) => self.seconds.map_or("-".to_owned(), |seconds| format!("{seconds:.1}s")),
-            (Some(start), None) => duration::short(between(start, jiff::Timestamp::now())),
+    const TABLE: &'static [Column<Self>] = &[
+        ("TASK", |task| format!("{}.{}", task.job_id, task.index)),
+        ("STATE", |task| or_dash(task.state.as_ref())),
+        ("ATTEMPT", |task| or_dash(task.attempt)),
+        ("EXIT", |task| or_dash(task.exit_code)),
+        ("CAUSE", |task| or_dash(task.cause.as_ref())),
+        ("WORKER", |task| or_dash(task.worker.as_ref())),
+        ("TOOK", |task| match (task.start_time, task.end_time) {
+            (Some(_), Some(_)) => or_dash(task.seconds.map(|seconds| format!("{seconds:.1}s"))),
+            (Some(_), None) => age(task.start_time),
             _ => "-".to_owned(),
-        };
-        let mut cells = vec![
-            self.id(),
-            or_dash(self.state.as_ref()),
-            or_dash(self.attempt),
-            or_dash(self.exit_code),
-            or_dash(self.cause.as_ref()),
-            or_dash(self.worker.as_ref()),
-            took,
-            text(&self.detail).or_else(|| self.image_digest.clone()).unwrap_or_default(),
-        ];
-        if wide {
-            cells.extend([
-                or_dash(self.cpu_seconds.map(|seconds| format!("{seconds:.1}s"))),
-                or_dash(self.max_memory_mib.map(|mib| format!("{mib}M"))),
-                local(self.create_time),
-                local(self.start_time),
-                local(self.end_time),
-            ]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "job_id",
-            "index",
-            "state",
-            "attempt",
-            "exit_code",
-            "cause",
-            "worker",
-            "create_time",
-            "start_time",
-            "end_time",
-            "seconds",
-            "cpu_seconds",
-            "max_memory_mib",
-        ]
-    }
-
-    fn id(&self) -> String {
-        format!("{}.{}", self.job_id, self.index)
-    }
+        }),
+        ("DETAIL", |task| text(&task.detail).or_else(|| task.image_digest.clone()).unwrap_or_default()),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("CPU", |task| or_dash(task.cpu_seconds.map(|seconds| format!("{seconds:.1}s")))),
+        ("MEMORY", |task| or_dash(task.max_memory_mib.map(|mib| format!("{mib}M")))),
+        ("CREATED", |task| local(task.create_time)),
+        ("STARTED", |task| local(task.start_time)),
+        ("ENDED", |task| local(task.end_time)),
+    ];
+    const CSV: &'static str = "job_id index state attempt exit_code cause worker create_time start_time end_time \
+        seconds cpu_seconds max_memory_mib";
 }
 
 /// A task on one screen.

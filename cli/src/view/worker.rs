@@ -6,7 +6,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
-    Row, or_dash, pairs, text,
+    Column, Row, or_dash, pairs, text,
     times::{Moment, age, certificate_remark, local, moment},
 };
 use crate::grammar::words::Word;
@@ -86,61 +86,27 @@ pub fn memory(mib: u64) -> String {
 }
 
 impl Row for Worker {
-    fn headers(wide: bool) -> Vec<&'static str> {
-        let mut headers = vec!["NAME", "POOL", "STATE", "CPUS FREE", "MEMORY FREE", "RUNNING", "JOINED", "REASON"];
-        if wide {
-            headers.extend(["GPUS FREE", "SCRATCH FREE", "LABELS", "SINCE"]);
-        }
-        headers
-    }
-
-    fn cells(&self, wide: bool) -> Vec<String> {
-        let (free, capacity) = (&self.free, &self.capacity);
-        let remark = certificate_remark(self.certificate_expire_time).filter(|_| !self.renewed);
-        let reason: Vec<&str> = self.reason.iter().chain(&remark).map(String::as_str).collect();
-        let mut cells = vec![
-            self.name.clone(),
-            self.pool.clone(),
-            or_dash(self.state.as_ref()),
-            format!("{}/{}", cpus(free.cpu_milli), cpus(capacity.cpu_milli)),
-            format!("{}/{}", memory(free.memory_mib), memory(capacity.memory_mib)),
-            self.running.to_string(),
-            format!("{} ago", age(self.join_time)),
-            or_dash((!reason.is_empty()).then(|| reason.join("; "))),
-        ];
-        if wide {
-            cells.extend([
-                format!("{}/{}", free.gpus, capacity.gpus),
-                format!("{}G/{}G", free.scratch_gib, capacity.scratch_gib),
-                pairs(&self.labels),
-                local(self.join_time),
-            ]);
-        }
-        cells
-    }
-
-    fn columns() -> &'static [&'static str] {
-        &[
-            "name",
-            "pool",
-            "state",
-            "labels",
-            "capacity.cpu_milli",
-            "capacity.memory_mib",
-            "capacity.gpus",
-            "capacity.scratch_gib",
-            "free.cpu_milli",
-            "free.memory_mib",
-            "free.gpus",
-            "free.scratch_gib",
-            "running",
-            "join_time",
-            "reason",
-            "certificate_expire_time",
-        ]
-    }
-
-    fn id(&self) -> String {
-        self.name.clone()
-    }
+    const TABLE: &'static [Column<Self>] = &[
+        ("NAME", |worker| worker.name.clone()),
+        ("POOL", |worker| worker.pool.clone()),
+        ("STATE", |worker| or_dash(worker.state.as_ref())),
+        ("CPUS FREE", |worker| format!("{}/{}", cpus(worker.free.cpu_milli), cpus(worker.capacity.cpu_milli))),
+        ("MEMORY FREE", |worker| format!("{}/{}", memory(worker.free.memory_mib), memory(worker.capacity.memory_mib))),
+        ("RUNNING", |worker| worker.running.to_string()),
+        ("JOINED", |worker| format!("{} ago", age(worker.join_time))),
+        ("REASON", |worker| {
+            let remark = certificate_remark(worker.certificate_expire_time).filter(|_| !worker.renewed);
+            let reason: Vec<&str> = worker.reason.iter().chain(&remark).map(String::as_str).collect();
+            or_dash(text(&reason.join("; ")))
+        }),
+    ];
+    const WIDE: &'static [Column<Self>] = &[
+        ("GPUS FREE", |worker| format!("{}/{}", worker.free.gpus, worker.capacity.gpus)),
+        ("SCRATCH FREE", |worker| format!("{}G/{}G", worker.free.scratch_gib, worker.capacity.scratch_gib)),
+        ("LABELS", |worker| pairs(&worker.labels)),
+        ("SINCE", |worker| local(worker.join_time)),
+    ];
+    const CSV: &'static str = "name pool state labels capacity.cpu_milli capacity.memory_mib capacity.gpus \
+        capacity.scratch_gib free.cpu_milli free.memory_mib free.gpus free.scratch_gib running join_time reason \
+        certificate_expire_time";
 }

@@ -18,11 +18,8 @@ use crate::{
     failure::Failure,
     globals::Format,
     outcome,
-    output::Part,
-    scope::Scope,
-    table::Table,
-    terminal,
-    view::Row,
+    output::{Output, Part},
+    terminal, view,
 };
 
 /// The interval between redraws of the table.
@@ -33,18 +30,12 @@ const PROBE: Duration = Duration::from_secs(3);
 const REMEMBERED: usize = 1_000_000;
 
 /// Lists jobs and follows their changes; only a failure or a signal ends it.
-pub async fn run<T: Row>(
-    grid: &client::Grid,
-    filter: ListJobsRequest,
-    limit: usize,
-    row: fn(&Job) -> T,
-    scope: &Scope,
-) -> Result<u8, Failure> {
-    let part = Part::endless(scope.output)?;
+pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, output: Output) -> Result<u8, Failure> {
+    let part = Part::endless(output)?;
     // A grid that is missing at the start is an error; later it is waited for.
     probe(grid).await?;
-    if scope.output.format() != Format::Table || terminal::size().is_none() {
-        return lines(grid, &filter, limit, row, part).await;
+    if output.format() != Format::Table || terminal::size().is_none() {
+        return lines(grid, &filter, limit, part).await;
     }
     let (board, heard) = (RefCell::default(), Cell::new(Instant::now()));
     let probing = async {
@@ -57,7 +48,7 @@ pub async fn run<T: Row>(
     };
     tokio::select! {
         Err(error) = board::follow(grid, &filter, limit, &board) => Err(error.into()),
-        failed = draw(&board, &heard, row) => failed,
+        failed = draw(&board, &heard, output) => failed,
         never = probing => never,
     }
 }
@@ -67,7 +58,7 @@ async fn probe(grid: &client::Grid) -> Result<(), client::Error> {
 }
 
 /// Draws the table over itself. No mode of the terminal is changed, so any signal may end the process.
-async fn draw<T: Row>(board: &RefCell<Board>, heard: &Cell<Instant>, row: fn(&Job) -> T) -> Result<u8, Failure> {
+async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Output) -> Result<u8, Failure> {
     let mut drawn = String::new();
     loop {
         sleep(FRAME).await;
@@ -75,14 +66,14 @@ async fn draw<T: Row>(board: &RefCell<Board>, heard: &Cell<Instant>, row: fn(&Jo
         let board = board.borrow();
         // The header, the last line and the cursor need a line each.
         let room = size.lines.saturating_sub(3);
-        let rows: Vec<T> = board.jobs().take(room).map(row).collect();
+        let rows: Vec<_> = board.jobs().take(room).map(view::job::Job::from).collect();
         let more = board.more || board.jobs().nth(room).is_some();
         let status = board::silence(heard.get()).unwrap_or_else(|| match more {
             true => format!("watching the newest {}; Ctrl-C ends", rows.len()),
             false => "watching; Ctrl-C ends".to_owned(),
         });
         let status = terminal::cut(&status, size.columns);
-        let table = Table::new(&rows, false).text(Some(size.columns), colour::on_stdout());
+        let table = output.table(&rows).text(Some(size.columns), colour::on_stdout());
         let frame: String =
             table.lines().take(room + 1).chain([&*status]).flat_map(|line| ["\x1b[2K", line, "\n"]).collect();
         if frame != drawn {
@@ -97,17 +88,11 @@ async fn draw<T: Row>(board: &RefCell<Board>, heard: &Cell<Instant>, row: fn(&Jo
 }
 
 /// Writes the list, then a line for each change of a job that is in it, enters it or leaves it.
-async fn lines<T: Row>(
-    grid: &client::Grid,
-    filter: &ListJobsRequest,
-    limit: usize,
-    row: fn(&Job) -> T,
-    mut part: Part,
-) -> Result<u8, Failure> {
+async fn lines(grid: &client::Grid, filter: &ListJobsRequest, limit: usize, mut part: Part) -> Result<u8, Failure> {
     let mut watch = board::watch(grid, filter);
     let mut written = Written::default();
     let mut write = |written: &mut Written, jobs: &[Job]| {
-        part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(row).collect::<Vec<_>>())
+        part.add(&jobs.iter().filter(|job| written.is_news(job, filter)).map(view::job::Job::from).collect::<Vec<_>>())
     };
     loop {
         let news = watch.next().await?;

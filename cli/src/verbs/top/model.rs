@@ -86,16 +86,15 @@ impl Model {
         let (running, queued) = queues.iter().fold((0, 0), |sum, queue| (sum.0 + queue.running, sum.1 + queue.queued));
         let all = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli).sum();
         self.summary = format!("{running} running, {queued} queued, {} cpus", cpus(all));
-        self.queues = Table::new(&queues.iter().map(view::queue::Queue::from).collect::<Vec<_>>(), false);
-        self.workers = Table::new(&workers.iter().map(view::worker::Worker::from).collect::<Vec<_>>(), false);
-        self.pools = Table::new(&pools.iter().map(view::pool::Pool::from).collect::<Vec<_>>(), false);
+        self.queues = Table::of(queues.iter().map(view::queue::Queue::from));
+        self.workers = Table::of(workers.iter().map(view::worker::Worker::from));
+        self.pools = Table::of(pools.iter().map(view::pool::Pool::from));
         (self.heard, self.changed) = (Some(Instant::now()), true);
     }
 
     /// Takes in how the opened job stands.
     pub fn set_job(&mut self, job: v1::Job, tasks: &[v1::Task], more: bool) {
-        self.tasks =
-            Table::new(&tasks.iter().map(|task| view::task::Task::new(task, false)).collect::<Vec<_>>(), false);
+        self.tasks = Table::of(tasks.iter().map(|task| view::task::Task::new(task, false)));
         (self.job, self.more_tasks, self.refusal, self.changed) = (Some(job), more, None, true);
     }
 
@@ -112,7 +111,7 @@ impl Model {
     pub fn table_of(&self, tab: Tab, board: &Board) -> Table {
         match tab {
             Tab::Jobs => {
-                let mut table = Table::new(&board.jobs().map(view::job::Job::from).collect::<Vec<_>>(), false);
+                let mut table = Table::of(board.jobs().map(view::job::Job::from));
                 table.headers.insert(3, "PROGRESS");
                 table.rows.iter_mut().zip(board.jobs()).for_each(|(row, job)| row.insert(3, review::progress(job, 8)));
                 table
