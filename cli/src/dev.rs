@@ -50,9 +50,6 @@ pub struct Args {
     command: Option<Command>,
     #[command(flatten)]
     start: StartArgs,
-    /// Whether results and errors are JSON; the caller sets it from `--output`.
-    #[arg(skip)]
-    pub json: bool,
 }
 
 /// How a grid is started.
@@ -191,21 +188,16 @@ pub fn s3_access() -> Option<storage::Access> {
 }
 
 /// Runs the command; the result is the process's exit code. What failed has been reported on stderr.
-pub async fn run(args: Args) -> anyhow::Result<i32> {
-    let json = args.json;
-    match dispatch(args).await {
-        Ok(()) => Ok(0),
-        Err(failure) => {
-            failure.report(json);
-            Ok(failure.exit_code())
-        }
-    }
+pub async fn run(args: Args, json: bool) -> u8 {
+    let Err(failure) = dispatch(args, json).await else { return 0 };
+    failure.report(json);
+    failure.exit_code()
 }
 
-async fn dispatch(args: Args) -> Result<(), Failure> {
+async fn dispatch(args: Args, json: bool) -> Result<(), Failure> {
     let Some(command) = args.command else { return start::run(args.start).await };
     match command {
-        Command::Status(state) => status::print(&State::existing(state.state)?, args.json),
+        Command::Status(state) => status::print(&State::existing(state.state)?, json),
         Command::Down(state) => stop::down(&State::existing(state.state)?).await,
         Command::Reset(state) => stop::reset(&State::existing(state.state)?).await,
         Command::Env { state, user, role } => {

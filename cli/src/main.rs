@@ -103,23 +103,30 @@ enum Verb {
     /// Give ended tasks new attempts
     Retry(retry::Args),
     /// Hold, release, change, remove; outputs, fetch, export
-    Job(job::Args),
+    #[command(subcommand)]
+    Job(job::Verb),
     /// Run a command or a shell beside a running task
-    Task(verbs::task::Args),
+    #[command(subcommand)]
+    Task(verbs::task::Verb),
     /// Inside a task: say how much of it is done
     Progress(verbs::notify::Progress),
     /// Inside a task: say what it is doing
     Notify(verbs::notify::Notify),
     /// Queues
-    Queue(queue::Args),
+    #[command(subcommand)]
+    Queue(queue::Verb),
     /// Licenses that tasks share
-    License(license::Args),
+    #[command(subcommand)]
+    License(license::Verb),
     /// Workers
-    Worker(worker::Args),
+    #[command(subcommand)]
+    Worker(worker::Verb),
     /// Machines that come and go with the work
-    Pool(pool::Args),
+    #[command(subcommand)]
+    Pool(pool::Verb),
     /// Coordinators
-    Cluster(cluster::Args),
+    #[command(subcommand)]
+    Cluster(cluster::Verb),
     /// Come into a grid by a token
     Login(login::Args),
     /// Forget the certificate that login got
@@ -129,21 +136,27 @@ enum Verb {
     #[command(before_help = "Examples:\n  millgrid whoami")]
     Whoami,
     /// Tokens that let machines and people in
-    Token(token::Args),
+    #[command(subcommand)]
+    Token(token::Verb),
     /// Who may do what
-    Role(role::Args),
+    #[command(subcommand)]
+    Role(role::Verb),
     /// Who may have which secret in their jobs
-    Secret(secret::Args),
+    #[command(subcommand)]
+    Secret(secret::Verb),
     /// Which folders of S3 your jobs may use
     Folders(verbs::folders::Args),
     /// Which grid is meant
-    Context(context::Args),
+    #[command(subcommand)]
+    Context(context::Verb),
     /// Where each setting comes from
-    Config(verbs::config::Args),
+    #[command(subcommand)]
+    Config(verbs::config::Verb),
     /// A whole grid on this machine
     Dev(Box<dev::Args>),
     /// The commands of Slurm, for tools that know them
-    Slurm(slurm::install::Args),
+    #[command(subcommand)]
+    Slurm(slurm::install::Verb),
     /// Copy files to and from S3
     Cp(cp::Args),
     /// Look at all that lies between this machine and a working grid
@@ -156,7 +169,8 @@ enum Verb {
     /// Print what has a shell complete commands and options
     Completions(completions::Args),
     /// Print what a job file may say, as a JSON Schema
-    Schema(schema::Args),
+    #[command(subcommand)]
+    Schema(schema::Verb),
     /// Say which release this is
     #[command(before_help = "Examples:\n  millgrid version")]
     Version,
@@ -187,66 +201,58 @@ fn main() -> ExitCode {
     if !matches!(cli.verb, Verb::Top(_)) {
         log(&cli.globals);
     }
-    let json = cli.globals.output == Some(Format::Json);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let ended = match runtime {
-        Ok(runtime) => {
-            let ended = runtime.block_on(dispatch(cli));
-            // A read of stdin may be stuck in a thread of its own.
-            runtime.shutdown_background();
-            ended
-        }
-        Err(error) => Err((
-            Failure::local(format!("can't start threads: {error}"))
-                .hint("end some of your processes, or raise `ulimit -u` and `ulimit -n`"),
-            json,
-        )),
-    };
-    match ended {
-        Ok(code) => ExitCode::from(code),
-        Err((failure, json)) => {
-            failure.report(json, &diagnosis::verb_of(&command, &words).0);
-            ExitCode::from(failure.exit_code())
-        }
-    }
+    let mut json = is_json(cli.globals.output);
+    ExitCode::from(block_on(dispatch(cli, &mut json)).unwrap_or_else(|failure| {
+        failure.report(json, &diagnosis::verb_of(&command, &words).0);
+        failure.exit_code()
+    }))
 }
 
-/// Runs the verb. A failure says, too, whether it is to be written as JSON.
-async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
-    let Cli { globals, verb } = cli;
-    let asked = globals.output;
+/// Runs a command to its end, on threads that nobody waits for afterwards.
+fn block_on(command: impl Future<Output = Result<u8, Failure>>) -> Result<u8, Failure> {
+    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+    let runtime = runtime.map_err(|error| {
+        Failure::local(format!("can't start threads: {error}"))
+            .hint("end some of your processes, or raise `ulimit -u` and `ulimit -n`")
+    })?;
+    let ended = runtime.block_on(command);
+    // A read of stdin may be stuck in a thread of its own.
+    runtime.shutdown_background();
+    ended
+}
+
+/// Runs the verb; the result is the exit code. `json` says how a failure is to be written, and follows the configuration
+/// once that is read.
+async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Failure> {
     let verb = match verb {
-        // `dev` needs no configuration; it writes its own context.
-        Verb::Dev(args) => return start_dev(*args, is_json(asked)).await.map_err(|failure| (failure, is_json(asked))),
+        // `dev` needs no configuration; it writes its own context, and reports its own failures.
+        Verb::Dev(args) => return Ok(dev::run(*args, *json).await),
         // `context` selects the configuration, so it must work without one.
-        Verb::Context(args) => {
-            return context::run(args, &globals).map_err(|failure| (failure, is_json(asked)));
-        }
-        Verb::Completions(args) => {
-            return completions::run(&args, &mut Cli::command()).await.map_err(|failure| (failure, is_json(asked)));
-        }
-        Verb::Schema(args) => return schema::run(&args).map_err(|failure| (failure, is_json(asked))),
-        Verb::Man(args) => return man::run(&args, Cli::command()).map_err(|failure| (failure, is_json(asked))),
+        Verb::Context(args) => return context::run(args, &globals).map(|()| 0),
+        Verb::Completions(args) => return completions::run(&args, &mut Cli::command()).await.map(|()| 0),
+        Verb::Schema(args) => return schema::run(&args).map(|()| 0),
+        Verb::Man(args) => return man::run(&args, Cli::command()).map(|()| 0),
         other => other,
     };
-    let scope = Scope::new(globals).map_err(|failure| (failure, is_json(asked)))?;
-    let json = is_json(scope.config.output);
+    let scope = Scope::new(globals)?;
+    *json = is_json(scope.config.output);
     if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Config(_) | Verb::Version) {
         scope.renew().await;
     }
+    // The verbs that return have exit codes of their own.
     let done = match verb {
-        Verb::Submit(args) => submit::run(*args, &scope).await,
-        Verb::Run(args) => run::run(*args, &scope).await,
+        Verb::Submit(args) => return submit::run(*args, &scope).await,
+        Verb::Run(args) => return run::run(*args, &scope).await,
         Verb::Ls(args) => ls::run(args, &scope).await,
         Verb::Show(args) => show::run(args, &scope).await,
         Verb::Explain(args) => explain::run(args, &scope).await,
         Verb::Logs(args) => logs::run(args, &scope).await,
-        Verb::Top(args) => verbs::top::run(args, &scope).await,
-        Verb::Wait(args) => wait::run(args, &scope).await,
-        Verb::Cancel(args) => cancel::run(args, &scope).await,
-        Verb::Retry(args) => retry::run(args, &scope).await,
-        Verb::Job(args) => job::run(args, &scope).await,
-        Verb::Task(args) => verbs::task::run(args, &scope).await,
+        Verb::Top(args) => return verbs::top::run(args, &scope).await,
+        Verb::Wait(args) => return wait::run(args, &scope).await,
+        Verb::Cancel(args) => return cancel::run(args, &scope).await,
+        Verb::Retry(args) => return retry::run(args, &scope).await,
+        Verb::Job(args) => return job::run(args, &scope).await,
+        Verb::Task(args) => return verbs::task::run(args, &scope).await,
         Verb::Progress(args) => verbs::notify::progress(args, &scope).await,
         Verb::Notify(args) => verbs::notify::notify(args, &scope).await,
         Verb::Queue(args) => queue::run(args, &scope).await,
@@ -263,7 +269,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         Verb::Folders(args) => verbs::folders::run(args, &scope).await,
         Verb::Slurm(args) => slurm::install::run(&args, &scope),
         Verb::Cp(args) => cp::run(args, &scope).await,
-        Verb::Doctor(args) => doctor::run(args, &scope).await,
+        Verb::Doctor(args) => return doctor::run(args, &scope).await,
         Verb::Config(args) => verbs::config::run(&args, &scope),
         Verb::SupportBundle => support::run(&scope).await,
         Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
@@ -271,14 +277,7 @@ async fn dispatch(cli: Cli) -> Result<u8, (Failure, bool)> {
         }
         Verb::Version => version::run(scope.output),
     };
-    done.map_err(|failure| (failure, json))
-}
-
-/// Runs `millgrid dev`, which reports its own failures and returns only an exit code.
-async fn start_dev(mut args: dev::Args, json: bool) -> Result<u8, Failure> {
-    args.json = json;
-    let code = dev::run(args).await.map_err(|error| Failure::local(error.to_string()))?;
-    Ok(u8::try_from(code).unwrap_or(1))
+    done.map(|()| 0)
 }
 
 fn is_json(format: Option<Format>) -> bool {

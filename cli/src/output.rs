@@ -59,6 +59,19 @@ impl Output {
         }
     }
 
+    /// Things that the command line named: in JSON a single one is an object, not a list of one.
+    pub fn named<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
+        match (self.format(), rows) {
+            (Format::Json, [only]) => line(&json(only)?),
+            _ => self.rows(rows),
+        }
+    }
+
+    /// Things that a verb has changed: as [`Self::named`], but only if a format was asked for.
+    pub fn changed<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
+        if self.asked().is_some() { self.named(rows) } else { Ok(()) }
+    }
+
     /// A list.
     pub fn rows<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match self.format() {

@@ -101,6 +101,13 @@ impl Scope {
     pub fn note(&self, text: &str) {
         crate::terminal::note(self.globals.quiet, text);
     }
+
+    /// Tells people what was done. A caller that asked for a format gets [`Output::changed`] instead.
+    pub fn done(&self, text: &str) {
+        if self.output.asked().is_none() {
+            self.note(text);
+        }
+    }
 }
 
 /// Says that the grid runs another release, once a day for each pair of releases.

@@ -94,9 +94,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     };
     let globals = globals()?;
     crate::log(&globals);
-    let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
-    let runtime = runtime.map_err(|error| Failure::local(format!("can't start threads: {error}")))?;
-    let ended = runtime.block_on(async {
+    crate::block_on(async {
         let scope = Scope::new(globals)?;
         scope.renew().await;
         match name {
@@ -108,9 +106,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
             "sinfo" => nodes::run(words, &scope).await,
             _ => control::run(words, &scope).await,
         }
-    });
-    runtime.shutdown_background();
-    ended
+    })
 }
 
 /// What the caller is called on this machine: tools ask for the jobs of that name.

@@ -77,7 +77,7 @@ impl Failure {
     }
 
     /// As the table of interfaces, section 2.
-    pub fn exit_code(&self) -> i32 {
+    pub fn exit_code(&self) -> u8 {
         match self {
             Self::ForeignFolder(_)
             | Self::Keeper(_)

@@ -6,9 +6,6 @@
 pub struct Args {
     #[arg(hide = true, trailing_var_arg = true, allow_hyphen_values = true)]
     _words: Vec<String>,
-    /// Whether errors are JSON.
-    #[arg(skip)]
-    pub json: bool,
 }
 
 /// No local grid was ever started.
@@ -22,9 +19,9 @@ pub fn s3_access() -> Option<storage::Access> {
 }
 
 /// Says why it doesn't work here; the result is the exit code.
-pub async fn run(args: Args) -> anyhow::Result<i32> {
+pub async fn run(_args: Args, json: bool) -> u8 {
     let failure = crate::failure::Failure::local("`millgrid dev` needs Linux")
         .hint("run it in a virtual machine, or use another grid with `millgrid login`");
-    failure.report(args.json, "millgrid dev");
-    Ok(failure.exit_code().into())
+    failure.report(json, "millgrid dev");
+    failure.exit_code()
 }

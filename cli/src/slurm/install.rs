@@ -9,17 +9,11 @@ use std::{
 use super::NAMES;
 use crate::{failure::Failure, output, scope::Scope};
 
-/// Arguments of slurm.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of slurm.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid slurm install ~/bin        # then: sbatch job.sh")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// Put sbatch, srun, squeue, sacct, scancel, sinfo and scontrol into a folder, for tools that call them
     Install {
         /// A folder of your PATH; it is made if it isn't there
@@ -32,8 +26,8 @@ enum Verb {
 }
 
 /// Makes the links.
-pub fn run(args: &Args, scope: &Scope) -> Result<u8, Failure> {
-    let Verb::Install { directory, accounts } = &args.verb;
+pub fn run(verb: &Verb, scope: &Scope) -> Result<(), Failure> {
+    let Verb::Install { directory, accounts } = verb;
     let names = NAMES.into_iter().chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
     let program =
         std::env::current_exe().map_err(|error| Failure::local(format!("can't find this program: {error}")))?;
@@ -54,7 +48,7 @@ pub fn run(args: &Args, scope: &Scope) -> Result<u8, Failure> {
     if found.is_none_or(|found| fs::canonicalize(found).ok() != fs::canonicalize(&ours).ok()) {
         scope.note(&format!("`sbatch` isn't found there yet: put `{}` first into your PATH", directory.display()));
     }
-    Ok(0)
+    Ok(())
 }
 
 /// Whether nothing is there, or a link to this program or to one of its name.

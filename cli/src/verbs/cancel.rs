@@ -46,8 +46,8 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         let answer = grid.jobs().cancel(request).await?;
         if !answer.note.is_empty() {
             scope.note(&answer.note);
-        } else if scope.output.asked().is_none() {
-            scope.note(&format!("job {job_id}: {} cancelled", counted(answer.cancelled, "task")));
+        } else {
+            scope.done(&format!("job {job_id}: {} cancelled", counted(answer.cancelled, "task")));
         }
         Ok(answer.job.unwrap_or_default())
     };

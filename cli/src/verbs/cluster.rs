@@ -26,15 +26,18 @@ use crate::{
         cluster::{Member, Status},
         history::History,
         owner::Owner,
+        text,
     },
 };
 
 const HISTORY: &str = "Show, or set, how long ended jobs stay at hand before they move to the history.
 
 What has moved is found as before, by ls, show, logs, explain, wait and --after; but it can't be retried any more.";
+const ADDED: &str = "may join for ten minutes: start it with `join` in its configuration";
+const REPLACED: &str = "gives its place to the next one of its name: start that within ten minutes";
 
-/// Arguments of cluster.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of cluster.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid cluster status
   millgrid cluster transfer-leader c2
@@ -45,13 +48,7 @@ What has moved is found as before, by ls, show, logs, explain, wait and --after;
   millgrid cluster issue-cert --ca ca --role renewer --name c1 --hosts 10.0.1.5      # c1 signs its own by it
   millgrid cluster issue-cert --ca ca --role issuer --name c1      # by it c1 issues certificates to others
   millgrid cluster bootstrap --endpoint https://10.0.1.5:7070,https://10.0.2.5:7070,https://10.0.3.5:7070")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// Show all coordinators, their places in the log and the digests of their states
     Status,
     /// Move leadership to a member, or to the best follower
@@ -160,7 +157,7 @@ enum Verb {
 
 /// They are made by themselves, too: every five minutes in which something changed.
 #[derive(Debug, Clone, clap::Subcommand)]
-enum Backups {
+pub enum Backups {
     /// Make one now; everything that was accepted before is in it
     ///
     /// `millgrid-coordinator restore --from BACKUP --config FILE` begins a new grid with it.
@@ -170,48 +167,34 @@ enum Backups {
 }
 
 /// Operates the coordinators.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
-    match args.verb {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
+    match verb {
         Verb::Status => status(scope).await,
         Verb::TransferLeader { member } => transfer(member.unwrap_or_default(), scope).await,
-        Verb::Add { name } => {
-            change(name, Change::Add, "may join for ten minutes: start it with `join` in its configuration", scope)
-                .await
-        }
-        Verb::Replace { name } => {
-            change(
-                name,
-                Change::Replace,
-                "gives its place to the next one of its name: start that within ten minutes",
-                scope,
-            )
-            .await
-        }
+        Verb::Add { name } => change(name, Change::Add, ADDED, scope).await,
+        Verb::Replace { name } => change(name, Change::Replace, REPLACED, scope).await,
         Verb::Remove { name } => change(name, Change::Remove, "is no member any more", scope).await,
         Verb::Backup(Backups::Now) | Verb::Snapshot => {
             let made = scope.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
             let backup = Backup::from(&made);
-            scope.output.one(&backup, &made.url, || made.url.clone())?;
-            Ok(0)
+            scope.output.one(&backup, &made.url, || made.url.clone())
         }
         Verb::Backup(Backups::Ls) => {
             let answer = scope.grid()?.cluster().backups(ListBackupsRequest {}).await?;
-            scope.output.rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())?;
-            Ok(0)
+            scope.output.rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())
         }
         Verb::History { keep, keep_jobs } => history(keep, keep_jobs, scope).await,
         Verb::Owners => owners(scope).await,
         Verb::Revoke { subject: None, .. } => {
             let answer = scope.grid()?.identities().revocations(ListRevocationsRequest {}).await?;
-            scope.output.rows(&answer.revocations.iter().map(Revoked::from).collect::<Vec<_>>())?;
-            Ok(0)
+            scope.output.rows(&answer.revocations.iter().map(Revoked::from).collect::<Vec<_>>())
         }
         Verb::Revoke { subject: Some(subject), lift } => {
             let request =
                 SetRevocationRequest { subject: subject.clone(), lifted: lift, ..SetRevocationRequest::default() };
             scope.grid()?.identities().set_revocation(request).await?;
             scope.note(&format!("`{subject}` is {}", if lift { "believed again" } else { "believed no more" }));
-            Ok(0)
+            Ok(())
         }
         Verb::Audit { since, owner } => audit::run(since, owner, scope).await,
         Verb::Bootstrap { single } => bootstrap::run(single, scope).await,
@@ -225,7 +208,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
 }
 
 /// Says which files were written.
-fn written(files: Result<identity::Files, identity::Problem>, scope: &Scope) -> Result<u8, Failure> {
+fn written(files: Result<identity::Files, identity::Problem>, scope: &Scope) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Written {
         cert: String,
@@ -233,11 +216,10 @@ fn written(files: Result<identity::Files, identity::Problem>, scope: &Scope) -> 
     }
     let files = files?;
     let written = Written { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
-    scope.output.one(&written, &written.cert, || format!("{}\n{}", written.cert, written.key))?;
-    Ok(0)
+    scope.output.one(&written, &written.cert, || format!("{}\n{}", written.cert, written.key))
 }
 
-async fn status(scope: &Scope) -> Result<u8, Failure> {
+async fn status(scope: &Scope) -> Result<(), Failure> {
     let answer = scope.grid()?.cluster().status(GetClusterStatusRequest {}).await?;
     let status = Status::from(&answer);
     match scope.output.format() {
@@ -249,11 +231,11 @@ async fn status(scope: &Scope) -> Result<u8, Failure> {
         Format::Csv | Format::Id => scope.output.rows(&status.members)?,
     }
     status.members.iter().filter_map(Member::remark).for_each(|remark| scope.note(&remark));
-    Ok(0)
+    Ok(())
 }
 
 /// Changes the members by hand, and says what comes of it.
-async fn change(name: String, change: Change, then: &str, scope: &Scope) -> Result<u8, Failure> {
+async fn change(name: String, change: Change, then: &str, scope: &Scope) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Changed {
         member: String,
@@ -261,8 +243,7 @@ async fn change(name: String, change: Change, then: &str, scope: &Scope) -> Resu
     let request = ChangeMembersRequest { member: name.clone(), change: change.into() };
     scope.grid()?.cluster().change_members(request).await?;
     let changed = Changed { member: name };
-    scope.output.one(&changed, &changed.member, || format!("{} {then}", changed.member))?;
-    Ok(0)
+    scope.output.one(&changed, &changed.member, || format!("{} {then}", changed.member))
 }
 
 #[derive(Serialize)]
@@ -271,18 +252,16 @@ struct Transfer {
     new_leader: Option<String>,
 }
 
-async fn transfer(member: String, scope: &Scope) -> Result<u8, Failure> {
+async fn transfer(member: String, scope: &Scope) -> Result<(), Failure> {
     let answer = scope.grid()?.cluster().transfer_leader(TransferLeaderRequest { member }).await?;
-    let text = |name: &str| crate::view::text(name);
     let transfer = Transfer { old_leader: text(&answer.old_leader), new_leader: text(&answer.new_leader) };
-    scope.output.one(&transfer, &answer.new_leader, || {
-        format!("{} leads, before it {}", answer.new_leader, answer.old_leader)
-    })?;
-    Ok(0)
+    scope
+        .output
+        .one(&transfer, &answer.new_leader, || format!("{} leads, before it {}", answer.new_leader, answer.old_leader))
 }
 
 /// Sets what is given, and shows what holds.
-async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, scope: &Scope) -> Result<u8, Failure> {
+async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let answer = match (keep.map(proto_duration), keep_jobs) {
         (None, None) => grid.jobs().history(GetHistoryRequest {}).await?,
@@ -291,12 +270,10 @@ async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, scope: &Scope) 
         }
     };
     let history = History::from(&answer);
-    scope.output.one(&history, &history.rules_version.to_string(), || history.screen())?;
-    Ok(0)
+    scope.output.one(&history, &history.rules_version.to_string(), || history.screen())
 }
 
-async fn owners(scope: &Scope) -> Result<u8, Failure> {
+async fn owners(scope: &Scope) -> Result<(), Failure> {
     let answer = scope.grid()?.queues().owners(ListOwnersRequest {}).await?;
-    scope.output.rows(&answer.owners.iter().map(Owner::from).collect::<Vec<_>>())?;
-    Ok(0)
+    scope.output.rows(&answer.owners.iter().map(Owner::from).collect::<Vec<_>>())
 }

@@ -38,13 +38,13 @@ pub struct Args {
 }
 
 /// Prints the script, or the job numbers that it asks for.
-pub async fn run(args: &Args, command: &mut Command) -> Result<u8, Failure> {
+pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
     command.build();
     if !args.words.is_empty() {
         if takes_job(command, &args.words) {
             print_jobs(args).await?;
         }
-        return Ok(0);
+        return Ok(());
     }
     let mut script = Vec::new();
     clap_complete::generate(args.shell, command, "millgrid", &mut script);
@@ -56,7 +56,7 @@ pub async fn run(args: &Args, command: &mut Command) -> Result<u8, Failure> {
         _ => script,
     };
     std::io::stdout().write_all(script.as_bytes())?;
-    Ok(0)
+    Ok(())
 }
 
 /// Whether the word after these is a job: that of an argument whose value is named `JOB`.

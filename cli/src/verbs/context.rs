@@ -17,20 +17,14 @@ use crate::{
     terminal,
 };
 
-/// Arguments of context.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of context.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid context add lab --endpoint https://lab.example.com:7070 --ca ca.pem --cert ann.pem --key ann.key
   millgrid context use lab
   millgrid context ls
   millgrid context rm lab")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List the grids of your configuration
     Ls,
     /// Use one of them from now on
@@ -56,9 +50,9 @@ enum Verb {
 }
 
 /// Shows and changes which configuration is followed. No grid is asked.
-pub fn run(args: Args, globals: &Globals) -> Result<u8, Failure> {
+pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
     let note = |text: &str| terminal::note(globals.quiet, text);
-    match args.verb {
+    match verb {
         Verb::Ls => {
             let listed = origins::contexts(globals)?;
             Output::new(globals.output).rows(&listed)?;
@@ -87,7 +81,7 @@ pub fn run(args: Args, globals: &Globals) -> Result<u8, Failure> {
             note("`.millgrid.toml` of this folder is followed, until it names another grid");
         }
     }
-    Ok(0)
+    Ok(())
 }
 
 fn own_file() -> Result<PathBuf, Failure> {

@@ -29,7 +29,7 @@ pub struct Args {
 }
 
 /// Copies between this machine and S3.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     match (Location::parse(&args.from)?, Location::parse(&args.to)?) {
         (None, Some(to)) => upload(Path::new(&args.from), to, args.recursive, scope).await,
         (Some(from), None) => download(from, Path::new(&args.to), args.recursive, scope).await,
@@ -40,7 +40,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     }
 }
 
-async fn upload(from: &Path, to: Location, recursive: bool, scope: &Scope) -> Result<u8, Failure> {
+async fn upload(from: &Path, to: Location, recursive: bool, scope: &Scope) -> Result<(), Failure> {
     let metadata = std::fs::metadata(from).map_err(|error| Failure::file("read", from, &error))?;
     let store = Store::connect(scope.config.dev).await;
     if !metadata.is_dir() {
@@ -48,7 +48,7 @@ async fn upload(from: &Path, to: Location, recursive: bool, scope: &Scope) -> Re
         let to = if to.is_prefix() { to.join(&name) } else { to };
         store.put(from, &to).await?;
         scope.note(&format!("{} -> {to}", from.display()));
-        return Ok(0);
+        return Ok(());
     }
     if !recursive {
         return Err(
@@ -63,10 +63,10 @@ async fn upload(from: &Path, to: Location, recursive: bool, scope: &Scope) -> Re
         store.put(file, &to).await?;
     }
     scope.note(&format!("{} files -> {to}", files.len()));
-    Ok(0)
+    Ok(())
 }
 
-async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> Result<u8, Failure> {
+async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> Result<(), Failure> {
     let store = Store::connect(scope.config.dev).await;
     if !from.is_prefix() && !recursive {
         let name = from.key.rsplit('/').next().unwrap_or_default();
@@ -74,7 +74,7 @@ async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> 
         let file = if folder { to.join(name) } else { to.to_owned() };
         store.get(&from, &file).await?;
         scope.note(&format!("{from} -> {}", file.display()));
-        return Ok(0);
+        return Ok(());
     }
     let from = if from.is_prefix() { from } else { Location { key: format!("{}/", from.key), ..from } };
     let objects = store.list(&from).await?;
@@ -90,7 +90,7 @@ async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> 
         store.get(object, &destination::below(to, below)?).await?;
     }
     scope.note(&format!("{} objects -> {}", objects.len(), to.display()));
-    Ok(0)
+    Ok(())
 }
 
 /// All files below a folder, in order; links are followed as the system does.

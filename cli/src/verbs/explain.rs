@@ -24,7 +24,7 @@ pub struct Args {
 }
 
 /// Says why jobs and tasks are where they are.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     for selector in &args.selectors {
         if !selector.tasks.is_empty() && selector.single().is_none() {
             return Err(Failure::usage("", format!("`{selector}` names several tasks"))
@@ -49,5 +49,5 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             many => scope.output.one(&many, "", String::new)?,
         }
     }
-    Ok(0)
+    Ok(())
 }

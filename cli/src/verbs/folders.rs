@@ -26,7 +26,7 @@ pub struct Args {
 }
 
 /// Lists the caller's folders, or prints credentials for them.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let request = GetFoldersRequest { queue: args.queue.unwrap_or_default(), credentials: args.credentials };
     let folders = scope.grid()?.identities().folders(request).await?;
     if args.credentials {
@@ -41,8 +41,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             "SessionToken": given.session_token,
             "Expiration": given.expire_time.map(|time| time.to_string()),
         });
-        output::line(&document.to_string())?;
-        return Ok(0);
+        return output::line(&document.to_string());
     }
     let write = folders.write.into_iter().map(|url| Folder { url, access: "write" });
     let read = folders.read.into_iter().map(|url| Folder { url, access: "read" });
@@ -50,7 +49,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     if !folders.limited {
         scope.note("this grid sets no limits: jobs use whatever their worker can reach");
     }
-    Ok(0)
+    Ok(())
 }
 
 #[derive(Serialize)]

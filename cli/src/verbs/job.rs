@@ -22,8 +22,8 @@ use crate::{
     view::{self, Column, Row},
 };
 
-/// Arguments of job.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of job.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid job hold 42
   millgrid job release 42
@@ -35,13 +35,7 @@ use crate::{
   millgrid job reprioritize 42 --priority 10
   millgrid job outputs 42 -o jsonl
   millgrid job export 42 > job.toml   # submits the same job again: millgrid submit -f job.toml")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// Start nothing more of a job
     Hold(Targets),
     /// Undo a hold
@@ -65,23 +59,23 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Jobs {
+pub struct Jobs {
     /// Jobs: 42, last
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Job {
+pub struct Job {
     /// A job: 42, last
     #[arg(value_name = "JOB")]
     selector: Selector,
 }
 
 /// Holds, releases, changes, lists outputs, exports.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<u8, Failure> {
     let grid = scope.grid()?;
-    match args.verb {
+    match verb {
         Verb::Outputs(jobs) => outputs(jobs, &grid, scope).await,
         Verb::Export(job) => write_file(&job.selector, &grid).await,
         Verb::Hold(jobs) => change(jobs, true, &grid, scope).await,
@@ -111,9 +105,7 @@ async fn change(jobs: Targets, hold: bool, grid: &client::Grid, scope: &Scope) -
         } else {
             grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?
         };
-        if scope.output.asked().is_none() {
-            scope.note(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
-        }
+        scope.done(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
         Ok(job)
     };
     jobs.choose(if hold { "hold" } else { "release" }, UNENDED, grid, scope).await?.change(scope, set).await
@@ -128,9 +120,7 @@ async fn remove(jobs: Targets, grid: &client::Grid, scope: &Scope) -> Result<u8,
     let remove = async |job_id, _| {
         let job = scope::job(grid, job_id).await?;
         grid.jobs().remove(RemoveJobRequest { request_id: String::new(), job_id }).await?;
-        if scope.output.asked().is_none() {
-            scope.note(&format!("job {job_id} was removed"));
-        }
+        scope.done(&format!("job {job_id} was removed"));
         Ok(job)
     };
     chosen.change(scope, remove).await

@@ -2,21 +2,15 @@
 
 use proto::v1::{ListLicensesRequest, SetLicenseRequest};
 
-use crate::{failure::Failure, globals::Format, grammar::numbers, scope::Scope, view::license::License};
+use crate::{failure::Failure, grammar::numbers, scope::Scope, view::license::License};
 
-/// Arguments of license.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of license.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid license set matlab --total 10      # tasks of `submit --license matlab` use 10 at most
   millgrid license ls
   millgrid license set matlab --total 0       # there are none any more")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List all licenses, and how many are in use
     Ls,
     /// Say how many of a license there are in the whole grid; what runs keeps what it has
@@ -31,9 +25,9 @@ enum Verb {
 }
 
 /// Lists and sets licenses.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    match args.verb {
+    match verb {
         Verb::Ls => {
             let answer = grid.queues().licenses(ListLicensesRequest {}).await?;
             let rows: Vec<License> = answer.licenses.iter().map(License::from).collect();
@@ -42,12 +36,9 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         Verb::Set { name, total } => {
             let request = SetLicenseRequest { request_id: String::new(), name: name.clone(), total };
             let row = License::from(&grid.queues().set_license(request).await?);
-            match scope.output.asked() {
-                None => scope.note(&format!("there are {total} of the license {name}")),
-                Some(Format::Json) => scope.output.row(&row, String::new)?,
-                Some(_) => scope.output.rows(&[row])?,
-            }
+            scope.done(&format!("there are {total} of the license {name}"));
+            scope.output.changed(&[row])?;
         }
     }
-    Ok(0)
+    Ok(())
 }

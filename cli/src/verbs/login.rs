@@ -75,7 +75,7 @@ struct Way {
 }
 
 /// Exchanges a proof for a certificate, and writes it into a context.
-pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn login(args: Args, scope: &Scope) -> Result<(), Failure> {
     let shown = Shown::read(args)?;
     let name = context_to_write(scope, &shown);
     let folder = Folder::of(&name)?;
@@ -109,7 +109,7 @@ pub async fn login(args: Args, scope: &Scope) -> Result<u8, Failure> {
         "you are {} until {until}, renewed when used; the context `{name}` is used from now on",
         issued.name
     ));
-    Ok(0)
+    Ok(())
 }
 
 /// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
@@ -193,7 +193,7 @@ async fn by_others(
 }
 
 /// Forgets the certificate of a context, and the context.
-pub fn logout(scope: &Scope) -> Result<u8, Failure> {
+pub fn logout(scope: &Scope) -> Result<(), Failure> {
     let name = scope.config.context.clone();
     let folder = Folder::of(&name)?;
     if !folder.0.exists() {
@@ -205,14 +205,13 @@ pub fn logout(scope: &Scope) -> Result<u8, Failure> {
         contexts::remove(&file, &name)?;
     }
     scope.note(&format!("the certificate of the context `{name}` is gone, and the context with it"));
-    Ok(0)
+    Ok(())
 }
 
 /// Shows who the caller is to the grid.
-pub async fn whoami(scope: &Scope) -> Result<u8, Failure> {
+pub async fn whoami(scope: &Scope) -> Result<(), Failure> {
     let caller = Caller::from(&scope.grid()?.identities().caller(GetCallerRequest {}).await?);
-    scope.output.one(&caller, caller.name(), || caller.screen())?;
-    Ok(0)
+    scope.output.one(&caller, caller.name(), || caller.screen())
 }
 
 /// Atomically writes a file that only its owner can read.

@@ -52,7 +52,7 @@ pub struct Args {
 }
 
 /// Shows what tasks wrote.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let stream = match (args.stdout, args.stderr) {
         (true, _) => LogStream::Stdout,
         (_, true) => LogStream::Stderr,
@@ -81,7 +81,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         }
     }
     tokio::try_join!(follow::tasks(&grid, listed), try_join_all(whole))?;
-    Ok(0)
+    Ok(())
 }
 
 /// Prints the selected logs in the order of the array, page by page. With `--follow` it prints their tails alone, and

@@ -67,7 +67,7 @@ pub struct Args {
 }
 
 /// Lists jobs, newest first.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let since = args.since.map(|since| SystemTime::now().checked_sub(since).unwrap_or(SystemTime::UNIX_EPOCH));
     let request = ListJobsRequest {
         all: args.all,
@@ -101,7 +101,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         if rows.is_empty() {
             let all = if args.all { "" } else { "; `millgrid ls --all` shows ended ones and everyone's" };
             scope.note(&format!("no jobs{all}"));
-            return Ok(0);
+            return Ok(());
         }
         output.rows(&rows)?;
         if args.cost {
@@ -117,7 +117,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         if more {
             scope.note(&format!("the newest {shown}; `--limit N` shows more"));
         }
-        return Ok(0);
+        return Ok(());
     }
     let mut part = Part::new(scope.output);
     let mut pages = pages(grid.clone(), request, limit.unwrap_or(usize::MAX));
@@ -126,8 +126,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         reported::fill(&grid, &mut jobs).await;
         part.add(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
     }
-    part.end()?;
-    Ok(0)
+    part.end()
 }
 
 /// Up to `limit` jobs in pages. The next page is fetched while the last is written, and memory stays flat.

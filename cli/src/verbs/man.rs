@@ -24,11 +24,10 @@ pub struct Args {
 }
 
 /// Writes `millgrid.1`, and a page for each verb: `millgrid-job-rm.1`.
-pub fn run(args: &Args, mut command: Command) -> Result<u8, Failure> {
+pub fn run(args: &Args, mut command: Command) -> Result<(), Failure> {
     command.build();
     let written = fs::create_dir_all(&args.directory).and_then(|()| write(&command, &args.directory));
-    written.map_err(|error| Failure::file("write into", &args.directory, &error))?;
-    Ok(0)
+    written.map_err(|error| Failure::file("write into", &args.directory, &error))
 }
 
 fn write(command: &Command, directory: &Path) -> io::Result<()> {

@@ -34,17 +34,17 @@ pub struct Notify {
 }
 
 /// Reports numbers, and perhaps a message.
-pub async fn progress(args: Progress, scope: &Scope) -> Result<u8, Failure> {
+pub async fn progress(args: Progress, scope: &Scope) -> Result<(), Failure> {
     let (done, total) = args.fraction;
     report(ReportProgressRequest { done, total, message: args.message.join(" ") }, scope).await
 }
 
 /// Reports a message.
-pub async fn notify(args: Notify, scope: &Scope) -> Result<u8, Failure> {
+pub async fn notify(args: Notify, scope: &Scope) -> Result<(), Failure> {
     report(ReportProgressRequest { done: 0, total: 0, message: args.message.join(" ") }, scope).await
 }
 
-async fn report(request: ReportProgressRequest, scope: &Scope) -> Result<u8, Failure> {
+async fn report(request: ReportProgressRequest, scope: &Scope) -> Result<(), Failure> {
     if !scope.config.is_inside() {
         return Err(Failure::usage("", "only a task has progress to report")
             .hint("call this in a job's command or script; `millgrid show JOB` shows what it has reported"));
@@ -54,7 +54,7 @@ async fn report(request: ReportProgressRequest, scope: &Scope) -> Result<u8, Fai
     if let Err(error) = grid.jobs().report_progress(request).await {
         scope.note(&format!("progress was not reported: {error}"));
     }
-    Ok(0)
+    Ok(())
 }
 
 fn fraction(text: &str) -> Result<(u64, u64), Malformed> {

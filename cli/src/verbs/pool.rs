@@ -12,15 +12,14 @@ use proto::v1::{
 
 use crate::{
     failure::Failure,
-    globals::Format,
     grammar::{Malformed, duration, numbers, pairs, resources},
     scope::Scope,
     submission::build::proto_duration,
     view::pool::Pool,
 };
 
-/// Arguments of pool.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of pool.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid pool create cpu --max 50 --cpus 16 --mem 64G --idle 5m --boot 90s
   millgrid pool create cpu --max 50 --group lab-spot --group lab-on-demand --price m7i.4xlarge=0.81
@@ -28,13 +27,7 @@ use crate::{
   millgrid pool set cpu --max 80
   millgrid pool simulate --history 30d --pool cpu --max 80      # what that would have meant
   millgrid pool set cpu --max 0         # all go once they are idle; then `pool delete cpu`")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List all pools
     Ls,
     /// Show a pool, and what was decided of late
@@ -60,7 +53,7 @@ enum Verb {
 #[derive(Debug, Clone, clap::Args)]
 #[command(after_help = "A pool's sandbox is set on its machines: start `millgrid-worker` with
 `--sandbox required` or `--no-sandbox`, or set the pool's `sandbox` in Terraform.")]
-struct Change {
+pub struct Change {
     /// Its name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
     name: String,
@@ -164,25 +157,23 @@ impl Change {
 }
 
 /// Lists, shows and changes pools.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
-    let (change, create) = match args.verb {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
+    let (change, create) = match verb {
         // A simulation may run without a grid.
         Verb::Simulate(args) => return simulate::run(*args, scope).await,
         Verb::Ls => {
             let answer = scope.grid()?.workers().pools(ListPoolsRequest {}).await?;
-            scope.output.rows(&answer.pools.iter().map(Pool::from).collect::<Vec<_>>())?;
-            return Ok(0);
+            return scope.output.rows(&answer.pools.iter().map(Pool::from).collect::<Vec<_>>());
         }
         Verb::Show { name } => {
             let pool = Pool::from(&scope.grid()?.workers().pool(GetPoolRequest { name }).await?);
-            scope.output.row(&pool, || pool.screen())?;
-            return Ok(0);
+            return scope.output.row(&pool, || pool.screen());
         }
         Verb::Delete { name } => {
             let request = DeletePoolRequest { request_id: String::new(), name: name.clone() };
             scope.grid()?.workers().delete_pool(request).await?;
             scope.note(&format!("pool {name} was deleted"));
-            return Ok(0);
+            return Ok(());
         }
         Verb::Create(change) => (change, true),
         Verb::Set(change) => (change, false),
@@ -196,10 +187,6 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let note = format!("pool {} was {verb}", change.name);
     let request = SetPoolRequest { request_id: String::new(), name: change.name, settings: Some(settings), create };
     let pool = Pool::from(&scope.grid()?.workers().set_pool(request).await?);
-    match scope.output.asked() {
-        None => scope.note(&note),
-        Some(Format::Json) => scope.output.row(&pool, String::new)?,
-        Some(_) => scope.output.rows(&[pool])?,
-    }
-    Ok(0)
+    scope.done(&note);
+    scope.output.changed(&[pool])
 }

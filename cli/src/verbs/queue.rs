@@ -10,15 +10,14 @@ use proto::v1::{
 use self::settings::{Quota, Settings};
 use crate::{
     failure::Failure,
-    globals::Format,
     grammar::numbers,
     scope::Scope,
     submission::build::proto_duration,
     view::queue::{Deleted, FairShare, Queue},
 };
 
-/// Arguments of queue.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of queue.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid queue ls
   millgrid queue create gpu --weight 3 --max-running 100 --guarantee-cpus 16
@@ -26,13 +25,7 @@ use crate::{
   millgrid queue quota gpu --max-cpus 64      # each owner; for one: `queue quota gpu ann --max-cpus 128`
   millgrid queue pause gpu   millgrid queue resume gpu   millgrid queue drain gpu
   millgrid queue fair-share --half-life 10m")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List all queues
     Ls,
     /// Show queues
@@ -72,14 +65,14 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Names {
+pub struct Names {
     /// Names
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Change {
+pub struct Change {
     /// Its name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
     name: String,
@@ -88,9 +81,9 @@ struct Change {
 }
 
 /// Lists, shows and changes queues.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    match args.verb {
+    match verb {
         Verb::Ls => {
             let rows: Vec<Queue> = grid.queues().all().await?.iter().map(Queue::from).collect();
             scope.output.rows(&rows)?;
@@ -100,10 +93,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             for name in names {
                 rows.push(Queue::from(&grid.queues().get(GetQueueRequest { name }).await?));
             }
-            match (scope.output.format(), rows.as_slice()) {
-                (Format::Json, [only]) => scope.output.row(only, String::new)?,
-                (_, many) => scope.output.rows(many)?,
-            }
+            scope.output.named(&rows)?;
             for queue in rows.iter().filter(|_| scope.output.asked().is_none()) {
                 let owners = queue.owners();
                 if !owners.is_empty() {
@@ -122,13 +112,14 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             let note = format!("the quota of {of} in queue {queue} was {verb}");
             let settings = Some(settings).filter(|_| !delete);
             let request = SetQuotaRequest { request_id: String::new(), queue, owner, settings, removed: delete };
-            told(&[Queue::from(&grid.queues().set_quota(request).await?)], &[note], scope)?;
+            scope.output.changed(&[Queue::from(&grid.queues().set_quota(request).await?)])?;
+            scope.done(&note);
         }
         Verb::Create(Change { name, settings }) => {
             let settings = Some(settings.message());
             let request = CreateQueueRequest { request_id: String::new(), name: name.clone(), settings };
-            let queue = grid.queues().create(request).await?;
-            told(&[Queue::from(&queue)], &[format!("queue {name} was made")], scope)?;
+            scope.output.changed(&[Queue::from(&grid.queues().create(request).await?)])?;
+            scope.done(&format!("queue {name} was made"));
         }
         Verb::Set(Change { name, settings }) => {
             let settings = settings.message();
@@ -136,8 +127,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
                 return Err(Failure::usage("", format!("nothing of queue `{name}` is to be changed"))
                     .hint("name what, e.g. `--weight 3`; see `millgrid queue set --help`"));
             }
-            let queue = set(&grid, &name, settings).await?;
-            told(&[queue], &[format!("queue {name} was changed")], scope)?;
+            set_all(vec![name], settings, "was changed", &grid, scope).await?;
         }
         Verb::Pause(Names { names }) => {
             let paused = QueueSettings { paused: Some(true), ..QueueSettings::default() };
@@ -155,16 +145,10 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             for name in &names {
                 let request = DeleteQueueRequest { request_id: String::new(), name: name.clone() };
                 grid.queues().delete(request).await?;
-                if scope.output.asked().is_none() {
-                    scope.note(&format!("queue {name} was deleted"));
-                }
+                scope.done(&format!("queue {name} was deleted"));
             }
             let rows: Vec<Deleted> = names.into_iter().map(|name| Deleted { name }).collect();
-            match (scope.output.asked(), rows.as_slice()) {
-                (None, _) => {}
-                (Some(Format::Json), [only]) => scope.output.row(only, String::new)?,
-                (Some(_), many) => scope.output.rows(many)?,
-            }
+            scope.output.changed(&rows)?;
         }
         Verb::FairShare { half_life } => {
             let answer = match half_life.map(proto_duration) {
@@ -177,12 +161,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             scope.output.one(&view, &view.half_life.to_string(), || view.screen())?;
         }
     }
-    Ok(0)
-}
-
-async fn set(grid: &client::Grid, name: &str, settings: QueueSettings) -> Result<Queue, Failure> {
-    let request = SetQueueRequest { request_id: String::new(), name: name.to_owned(), settings: Some(settings) };
-    Ok(Queue::from(&grid.queues().set(request).await?))
+    Ok(())
 }
 
 async fn set_all(
@@ -194,20 +173,9 @@ async fn set_all(
 ) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for name in &names {
-        rows.push(set(grid, name, settings).await?);
+        let request = SetQueueRequest { request_id: String::new(), name: name.clone(), settings: Some(settings) };
+        rows.push(Queue::from(&grid.queues().set(request).await?));
     }
-    let notes: Vec<String> = names.iter().map(|name| format!("queue {name} {note}")).collect();
-    told(&rows, &notes, scope)
-}
-
-/// The queues for programs that asked for them, remarks for people.
-fn told(rows: &[Queue], notes: &[String], scope: &Scope) -> Result<(), Failure> {
-    match (scope.output.asked(), rows) {
-        (None, _) => {
-            notes.iter().for_each(|note| scope.note(note));
-            Ok(())
-        }
-        (Some(Format::Json), [only]) => scope.output.row(only, String::new),
-        (Some(_), many) => scope.output.rows(many),
-    }
+    names.iter().for_each(|name| scope.done(&format!("queue {name} {note}")));
+    scope.output.changed(&rows)
 }

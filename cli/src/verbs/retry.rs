@@ -60,9 +60,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         let request =
             RetryJobRequest { request_id: String::new(), job_id, ranges, failed_only: args.failed, resources };
         let job = if args.skipped { retry_skipped(request, &grid).await? } else { grid.jobs().retry(request).await? };
-        if scope.output.asked().is_none() {
-            scope.note(&summary(&job));
-        }
+        scope.done(&summary(&job));
         skipped.remove(&job_id);
         skipped.extend(job.skipped_dependents.iter().copied());
         Ok(job)

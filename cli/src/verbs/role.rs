@@ -4,20 +4,14 @@ use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
 use crate::{failure::Failure, scope::Scope, view::access::Binding};
 
-/// Arguments of role.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of role.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid role grant bob submitter
   millgrid role grant group:staff viewer --queue gpu
   millgrid role revoke bob submitter
   millgrid role ls")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List who has which role
     Ls,
     /// Give a role to somebody, or to a group
@@ -27,7 +21,7 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Named {
+pub struct Named {
     /// A name as `whoami` shows it, or group:NAME
     name: String,
     /// What they may do
@@ -63,13 +57,12 @@ impl From<Role> for UserRole {
 }
 
 /// Lists, gives and takes roles.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    let (named, revoked) = match args.verb {
+    let (named, revoked) = match verb {
         Verb::Ls => {
             let answer = grid.identities().roles(ListRolesRequest {}).await?;
-            scope.output.rows(&answer.roles.iter().map(Binding::from).collect::<Vec<_>>())?;
-            return Ok(0);
+            return scope.output.rows(&answer.roles.iter().map(Binding::from).collect::<Vec<_>>());
         }
         Verb::Grant(named) => (named, false),
         Verb::Revoke(named) => (named, true),
@@ -80,5 +73,5 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let set = grid.identities().set_role(SetRoleRequest { binding, revoked, ..SetRoleRequest::default() }).await?;
     let verb = if revoked { "isn't" } else { "is" };
     scope.note(&format!("{name} {verb} {}", Binding::from(&set).phrase()));
-    Ok(0)
+    Ok(())
 }

@@ -4,20 +4,14 @@ use proto::v1::{ListSecretsRequest, SecretGrant, SetSecretRequest};
 
 use crate::{failure::Failure, scope::Scope, view::access::Secret};
 
-/// Arguments of secret.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of secret.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid secret grant ssm:/lab/db ann               # then: submit --secret DB=ssm:/lab/db
   millgrid secret grant file:license-key --queue gpu
   millgrid secret revoke ssm:/lab/db ann
   millgrid secret ls")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List who may have which secret
     Ls,
     /// Let jobs have a secret
@@ -27,7 +21,7 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Named {
+pub struct Named {
     /// Where its value is: ssm:/PATH (AWS Systems Manager), or file:NAME in the `secrets_dir` of workers
     source: String,
     /// Whose jobs: a name as `whoami` shows it; without it, all in the queue
@@ -39,13 +33,12 @@ struct Named {
 }
 
 /// Lists, grants and takes back secrets.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    let (named, revoked) = match args.verb {
+    let (named, revoked) = match verb {
         Verb::Ls => {
             let answer = grid.identities().secrets(ListSecretsRequest {}).await?;
-            scope.output.rows(&answer.secrets.iter().map(Secret::from).collect::<Vec<_>>())?;
-            return Ok(0);
+            return scope.output.rows(&answer.secrets.iter().map(Secret::from).collect::<Vec<_>>());
         }
         Verb::Grant(named) => (named, false),
         Verb::Revoke(named) => (named, true),
@@ -55,5 +48,5 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     let set = grid.identities().set_secret(SetSecretRequest { grant, revoked, ..SetSecretRequest::default() }).await?;
     let verb = if revoked { "no longer have" } else { "have" };
     scope.note(&format!("{} may {verb} {}", Secret::from(&set).whose(), set.source));
-    Ok(0)
+    Ok(())
 }

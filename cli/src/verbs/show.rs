@@ -40,7 +40,7 @@ enum Found {
 }
 
 /// Shows jobs and tasks.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let format = scope.output.format();
     let with_tasks = args.tasks || args.attempts;
@@ -76,14 +76,11 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             found.push(Found::Tasks(tasks(&grid, request, usize::MAX).await?));
         }
     }
-    if !by_line {
-        if format == Format::Json {
-            json(&args, found, with_tasks, scope)?;
-        } else {
-            screens(&args, &found, &grid, scope).await?;
-        }
+    match format {
+        _ if by_line => Ok(()),
+        Format::Json => json(&args, found, with_tasks, scope),
+        _ => screens(&args, &found, &grid, scope).await,
     }
-    Ok(0)
 }
 
 /// The first tasks of a list: whole pages, until there are `most`.

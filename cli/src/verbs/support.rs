@@ -25,7 +25,7 @@ const QUEUE: &str = "name weight paused draining limits guarantee queued running
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Prints the bundle. A part that can't be had holds its error instead.
-pub async fn run(scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(scope: &Scope) -> Result<(), Failure> {
     let names = env::vars_os().map(|(name, _)| name.to_string_lossy().into_owned());
     let variables: Vec<String> =
         names.filter(|name| name.starts_with("MILLGRID_") || name.starts_with("AWS_")).collect();
@@ -43,7 +43,7 @@ pub async fn run(scope: &Scope) -> Result<u8, Failure> {
     redact(&mut bundle, &secrets(&scope.config.endpoints));
     output::line(&format!("{bundle:#}"))?;
     scope.note("the bundle names you, your files, hosts, workers and queues: read it before you pass it on");
-    Ok(0)
+    Ok(())
 }
 
 async fn grid(scope: &Scope) -> Result<Value, Failure> {

@@ -37,16 +37,10 @@ const CLOSING: Duration = Duration::from_secs(3);
 /// What runs when no command is given.
 const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash; exec sh"];
 
-/// Arguments of task.
-#[derive(Debug, Clone, clap::Args)]
-#[command(before_help = "Examples:\n  millgrid task exec 42.7 -- bash")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
+/// The verbs of task.
 #[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+#[command(before_help = "Examples:\n  millgrid task exec 42.7 -- bash")]
+pub enum Verb {
     /// Run a command with a running task's user, sandbox, limits, environment and directory; exit as it does
     Exec(Exec),
 }
@@ -55,7 +49,7 @@ enum Verb {
 #[command(before_help = "Examples:
   millgrid task exec 42.7 -- bash      # a shell; it ends with the task at the latest
   millgrid task exec 42.7 -- ls -l     # what the task has written so far")]
-struct Exec {
+pub struct Exec {
     /// One task: 42.7, or 42 if the job has no other
     task: Selector,
     /// Give the command a terminal [default: if standard input and output are terminals]
@@ -70,7 +64,7 @@ struct Exec {
 }
 
 /// Runs the command; its exit code.
-pub async fn run(Args { verb: Verb::Exec(args) }: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(Verb::Exec(args): Verb, scope: &Scope) -> Result<u8, Failure> {
     let index = args.task.single();
     if index.is_none() && !args.task.tasks.is_empty() {
         return Err(Failure::usage("", format!("`{}` names several tasks", args.task)).hint("name one, e.g. `42.7`"));

@@ -15,21 +15,15 @@ use crate::{
     view::access::Token,
 };
 
-/// Arguments of token.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of token.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid token create --role worker --pool cpu          # as `token` in the configuration of any number of workers
   millgrid token create --role worker --pool cpu --label data=clinical
   millgrid token create --role submitter --queue gpu --uses 1 --expires 1h
   millgrid login --token mg1.CgtodHRwczov...              # who has one comes in by it
   millgrid token revoke 3f2a9c0b1d4e                      # and is put out again")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// Make a token, and print it; it is shown this once
     Create {
         /// What comes in by it: worker, or viewer, submitter, operator, admin
@@ -65,7 +59,7 @@ enum Verb {
 
 /// Who comes in by a token.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
-enum TokenRole {
+pub enum TokenRole {
     /// Machines that run tasks
     Worker,
     /// Sees the state of any job
@@ -98,9 +92,9 @@ struct Created {
 }
 
 /// Makes, lists and revokes tokens.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    match args.verb {
+    match verb {
         Verb::Create { role, pool, queue, label, uses, expires, description } => {
             let is_worker = role == TokenRole::Worker;
             if !is_worker && pool.is_some() {
@@ -137,5 +131,5 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
             scope.note(&format!("token {id} lets nobody in any more, and whoever came by it is out"));
         }
     }
-    Ok(0)
+    Ok(())
 }

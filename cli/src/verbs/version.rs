@@ -11,8 +11,7 @@ struct Version {
 }
 
 /// Says which release this is.
-pub fn run(output: Output) -> Result<u8, Failure> {
+pub fn run(output: Output) -> Result<(), Failure> {
     let version = Version { name: "millgrid", version: env!("CARGO_PKG_VERSION") };
-    output.one(&version, version.version, || format!("millgrid {}", version.version))?;
-    Ok(0)
+    output.one(&version, version.version, || format!("millgrid {}", version.version))
 }

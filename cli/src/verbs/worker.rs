@@ -2,23 +2,17 @@
 
 use proto::v1::{CordonWorkerRequest, DrainWorkerRequest, GetWorkerRequest, UncordonWorkerRequest};
 
-use crate::{failure::Failure, globals::Format, scope::Scope, view::worker::Worker};
+use crate::{failure::Failure, scope::Scope, view::worker::Worker};
 
-/// Arguments of worker.
-#[derive(Debug, Clone, clap::Args)]
+/// The verbs of worker.
+#[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
   millgrid worker ls
   millgrid worker show worker-1 -o json
   millgrid worker cordon worker-1 --reason 'odd disk'     # until it is uncordoned
   millgrid worker uncordon worker-1                       # ends a quarantine, too
   millgrid worker drain worker-1 --reason 'kernel update' # until it joins anew")]
-pub struct Args {
-    #[command(subcommand)]
-    verb: Verb,
-}
-
-#[derive(Debug, Clone, clap::Subcommand)]
-enum Verb {
+pub enum Verb {
     /// List all workers
     Ls,
     /// Show workers
@@ -44,72 +38,51 @@ enum Verb {
 }
 
 #[derive(Debug, Clone, clap::Args)]
-struct Names {
+pub struct Names {
     /// Names
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
 /// Lists and shows workers, and says which get tasks.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(verb: Verb, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
-    let (rows, changed): (Vec<Worker>, bool) = match args.verb {
+    let mut rows = Vec::new();
+    match verb {
         Verb::Ls => {
-            let rows: Vec<Worker> = grid.workers().all().await?.iter().map(Worker::from).collect();
-            scope.output.rows(&rows)?;
-            return Ok(0);
+            return scope.output.rows(&grid.workers().all().await?.iter().map(Worker::from).collect::<Vec<_>>());
         }
         Verb::Show(Names { names }) => {
-            let mut rows = Vec::new();
             for name in names {
                 rows.push(Worker::from(&grid.workers().get(GetWorkerRequest { name }).await?));
             }
-            (rows, false)
+            scope.output.named(&rows)?;
+            let mut sandboxes = rows.iter().filter(|_| scope.output.asked().is_none()).filter_map(Worker::sandbox);
+            return sandboxes.try_for_each(|said| crate::output::line(&said));
         }
         Verb::Drain { names: Names { names }, reason } => {
-            let mut rows = Vec::new();
             for name in names {
                 let reason = reason.clone().unwrap_or_default();
                 let request = DrainWorkerRequest { request_id: String::new(), name: name.clone(), reason };
                 rows.push(Worker::from(&grid.workers().drain(request).await?));
-                if scope.output.asked().is_none() {
-                    scope.note(&format!("worker {name} gets no further tasks"));
-                }
+                scope.done(&format!("worker {name} gets no further tasks"));
             }
-            (rows, true)
         }
         Verb::Cordon { names: Names { names }, reason } => {
-            let mut rows = Vec::new();
             for name in names {
                 let reason = reason.clone().unwrap_or_default();
                 let request = CordonWorkerRequest { request_id: String::new(), name: name.clone(), reason };
                 rows.push(Worker::from(&grid.workers().cordon(request).await?));
-                if scope.output.asked().is_none() {
-                    scope.note(&format!("worker {name} gets no further tasks until it is uncordoned"));
-                }
+                scope.done(&format!("worker {name} gets no further tasks until it is uncordoned"));
             }
-            (rows, true)
         }
         Verb::Uncordon(Names { names }) => {
-            let mut rows = Vec::new();
             for name in names {
                 let request = UncordonWorkerRequest { request_id: String::new(), name: name.clone() };
                 rows.push(Worker::from(&grid.workers().uncordon(request).await?));
-                if scope.output.asked().is_none() {
-                    scope.note(&format!("worker {name} gets tasks again"));
-                }
+                scope.done(&format!("worker {name} gets tasks again"));
             }
-            (rows, true)
         }
-    };
-    match (scope.output.asked(), rows.as_slice()) {
-        (None, _) if changed => {}
-        (None, shown) => {
-            scope.output.rows(shown)?;
-            shown.iter().filter_map(Worker::sandbox).try_for_each(|said| crate::output::line(&said))?;
-        }
-        (Some(Format::Json), [only]) => scope.output.row(only, String::new)?,
-        (_, many) => scope.output.rows(many)?,
     }
-    Ok(0)
+    scope.output.changed(&rows)
 }

@@ -8,7 +8,7 @@ use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
 use crate::{failure::Failure, globals::Format, output::Part, scope::Scope, view::audit::Action};
 
 /// Shows who did what.
-pub async fn run(since: Option<Duration>, owner: String, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(since: Option<Duration>, owner: String, scope: &Scope) -> Result<(), Failure> {
     let since = since.map(|span| SystemTime::now() - span).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let since = since.map(|since| prost_types::Timestamp { seconds: since.as_secs() as i64, nanos: 0 });
     let request = ReadAuditRequest { since, owner };
@@ -33,5 +33,5 @@ pub async fn run(since: Option<Duration>, owner: String, scope: &Scope) -> Resul
     if part.is_none() {
         scope.output.rows(&all)?;
     }
-    Ok(0)
+    Ok(())
 }

@@ -18,7 +18,7 @@ struct Answered<'a> {
 
 /// Asks each coordinator for its identity, and sends the member list to all. Safe to repeat: a member that has the list
 /// keeps it. A member of one grid is never made part of another.
-pub async fn run(single: bool, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(single: bool, scope: &Scope) -> Result<(), Failure> {
     let settings = scope.config.settings()?;
     match (single, settings.endpoints.len()) {
         (false, 1) => {
@@ -52,11 +52,11 @@ pub async fn run(single: bool, scope: &Scope) -> Result<u8, Failure> {
     scope.output.one(&done, &cluster_id, || {
         format!("cluster {cluster_id}: {}; each was told, a leader follows within seconds", done.members.join(", "))
     })?;
-    Ok(0)
+    Ok(())
 }
 
 /// Forgets which cluster was behind these endpoints, in favour of the one that is there now.
-pub async fn accept(scope: &Scope) -> Result<u8, Failure> {
+pub async fn accept(scope: &Scope) -> Result<(), Failure> {
     let settings = scope.config.settings()?;
     let timeout = scope.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
     let members = members(&settings, timeout).await?;
@@ -73,8 +73,7 @@ pub async fn accept(scope: &Scope) -> Result<u8, Failure> {
     remember(&settings, cluster_id)?;
     let names = members.iter().map(|member| member.name.as_str()).collect();
     let done = Answered { cluster_id, members: names };
-    scope.output.one(&done, cluster_id, || format!("cluster {cluster_id}: {}", done.members.join(", ")))?;
-    Ok(0)
+    scope.output.one(&done, cluster_id, || format!("cluster {cluster_id}: {}", done.members.join(", ")))
 }
 
 /// The cluster id of an earlier bootstrap with the same members; an error if a member belongs to another grid.

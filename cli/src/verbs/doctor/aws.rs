@@ -4,7 +4,6 @@
 
 use std::{env, error::Error, fs};
 
-use anyhow::Context;
 use aws_config::{imds, provider_config::ProviderConfig};
 use aws_smithy_xml::decode::{Document, try_data};
 use storage::{NotProven, caller};
@@ -86,13 +85,13 @@ async fn identity(applies: bool) -> Finding {
 }
 
 /// The caller's ARN, or the code with which STS refuses.
-async fn ask_sts() -> anyhow::Result<Result<String, String>> {
+async fn ask_sts() -> Result<Result<String, String>, Box<dyn Error>> {
     let service = storage::Service::new(storage::load(storage::Access::default()).await, "sts", STS_VARIABLE)?;
     let signed = service.sign(&[("content-type", caller::CONTENT_TYPE)], caller::BODY.to_owned()).await?;
     let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
     let answer = fetch::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
     let said = element(&answer.body, "Arn").map(Ok).or_else(|| element(&answer.body, "Code").map(Err));
-    said.with_context(|| format!("{} answers with status {}, and not as STS does", signed.url, answer.status))
+    said.ok_or_else(|| format!("{} answers with status {}, and not as STS does", signed.url, answer.status).into())
 }
 
 /// The text of the first element of this name.

@@ -82,9 +82,7 @@ async fn change(targets: &Targets, request: SetJobRequest, grid: &client::Grid, 
     super::whole_jobs(&targets.selectors, "changed")?;
     let set = async |job_id, _| {
         let job = grid.jobs().set(SetJobRequest { job_id, ..request.clone() }).await?;
-        if scope.output.asked().is_none() {
-            scope.note(&format!("job {job_id} was changed"));
-        }
+        scope.done(&format!("job {job_id} was changed"));
         Ok(job)
     };
     targets.choose("change", UNENDED, grid, scope).await?.change(scope, set).await

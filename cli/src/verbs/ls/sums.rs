@@ -35,7 +35,7 @@ impl By {
 }
 
 /// Shows the sums of all jobs that are selected, the largest first.
-pub async fn run(mut request: ListJobsRequest, by: &By, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(mut request: ListJobsRequest, by: &By, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let mut sums: BTreeMap<Option<String>, Sum> = BTreeMap::new();
     request.page_size = 1_000;
@@ -54,5 +54,5 @@ pub async fn run(mut request: ListJobsRequest, by: &By, scope: &Scope) -> Result
     scope.output.rows(&sums)?;
     let more = if request.all { "" } else { "; `--all` adds ended jobs and everyone's" };
     scope.note(&format!("an estimate, by the prices of pools{more}"));
-    Ok(0)
+    Ok(())
 }

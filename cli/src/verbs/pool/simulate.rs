@@ -81,7 +81,7 @@ pub struct Args {
 }
 
 /// Plays a trace, and shows what came of it.
-pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let pool = match &args.pool {
         // The options describe the pool, so the grid is not asked.
         Some(_) if args.max.is_some() && args.cpus.is_some() => None,
@@ -123,7 +123,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
         fs::write(path, svg).map_err(|error| Failure::file("write", path, &error))?;
         scope.note(&format!("{} shows machines and waiting tasks", path.display()));
     }
-    Ok(0)
+    Ok(())
 }
 
 fn show(scope: &Scope, outcomes: &[Outcome], price: Option<f64>) -> Result<(), Failure> {
