@@ -4,10 +4,8 @@
 //! clients only call. All keys are ECDSA P-256.
 
 use std::{
-    fs::{self, OpenOptions},
-    io::{self, Write},
+    fs, io,
     net::IpAddr,
-    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
     str::FromStr,
     time::{Duration, SystemTime, UNIX_EPOCH},
@@ -308,8 +306,7 @@ fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<
     };
     fs::create_dir_all(dir).map_err(failure(dir))?;
     for (path, text, mode) in [(&files.key, key.serialize_pem(), 0o600), (&files.cert, certificate.to_owned(), 0o644)] {
-        let file = OpenOptions::new().write(true).create_new(true).mode(mode).open(path);
-        file.and_then(|mut file| file.write_all(text.as_bytes())).map_err(failure(path))?;
+        crate::files::create(path, text.as_bytes(), mode).map_err(failure(path))?;
     }
     Ok(())
 }

@@ -1,13 +1,13 @@
 //! Contexts in the user's configuration, written by the program: everything else in the file stays as it is, comments too.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
 };
 
 use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 
-use crate::failure::Failure;
+use crate::{failure::Failure, files};
 
 /// What is written of a grid.
 pub struct Written {
@@ -110,11 +110,8 @@ fn implicit() -> Item {
 }
 
 fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Result<(), Failure> {
-    let old = match fs::read_to_string(path) {
-        Ok(text) => text,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-        Err(error) => return Err(Failure::file("read", path, &error)),
-    };
+    let old = files::if_there(fs::read_to_string(path)).map_err(|error| Failure::file("read", path, &error))?;
+    let old = old.unwrap_or_default();
     let odd = |why: String| {
         Failure::usage("", format!("`{}` can't be changed: {why}", path.display()))
             .hint("mend it, or move it away and call again")
@@ -126,12 +123,7 @@ fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Res
     if new == old {
         return Ok(());
     }
-    let folder = path.parent().unwrap_or(Path::new("."));
-    let temporary = folder.join(format!(".config.toml.{}", std::process::id()));
-    let written = fs::create_dir_all(folder)
-        .and_then(|()| fs::write(&temporary, new))
-        .and_then(|()| fs::rename(&temporary, path));
-    written.map_err(|error| Failure::file("write", path, &error))
+    files::replace(path, new.as_bytes(), 0o666).map_err(|error| Failure::file("write", path, &error))
 }
 
 #[cfg(test)]

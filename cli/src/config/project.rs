@@ -16,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::File;
-use crate::{failure::Failure, memory};
+use crate::{failure::Failure, files, memory};
 
 /// In the current directory.
 pub const FILE: &str = ".millgrid.toml";
@@ -72,10 +72,8 @@ impl Claims {
 /// writes into, or a file without an end.
 pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     let open = fs::File::options().read(true).custom_flags(libc::O_NONBLOCK).open(path);
-    let file = match open {
-        Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
-        Err(error) => return Err(Failure::file("read", path, &error)),
+    let Some(file) = files::if_there(open).map_err(|error| Failure::file("read", path, &error))? else {
+        return Ok(None);
     };
     let mut text = Vec::new();
     let read = file.metadata().and_then(|metadata| match metadata.is_file() {
@@ -120,7 +118,6 @@ impl Doubt {
 pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
     let memory = memory::trusted()
         .ok_or_else(|| Failure::local("there is no HOME to remember it in").hint("set HOME to a folder of yours"))?;
-    let unwritable = |error: &io::Error| Failure::file("write", &memory, error);
     let mut trusted = known(&memory).map_err(|error| Failure::file("read", &memory, &error))?;
     let path = absolute(path)
         .ok_or_else(|| Failure::local("there is no current directory").hint("change to a folder that exists"))?;
@@ -128,17 +125,12 @@ pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
     // Folders that are gone need no answer any more.
     trusted.retain(|path, _| Path::new(path).exists());
     let text = serde_json::to_vec_pretty(&trusted).map_err(|error| Failure::local(error.to_string()))?;
-    let unfinished = memory.with_extension(format!("{}.new", std::process::id()));
-    fs::create_dir_all(memory.parent().unwrap_or(Path::new("."))).map_err(|error| unwritable(&error))?;
-    fs::write(&unfinished, text).and_then(|()| fs::rename(&unfinished, &memory)).map_err(|error| unwritable(&error))
+    files::replace(&memory, &text, 0o666).map_err(|error| Failure::file("write", &memory, &error))
 }
 
 fn known(memory: &Path) -> io::Result<BTreeMap<String, Claims>> {
-    match fs::read(memory) {
-        Ok(text) => serde_json::from_slice(&text).map_err(io::Error::other),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(BTreeMap::new()),
-        Err(error) => Err(error),
-    }
+    let Some(text) = files::if_there(fs::read(memory))? else { return Ok(BTreeMap::new()) };
+    serde_json::from_slice(&text).map_err(io::Error::other)
 }
 
 fn folder(path: &Path) -> &Path {

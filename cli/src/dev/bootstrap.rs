@@ -2,6 +2,7 @@
 
 use std::{fs, time::Duration};
 
+use futures::{StreamExt, stream::FuturesUnordered};
 use proto::v1::{
     BootstrapRequest, ClusterStatus, GetClusterStatusRequest, GetHistoryRequest, GetMemberRequest, ListWorkersRequest,
     Member, WorkerState, cluster_service_client::ClusterServiceClient, job_service_client::JobServiceClient,
@@ -88,42 +89,42 @@ impl Members {
 
     /// What a coordinator says of the grid, if one of them knows a leader.
     pub async fn led(&mut self) -> Option<ClusterStatus> {
-        let calls = self.connected().await.into_iter().map(|(_, channel)| {
-            Box::pin(async move {
-                let call = ClusterServiceClient::new(channel).get_cluster_status(GetClusterStatusRequest {}).await;
-                let status = call.ok()?.into_inner();
-                if status.leader.is_empty() { None } else { Some(status) }
-            })
-        });
-        first(calls.collect()).await
+        let ask = |channel: Channel| async move {
+            let call = ClusterServiceClient::new(channel).get_cluster_status(GetClusterStatusRequest {}).await;
+            let status = call.ok()?.into_inner();
+            if status.leader.is_empty() { None } else { Some(status) }
+        };
+        self.first(ask).await
     }
 
     /// Whether the grid follows the rules by which all commands work; it does a moment after its first leader heard from
     /// all coordinators.
     pub async fn is_complete(&mut self) -> Option<()> {
-        let calls = self.connected().await.into_iter().map(|(_, channel)| {
-            Box::pin(async move {
-                let answer = JobServiceClient::new(channel).get_history(GetHistoryRequest {}).await.ok()?;
-                (answer.into_inner().rules_version >= RULES).then_some(())
-            })
-        });
-        first(calls.collect()).await
+        let ask = |channel: Channel| async move {
+            let answer = JobServiceClient::new(channel).get_history(GetHistoryRequest {}).await.ok()?;
+            (answer.into_inner().rules_version >= RULES).then_some(())
+        };
+        self.first(ask).await
     }
 
     /// The names of workers that have joined and take tasks.
     pub async fn workers(&mut self) -> Option<Vec<String>> {
-        let calls = self.connected().await.into_iter().map(|(_, channel)| {
-            Box::pin(async move {
-                let request = ListWorkersRequest { page_size: 1000, ..Default::default() };
-                let answer = WorkerServiceClient::new(channel).list_workers(request).await.ok()?.into_inner();
-                let ready = answer.workers.into_iter().filter(|worker| {
-                    // A worker with a full disk counts as joined; it reports the problem itself.
-                    matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
-                });
-                Some(ready.map(|worker| worker.name).collect())
-            })
-        });
-        first(calls.collect()).await
+        let ask = |channel: Channel| async move {
+            let request = ListWorkersRequest { page_size: 1000, ..Default::default() };
+            let answer = WorkerServiceClient::new(channel).list_workers(request).await.ok()?.into_inner();
+            let ready = answer.workers.into_iter().filter(|worker| {
+                // A worker with a full disk counts as joined; it reports the problem itself.
+                matches!(worker.state(), WorkerState::Ready | WorkerState::DiskFull)
+            });
+            Some(ready.map(|worker| worker.name).collect())
+        };
+        self.first(ask).await
+    }
+
+    /// Asks all coordinators at once; the first answer that isn't `None`.
+    async fn first<T, F: Future<Output = Option<T>>>(&mut self, ask: impl Fn(Channel) -> F) -> Option<T> {
+        let calls: FuturesUnordered<F> = self.connected().await.into_iter().map(|(_, channel)| ask(channel)).collect();
+        calls.filter_map(std::future::ready).next().await
     }
 
     /// The coordinators that can be reached now.
@@ -138,16 +139,4 @@ impl Members {
         let names = self.endpoints.iter().map(|(name, _)| name.clone());
         names.zip(&self.channels).filter_map(|(name, channel)| Some((name, channel.clone()?))).collect()
     }
-}
-
-/// The first answer of several calls that isn't `None`.
-async fn first<T, F: Future<Output = Option<T>> + Unpin>(mut calls: Vec<F>) -> Option<T> {
-    while !calls.is_empty() {
-        let (answer, _, rest) = futures::future::select_all(calls).await;
-        if answer.is_some() {
-            return answer;
-        }
-        calls = rest;
-    }
-    None
 }

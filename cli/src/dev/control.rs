@@ -1,6 +1,6 @@
 //! What is done to single processes.
 
-use std::{fs, io, path::PathBuf, time::Duration};
+use std::{fs, path::PathBuf, time::Duration};
 
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
@@ -15,7 +15,7 @@ use super::{
     state::State,
     stop, tree,
 };
-use crate::terminal::tell;
+use crate::{files, terminal::tell};
 
 const POLL: Duration = Duration::from_millis(5);
 /// How long SIGKILL or SIGSTOP may take to have an effect.
@@ -29,6 +29,7 @@ const LEADER: Duration = Duration::from_secs(5);
 
 /// A process that was named, and what of it is alive.
 struct Target {
+    record: Record,
     member: Member,
     /// The process that stands for the name.
     main: Option<ProcessId>,
@@ -36,8 +37,9 @@ struct Target {
 }
 
 impl Target {
-    async fn find(state: &State, record: &Record, name: &str) -> Result<Self, Failure> {
-        let name = if name == "leader" { leader(state, record).await? } else { name.to_owned() };
+    async fn find(state: &State, name: &str) -> Result<Self, Failure> {
+        let record = state.started()?;
+        let name = if name == "leader" { leader(state, &record).await? } else { name.to_owned() };
         let members = record.members();
         let Some(member) = members.iter().find(|member| member.name == name).cloned() else {
             let known = members.iter().map(|member| member.name.as_str()).collect::<Vec<_>>().join(", ");
@@ -46,9 +48,9 @@ impl Target {
         let disk = state.disk(worker_of(&name));
         let main = match member.kind {
             Kind::Keeper => tree::keeper(&disk),
-            _ => record.processes.get(&name).filter(|id| id.is_alive()).cloned(),
+            _ => record.alive(&name),
         };
-        Ok(Self { member, main, disk })
+        Ok(Self { record, member, main, disk })
     }
 
     /// All processes that the name stands for: of a worker, keeper and tasks too.
@@ -66,8 +68,7 @@ impl Target {
 
 /// SIGKILL; returns when the processes are gone.
 pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Failure> {
-    let record = state.started()?;
-    let target = Target::find(state, &record, name).await?;
+    let target = Target::find(state, name).await?;
     if agent_only && target.member.kind != Kind::Worker {
         return Err(Failure::NotWorker(target.member.name));
     }
@@ -84,8 +85,7 @@ pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Fai
 
 /// Kills a machine and deletes its disk: what it held is gone for good.
 pub async fn lose(state: &State, name: &str) -> Result<(), Failure> {
-    let record = state.started()?;
-    let target = Target::find(state, &record, name).await?;
+    let target = Target::find(state, name).await?;
     if !matches!(target.member.kind, Kind::Coordinator | Kind::Worker) {
         return Err(Failure::NoDisk(target.member.name));
     }
@@ -95,28 +95,21 @@ pub async fn lose(state: &State, name: &str) -> Result<(), Failure> {
     }
     let left = tree::kill_all(|| target.processes(), PATIENCE).await;
     if left.is_empty() {
-        match fs::remove_dir_all(&target.disk) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                return Err(Failure::file("delete", &target.disk)(error));
-            }
-            _ => {}
-        }
+        files::if_there(fs::remove_dir_all(&target.disk)).map_err(Failure::file("delete", &target.disk))?;
     }
     done(&target, left, "and its disk are lost")
 }
 
 /// SIGSTOP; returns when nothing of it runs.
 pub async fn pause(state: &State, name: &str) -> Result<(), Failure> {
-    let record = state.started()?;
-    let target = Target::find(state, &record, name).await?;
+    let target = Target::find(state, name).await?;
     target.refuse_dead()?;
     done(&target, tree::stop_all(|| target.processes(), PATIENCE).await, "paused")
 }
 
 /// SIGCONT.
 pub async fn resume(state: &State, name: &str) -> Result<(), Failure> {
-    let record = state.started()?;
-    let target = Target::find(state, &record, name).await?;
+    let target = Target::find(state, name).await?;
     target.refuse_dead()?;
     tree::resume_all(&target.processes());
     done(&target, Vec::new(), "resumed")
@@ -125,8 +118,7 @@ pub async fn resume(state: &State, name: &str) -> Result<(), Failure> {
 /// Ends what is alive of it, and starts it again; returns when it listens. Of a worker only the agent is restarted:
 /// its keeper and tasks go on where they are alive, as they do when an agent is replaced by a newer release.
 pub async fn restart(state: &State, name: &str) -> Result<(), Failure> {
-    let record = state.started()?;
-    let target = Target::find(state, &record, name).await?;
+    let target = Target::find(state, name).await?;
     if target.member.kind == Kind::Keeper {
         return Err(Failure::Keeper(target.member.name));
     }
@@ -140,14 +132,14 @@ pub async fn restart(state: &State, name: &str) -> Result<(), Failure> {
     if !left.is_empty() {
         return done(&target, left, "stopped");
     }
-    let mut started = launch::start(state, &record, &target.member)?;
-    wait_until_up(state, &record, &target, &mut started).await?;
+    let mut started = launch::start(state, &target.record, &target.member)?;
+    wait_until_up(state, &target, &mut started).await?;
     done(&target, Vec::new(), "restarted")
 }
 
-async fn wait_until_up(state: &State, record: &Record, target: &Target, started: &mut Started) -> Result<(), Failure> {
+async fn wait_until_up(state: &State, target: &Target, started: &mut Started) -> Result<(), Failure> {
     let until = Instant::now() + LISTENING;
-    let name = target.member.name.as_str();
+    let (record, name) = (&target.record, target.member.name.as_str());
     let ports = match target.member.kind {
         Kind::Coordinator => vec![record.ports.grpc(name), record.ports.peer(name), record.ports.http(name)],
         Kind::S3 => vec![record.ports.s3()],

@@ -84,9 +84,8 @@ pub async fn obey(state: &State, verb: Verb, pool: &str, name: &str) -> Result<(
         Some(agent) => state.change_record(|record| _ = record.processes.insert(name.to_owned(), agent))?,
         None => state.started()?,
     };
-    let is_alive = record.processes.get(name).is_some_and(|id| id.is_alive());
     match verb {
-        Verb::Start if is_alive => Ok(()),
+        Verb::Start if record.alive(name).is_some() => Ok(()),
         Verb::Start => start_one(state, pool, name),
         Verb::Stop if !record.machines.contains(name) => Ok(()),
         Verb::Stop => {

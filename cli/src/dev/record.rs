@@ -82,6 +82,11 @@ impl Record {
         format!("http://127.0.0.1:{}", self.ports.s3())
     }
 
+    /// The process that was started under this name, if it still lives.
+    pub fn alive(&self, name: &str) -> Option<ProcessId> {
+        self.processes.get(name).filter(|id| id.is_alive()).cloned()
+    }
+
     /// Whether any process of it lives, the one in the foreground included.
     pub fn is_alive(&self) -> bool {
         self.processes.values().chain(&self.foreground).any(ProcessId::is_alive)

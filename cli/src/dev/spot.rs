@@ -1,7 +1,7 @@
 //! The notice that a worker's machine is taken back.
 
 use std::{
-    fs, io,
+    fs,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -9,12 +9,8 @@ use std::{
 use jiff::Timestamp;
 use serde::Serialize;
 
-use super::{
-    failure::Failure,
-    record::{Kind, Record},
-    state::State,
-};
-use crate::{grammar::duration, terminal::tell};
+use super::{failure::Failure, record::Kind, state::State};
+use crate::{files, grammar::duration, terminal::tell};
 
 /// Longest notice: far above the two minutes of EC2.
 const MOST: Duration = Duration::from_secs(24 * 3600);
@@ -43,7 +39,7 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), Failure> 
     if member.kind != Kind::Worker {
         return Err(Failure::NotReclaimable(name.to_owned(), record.worker_names().join(", ")));
     }
-    if !lives(&record, name) {
+    if record.alive(name).is_none() {
         return Err(Failure::Dead(name.to_owned()));
     }
     let time = (Timestamp::now() + notice).to_string();
@@ -59,16 +55,9 @@ pub fn give(state: &State, name: &str, notice: Duration) -> Result<(), Failure> 
 /// Takes back a notice that was given to a machine before.
 pub fn withdraw(disk: &Path) -> Result<(), Failure> {
     let path = path(disk);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::file("delete", path)(error)),
-        _ => Ok(()),
-    }
+    files::if_there(fs::remove_file(&path)).map(drop).map_err(Failure::file("delete", path))
 }
 
 fn path(disk: &Path) -> PathBuf {
     disk.join("spot-notice.json")
-}
-
-fn lives(record: &Record, name: &str) -> bool {
-    record.processes.get(name).is_some_and(|agent| agent.is_alive())
 }

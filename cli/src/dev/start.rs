@@ -4,7 +4,6 @@ use std::{env, fs, path::Path, time::Duration};
 
 use tokio::{
     net::TcpStream,
-    signal::unix::{Signal, SignalKind, signal},
     time::{Instant, interval, sleep},
 };
 
@@ -25,8 +24,9 @@ use super::{
 };
 use crate::{
     identity::{self, Role},
+    signals::Signals,
     terminal::tell,
-    view::worker::memory,
+    view::{counted, worker::memory},
 };
 
 /// The polling interval while waiting for a process or the grid to come up.
@@ -41,7 +41,8 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
     if args.sandbox && !rustix::process::geteuid().is_root() {
         return Err(Failure::NotRoot);
     }
-    let mut signals = Signals::new()?;
+    let mut signals = Signals::new(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
+        .map_err(|error| Failure::Other(format!("no signals: {error}")))?;
     let mut state = match (&args.state.state, args.ephemeral) {
         (None, true) => State::temporary()?,
         (chosen, _) => State::chosen(chosen.clone())?,
@@ -54,7 +55,7 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
     let record = prepare(&state, &args)?;
     let started = tokio::select! {
         started = bring_up(&state, &record) => started,
-        () = signals.any() => Err(Failure::Interrupted),
+        _ = signals.any() => Err(Failure::Interrupted),
     };
     let (processes, leader) = match started {
         Ok(up) => up,
@@ -181,54 +182,47 @@ fn user() -> String {
 
 /// Starts everything and waits for it; the processes, and the leader's name.
 async fn bring_up(state: &State, record: &Record) -> Result<(Vec<Started>, String), Failure> {
-    let mut processes = Vec::new();
     let of = |kind: Kind| record.members().into_iter().filter(move |member| member.kind == kind);
-    for member in of(Kind::Coordinator).chain(of(Kind::S3)) {
-        processes.push(launch::start(state, record, &member)?);
-    }
-    let mut wait = Wait { state, until: Instant::now() + PATIENCE };
+    let servers = of(Kind::Coordinator).chain(of(Kind::S3)).map(|member| launch::start(state, record, &member));
+    let processes = servers.collect::<Result<Vec<_>, _>>()?;
+    let mut wait = Wait { state, processes, until: Instant::now() + PATIENCE };
     for port in COORDINATORS.iter().map(|name| record.ports.grpc(name)).chain([record.ports.s3()]) {
-        wait.until(&mut processes, "not all processes listen", async || listens(port).await.then_some(())).await?;
+        wait.until("not all processes listen", async || listens(port).await.then_some(())).await?;
     }
     // Workers start after the coordinators listen, or they would back off before connecting again.
     for member in of(Kind::Worker) {
-        processes.push(launch::start(state, record, &member)?);
+        wait.processes.push(launch::start(state, record, &member)?);
     }
     let mut members = Members::new(state, record)?;
-    let named = wait.until(&mut processes, "not all coordinators answer", async || members.members().await).await?;
+    let named = wait.until("not all coordinators answer", async || members.members().await).await?;
     members.bootstrap(named).await?;
-    let led = wait.until(&mut processes, "no leader was elected", async || members.led().await).await?;
+    let led = wait.until("no leader was elected", async || members.led().await).await?;
     let mut expected = record.worker_names();
     expected.sort();
     let joined = async || {
         let joined = members.workers().await?;
         expected.iter().all(|name| joined.contains(name)).then_some(())
     };
-    wait.until(&mut processes, "not all workers joined", joined).await?;
-    wait.until(&mut processes, "the coordinators don't agree on the rules", async || members.is_complete().await)
-        .await?;
-    Ok((processes, led.leader))
+    wait.until("not all workers joined", joined).await?;
+    wait.until("the coordinators don't agree on the rules", async || members.is_complete().await).await?;
+    Ok((wait.processes, led.leader))
 }
 
-/// The deadline of the whole start.
+/// The processes that were started, and the deadline of the whole start.
 struct Wait<'a> {
     state: &'a State,
+    processes: Vec<Started>,
     until: Instant,
 }
 
 impl Wait<'_> {
     /// Polls `look` until it returns a value; fails when a process exits or the deadline passes.
-    async fn until<T>(
-        &mut self,
-        processes: &mut [Started],
-        otherwise: &str,
-        mut look: impl AsyncFnMut() -> Option<T>,
-    ) -> Result<T, Failure> {
+    async fn until<T>(&mut self, otherwise: &str, mut look: impl AsyncFnMut() -> Option<T>) -> Result<T, Failure> {
         loop {
             if let Some(found) = look().await {
                 return Ok(found);
             }
-            for process in processes.iter_mut() {
+            for process in &mut self.processes {
                 process.check(self.state)?;
             }
             if Instant::now() > self.until {
@@ -249,14 +243,13 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     let kept = if record.ephemeral { "temporary" } else { "kept" };
     let path = shortened(state.path());
     let [first, second, third] = COORDINATORS.map(|name| record.ports.grpc(name));
-    let plural = |count: u32, word: &str| if count == 1 { format!("1 {word}") } else { format!("{count} {word}s") };
     let named = if state.is_default() { String::new() } else { format!(" --state {path}") };
     let mut lines = vec![
         format!(
             " millgrid dev {}   3 coordinators (leader: {leader})   {} x {}   state: {path} ({kept})",
             env!("CARGO_PKG_VERSION"),
-            plural(record.workers, "worker"),
-            plural(record.worker_cpus, "cpu"),
+            counted(record.workers.into(), "worker"),
+            counted(record.worker_cpus.into(), "cpu"),
         ),
         format!("   gRPC       127.0.0.1:{first}  {second}  {third}"),
         format!("   S3         {}   s3://dev  ->  {path}/s3/dev", record.s3_url()),
@@ -271,7 +264,7 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
         ));
     }
     if record.most_machines > 0 {
-        let most = plural(record.most_machines, "worker");
+        let most = counted(record.most_machines.into(), "worker");
         lines.push(format!("   pools      up to {most} come and go with the work: `millgrid pool ls`"));
     }
     if record.sandbox {
@@ -303,7 +296,7 @@ async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
     let mut ticks = interval(REAP);
     loop {
         tokio::select! {
-            () = signals.any() => return,
+            _ = signals.any() => return,
             _ = ticks.tick() => processes.retain_mut(|process| match process.ended() {
                 Some(status) => {
                     tell!(" {} (pid {}) ended: {status}", process.name, process.id.pid);
@@ -311,27 +304,6 @@ async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
                 }
                 None => true,
             }),
-        }
-    }
-}
-
-/// The signals that stop a grid in the foreground.
-struct Signals([Signal; 3]);
-
-impl Signals {
-    fn new() -> Result<Self, Failure> {
-        let listen = |kind| signal(kind).map_err(|error| Failure::Other(format!("no signals: {error}")));
-        let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
-        let [interrupt, terminate, hangup] = kinds.map(listen);
-        Ok(Self([interrupt?, terminate?, hangup?]))
-    }
-
-    async fn any(&mut self) {
-        let [interrupt, terminate, hangup] = &mut self.0;
-        tokio::select! {
-            _ = interrupt.recv() => {}
-            _ = terminate.recv() => {}
-            _ = hangup.recv() => {}
         }
     }
 }

@@ -2,13 +2,14 @@ use std::{
     env,
     fs::{self, File},
     io,
-    os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt},
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
 use rustix::fs::FlockOperation;
 
 use super::{failure::Failure, record::Record};
+use crate::files;
 
 /// Entries that a start may create in the folder before it writes the record.
 const MADE_FIRST: [&str; 8] = ["lock", "record.lock", "dev.json.new", "ca", "config", "log", "s3", "s3-credentials"];
@@ -135,14 +136,9 @@ impl State {
     /// What is written down about the grid; `None` before its first start.
     pub fn record(&self) -> Result<Option<Record>, Failure> {
         let path = self.record_path();
-        match fs::read(&path) {
-            Ok(bytes) => match serde_json::from_slice(&bytes) {
-                Ok(record) => Ok(Some(record)),
-                Err(error) => Err(Failure::file("read", path)(error.into())),
-            },
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-            Err(error) => Err(Failure::file("read", path)(error)),
-        }
+        let bytes = files::if_there(fs::read(&path)).map_err(Failure::file("read", &path))?;
+        let record = bytes.map(|bytes| serde_json::from_slice::<Record>(&bytes)).transpose();
+        record.map_err(|error| Failure::file("read", path)(error.into()))
     }
 
     /// As `record`, of a grid that must have been started once.
@@ -172,10 +168,7 @@ impl State {
 
     /// Deletes everything.
     pub fn remove(&self) -> Result<(), Failure> {
-        match fs::remove_dir_all(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(Failure::file("remove", &self.path)(error)),
-            _ => Ok(()),
-        }
+        files::if_there(fs::remove_dir_all(&self.path)).map(drop).map_err(Failure::file("remove", &self.path))
     }
 
     pub fn path(&self) -> &Path {
@@ -219,9 +212,7 @@ impl State {
             Ok(text) => text,
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let text = format!("MILLGRID{}\n{}\n", super::launch::random_hex(6)?, super::launch::random_hex(20)?);
-                let file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&path);
-                file.and_then(|mut file| io::Write::write_all(&mut file, text.as_bytes()))
-                    .map_err(Failure::file("write", &path))?;
+                files::create(&path, text.as_bytes(), 0o600).map_err(Failure::file("write", &path))?;
                 text
             }
             Err(error) => return Err(Failure::file("read", path)(error)),

@@ -82,7 +82,7 @@ fn process(state: &State, record: &Record, member: &Member) -> Process {
     let name = member.name.as_str();
     let id = match member.kind {
         Kind::Keeper => tree::keeper(&state.disk(worker_of(name))),
-        _ => record.processes.get(name).filter(|id| id.is_alive()).cloned(),
+        _ => record.alive(name),
     };
     let listener = |name, port: u16| Listener { name, address: format!("127.0.0.1:{port}") };
     let ports = &record.ports;

@@ -49,12 +49,7 @@ pub async fn reset(state: &State) -> Result<(), Failure> {
 pub async fn everything(state: &State, record: &Record) -> Result<(), Failure> {
     let (workers, others): (Vec<_>, Vec<_>) =
         record.members().into_iter().partition(|member| member.kind == Kind::Worker);
-    let others: Vec<ProcessId> = others
-        .iter()
-        .filter_map(|member| record.processes.get(&member.name))
-        .filter(|id| id.is_alive())
-        .cloned()
-        .collect();
+    let others: Vec<ProcessId> = others.iter().filter_map(|member| record.alive(&member.name)).collect();
     let workers: Vec<tree::Worker> = workers
         .iter()
         .map(|member| tree::Worker {

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::NAMES;
-use crate::{failure::Failure, output, scope::Scope};
+use crate::{failure::Failure, files, output, scope::Scope};
 
 /// The verbs of slurm.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -61,9 +61,6 @@ fn is_free(path: &Path, program: &Path) -> bool {
 
 fn link(program: &Path, path: &Path) -> Result<(), Failure> {
     let failed = |error: io::Error| Failure::file("make the link", path, &error);
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
-        _ => {}
-    }
+    files::if_there(fs::remove_file(path)).map_err(failed)?;
     symlink(program, path).map_err(failed)
 }

@@ -13,11 +13,7 @@ mod vars;
 #[cfg(test)]
 mod tests;
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
 use proto::v1::submit_jobs_request::Edge;
 use toml::de::{DeTable, DeValue};
@@ -30,14 +26,14 @@ use super::{
     build::{self, Built},
     options::Options,
 };
-use crate::{failure::Failure, grammar::Malformed};
+use crate::{failure::Failure, files, grammar::Malformed};
 
 /// What a file may say, as a JSON Schema.
 pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
 /// The version of the file format, which a job file declares.
 const SCHEMA: &str = "millgrid/v1";
 /// The size limit of a job file, enough for the scripts of 10,000 jobs.
-const MAX_BYTES: u64 = 64 << 20;
+const MAX_BYTES: usize = 64 << 20;
 /// Jobs of one submit.
 const MAX_JOBS: usize = proto::limits::JOBS_IN_A_SUBMIT;
 
@@ -73,14 +69,11 @@ pub struct Flow {
 
 /// Reads a file, `-` being stdin. `above` are options of the command line, `queue` is the configuration's.
 pub fn read(path: &Path, set: &[(String, String)], above: &Options, queue: Option<&str>) -> Result<Flow, Failure> {
-    let unreadable = |error: &io::Error| Failure::file("read the job file", path, error);
-    let (name, mut content): (String, Box<dyn Read>) = match path == Path::new("-") {
-        true => ("stdin".to_owned(), Box::new(io::stdin())),
-        false => (path.display().to_string(), Box::new(File::open(path).map_err(|error| unreadable(&error))?)),
-    };
-    let mut text = Vec::new();
-    content.by_ref().take(MAX_BYTES + 1).read_to_end(&mut text).map_err(|error| unreadable(&error))?;
-    if text.len() as u64 > MAX_BYTES {
+    let file = (path != Path::new("-")).then_some(path);
+    let name = file.map_or("stdin".to_owned(), |file| file.display().to_string());
+    let text =
+        files::read_bounded(file, MAX_BYTES).map_err(|error| Failure::file("read the job file", path, &error))?;
+    if text.len() > MAX_BYTES {
         return Err(Failure::usage("", format!("{name}: more than 64 MiB")).hint("split it into several files"));
     }
     let text = String::from_utf8(text)

@@ -1,13 +1,9 @@
 //! A script that is sent with its job.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::path::Path;
 
 use super::{directives, options::Options, sbatch};
-use crate::failure::Failure;
+use crate::{failure::Failure, files};
 
 /// The mark that some editors put in front of UTF-8 text. No interpreter's line begins with it.
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
@@ -31,10 +27,10 @@ pub struct Script {
 pub fn read(path: &str) -> Result<Script, Failure> {
     let file = Path::new(path);
     let (name, body) = if path == "-" {
-        let body = bounded(io::stdin().lock());
+        let body = files::read_bounded(None, proto::limits::SPEC_BYTES);
         ("stdin".to_owned(), body.map_err(|error| Failure::file("read the script from", Path::new("stdin"), &error))?)
     } else {
-        let body = File::open(file).and_then(bounded).map_err(|error| {
+        let body = files::read_bounded(Some(file), proto::limits::SPEC_BYTES).map_err(|error| {
             Failure::file("read the script", file, &error)
                 .hint(format!("to run a command of the worker's, put `--` in front of it: `-- {path}`"))
         })?;
@@ -83,13 +79,6 @@ pub fn too_large(name: &str) -> Failure {
     let most = proto::limits::SPEC_BYTES >> 10;
     Failure::usage("", format!("the script `{name}` is too large: a job has {most} KiB in all"))
         .hint("let tables and programs travel along with `--in`, or install them on the workers")
-}
-
-/// Reads at most one byte past the limit, enough to detect a script that is too large.
-fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
-    let mut body = Vec::new();
-    source.take(proto::limits::SPEC_BYTES as u64 + 1).read_to_end(&mut body)?;
-    Ok(body)
 }
 
 /// Converts CRLF to LF; `None` if the first line has no CRLF, since later carriage returns are then deliberate. A

@@ -1,9 +1,7 @@
 //! `millgrid login`, `logout` and `whoami`
 
 use std::{
-    fs::{self, OpenOptions},
-    io::Write,
-    os::unix::fs::OpenOptionsExt,
+    fs,
     path::{Path, PathBuf},
 };
 
@@ -16,6 +14,7 @@ use proto::v1::{
 use crate::{
     config::{self, contexts},
     failure::Failure,
+    files,
     oidc::{self, Browser},
     scope::Scope,
     view::{
@@ -216,12 +215,5 @@ pub async fn whoami(scope: &Scope) -> Result<(), Failure> {
 
 /// Atomically writes a file that only its owner can read.
 pub fn write_own(path: &Path, text: &str) -> Result<(), Failure> {
-    let failed = |error: std::io::Error| Failure::file("write", path, &error);
-    let folder = path.parent().unwrap_or(Path::new("."));
-    fs::create_dir_all(folder).map_err(failed)?;
-    let temporary = path.with_extension(format!("{}.new", std::process::id()));
-    let _ = fs::remove_file(&temporary);
-    let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&temporary);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes())).and_then(|()| fs::rename(&temporary, path));
-    written.map_err(failed)
+    files::replace(path, text.as_bytes(), 0o600).map_err(|error| Failure::file("write", path, &error))
 }

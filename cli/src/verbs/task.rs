@@ -27,6 +27,7 @@ use crate::{
     failure::Failure,
     grammar::selector::Selector,
     scope::{self, Scope},
+    signals::Signals,
     terminal::{self, Sink},
 };
 
@@ -75,9 +76,10 @@ pub async fn run(Verb::Exec(args): Verb, scope: &Scope) -> Result<u8, Failure> {
     let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
     let mut remote = Remote { grid, request, has_terminal };
     let command = if args.command.is_empty() { SHELL.map(OsString::from).into() } else { args.command };
+    let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]).map_err(local)?;
     let ended = tokio::select! {
         biased;
-        signal = ending_signal() => signal.map(|signal| ExecExit { code: 128 + signal, detail: String::new() }).map_err(local),
+        signal = signals.any() => Ok(ExecExit { code: 128 + signal as u32, detail: String::new() }),
         ended = remote.run(command) => ended,
     };
     if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
@@ -191,18 +193,6 @@ impl Drop for RawMode {
     fn drop(&mut self) {
         let _ = disable_raw_mode();
     }
-}
-
-async fn ending_signal() -> io::Result<u32> {
-    let mut hangup = signal(SignalKind::hangup())?;
-    let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut terminate = signal(SignalKind::terminate())?;
-    let number = tokio::select! {
-        _ = hangup.recv() => libc::SIGHUP,
-        _ = interrupt.recv() => libc::SIGINT,
-        _ = terminate.recv() => libc::SIGTERM,
-    };
-    Ok(number.cast_unsigned())
 }
 
 fn size() -> TerminalSize {

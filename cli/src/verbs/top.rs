@@ -21,7 +21,6 @@ use ratatui::{
     crossterm::event::{self, Event, KeyCode, KeyModifiers},
 };
 use tokio::{
-    signal::unix::{SignalKind, signal},
     sync::mpsc,
     time::{MissedTickBehavior, interval},
 };
@@ -34,6 +33,7 @@ use crate::{
     globals::Format,
     output,
     scope::Scope,
+    signals::Signals,
     terminal,
 };
 
@@ -64,18 +64,11 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     if args.once || terminal::size().is_none() || !io::stdin().is_terminal() {
         return once(&grid, model.into_inner(), scope).await;
     }
-    let mut signals = Vec::new();
-    for kind in [SignalKind::hangup(), SignalKind::interrupt(), SignalKind::quit(), SignalKind::terminate()] {
-        let mut signal = signal(kind)?;
-        signals.push(Box::pin(async move {
-            signal.recv().await;
-            128 + kind.as_raw_value() as u8
-        }));
-    }
+    let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM])?;
     let mut screen = Screen::enter()?;
     tokio::select! {
         ended = interact(&mut screen.0, &grid, &model) => ended.map_err(|failure| board::ended_by_timeout(failure, &grid)),
-        (code, ..) = futures::future::select_all(signals) => Ok(code),
+        signal = signals.any() => Ok(128 + signal as u8),
     }
 }
 

@@ -14,6 +14,7 @@ use crate::{
     progress::Progress,
     reported,
     scope::{self, Scope},
+    signals::Signals,
     view,
 };
 
@@ -216,17 +217,9 @@ pub fn why(job: &Job) -> Option<String> {
 
 /// Ends when the user presses Ctrl-C, or somebody asks this process to end.
 pub async fn interrupt() {
-    let terminate = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::terminate());
-    match terminate {
-        Ok(mut terminate) => {
-            tokio::select! {
-                _ = tokio::signal::ctrl_c() => {}
-                _ = terminate.recv() => {}
-            }
-        }
-        Err(_) => {
-            let _ = tokio::signal::ctrl_c().await;
-        }
+    match Signals::new(&[libc::SIGINT, libc::SIGTERM]) {
+        Ok(mut signals) => _ = signals.any().await,
+        Err(_) => _ = tokio::signal::ctrl_c().await,
     }
 }
 

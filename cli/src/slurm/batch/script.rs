@@ -1,13 +1,9 @@
 //! The script of a job: a file, standard input, or one command.
 
-use std::{
-    fs::File,
-    io::{self, Read},
-    path::Path,
-};
+use std::path::Path;
 
 use super::super::{words::Given, wrapper};
-use crate::failure::Failure;
+use crate::{failure::Failure, files};
 
 /// A script, and the default name of its job.
 #[derive(Debug)]
@@ -31,9 +27,9 @@ pub fn read(given: &mut Given) -> Result<Script, Failure> {
         return Ok(Script { name: "wrap".to_owned(), body, arguments: Vec::new() });
     }
     let (name, body) = match words.next() {
-        None => ("sbatch".to_owned(), bounded(io::stdin().lock())),
+        None => ("sbatch".to_owned(), files::read_bounded(None, wrapper::MAX_FILE_BYTES)),
         Some(path) => {
-            let body = File::open(&path).and_then(bounded);
+            let body = files::read_bounded(Some(Path::new(&path)), wrapper::MAX_FILE_BYTES);
             let body = body.map_err(|error| Failure::usage("", format!("Unable to open file {path}: {error}")))?;
             (Path::new(&path).file_name().map_or(path.clone(), |name| name.to_string_lossy().into_owned()), Ok(body))
         }
@@ -60,13 +56,6 @@ fn check(body: &[u8]) -> Result<(), Failure> {
         ));
     }
     Ok(())
-}
-
-/// Reads at most one byte past the limit, enough to detect a script that is too large.
-fn bounded(source: impl Read) -> io::Result<Vec<u8>> {
-    let mut body = Vec::new();
-    source.take(wrapper::MAX_FILE_BYTES as u64 + 1).read_to_end(&mut body)?;
-    Ok(body)
 }
 
 #[cfg(test)]

@@ -13,10 +13,9 @@ use std::{
 };
 
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::signal::unix::{SignalKind, signal};
 
 use super::{SIGNAL, Step, process};
-use crate::{failure::Failure, grammar::slurm, terminal::tell};
+use crate::{failure::Failure, grammar::slurm, signals::Signals, terminal::tell};
 
 /// Runs the step to its end. Its exit code is the highest of its processes'.
 pub fn run(step: &Step) -> Result<u8, Failure> {
@@ -86,20 +85,11 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
         copies.extend(labelled.into_iter().map(|(from, to)| std::thread::spawn(move || copy(from, rank, to))));
         children.spawn(async move { (rank, child.wait().await) });
     }
-    let kinds = [
-        SignalKind::terminate(),
-        SignalKind::interrupt(),
-        SignalKind::hangup(),
-        SignalKind::user_defined1(),
-        SignalKind::user_defined2(),
-    ];
-    let told = [Signal::TERM, Signal::INT, Signal::HUP, Signal::USR1, Signal::USR2];
-    let mut signals = kinds.into_iter().map(signal).collect::<io::Result<Vec<_>>>()?;
+    let mut signals = Signals::new(&[libc::SIGTERM, libc::SIGINT, libc::SIGHUP, libc::SIGUSR1, libc::SIGUSR2])?;
     let (early, after) = warning.map_or((None, Duration::ZERO), |(signal, after)| (Some(signal), after));
     let mut due = std::pin::pin!(tokio::time::sleep(after));
     let (mut warned, mut code) = (early.is_none(), 0);
     loop {
-        let received = futures::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
         tokio::select! {
             ended = children.join_next() => {
                 let Some(ended) = ended else { break };
@@ -107,7 +97,7 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
                 running[rank as usize] = None;
                 code = code.max(exit_code(rank, status?));
             }
-            (_, which, _) = received => tell(&running, told[which]),
+            number = signals.any() => Signal::from_named_raw(number).into_iter().for_each(|signal| tell(&running, signal)),
             () = &mut due, if !warned => {
                 warned = true;
                 early.into_iter().for_each(|signal| tell(&running, signal));

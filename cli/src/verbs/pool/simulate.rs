@@ -2,7 +2,6 @@
 
 use std::{
     fs,
-    io::Read,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -13,6 +12,7 @@ use proto::v1::{self, Capacity, GetPoolRequest};
 use super::{Idle, chart, past};
 use crate::{
     failure::Failure,
+    files,
     globals::Format,
     grammar::{duration, numbers, resources},
     scope::Scope,
@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// Bytes of a trace's file.
-const TRACE_BYTES: u64 = 256 << 20;
+const TRACE_BYTES: usize = 256 << 20;
 /// Where nothing is said of memory, machines have enough of it.
 const ENOUGH_MIB: u64 = u32::MAX as u64;
 const MAX: u32 = 50;
@@ -173,14 +173,9 @@ fn price(pool: &v1::Pool) -> Option<f64> {
 }
 
 fn read(path: &Path) -> Result<Trace, Failure> {
-    let failed = |error| Failure::file("read", path, &error);
-    let source: Box<dyn Read> = match path.to_str() {
-        Some("-") => Box::new(std::io::stdin()),
-        _ => Box::new(fs::File::open(path).map_err(failed)?),
-    };
-    let mut text = Vec::new();
-    source.take(TRACE_BYTES + 1).read_to_end(&mut text).map_err(failed)?;
-    if text.len() as u64 > TRACE_BYTES {
+    let file = (path.as_os_str() != "-").then_some(path);
+    let text = files::read_bounded(file, TRACE_BYTES).map_err(|error| Failure::file("read", path, &error))?;
+    if text.len() > TRACE_BYTES {
         let message = format!("`{}` has more than {} MiB", path.display(), TRACE_BYTES >> 20);
         return Err(Failure::usage("trace", message).hint("cut it, e.g. to one month"));
     }

@@ -1,0 +1,41 @@
+//! Reading and writing whole files.
+
+use std::{
+    fs::{self, OpenOptions},
+    io::{self, Read, Write},
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+};
+
+/// The result of an operation on a file that need not exist; `None` if it doesn't.
+pub fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Reads a file, or standard input without a path, to at most one byte past the limit: enough to detect an excess.
+pub fn read_bounded(path: Option<&Path>, limit_bytes: usize) -> io::Result<Vec<u8>> {
+    let source: Box<dyn Read> = match path {
+        Some(path) => Box::new(fs::File::open(path)?),
+        None => Box::new(io::stdin()),
+    };
+    let mut content = Vec::new();
+    source.take(limit_bytes as u64 + 1).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// Writes a file that must not exist yet.
+pub fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    OpenOptions::new().write(true).create_new(true).mode(mode).open(path)?.write_all(content)
+}
+
+/// Writes a file atomically, and makes its folder first.
+pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let _ = fs::remove_file(&temporary);
+    create(&temporary, content, mode)?;
+    fs::rename(&temporary, path)
+}
