@@ -9,7 +9,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
+use crate::{failure::Failure, output, scope::Scope};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -53,20 +53,13 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let (first, second) = (given.flag("parsable"), given.flag("parsable2"));
     let delimiter = given.take("delimiter").unwrap_or_else(|| "|".to_owned());
     let join = if first | second { Join::By(delimiter, !second) } else { Join::Aligned };
-    let mut list = |name: &str| -> Vec<String> {
-        given.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
-    };
-    let jobs = list("jobs");
+    let jobs = given.list("jobs");
     // Steps of `srun` have no records here, and `42.0` asks for no other step.
     let is_numbered = |job: &String| job.split_once('.').is_some_and(|(_, step)| step != "batch");
     let without_script = !jobs.is_empty() && jobs.iter().all(is_numbered);
-    let selectors = jobs
-        .iter()
-        .map(|job| slurm::selector(job.split('.').next().unwrap_or_default()))
-        .collect::<Result<Vec<_>, _>>();
-    let selectors = selectors.map_err(|problem| Failure::usage("", problem))?;
-    let (names, partitions) = (list("name"), list("partition"));
-    let mut users = list("user");
+    let selectors = listing::selectors(jobs.iter().map(|job| job.split('.').next().unwrap_or_default()))?;
+    let (names, partitions) = (given.list("name"), given.list("partition"));
+    let mut users = given.list("user");
     // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
         users.push(super::own_name());
@@ -80,10 +73,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let (whole, spread) = (given.flag("allocations"), given.flag("array"));
     let headers = !given.flag("noheader");
     // There is one cluster, and its history is all that there is.
-    given.pass(&["allclusters", "allusers", "cluster", "clusters", "duplicates", "local", "truncate", "verbose"]);
-    if let Some(remark) = given.remark() {
-        tell!("sacct: {remark}");
-    }
+    given.finish("sacct", "allclusters allusers cluster clusters duplicates local truncate verbose");
     let filter = Filter {
         ended_since: start.unwrap_or(today),
         reasons: cells.iter().any(|cell| cell.column.1 == Column::Reason),

@@ -11,10 +11,7 @@ use super::{
 };
 use crate::{
     failure::Failure,
-    grammar::{
-        selector::{JobRef, Selector},
-        slurm,
-    },
+    grammar::selector::{JobRef, Selector},
     scope::Scope,
     terminal::tell,
 };
@@ -29,8 +26,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 /// Runs `scancel`. Jobs that have ended stay as they are.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
-    let named = given.words.iter().flat_map(|word| word.split(',')).map(slurm::selector).collect::<Result<Vec<_>, _>>();
-    let mut selectors = named.map_err(|problem| Failure::usage("", problem))?;
+    let mut selectors = listing::selectors(given.words.iter().flat_map(|word| word.split(',')))?;
     if let Some(signal) = given.take("signal") {
         let name = signal.trim_start_matches("SIG");
         if !matches!(name, "TERM" | "15" | "KILL" | "9") {
@@ -39,17 +35,14 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         }
     }
     let quiet = given.flag("quiet");
-    let mut list = |name: &str| -> Vec<String> {
-        given.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
-    };
-    let (names, partitions) = ([list("name"), list("jobname")].concat(), list("partition"));
-    let mut users = list("user");
+    let (names, partitions) = ([given.list("name"), given.list("jobname")].concat(), given.list("partition"));
+    let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
         users.push(super::own_name());
     }
     // All of a job is ended at once, its script and its steps.
-    given.pass(&["batch", "full", "verbose", "ctld", "hurry"]);
+    given.pass("batch full verbose ctld hurry");
     if given.take("clusters").is_some_and(|names| !names.split(',').any(|name| ["all", "millgrid"].contains(&name))) {
         given.decline("clusters");
     }
@@ -81,8 +74,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         };
         let lines = listing::lines(&grid, &filter).await?;
         let id = |line: &Line| if whole { line.job.id.to_string() } else { line.id() };
-        let found = lines.iter().map(|line| slurm::selector(&id(line))).collect::<Result<_, _>>();
-        selectors = found.map_err(|problem| Failure::usage("", problem))?;
+        selectors = listing::selectors(lines.iter().map(id))?;
         selectors.dedup();
     }
     let mut code = 0;

@@ -28,10 +28,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let one_line = given.flag("oneliner");
-    given.pass(&["all", "details", "hide", "local", "quiet", "verbose"]);
-    if let Some(remark) = given.remark() {
-        tell!("scontrol: {remark}");
-    }
+    given.finish("scontrol", "all details hide local quiet verbose");
     let mut words = given.words.into_iter();
     let verb = words.next().unwrap_or_default().to_ascii_lowercase();
     let rest: Vec<String> = words.collect();

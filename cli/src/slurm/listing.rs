@@ -17,8 +17,12 @@ use tonic::Code;
 use super::state::{self, State, States};
 use crate::{
     failure::Failure,
-    grammar::selector::{JobRef, Selector},
+    grammar::{
+        selector::{JobRef, Selector},
+        slurm,
+    },
     scope,
+    targets::{ENDED, UNENDED},
     view::times::moment,
 };
 
@@ -109,6 +113,11 @@ impl Line {
     }
 }
 
+/// Reads ids of jobs: `42`, `42_7`.
+pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<Selector>, Failure> {
+    ids.into_iter().map(|id| slurm::selector(id.as_ref()).map_err(|problem| Failure::usage("", problem))).collect()
+}
+
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
     let (own, me) = (super::own_name(), caller(grid).await);
@@ -177,14 +186,13 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
         return Ok(found.into_iter().flatten().collect());
     }
     let states = |states: &[JobState]| states.iter().map(|state| i32::from(*state)).collect();
-    let unended = states(&[JobState::Waiting, JobState::Queued, JobState::Running]);
-    let request = ListJobsRequest { all: !mine, states: unended, ..ListJobsRequest::default() };
+    let request = ListJobsRequest { all: !mine, states: states(UNENDED), ..ListJobsRequest::default() };
     let mut found = grid.jobs().list_up_to(request, None).await?;
     if filter.states.any_ended() {
-        let ended = states(&[JobState::Succeeded, JobState::Failed, JobState::Cancelled, JobState::Skipped]);
         let since = std::time::SystemTime::from(filter.ended_since).checked_sub(LONGEST);
         let created_after = since.map(prost_types::Timestamp::from);
-        let request = ListJobsRequest { all: !mine, states: ended, created_after, ..ListJobsRequest::default() };
+        let request =
+            ListJobsRequest { all: !mine, states: states(ENDED), created_after, ..ListJobsRequest::default() };
         let ended = grid.jobs().list_up_to(request, None).await?;
         found.extend(ended.into_iter().filter(|job| moment(job.end_time).is_none_or(|end| end >= filter.ended_since)));
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::v1::{Queue, Worker, WorkerState};
 
 use super::{layout::Letters, words::Syntax};
-use crate::{failure::Failure, scope::Scope, terminal::tell};
+use crate::{failure::Failure, scope::Scope};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",
@@ -42,10 +42,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let partitions = given.take("partition");
     let states = given.take("states").map(|states| states.to_ascii_lowercase());
     let nodes = given.take("nodes");
-    given.pass(&["all", "exact", "hide", "local", "long", "noconvert", "verbose"]);
-    if let Some(remark) = given.remark() {
-        tell!("sinfo: {remark}");
-    }
+    given.finish("sinfo", "all exact hide local long noconvert verbose");
     let among =
         |list: &Option<String>, word: &str| list.as_ref().is_none_or(|list| list.split(',').any(|one| one == word));
     // `alloc` is `allocated`, too.

@@ -11,7 +11,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, grammar::slurm, output, scope::Scope, terminal::tell};
+use crate::{failure::Failure, output, scope::Scope};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",
@@ -36,9 +36,7 @@ enum Table {
 /// Runs `squeue`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
-    let selectors = given.take("jobs");
-    let selectors = selectors.map(|jobs| jobs.split(',').map(slurm::selector).collect::<Result<Vec<_>, _>>());
-    let selectors = selectors.transpose().map_err(|problem| Failure::usage("", problem))?.unwrap_or_default();
+    let selectors = listing::selectors(given.list("jobs"))?;
     let start = given.flag("start");
     let states = match given.take("states") {
         Some(states) => States::parse(&states)?,
@@ -59,21 +57,15 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
             Table::Letters(Letters::parse(letters.as_deref().unwrap_or(usual), by_letter)?)
         }
     };
-    let mut list = |name: &str| -> Vec<String> {
-        given.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
-    };
-    let mut users = list("users");
-    let (names, partitions) = (list("name"), list("partition"));
+    let mut users = given.list("users");
+    let (names, partitions) = (given.list("name"), given.list("partition"));
     if given.flag("me") {
         users.push(super::own_name());
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
     // All that one may see is shown, and always as of now.
-    given.pass(&["all", "local", "hide", "noconvert", "only-job-state", "verbose"]);
-    if let Some(remark) = given.remark() {
-        tell!("squeue: {remark}");
-    }
+    given.finish("squeue", "all local hide noconvert only-job-state verbose");
     let now = Timestamp::now();
     let filter = Filter {
         ended_since: now.checked_sub(KEPT).unwrap_or(now),

@@ -9,7 +9,7 @@ use super::{
     pattern,
     words::{Given, Syntax},
 };
-use crate::{failure::Failure, grammar::slurm, scope::Scope, terminal::tell, verbs::run};
+use crate::{failure::Failure, grammar::slurm, scope::Scope, verbs::run};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
@@ -37,35 +37,9 @@ pub(super) const SYNTAX: Syntax = Syntax {
 
 /// Options that are ignored within a job. Most divide its resources among steps, but here each step may use all of the
 /// job's resources.
-const DIVISION: [&str; 27] = [
-    "cpu-bind",
-    "cpus-per-task",
-    "cpu-freq",
-    "distribution",
-    "exact",
-    "exclusive",
-    "gpu-bind",
-    "gpus",
-    "gpus-per-node",
-    "gpus-per-task",
-    "gres",
-    "hint",
-    "job-name",
-    "jobid",
-    "kill-on-bad-exit",
-    "mem",
-    "mem-bind",
-    "mem-per-cpu",
-    "nodelist",
-    "ntasks-per-node",
-    "overcommit",
-    "overlap",
-    "quiet",
-    "threads-per-core",
-    "unbuffered",
-    "verbose",
-    "wait",
-];
+const DIVISION: &str = "cpu-bind cpus-per-task cpu-freq distribution exact exclusive gpu-bind gpus gpus-per-node \
+    gpus-per-task gres hint job-name jobid kill-on-bad-exit mem mem-bind mem-per-cpu nodelist ntasks-per-node \
+    overcommit overlap quiet threads-per-core unbuffered verbose wait";
 
 /// What came of a call.
 pub enum Ran {
@@ -97,10 +71,7 @@ pub fn inside(words: Vec<String>) -> Result<Ran, Failure> {
     }
     let mut given = SYNTAX.parse(words)?;
     let step = Step::new(&mut given)?;
-    given.pass(&DIVISION);
-    if let Some(remark) = given.remark() {
-        tell!("srun: {remark}");
-    }
+    given.finish("srun", DIVISION);
     processes::run(&step).map(Ran::Ended)
 }
 
@@ -197,10 +168,7 @@ pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
     let label = given.flag("label");
     let asked = Asked::new(&mut given, &name, Streams::Mirrored)?;
-    given.pass(&["unbuffered", "quiet", "verbose", "cpu-bind"]);
-    if let Some(remark) = given.remark() {
-        tell!("srun: {remark}");
-    }
+    given.finish("srun", "unbuffered quiet verbose cpu-bind");
     // Several processes are a step of their own, which needs this program on the worker too.
     let body = match asked.processes.unwrap_or(1) {
         1 if !label => "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned(),

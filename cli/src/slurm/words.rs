@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use clap::{Arg, ArgAction, Command};
 
-use crate::{diagnosis, failure::Failure};
+use crate::{diagnosis, failure::Failure, terminal::tell};
 
 /// What words a command takes.
 pub struct Syntax {
@@ -33,14 +33,27 @@ impl Given {
         self.values.remove(name)
     }
 
+    /// Removes an option and returns the parts between its commas; none if it wasn't given.
+    pub fn list(&mut self, name: &str) -> Vec<String> {
+        self.take(name).map(|value| value.split(',').map(str::to_owned).collect()).unwrap_or_default()
+    }
+
     /// Whether an option without a value was given.
     pub fn flag(&mut self, name: &str) -> bool {
         self.take(name).is_some()
     }
 
-    /// Passes over options that change nothing here, and of which nobody needs to be told.
-    pub fn pass(&mut self, names: &[&str]) {
-        self.values.retain(|name, _| !names.contains(name));
+    /// Passes over options, with blanks between them, that change nothing here and of which nobody needs to be told.
+    pub fn pass(&mut self, names: &str) {
+        self.values.retain(|name, _| !names.split(' ').any(|passed| passed == *name));
+    }
+
+    /// Passes over these options, and has `program` warn of all others that were never taken.
+    pub fn finish(&mut self, program: &str, passed: &str) {
+        self.pass(passed);
+        if let Some(remark) = self.remark() {
+            tell!("{program}: {remark}");
+        }
     }
 
     /// Adds an option to those that [`Given::remark`] names.

@@ -78,6 +78,15 @@ pub fn lines(head: &str) -> impl Iterator<Item = (usize, Option<Vec<String>>)> {
     })
 }
 
+/// Has a job wait for what `--dependency` names, and for nothing that was named before.
+pub fn wait_for(options: &mut Options, dependencies: &[(After, JobRef)]) {
+    let of = |kind: After| dependencies.iter().filter(|(one, _)| *one == kind).map(|(_, job)| *job).collect();
+    options.after = of(After::Success);
+    options.after_any = of(After::Any);
+    options.after_failed = of(After::Failure);
+    options.after_element = of(After::Element);
+}
+
 fn variables(options: &Options, processes: Option<u64>) -> Vec<Variable> {
     let mut variables = numbers(options);
     if let Some(cpus) = options.cpus {
@@ -186,16 +195,7 @@ impl Reader {
             },
             "--time" | "-t" => options.time = slurm::time_limit(needed()?)?,
             "--job-name" | "-J" => options.name = Some(template::literal(needed()?).into_owned()),
-            "--dependency" | "-d" => {
-                let of = |kind: After, all: &[(After, JobRef)]| {
-                    all.iter().filter(|(one, _)| *one == kind).map(|(_, job)| *job).collect()
-                };
-                let all = slurm::dependencies(needed()?)?;
-                options.after = of(After::Success, &all);
-                options.after_any = of(After::Any, &all);
-                options.after_failed = of(After::Failure, &all);
-                options.after_element = of(After::Element, &all);
-            }
+            "--dependency" | "-d" => wait_for(options, &slurm::dependencies(needed()?)?),
             "--hold" | "-H" => options.hold = true,
             "--no-requeue" => options.at_most_once = true,
             "--partition" | "-p" => self.rest.partition = Some(needed()?.to_owned()),

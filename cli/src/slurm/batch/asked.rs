@@ -19,7 +19,7 @@ use crate::{
         pairs::Variable,
         resources,
         retrying::RetryOn,
-        slurm::{self, After, count},
+        slurm::{self, count},
     },
     submission::{options::Options, sbatch},
 };
@@ -136,11 +136,7 @@ fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
     options.at_most_once = given.flag("no-requeue");
     options.queue = given.take("partition");
     if let Some(dependencies) = read(given, "dependency", slurm::dependencies)? {
-        let of = |kind| dependencies.iter().filter(|(one, _)| *one == kind).map(|(_, job)| *job).collect();
-        options.after = of(After::Success);
-        options.after_any = of(After::Any);
-        options.after_failed = of(After::Failure);
-        options.after_element = of(After::Element);
+        sbatch::wait_for(options, &dependencies);
     }
     options.needs.constraint = read(given, "constraint", slurm::constraints)?.unwrap_or_default();
     options.needs.license = read(given, "licenses", slurm::licenses)?.unwrap_or_default();

@@ -8,7 +8,7 @@ use super::super::{
     nodes, queue,
     state::{self, States},
 };
-use crate::{failure::Failure, grammar::slurm, output, scope::Scope, view::times::moment};
+use crate::{failure::Failure, output, scope::Scope, view::times::moment};
 
 /// Names that one list of hosts may stand for.
 const MAX_HOSTS: usize = 65_536;
@@ -42,10 +42,9 @@ pub async fn run(words: &[String], one_line: bool, scope: &Scope) -> Result<u8, 
 }
 
 async fn jobs(name: Option<&str>, one_line: bool, scope: &Scope) -> Result<u8, Failure> {
-    let selectors = name.map(|list| list.split(',').map(slurm::selector).collect::<Result<Vec<_>, _>>()).transpose();
     let now = Timestamp::now();
     let filter = Filter {
-        selectors: selectors.map_err(|problem| Failure::usage("", problem))?.unwrap_or_default(),
+        selectors: listing::selectors(name.into_iter().flat_map(|list| list.split(',')))?,
         states: States::ALL,
         users: Vec::new(),
         names: Vec::new(),
