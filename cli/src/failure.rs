@@ -44,7 +44,7 @@ struct Report<'a> {
 
 #[derive(Serialize)]
 struct Body<'a> {
-    code: String,
+    code: &'static str,
     reason: Option<&'a str>,
     message: String,
     hint: Option<&'a str>,
@@ -160,8 +160,7 @@ impl Failure {
         match self {
             Self::Interrupted { .. } => 130,
             Self::BrokenPipe => 0,
-            Self::Said(said) => exit_code(said.code, said.reason),
-            Self::Grid(error) => exit_code(error.code(), error.reason()),
+            Self::Said(_) | Self::Grid(_) => exit_code(self.code(), self.reason()),
         }
     }
 
@@ -173,7 +172,7 @@ impl Failure {
         let hint = self.way_out(verb);
         if json {
             let body = Body {
-                code: self.code_name(),
+                code: canonical(self.code()),
                 reason: some(self.reason()),
                 message: self.to_string(),
                 hint: Some(&hint),
@@ -217,13 +216,12 @@ impl Failure {
         matches!(self.exit_code(), 3 | 4 | 6 | 7)
     }
 
-    fn code_name(&self) -> String {
-        let code = match self {
+    fn code(&self) -> Code {
+        match self {
             Self::Said(said) => said.code,
             Self::Grid(error) => error.code(),
             Self::Interrupted { .. } | Self::BrokenPipe => Code::Cancelled,
-        };
-        canonical(code).to_owned()
+        }
     }
 
     fn reason(&self) -> &str {

@@ -179,14 +179,8 @@ pub async fn tasks(grid: &client::Grid, logs: Vec<(ReadLogsRequest, Printer)>) -
     stream::iter(copies).buffer_unordered(PARALLEL).try_collect().await
 }
 
-/// Follows all tasks of a job until it has ended and its logs are written; `changed` hears of each change of
-/// the job. Returns the job as the watch saw it last.
-pub async fn job(
-    grid: &client::Grid,
-    job: &v1::Job,
-    selection: &Selection,
-    mut changed: impl FnMut(&v1::Job),
-) -> Result<v1::Job, Failure> {
+/// Follows all tasks of a job until it has ended and its logs are written. Returns the job as the watch saw it last.
+pub async fn job(grid: &client::Grid, job: &v1::Job, selection: &Selection) -> Result<v1::Job, Failure> {
     let several = job.task_count > 1;
     let mut followers = Followers::new(grid, job.id, several, selection);
     let request = v1::WatchJobsRequest { job_ids: vec![job.id], tasks: several, ..Default::default() };
@@ -199,7 +193,6 @@ pub async fn job(
             ended = followers.next_ended() => { ended?; continue }
         };
         if let Some(newest) = message.jobs.into_iter().next_back() {
-            changed(&newest);
             last = newest;
         }
         if several {

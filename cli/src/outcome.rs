@@ -1,6 +1,6 @@
 //! What a job's end means for the exit code (interfaces, section 2: the first column of the table).
 
-use proto::v1::{Cause, FailureGroup, Job, JobState, Task, TaskState};
+use proto::v1::{Cause, Job, JobState, Task, TaskState};
 
 /// How something ended, for the one who waited.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,15 +26,11 @@ pub fn task_ended(task: &Task) -> bool {
 impl Outcome {
     /// The outcome of an ended job. Tasks' own failures decide, however the job ended; the highest exit code wins.
     pub fn of_job(job: &Job) -> Self {
-        let by_itself = || {
-            let groups = job.failures.iter().map(FailureGroup::cause).zip(&job.failures);
-            let groups = groups.map(|(cause, group)| of_end(cause, group.exit_code, group.signal));
-            groups.chain([of_end(job.cause(), job.exit_code, job.signal)]).max().unwrap_or(Self::Grid)
-        };
-        match job.state() {
-            JobState::Succeeded => Self::Succeeded,
-            _ => by_itself(),
+        if job.state() == JobState::Succeeded {
+            return Self::Succeeded;
         }
+        let groups = job.failures.iter().map(|group| of_end(group.cause(), group.exit_code, group.signal));
+        groups.fold(of_end(job.cause(), job.exit_code, job.signal), Ord::max)
     }
 
     /// The outcome of an ended task.
@@ -81,6 +77,8 @@ fn of_end(cause: Cause, exit_code: Option<i32>, signal: i32) -> Outcome {
 
 #[cfg(test)]
 mod tests {
+    use proto::v1::FailureGroup;
+
     use super::*;
 
     fn job(state: JobState, cause: Cause, exit_code: Option<i32>, signal: i32) -> Job {

@@ -1,6 +1,6 @@
 //! S3, as `millgrid cp` uses it. Endpoint, region and credentials are those of the AWS SDK's own environment.
 
-use std::{env, fmt, io::Write, os::unix::fs::PermissionsExt, path::Path};
+use std::{env, error::Error, fmt, io::Write, os::unix::fs::PermissionsExt, path::Path};
 
 use aws_sdk_s3::{
     Client,
@@ -99,10 +99,7 @@ impl Store {
         if size > PART_BYTES {
             return self.put_parts(file, size, to).await;
         }
-        let body = ByteStream::from_path(file).await.map_err(|error| {
-            Failure::local(format!("can't read `{}`: {error}", file.display()))
-                .hint("check that the file is readable, and that nothing changes it meanwhile")
-        })?;
+        let body = ByteStream::from_path(file).await.map_err(|error| unreadable(file, &error))?;
         let put = self.client.put_object().bucket(&to.bucket).key(&to.key).body(body);
         put.send().await.map_err(|error| failure(&error, "write", to))?;
         Ok(())
@@ -134,10 +131,7 @@ impl Store {
             let offset = number * part_bytes;
             let length = part_bytes.min(size - offset);
             let read = ByteStream::read_from().path(file).offset(offset).length(Length::Exact(length)).build().await;
-            let body = read.map_err(|error| {
-                Failure::local(format!("can't read `{}`: {error}", file.display()))
-                    .hint("check that the file is readable, and that nothing changes it meanwhile")
-            })?;
+            let body = read.map_err(|error| unreadable(file, &error))?;
             let number = number as i32 + 1;
             let put = self.client.upload_part().bucket(&to.bucket).key(&to.key).upload_id(id).part_number(number);
             let put = put.body(body).send().await.map_err(|error| failure(&error, "write", to))?;
@@ -157,9 +151,7 @@ impl Store {
         let as_new = std::fs::Permissions::from_mode(0o666);
         let partial = tempfile::Builder::new().permissions(as_new).tempfile_in(folder);
         let mut partial = partial.map_err(|error| unwritable(&error))?;
-        while let Some(piece) = got.body.try_next().await.map_err(|error| {
-            Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
-        })? {
+        while let Some(piece) = got.body.try_next().await.map_err(|error| broken_off(from, &error))? {
             partial.write_all(&piece).map_err(|error| unwritable(&error))?;
         }
         partial.persist(file).map_err(|error| unwritable(&error.error))?;
@@ -170,9 +162,7 @@ impl Store {
     pub async fn read(&self, from: &Location) -> Result<Vec<u8>, Failure> {
         let got = self.client.get_object().bucket(&from.bucket).key(&from.key).send().await;
         let got = got.map_err(|error| failure(&error, "read", from))?;
-        let body = got.body.collect().await.map_err(|error| {
-            Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
-        })?;
+        let body = got.body.collect().await.map_err(|error| broken_off(from, &error))?;
         Ok(body.to_vec())
     }
 
@@ -190,11 +180,16 @@ impl Store {
     }
 }
 
-fn failure<E: ProvideErrorMetadata + std::error::Error + Send + Sync + 'static>(
-    error: &E,
-    what: &str,
-    at: &Location,
-) -> Failure {
+fn unreadable(file: &Path, error: &dyn Error) -> Failure {
+    Failure::local(format!("can't read `{}`: {error}", file.display()))
+        .hint("check that the file is readable, and that nothing changes it meanwhile")
+}
+
+fn broken_off(from: &Location, error: &dyn Error) -> Failure {
+    Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
+}
+
+fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &E, what: &str, at: &Location) -> Failure {
     match error.code() {
         Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a `/` at its end"),
         Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)).hint("check its name, and that AWS_ENDPOINT_URL_S3 and AWS_REGION are those of this grid"),
@@ -207,7 +202,7 @@ fn failure<E: ProvideErrorMetadata + std::error::Error + Send + Sync + 'static>(
 }
 
 /// An error and all its causes, in one line for people.
-fn with_causes(error: &(dyn std::error::Error + 'static)) -> String {
+fn with_causes(error: &(dyn Error + 'static)) -> String {
     let chain = std::iter::successors(Some(error), |error| error.source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }

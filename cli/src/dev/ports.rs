@@ -88,8 +88,6 @@ fn place(coordinator: &str) -> u16 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     #[test]

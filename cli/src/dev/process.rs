@@ -104,8 +104,6 @@ pub fn all() -> Vec<Stat> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use std::process::{Command, Stdio};
 
     use super::*;

@@ -246,8 +246,6 @@ fn default_path() -> Result<PathBuf, Failure> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-
     use super::*;
 
     fn check(files: &[&str], accepted: bool) {

@@ -2,7 +2,7 @@
 
 use proto::{ranges, v1::IndexRange};
 
-use super::Malformed;
+use super::{Malformed, numbers};
 
 /// An array as its submitter wrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,10 +50,7 @@ pub fn written(ranges: &[IndexRange]) -> String {
 
 fn range(part: &str) -> Result<IndexRange, Malformed> {
     let malformed = || Malformed::new(format!("`{part}` is not a range; write `0-9`, `0-100:10` or `7`"));
-    let number = |digits: &str| {
-        let plain = !digits.is_empty() && digits.bytes().all(|byte| byte.is_ascii_digit());
-        plain.then(|| digits.parse::<u64>().ok()).flatten().ok_or_else(malformed)
-    };
+    let number = |digits: &str| numbers::whole::<u64>(digits).ok_or_else(malformed);
     let Some((first, rest)) = part.split_once('-') else {
         let only = number(part)?;
         return Ok(IndexRange { first: only, last: only, step: 1 });

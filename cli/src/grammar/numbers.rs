@@ -75,9 +75,8 @@ pub fn price(text: &str) -> Result<(String, u64), Malformed> {
     let wrong = || Malformed::new("it names a type and what it costs in an hour; write e.g. `m7i.4xlarge=0.81`");
     let (of_type, price) = text.split_once('=').filter(|(of_type, _)| !of_type.is_empty()).ok_or_else(wrong)?;
     let (units, rest) = price.split_once('.').unwrap_or((price, ""));
-    let is_digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
     let units: u64 = whole(units).filter(|units| *units <= 1_000_000).ok_or_else(wrong)?;
-    if rest.len() > 6 || !is_digits(rest) {
+    if rest.len() > 6 {
         return Err(wrong());
     }
     let millionths: u64 = whole(&format!("{rest:0<6}")).ok_or_else(wrong)?;

@@ -21,10 +21,7 @@ pub fn time_limit(text: &str) -> Result<Option<Duration>, Malformed> {
     let malformed =
         || Malformed::new(format!("`{text}` is no time; Slurm reads e.g. `90` (minutes), `1:30:00`, `2-12`"));
     let (days, clock) = text.split_once('-').map_or((None, text), |(days, clock)| (Some(days), clock));
-    let number = |digits: &str| {
-        let plain = !digits.is_empty() && digits.len() <= 9 && digits.bytes().all(|byte| byte.is_ascii_digit());
-        plain.then(|| digits.parse::<u64>().ok()).flatten().ok_or_else(malformed)
-    };
+    let number = |digits: &str| numbers::whole::<u64>(digits).filter(|_| digits.len() <= 9).ok_or_else(malformed);
     let fields = clock.split(':').map(number).collect::<Result<Vec<u64>, _>>()?;
     let (hours, minutes, seconds) = match (days, fields.as_slice()) {
         (None, [minutes]) => (0, *minutes, 0),

@@ -59,6 +59,9 @@ pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Tabl
     Ok(Table { notes, ..writer.end(names)? })
 }
 
+/// What a reader of rows has found: the placeholders that they give a value, and notes for the submitter.
+type Found = (Vec<String>, Vec<String>);
+
 /// Joins rows to chunks.
 struct Writer<'a> {
     /// For messages.
@@ -82,7 +85,7 @@ impl<'a> Writer<'a> {
     /// Adds a row, which is JSON without a newline. `place` names it in a message.
     fn add(&mut self, row: &str, place: impl FnOnce() -> String) -> Result<(), Failure> {
         if row.len() >= CHUNK_BYTES {
-            return Err(self.too_long(&place()));
+            return Err(too_long(self.option, &place()));
         }
         if self.chunk.len() + row.len() + 1 > CHUNK_BYTES {
             self.flush()?;
@@ -99,11 +102,6 @@ impl<'a> Writer<'a> {
                 .hint("split them into several jobs"));
         }
         Ok(())
-    }
-
-    fn too_long(&self, place: &str) -> Failure {
-        Failure::usage(self.option, format!("{place} has more than 256 KiB"))
-            .hint("stage large inputs with `--in`, and give their names")
     }
 
     fn flush(&mut self) -> Result<(), Failure> {
@@ -174,8 +172,7 @@ impl Input {
         let buffer: &'b [u8] = buffer;
         let line = buffer.strip_suffix(b"\n").map_or(buffer, |line| line.strip_suffix(b"\r").unwrap_or(line));
         if line.len() > CHUNK_BYTES {
-            return Err(Failure::usage(self.option, format!("{} has more than 256 KiB", self.place()))
-                .hint("stage large inputs with `--in`, and give their names"));
+            return Err(too_long(self.option, &self.place()));
         }
         match std::str::from_utf8(line) {
             Ok(line) => Ok(Some(line)),
@@ -194,6 +191,11 @@ impl Input {
     fn unreadable(&self, error: &io::Error) -> Failure {
         Failure::file(&format!("read --{}", self.option), Path::new(&self.name), error).of_option(self.option)
     }
+}
+
+fn too_long(option: &str, place: &str) -> Failure {
+    Failure::usage(option, format!("{place} has more than 256 KiB"))
+        .hint("stage large inputs with `--in`, and give their names")
 }
 
 fn not_utf8(option: &str, place: &str, what: &str) -> Failure {

@@ -95,12 +95,9 @@ async fn download(from: Location, to: &Path, recursive: bool, scope: &Scope) -> 
 
 /// All files below a folder, in order; links are followed as the system does.
 fn list(folder: &Path, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let unreadable = |error: &std::io::Error| Failure::file("read", folder, error);
-    let entries = std::fs::read_dir(folder).map_err(|error| unreadable(&error))?;
-    let mut paths = entries
-        .map(|entry| entry.map(|entry| entry.path()))
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| unreadable(&error))?;
+    let paths: std::io::Result<Vec<PathBuf>> =
+        std::fs::read_dir(folder).and_then(|entries| entries.map(|entry| entry.map(|entry| entry.path())).collect());
+    let mut paths = paths.map_err(|error| Failure::file("read", folder, &error))?;
     paths.sort();
     for path in paths {
         if path.is_dir() {

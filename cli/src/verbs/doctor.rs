@@ -194,28 +194,21 @@ async fn grid(scope: &Scope) -> Result<Vec<Finding>, Failure> {
         findings.push(self::workers(&workers));
     }
     match grid.cluster().backups(ListBackupsRequest {}).await {
-        Ok(answer) => {
-            let newest = answer.backups.first().and_then(|backup| moment(backup.create_time));
-            let age = newest.map(|time| times::between(time, jiff::Timestamp::now()));
-            findings.push(match age {
-                None => {
-                    Finding::doubtful("backups", "there are none", "the first is made some minutes after a grid began")
-                }
-                Some(age) if age > BACKUP => {
-                    let detail = format!("the newest is {} old", duration::short(age));
-                    Finding::doubtful(
-                        "backups",
-                        detail,
-                        "fine if nothing changed since; else see the coordinators' logs",
-                    )
-                }
-                Some(age) => Finding::good("backups", format!("the newest is {} old", duration::short(age))),
-            });
-        }
+        Ok(answer) => findings.push(backups(answer.backups.first())),
         Err(error) if error.code() == Code::PermissionDenied => {}
         Err(error) => findings.push(Finding::doubtful("backups", error.to_string(), error.hint())),
     }
     Ok(findings)
+}
+
+fn backups(newest: Option<&proto::v1::Backup>) -> Finding {
+    let Some(made) = newest.and_then(|backup| moment(backup.create_time)) else {
+        return Finding::doubtful("backups", "there are none", "the first is made some minutes after a grid began");
+    };
+    let age = times::between(made, jiff::Timestamp::now());
+    let detail = format!("the newest is {} old", duration::short(age));
+    let advice = "fine if nothing changed since; else see the coordinators' logs";
+    if age > BACKUP { Finding::doubtful("backups", detail, advice) } else { Finding::good("backups", detail) }
 }
 
 fn members(status: &ClusterStatus) -> Vec<Finding> {

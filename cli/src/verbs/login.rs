@@ -210,7 +210,7 @@ pub fn logout(scope: &Scope) -> Result<(), Failure> {
 /// Shows who the caller is to the grid.
 pub async fn whoami(scope: &Scope) -> Result<(), Failure> {
     let caller = Caller::from(&scope.grid()?.identities().caller(GetCallerRequest {}).await?);
-    scope.output.one(&caller, caller.name(), || caller.screen())
+    scope.output.one(&caller, &caller.name, || caller.screen())
 }
 
 /// Atomically writes a file that only its owner can read.

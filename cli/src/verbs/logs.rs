@@ -75,7 +75,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let (mut whole, mut listed) = (Vec::new(), Vec::new());
     for (selector, job) in &jobs {
         if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none() {
-            whole.push(follow::job(&grid, job, &selection, |_| {}));
+            whole.push(follow::job(&grid, job, &selection));
         } else {
             listed.extend(in_order(&grid, (selector, job), &args, &selection, scope).await?);
         }

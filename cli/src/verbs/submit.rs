@@ -4,7 +4,7 @@ mod flow;
 mod plan;
 
 use clap::builder::FalseyValueParser;
-use proto::v1::{Job, LogStream};
+use proto::v1::Job;
 
 use super::wait;
 use crate::{
@@ -132,7 +132,7 @@ fn announce(job: &Job, scope: &Scope) -> Result<(), Failure> {
     let human = out.asked().is_none_or(|format| format == Format::Table) && out.on_terminal();
     match out.asked() {
         _ if human => {
-            let tasks = if job.task_count == 1 { "1 task".to_owned() } else { format!("{} tasks", job.task_count) };
+            let tasks = view::counted(job.task_count, "task");
             output::line(&format!("job {} ({tasks}, queue {})", job.id, job.queue))?;
             scope.note(&format!("next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}", job.id));
             Ok(())
@@ -163,15 +163,13 @@ pub fn finish(job: &Job, scope: &Scope) -> Result<u8, Failure> {
 /// Prints a job's output while it runs, and returns the job as it has ended.
 pub async fn follow_to_end(job: &Job, grid: &client::Grid, scope: &Scope) -> Result<Job, Failure> {
     let selection = Selection {
-        stream: LogStream::Unspecified,
-        attempt: 0,
         // With a format asked for, stdout is for the job's own record.
         all_to_stderr: scope.output.asked().is_some(),
         quiet: scope.globals.quiet,
         ..Selection::default()
     };
     interruptible(job, grid, scope, async {
-        let ended = follow::job(grid, job, &selection, |_| {}).await?;
+        let ended = follow::job(grid, job, &selection).await?;
         scope::job(grid, ended.id).await
     })
     .await

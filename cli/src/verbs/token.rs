@@ -11,7 +11,6 @@ use crate::{
     grammar::{numbers, pairs},
     scope::Scope,
     submission::build::proto_duration,
-    verbs::role::Role,
     view::access::Token,
 };
 
@@ -76,10 +75,10 @@ impl TokenRole {
     fn of_people(self) -> UserRole {
         match self {
             Self::Worker => UserRole::Unspecified,
-            Self::Viewer => Role::Viewer.into(),
-            Self::Submitter => Role::Submitter.into(),
-            Self::Operator => Role::Operator.into(),
-            Self::Admin => Role::Admin.into(),
+            Self::Viewer => UserRole::Viewer,
+            Self::Submitter => UserRole::Submitter,
+            Self::Operator => UserRole::Operator,
+            Self::Admin => UserRole::Admin,
         }
     }
 }

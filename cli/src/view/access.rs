@@ -155,7 +155,8 @@ impl Row for Revoked {
 /// Who the caller is.
 #[derive(Debug, Serialize)]
 pub struct Caller {
-    name: String,
+    /// The caller's name, as in its certificate.
+    pub name: String,
     groups: Vec<String>,
     roles: Vec<Binding>,
     expire_time: Moment,
@@ -173,11 +174,6 @@ impl From<&v1::CallerInfo> for Caller {
 }
 
 impl Caller {
-    /// The caller's name, as in its certificate.
-    pub fn name(&self) -> &str {
-        &self.name
-    }
-
     /// The human-readable form.
     pub fn screen(&self) -> String {
         let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };

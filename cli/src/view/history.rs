@@ -5,7 +5,7 @@ use std::time::Duration;
 use proto::v1;
 use serde::Serialize;
 
-use super::times;
+use super::{counted, times};
 use crate::grammar::duration;
 
 /// The rules version that has no history yet.
@@ -56,8 +56,4 @@ impl History {
         }
         format!("{kept}\n{moved}\n{rules}")
     }
-}
-
-fn counted(count: u64, thing: &str) -> String {
-    if count == 1 { format!("1 {thing}") } else { format!("{count} {thing}s") }
 }

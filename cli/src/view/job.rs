@@ -78,7 +78,8 @@ struct Counts {
 
 impl From<&v1::Job> for Job {
     fn from(job: &v1::Job) -> Self {
-        let counts = job.tasks.unwrap_or_default();
+        let v1::TaskCounts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped } =
+            job.tasks.unwrap_or_default();
         Self {
             schema: "millgrid/v1",
             id: job.id,
@@ -90,16 +91,7 @@ impl From<&v1::Job> for Job {
             labels: job.labels.clone(),
             priority: job.priority,
             task_count: job.task_count,
-            tasks: Counts {
-                waiting: counts.waiting,
-                queued: counts.queued,
-                leased: counts.leased,
-                running: counts.running,
-                succeeded: counts.succeeded,
-                failed: counts.failed,
-                cancelled: counts.cancelled,
-                skipped: counts.skipped,
-            },
+            tasks: Counts { waiting, queued, leased, running, succeeded, failed, cancelled, skipped },
             progress: job.progress.as_ref().map(Progress::from),
             exit_code: job.exit_code,
             cause: job.cause().word(),

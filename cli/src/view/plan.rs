@@ -59,7 +59,7 @@ impl Plan {
 
     /// The plan for people; `named` where there are several.
     pub fn screen(&self, named: bool) -> String {
-        let tasks = if self.task_count == 1 { "1 task".to_owned() } else { format!("{} tasks", self.task_count) };
+        let tasks = super::counted(self.task_count, "task");
         let name = if named { format!("{}: ", self.name) } else { String::new() };
         let when = if self.waits { "once what it waits for has ended" } else { "now" };
         let end = if named { "" } else { "; nothing was submitted" };

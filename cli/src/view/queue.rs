@@ -3,7 +3,7 @@
 use proto::v1;
 use serde::Serialize;
 
-use super::{Column, Row, or_dash, text, worker};
+use super::{Column, Row, or_dash, some, text, worker};
 use crate::grammar::{duration, words::Word};
 
 /// A queue as JSON has it.
@@ -59,17 +59,13 @@ struct Limits {
     max_queued: Option<u64>,
 }
 
-fn limit(value: u64) -> Option<u64> {
-    (value > 0).then_some(value)
-}
-
 impl From<v1::QueueLimits> for Limits {
     fn from(limits: v1::QueueLimits) -> Self {
         Self {
-            max_running: limit(limits.max_running),
-            max_cpu_milli: limit(limits.max_cpu_milli),
-            max_memory_mib: limit(limits.max_memory_mib),
-            max_queued: limit(limits.max_queued),
+            max_running: some(limits.max_running),
+            max_cpu_milli: some(limits.max_cpu_milli),
+            max_memory_mib: some(limits.max_memory_mib),
+            max_queued: some(limits.max_queued),
         }
     }
 }
@@ -80,7 +76,7 @@ impl From<&v1::Queue> for Queue {
         let quota = |quota: &v1::Quota| Quota {
             owner: text(&quota.owner),
             limits: quota.limits.unwrap_or_default().into(),
-            max_submits: (quota.max_submits > 0).then_some(quota.max_submits),
+            max_submits: some(quota.max_submits),
         };
         let one = |one: &v1::QueueUse| Use {
             owner: one.owner.clone(),
@@ -99,9 +95,9 @@ impl From<&v1::Queue> for Queue {
             share: queue.share,
             draining: queue.draining,
             guarantee: Guarantee {
-                running: limit(guarantee.running),
-                cpu_milli: limit(guarantee.cpu_milli),
-                memory_mib: limit(guarantee.memory_mib),
+                running: some(guarantee.running),
+                cpu_milli: some(guarantee.cpu_milli),
+                memory_mib: some(guarantee.memory_mib),
             },
             placement: queue.placement().word().or_else(|| v1::Placement::Spread.word()),
             usage: queue.usage,

@@ -6,6 +6,7 @@ use proto::v1;
 use serde::Serialize;
 
 use super::{
+    some,
     times::seconds,
     worker::{cpus, memory},
 };
@@ -147,11 +148,6 @@ impl From<&v1::JobSpec> for Spec {
             after: spec.after.iter().map(after).collect(),
         }
     }
-}
-
-/// None for zero, which means that there is no limit.
-fn some<T: PartialEq + Default>(value: T) -> Option<T> {
-    (value != T::default()).then_some(value)
 }
 
 impl Spec {

@@ -3,15 +3,10 @@
 use proto::{ranges::MAX_ARRAY_TASKS, v1::JobSpec};
 use serde_json::Value;
 
-use super::{Writer, names_of};
+use super::{Found, Writer, names_of};
 use crate::{failure::Failure, grammar::sweep::Axis, submission::placeholders};
 
-pub(super) fn read(
-    axes: &[Axis],
-    zip: bool,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+pub(super) fn read(axes: &[Axis], zip: bool, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let twice = axes.iter().enumerate().find(|(at, axis)| axes[..*at].iter().any(|other| other.name == axis.name));
     if let Some((_, axis)) = twice {
         return Err(Failure::usage("sweep", format!("`{}` is given twice", axis.name)).hint("give all values at once"));

@@ -10,7 +10,7 @@ use std::{
 use csv::{ErrorKind, ReaderBuilder, StringRecord};
 use proto::v1::JobSpec;
 
-use super::{Input, Writer, names_of, not_utf8, remark};
+use super::{Found, Input, Writer, names_of, not_utf8, remark};
 use crate::{
     excerpt,
     failure::Failure,
@@ -22,11 +22,7 @@ const END: &str = "\n\0end\n";
 const END_ROW: &str = "\0end";
 const READ_AHEAD_BYTES: usize = 64 << 10;
 
-pub(super) fn read(
-    input: Input,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+pub(super) fn read(input: Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let mut file = Records::new(input)?;
     let mut record = StringRecord::new();
     if !file.next(&mut record)? {

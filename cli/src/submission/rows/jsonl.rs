@@ -5,14 +5,10 @@ use std::collections::BTreeSet;
 use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Input, Writer, names_of, remark};
+use super::{Found, Input, Writer, names_of, remark};
 use crate::{excerpt, failure::Failure, submission::placeholders};
 
-pub(super) fn read(
-    input: &mut Input,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
     needed.retain(|name| !placeholders::ALWAYS.contains(name));
     let (mut buffer, mut first) = (Vec::new(), None);

@@ -3,14 +3,10 @@
 use proto::v1::JobSpec;
 use serde_json::Value;
 
-use super::{Input, Writer};
+use super::{Found, Input, Writer};
 use crate::{failure::Failure, submission::placeholders};
 
-pub(super) fn read(
-    input: &mut Input,
-    spec: &JobSpec,
-    writer: &mut Writer<'_>,
-) -> Result<(Vec<String>, Vec<String>), Failure> {
+pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let names = vec!["line".to_owned()];
     placeholders::check(spec, &names)?;
     let mut buffer = Vec::new();

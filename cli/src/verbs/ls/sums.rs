@@ -35,19 +35,14 @@ impl By {
 }
 
 /// Shows the sums of all jobs that are selected, the largest first.
-pub async fn run(mut request: ListJobsRequest, by: &By, scope: &Scope) -> Result<(), Failure> {
+pub async fn run(request: ListJobsRequest, by: &By, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let mut sums: BTreeMap<Option<String>, Sum> = BTreeMap::new();
-    request.page_size = 1_000;
-    loop {
-        let page = grid.jobs().list(request.clone()).await?;
-        for job in &page.jobs {
+    let mut pages = super::pages(grid, request.clone(), usize::MAX);
+    while let Some(jobs) = pages.recv().await.transpose()? {
+        for job in &jobs {
             sums.entry(by.name_of(job)).or_insert_with_key(|name| Sum::new(name.clone())).add(job);
         }
-        if page.next_page_token.is_empty() {
-            break;
-        }
-        request.page_token = page.next_page_token;
     }
     let mut sums: Vec<Sum> = sums.into_values().collect();
     sums.sort_by_key(|sum| Reverse(sum.nanos));
