@@ -268,10 +268,11 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
         lines.push(format!("   pools      up to {most} come and go with the work: `millgrid pool ls`"));
     }
     if record.sandbox {
-        lines.push(
-            "   sandbox    each task is a user of its own; `millgrid worker show worker-1` says what else holds"
-                .to_owned(),
-        );
+        // The machines of pools have no names yet.
+        let worker = record.worker_names().into_iter().next().unwrap_or_else(|| "NAME".to_owned());
+        lines.push(format!(
+            "   sandbox    each task is a user of its own; `millgrid worker show {worker}` says what else holds"
+        ));
     }
     if !named.is_empty() {
         lines.push(format!(" use:  eval \"$(millgrid dev env{named})\""));
@@ -304,6 +305,26 @@ async fn watch(mut processes: Vec<Started>, signals: &mut Signals) {
                 }
                 None => true,
             }),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_banner_names_only_a_worker_that_exists() {
+        let folder = tempfile::tempdir().unwrap();
+        let state = State::chosen(Some(folder.path().to_owned())).unwrap();
+        for (workers, expected) in [(0, "worker show NAME`"), (2, "worker show worker-1`")] {
+            let record = serde_json::json!({
+                "ports": { "base": DEFAULT_BASE }, "workers": workers, "worker_cpus": 1, "sandbox": true,
+                "ephemeral": false, "processes": {},
+            });
+            let record: Record = serde_json::from_value(record).unwrap();
+            let text = banner(&state, &record, "c1");
+            assert!(text.contains(expected), "{text}");
         }
     }
 }
