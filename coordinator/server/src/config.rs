@@ -5,7 +5,6 @@ mod keys;
 mod sources;
 
 use std::{
-    fmt,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
@@ -17,13 +16,14 @@ use scheduler::Pool;
 
 use crate::issuing::{aws, oidc};
 
+pub use replication::Election;
 pub use sources::{Task, command, load};
 
 /// Where health is served to load balancers when nothing is said.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);
 
-/// The configuration of one coordinator, checked.
-#[derive(Clone)]
+/// The configuration of one coordinator, checked. Only [`Config::redacted`] may be logged.
+#[derive(Debug, Clone)]
 pub struct Config {
     /// The member's name; the common name of its certificate is the same.
     pub name: String,
@@ -113,6 +113,13 @@ pub struct Config {
 }
 
 impl Config {
+    /// A copy for the log, without the paths of private keys and without a password in the address of S3.
+    pub fn redacted(&self) -> Self {
+        let key = PathBuf::from("(redacted)");
+        let s3_endpoint = self.s3_endpoint.as_deref().map(redacted);
+        Self { issuer_key: Some(key.clone()), key, s3_endpoint, ..self.clone() }
+    }
+
     /// Whether ends of jobs and tasks are sent anywhere.
     pub fn sends_ends(&self) -> bool {
         self.event_bus.is_some() || self.trace_endpoint.is_some()
@@ -128,15 +135,6 @@ pub struct EventBus {
     pub region: String,
     /// Where EventBridge is asked.
     pub url: String,
-}
-
-/// How soon a silent leader is replaced.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Election {
-    /// 1 to 2 s.
-    Default,
-    /// 0.5 to 1 s, for members on one machine.
-    Fast,
 }
 
 /// How the process logs.
@@ -164,55 +162,6 @@ pub enum Invalid {
         /// The way out.
         hint: &'static str,
     },
-}
-
-/// As it is logged: the private key's content is nowhere in here, and addresses lose what may be a password.
-impl fmt::Debug for Config {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Config")
-            .field("name", &self.name)
-            .field("data_dir", &self.data_dir)
-            .field("listen", &self.listen)
-            .field("peer_listen", &self.peer_listen)
-            .field("http_listen", &self.http_listen)
-            .field("health_listen", &self.health_listen)
-            .field("proxy_subnets", &self.proxy_subnets)
-            .field("address", &self.address)
-            .field("peer_address", &self.peer_address)
-            .field("join", &self.join)
-            .field("bootstrap", &self.bootstrap)
-            .field("replace_after", &self.replace_after)
-            .field("stop_pause", &self.stop_pause)
-            .field("zone", &self.zone)
-            .field("ca", &self.ca)
-            .field("cert", &self.cert)
-            .field("key", &"(redacted)")
-            .field("issuer_cert", &self.issuer_cert)
-            .field("issuer_key", &"(redacted)")
-            .field("oidc", &self.oidc)
-            .field("aws", &self.aws)
-            .field("folders", &self.folders)
-            .field("data_role", &self.data_role)
-            .field("certificate_life", &self.certificate_life)
-            .field("election", &self.election)
-            .field("grid_prefix", &self.grid_prefix)
-            .field("backup_interval", &self.backup_interval)
-            .field("s3_endpoint", &self.s3_endpoint.as_deref().map(redacted))
-            .field("pools", &self.pools.len())
-            .field("fleet_command", &self.fleet_command)
-            .field("max_connections", &self.max_connections)
-            .field("snapshot_commands", &self.snapshot_commands)
-            .field("snapshot_bytes", &self.snapshot_bytes)
-            .field("log_entries_kept", &self.log_entries_kept)
-            .field("history_pause", &self.history_pause)
-            .field("event_bus", &self.event_bus)
-            .field("trace_endpoint", &self.trace_endpoint)
-            .field("cloudwatch_grid", &self.cloudwatch_grid)
-            .field("newest_rules", &self.newest_rules)
-            .field("log", &self.log)
-            .field("log_format", &self.log_format)
-            .finish()
-    }
 }
 
 fn redacted(url: &str) -> String {

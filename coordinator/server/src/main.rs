@@ -85,7 +85,7 @@ fn network_threads() -> usize {
 
 /// Serves until the process ends, and marks the data directory if it must never be used again.
 async fn run(config: Config, peers: Handle) -> Exit {
-    info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
+    info!(version = env!("CARGO_PKG_VERSION"), config = ?config.redacted(), "starting");
     let directory = config.data_dir.clone();
     let exit = serve(config, peers).await;
     if matches!(exit, Exit::Sync | Exit::Removed) {

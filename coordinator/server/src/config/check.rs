@@ -9,7 +9,7 @@ use scheduler::{NEWEST_RULES, Pool};
 
 use super::{
     Config, Election, EventBus, Invalid, LogFormat,
-    keys::{AwsRole, Keys, LargestWorker},
+    keys::{Keys, LargestWorker},
     sources::missing,
 };
 use crate::issuing::{aws, oidc};
@@ -138,10 +138,14 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
     })
 }
 
+/// The items of a text with commas.
+fn listed(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|one| !one.is_empty())
+}
+
 fn subnets(text: &str) -> Result<Vec<Subnet>, Invalid> {
     let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
-    let written = text.split(',').map(str::trim).filter(|one| !one.is_empty());
-    written.map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
+    listed(text).map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
 }
 
 fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Invalid> {
@@ -161,7 +165,7 @@ fn aws(
     region: Option<String>,
     endpoint: Option<String>,
     accounts: Option<String>,
-    roles: Vec<AwsRole>,
+    roles: Vec<aws::WorkerRole>,
 ) -> Result<Option<aws::Settings>, Invalid> {
     let Some(region) = region.filter(|region| !region.is_empty()) else {
         if roles.is_empty() && accounts.is_none() {
@@ -175,16 +179,8 @@ fn aws(
         let invalid = |problem| Invalid::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
         proto::labels::check_certified(&role.labels).map_err(invalid)?;
     }
-    let accounts = accounts.unwrap_or_default();
-    let settings = aws::Settings {
-        region,
-        endpoint,
-        roles: roles
-            .into_iter()
-            .map(|role| aws::WorkerRole { arn: role.arn, pool: role.pool, labels: role.labels })
-            .collect(),
-        accounts: accounts.split(',').map(|one| one.trim().to_owned()).filter(|one| !one.is_empty()).collect(),
-    };
+    let accounts = listed(&accounts.unwrap_or_default()).map(str::to_owned).collect();
+    let settings = aws::Settings { region, endpoint, roles, accounts };
     settings
         .check()
         .map_err(|unusable| Invalid::Unreadable(format!("`aws_region` and what belongs to it: {unusable}")))?;
@@ -196,7 +192,7 @@ fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<Str
         Ok(()) => Ok(one.to_owned()),
         Err(hint) => Err(word(field, one, hint)),
     };
-    text.split(',').map(str::trim).filter(|one| !one.is_empty()).map(check).collect()
+    listed(text).map(check).collect()
 }
 
 fn data_role(arn: String, folders: &Patterns) -> Result<String, Invalid> {

@@ -3,10 +3,12 @@
 //! A new key is a field here, a field of `Config`, and a line in `check`. The tests of this crate write its row in
 //! `docs/grid.md` with `UPDATE_GOLDEN=1`.
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::issuing::aws::WorkerRole;
 
 /// The command line.
 #[derive(Parser)]
@@ -147,7 +149,7 @@ pub(super) struct Keys {
     /// Roles whose instances are workers.
     #[arg(skip)]
     #[serde(skip_serializing)]
-    pub aws_role: Vec<AwsRole>,
+    pub aws_role: Vec<WorkerRole>,
     /// Folders that jobs may read; with this or `data_write`, they reach no others.
     #[arg(long, value_name = "URL,...")]
     #[serde(deserialize_with = "with_commas")]
@@ -228,16 +230,6 @@ pub(super) struct LargestWorker {
     pub gpus: u32,
     #[serde(default)]
     pub scratch_gib: u64,
-}
-
-/// A role that makes an instance a worker of a pool.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct AwsRole {
-    pub arn: String,
-    pub pool: String,
-    #[serde(default)]
-    pub labels: BTreeMap<String, String>,
 }
 
 /// A text with commas, or a list of texts.

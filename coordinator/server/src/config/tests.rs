@@ -119,7 +119,7 @@ fn each_value_is_checked_under_its_name() {
 #[test]
 fn what_is_logged_has_no_secret() {
     let config = check(GOOD, &["--s3-endpoint", "http://user:secret@host:9070"]).unwrap();
-    let logged = format!("{config:?}");
+    let logged = format!("{:?}", config.redacted());
     assert!(!logged.contains("secret") && !logged.contains("c1.key"), "{logged}");
 }
 

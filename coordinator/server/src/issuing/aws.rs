@@ -39,7 +39,8 @@ pub struct Settings {
 }
 
 /// A role that makes an instance a worker.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, serde::Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct WorkerRole {
     /// As in `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow `ec2.amazonaws.com` alone to
     /// assume it: anyone else would choose the session's name, which is the worker's.
@@ -47,6 +48,7 @@ pub struct WorkerRole {
     /// The pool that these workers join.
     pub pool: String,
     /// Of the workers.
+    #[serde(default)]
     pub labels: BTreeMap<String, String>,
 }
 

@@ -15,7 +15,7 @@ use crate::{
     calls::CoreHandle,
     channels::Channels,
     clock,
-    config::{Config, Election},
+    config::Config,
     disk::{self, Disk},
     duty::Duty,
     ending::Exit,
@@ -86,10 +86,7 @@ pub(super) fn start(
     info!(id = me, snapshot = index, last = recovered.last_index(), "disk read");
 
     let mut settings = replication::Settings::new(me, random(), random());
-    settings.election = match config.election {
-        Election::Default => replication::Election::Default,
-        Election::Fast => replication::Election::Fast,
-    };
+    settings.election = config.election;
     settings.replace_after = match config.replace_after {
         Some(silence) => silence.as_millis() as u64 / replication::TICK_MS,
         None => settings.election.replace_ticks(),
