@@ -15,7 +15,7 @@ use tonic::{Code, Streaming};
 use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble, request_id};
 
 /// Jobs that may be unanswered: as many as the grid keeps answers for, less what is on its way.
-const UNANSWERED: usize = 4_096;
+const UNANSWERED: usize = proto::limits::STREAM_UNANSWERED as usize / 2;
 /// Jobs of one message, when there are so many.
 const BATCH: usize = 256;
 

@@ -10,6 +10,8 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate, X509Name};
 
 /// The prefix of a serial number in the list of revocations.
 const SERIAL: &str = "serial:";
+/// The limit of a certificate's common name.
+pub(crate) const MOST_NAME_BYTES: usize = 128;
 
 /// A role and a name, from a certificate that the grid's authority signed.
 #[derive(Debug, Clone, PartialEq)]
@@ -91,7 +93,7 @@ pub enum Unidentified {
     #[error("this certificate was revoked")]
     Revoked,
     /// No name, or one that can't be used.
-    #[error("the certificate's common name isn't 1 to 128 printable characters")]
+    #[error("the certificate's common name isn't 1 to {MOST_NAME_BYTES} printable characters")]
     Name,
 }
 
@@ -110,7 +112,7 @@ pub fn identify(certificate: Option<&[u8]>) -> Result<Identity, Unidentified> {
         _ => return Err(Unidentified::Role),
     };
     let name = only(subject, X509Name::iter_common_name).ok_or(Unidentified::Name)?;
-    if !(1..=128).contains(&name.len()) || name.chars().any(char::is_control) {
+    if !(1..=MOST_NAME_BYTES).contains(&name.len()) || name.chars().any(char::is_control) {
         return Err(Unidentified::Name);
     }
     let grant = grant_of(&parsed)?;

@@ -12,7 +12,7 @@ pub const CHUNK: u64 = 1 << 20;
 /// Bytes of a chunk's hash.
 pub const HASH: usize = 32;
 /// Bytes of a proof.
-pub const PROOF: usize = 12;
+pub const PROOF: usize = proto::limits::LOG_PROOF_BYTES;
 
 /// The hashes of a stream's chunks, one behind the other; none for an empty stream.
 #[derive(Debug, Default)]

@@ -5,13 +5,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value};
 
 use super::{SKEW_S, Settings, refused};
+use crate::identity::MOST_NAME_BYTES;
 use crate::proven::{Proven, Refused};
 
 /// The greatest age of a person's token. A login exchanges its token at once, so an older token is suspect.
 const OLDEST_S: u64 = 3_600;
-
-/// The limit of a certificate's common name.
-const MOST_NAME_BYTES: usize = 128;
 
 /// Further groups are left out, as are longer ones.
 const MOST_GROUPS: usize = 64;

@@ -20,7 +20,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 /// Below this nobody could renew one in time.
 const SHORTEST_CERTIFICATE: Duration = Duration::from_secs(10);
 /// What was revoked is remembered for a day longer.
-const LONGEST_CERTIFICATE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
 
 /// Turns what was said into what is used.
 pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {

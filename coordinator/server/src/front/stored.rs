@@ -29,7 +29,7 @@ use crate::{
 /// Bytes of one piece.
 const PIECE: usize = 64 << 10;
 /// The most bytes that are read of a bundle's index or of a log's hashes.
-const INDEX: u64 = 64 << 20;
+const INDEX: u64 = crate::bucket::MOST_BYTES;
 /// Tries, and the delay between them, for a missing object: a bundle arrives about a second after the task's end.
 const TRIES: u32 = 12;
 const RETRY_DELAY: Duration = Duration::from_millis(300);
