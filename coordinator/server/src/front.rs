@@ -30,7 +30,7 @@ use crate::{
 
 use identities::Knocks;
 pub use methods::Methods;
-pub use stored::Stored;
+use stored::Stored;
 
 /// Without a leader a worker's stream is held for so long, and then refused.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
@@ -55,8 +55,9 @@ const LEADER: &str = "millgrid-leader";
 pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Front {
-    /// The services of `member`, which reads the logs of ended tasks from `stored`.
-    pub fn new(member: Arc<Member>, stored: Arc<Stored>) -> Self {
+    /// The services of `member`.
+    pub fn new(member: Arc<Member>) -> Self {
+        let stored = Arc::new(Stored::new(member.config()));
         let broker = Broker::new(member.config()).map(Arc::new);
         Self { member, stored, knocks: Knocks::default(), broker }
     }
@@ -163,7 +164,7 @@ fn name_leader<T>(running: &Running, response: &mut Response<T>) {
     }
 }
 
-/// Who calls, as the layer in front of all handlers has put it there.
+/// Who calls, as `permissions::admit` has put it there.
 fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
     extensions.get::<Arc<Identity>>().cloned().ok_or_else(|| Status::unauthenticated("unknown caller"))
 }
@@ -174,7 +175,7 @@ fn has_grounds(extensions: &Extensions) -> Result<bool, Status> {
     Ok(identity.grant.is_some() && identity.role == Role::Client)
 }
 
-/// The caller's byte account, as set by the permissions layer.
+/// The caller's byte account, as set by `permissions::admit`.
 fn account(extensions: &Extensions) -> Arc<Account> {
     extensions.get::<Arc<Account>>().cloned().unwrap_or_default()
 }

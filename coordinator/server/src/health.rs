@@ -1,19 +1,15 @@
 //! Liveness and readiness checks for load balancers, over plain HTTP and without a certificate. They reveal nothing
 //! else.
 
-use std::{convert::Infallible, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
-use hyper::{Method, StatusCode, server::conn::http1, service::service_fn};
-use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::{
-    net::TcpListener,
-    time::{sleep, timeout},
-};
-use tracing::warn;
+use hyper::{Method, StatusCode};
+use tokio::{net::TcpListener, time::timeout};
 
 use crate::{
     balancer,
-    http::{readiness, text},
+    http::{converse, readiness, text},
+    listener::next_connection,
     member::Member,
     permits::Permits,
 };
@@ -29,15 +25,7 @@ const LIFE: Duration = Duration::from_secs(60);
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
     let permits = Permits::new(CONNECTIONS);
     loop {
-        let (mut stream, address) = match listener.accept().await {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Out of file descriptors, most likely: without a pause this would spin until one is free.
-                warn!(%error, "can't accept a question for health");
-                sleep(Duration::from_millis(100)).await;
-                continue;
-            }
-        };
+        let (mut stream, address) = next_connection(&listener).await;
         let Some(permit) = permits.take(&address.ip()) else { continue };
         let member = Arc::clone(&member);
         tokio::spawn(async move {
@@ -45,14 +33,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
             if balancer::caller(&mut stream, address, &member.config().proxy_subnets).await.is_err() {
                 return;
             }
-            let service = service_fn(|request| {
-                let answer = answer(&member, &request);
-                async { Ok::<_, Infallible>(answer) }
-            });
-            let mut builder = http1::Builder::new();
-            builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(8 << 10);
-            // A malformed request or a disconnect affects only this connection.
-            let _ = timeout(LIFE, builder.serve_connection(TokioIo::new(stream), service)).await;
+            let _ = timeout(LIFE, converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer)).await;
             drop(permit);
         });
     }

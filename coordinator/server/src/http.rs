@@ -3,6 +3,7 @@
 use std::{borrow::Cow, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use futures::future::{BoxFuture, ready};
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -12,7 +13,10 @@ use hyper::{
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
-use tokio::sync::mpsc;
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::mpsc,
+};
 
 use crate::{listener::Connection, member::Member};
 
@@ -24,26 +28,37 @@ const NO_MEMBERS: &str = "not told yet who the members are: a new grid is told o
                           by `millgrid cluster bootstrap`; one that ran before has lost its data directory\n";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
+/// A connection with or without TLS. As a trait object it has hyper's server compiled once for both.
+pub trait Socket: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<T: AsyncRead + AsyncWrite + Unpin + Send> Socket for T {}
+
+type Handler = fn(&Member, &Request<Incoming>) -> Response<Full<Bytes>>;
+
 /// Serves `connections` until they end.
 pub async fn serve(member: Arc<Member>, mut connections: mpsc::Receiver<Connection>) {
     while let Some(connection) = connections.recv().await {
-        let member = Arc::clone(&member);
-        tokio::spawn(async move {
-            let named = connection.peer().identity.is_ok();
-            let service = service_fn(|request| {
-                let answer = if named {
-                    answer(&member, &request)
-                } else {
-                    text(StatusCode::FORBIDDEN, "unknown certificate\n")
-                };
-                async { Ok::<_, Infallible>(answer) }
-            });
-            let mut builder = http1::Builder::new();
-            builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(16 << 10);
-            // A malformed request or a disconnect affects only this connection.
-            let _ = builder.serve_connection(TokioIo::new(connection), service).await;
-        });
+        let handler: Handler = if connection.peer().identity.is_ok() { answer } else { refuse };
+        tokio::spawn(converse(Arc::clone(&member), Box::new(connection), HEADER_TIMEOUT, 16 << 10, handler));
     }
+}
+
+/// Answers the requests of one connection. A malformed request or a disconnect affects only this connection.
+pub fn converse(
+    member: Arc<Member>,
+    socket: Box<dyn Socket>,
+    header_timeout: Duration,
+    buffer_bytes: usize,
+    handler: Handler,
+) -> BoxFuture<'static, hyper::Result<()>> {
+    let service = service_fn(move |request: Request<Incoming>| ready(Ok::<_, Infallible>(handler(&member, &request))));
+    let mut builder = http1::Builder::new();
+    builder.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(buffer_bytes);
+    Box::pin(builder.serve_connection(TokioIo::new(socket), service))
+}
+
+fn refuse(_: &Member, _: &Request<Incoming>) -> Response<Full<Bytes>> {
+    text(StatusCode::FORBIDDEN, "unknown certificate\n")
 }
 
 fn answer(member: &Member, request: &Request<Incoming>) -> Response<Full<Bytes>> {
@@ -95,11 +110,7 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
 
 /// An answer of one line.
 pub fn text(status: StatusCode, body: impl Into<Cow<'static, str>>) -> Response<Full<Bytes>> {
-    let body = match body.into() {
-        Cow::Borrowed(text) => Bytes::from_static(text.as_bytes()),
-        Cow::Owned(text) => Bytes::from(text),
-    };
-    let mut response = Response::new(Full::new(body));
+    let mut response = Response::new(Full::new(Bytes::from(body.into().into_owned())));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static("text/plain; charset=utf-8"));
     response

@@ -114,18 +114,9 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
     let (handshakes, places) = (Permits::new(terms.most), Permits::new(terms.most));
     let strangers = Permits::new(terms.most.div_ceil(STRANGERS));
     loop {
-        let accepted = tokio::select! {
-            accepted = tcp.accept() => accepted,
+        let (mut stream, address) = tokio::select! {
+            accepted = next_connection(&tcp) => accepted,
             () = sender.closed() => return,
-        };
-        let (mut stream, address) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                // Out of file descriptors, most likely: without a pause this would spin until one is free.
-                warn!(%error, "can't accept a connection");
-                sleep(Duration::from_millis(100)).await;
-                continue;
-            }
         };
         let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
         let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
@@ -179,6 +170,18 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                 Err(_) => debug!(%address, "handshake timed out"),
             }
         });
+    }
+}
+
+/// Accepts a connection, however many tries that takes.
+pub async fn next_connection(tcp: &TcpListener) -> (TcpStream, SocketAddr) {
+    loop {
+        match tcp.accept().await {
+            Ok(accepted) => return accepted,
+            Err(error) => warn!(%error, "can't accept a connection"),
+        }
+        // Out of file descriptors, most likely: without a pause this would spin until one is free.
+        sleep(Duration::from_millis(100)).await;
     }
 }
 

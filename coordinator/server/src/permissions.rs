@@ -1,11 +1,6 @@
 //! Deny by default: which roles may call which gRPC method, asked before any handler.
 
-use std::{
-    future::Future,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
-};
+use std::sync::Arc;
 
 use coordinator_core::roles_of;
 use proto::{
@@ -13,7 +8,6 @@ use proto::{
     v1::{AttemptKey, Role},
 };
 use tonic::{Code, body::Body, codegen::http};
-use tower::{Layer, Service};
 
 use crate::{
     accounts::{Arriving, Held, Leaving},
@@ -88,69 +82,30 @@ const NOT_FOR_TASKS: [&str; 7] = [
     "/millgrid.v1.ClusterService/ReadAudit",
 ];
 
-/// Asks the table before any handler, and puts the caller's identity into the request.
-#[derive(Clone, Copy)]
-pub struct Authorization;
-
-impl<S> Layer<S> for Authorization {
-    type Service = Authorized<S>;
-
-    fn layer(&self, inner: S) -> Authorized<S> {
-        Authorized { inner }
+/// Asks the table, and puts the caller's identity and account into the request.
+pub(crate) fn admit(mut request: http::Request<Body>) -> Result<http::Request<Body>, tonic::Status> {
+    let (identity, attempt) = authorize(&request)?;
+    let account = request.extensions().get::<Peer>().and_then(|peer| match attempt {
+        Some(_) => peer.account_of_tasks.clone(),
+        None => peer.account.clone(),
+    });
+    request.extensions_mut().insert(identity);
+    if let Some(attempt) = attempt {
+        request.extensions_mut().insert(attempt);
     }
+    let Some(account) = account else { return Ok(request) };
+    request.extensions_mut().insert(Arc::clone(&account));
+    let (parts, body) = request.into_parts();
+    let arriving = Arriving::new(body, &account, STREAMS.contains(&parts.uri.path()))?;
+    Ok(http::Request::from_parts(parts, Body::new(arriving)))
 }
 
-/// A service whose calls are authorized first.
-#[derive(Clone)]
-pub struct Authorized<S> {
-    inner: S,
-}
-
-type Answer<E> = Pin<Box<dyn Future<Output = Result<http::Response<Body>, E>> + Send>>;
-
-impl<S> Service<http::Request<Body>> for Authorized<S>
-where
-    S: Service<http::Request<Body>, Response = http::Response<Body>>,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-{
-    type Response = http::Response<Body>;
-    type Error = S::Error;
-    type Future = Answer<S::Error>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
-        self.inner.poll_ready(cx)
+/// Readies the answer to an admitted request. A large one stays charged to its caller until it is sent or dropped.
+pub(crate) fn finish(mut response: http::Response<Body>) -> http::Response<Body> {
+    // The decoder's `OUT_OF_RANGE` for an oversized request doesn't name the limit.
+    if response.headers().get("grpc-status").is_some_and(|code| code == "11") {
+        return status::too_large().into_http();
     }
-
-    fn call(&mut self, mut request: http::Request<Body>) -> Self::Future {
-        let (identity, attempt) = match authorize(&request) {
-            Ok(allowed) => allowed,
-            Err(refused) => return Box::pin(async move { Ok(refused.into_http()) }),
-        };
-        let account = request.extensions().get::<Peer>().and_then(|peer| match attempt {
-            Some(_) => peer.account_of_tasks.clone(),
-            None => peer.account.clone(),
-        });
-        request.extensions_mut().insert(identity);
-        if let Some(attempt) = attempt {
-            request.extensions_mut().insert(attempt);
-        }
-        if let Some(account) = account {
-            request.extensions_mut().insert(Arc::clone(&account));
-            let (parts, body) = request.into_parts();
-            let arriving = match Arriving::new(body, &account, STREAMS.contains(&parts.uri.path())) {
-                Ok(arriving) => arriving,
-                Err(refused) => return Box::pin(async move { Ok(refused.into_http()) }),
-            };
-            request = http::Request::from_parts(parts, Body::new(arriving));
-        }
-        let answer = self.inner.call(request);
-        Box::pin(async move { answer.await.map(|answer| count_until_it_left(name_the_size_limit(answer))) })
-    }
-}
-
-/// Keeps a large answer charged to its caller until its body has been sent or dropped.
-fn count_until_it_left(mut response: http::Response<Body>) -> http::Response<Body> {
     match response.extensions_mut().remove::<Arc<Held>>() {
         Some(held) => response.map(|body| Body::new(Leaving::new(body, held))),
         None => response,
@@ -197,13 +152,4 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
         "use a certificate of another role, made by `millgrid cluster issue-cert`",
         "",
     ))
-}
-
-/// Replaces the decoder's `OUT_OF_RANGE` for an oversized request with a refusal that names the limit.
-fn name_the_size_limit(response: http::Response<Body>) -> http::Response<Body> {
-    let too_large = response.headers().get("grpc-status").is_some_and(|code| code == "11");
-    if !too_large {
-        return response;
-    }
-    status::too_large().into_http()
 }

@@ -1,15 +1,18 @@
-//! Which service a path belongs to.
+//! Which service a path belongs to. No request reaches a service before [`permissions`] has admitted it.
 
 use std::{
     convert::Infallible,
-    future::Future,
+    future::{Future, ready},
     pin::Pin,
     sync::Arc,
     task::{Context, Poll},
 };
 
+use futures::TryFutureExt;
 use tonic::{Status, body::Body, codegen::http, server::NamedService};
 use tower::{Service, ServiceExt, util::BoxCloneSyncService};
+
+use crate::permissions;
 
 type Boxed = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
@@ -35,6 +38,13 @@ impl Routes {
         Arc::make_mut(&mut self.services).push((name, service));
         self
     }
+
+    /// The service of a method; an error if the method is served on another port.
+    fn find(&self, path: &str) -> Result<Boxed, Status> {
+        let name = path.split('/').nth(1).unwrap_or_default();
+        let service = self.services.iter().find(|(known, _)| *known == name).map(|(_, service)| service.clone());
+        service.ok_or_else(|| Status::unimplemented(format!("{path} is not served on this port")))
+    }
 }
 
 impl Service<http::Request<Body>> for Routes {
@@ -47,16 +57,9 @@ impl Service<http::Request<Body>> for Routes {
     }
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
-        let name = request.uri().path().split('/').nth(1).unwrap_or_default();
-        match self.services.iter().find(|(service, _)| *service == name) {
-            Some((_, service)) => Box::pin(service.clone().oneshot(request)),
-            // The method is in the permissions table, but is served on another port.
-            None => {
-                let path = request.uri().path().to_owned();
-                Box::pin(
-                    async move { Ok(Status::unimplemented(format!("{path} is not served on this port")).into_http()) },
-                )
-            }
+        match permissions::admit(request).and_then(|request| Ok((self.find(request.uri().path())?, request))) {
+            Ok((service, request)) => Box::pin(service.oneshot(request).map_ok(permissions::finish)),
+            Err(refused) => Box::pin(ready(Ok(refused.into_http::<Body>()))),
         }
     }
 }

@@ -12,7 +12,6 @@ use tonic_health::{
     pb::health_server::HealthServer,
     server::{HealthReporter, HealthService},
 };
-use tower::layer::util::{Identity, Stack};
 use tower::util::BoxCloneSyncService;
 use tracing::{error, warn};
 
@@ -21,12 +20,11 @@ use crate::{
     channels,
     config::{Config, HEALTH},
     ending::{Ending, Exit},
-    front::{Front, Methods, Stored},
+    front::{Front, Methods},
     health, http,
     listener::{self, Connection, Terms},
     member::Member,
     peers::PeerListener,
-    permissions::Authorization,
     relay::Relays,
     routes::Routes,
     status::MESSAGE_BYTES,
@@ -79,13 +77,10 @@ impl Listeners {
             health: match config.health_listen {
                 Some(address) => Some(bind("health_listen", address).await?),
                 // The default port is optional: a second coordinator on this machine runs without it.
-                None => match bind("health_listen", HEALTH).await {
-                    Ok(listener) => Some(listener),
-                    Err(error) => {
-                        warn!(%error, "load balancers can't ask for the health of this coordinator");
-                        None
-                    }
-                },
+                None => bind("health_listen", HEALTH)
+                    .await
+                    .inspect_err(|error| warn!(%error, "load balancers can't ask for the health of this coordinator"))
+                    .ok(),
             },
         })
     }
@@ -134,7 +129,7 @@ impl Listeners {
 
 /// What clients and workers reach, with health and reflection.
 fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Error> {
-    let front = Front::new(Arc::clone(member), Arc::new(Stored::new(member.config())));
+    let front = Front::new(Arc::clone(member));
     let methods = |most_bytes| BoxCloneSyncService::new(Methods { front: front.clone(), most_bytes });
     let reporter = HealthReporter::new();
     let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
@@ -158,14 +153,14 @@ fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Erro
 
 /// What the other members reach.
 fn internal(member: &Arc<Member>) -> Routes {
-    let relays = RelayServiceServer::new(Relays::new(Arc::clone(member)));
+    let relays = RelayServiceServer::new(Relays { member: Arc::clone(member) });
     let peers = PeerServiceServer::new(PeerListener::new(Arc::clone(member)));
     Routes::default()
         .with(relays.max_decoding_message_size(channels::MESSAGE_BYTES))
         .with(peers.max_decoding_message_size(channels::MESSAGE_BYTES))
 }
 
-fn server(stream_window: u32, connection_window: u32) -> Server<Stack<Authorization, Identity>> {
+fn server(stream_window: u32, connection_window: u32) -> Server {
     Server::builder()
         .initial_stream_window_size(stream_window)
         .initial_connection_window_size(connection_window)
@@ -173,7 +168,6 @@ fn server(stream_window: u32, connection_window: u32) -> Server<Stack<Authorizat
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .http2_max_header_list_size(16 << 10)
-        .layer(Authorization)
 }
 
 /// Serving while a leader is known, until this coordinator is about to stop.
@@ -195,12 +189,7 @@ async fn report_health(member: Arc<Member>, reporter: HealthReporter) {
     }
 }
 
-fn run(
-    server: Server<Stack<Authorization, Identity>>,
-    routes: Routes,
-    connections: mpsc::Receiver<Connection>,
-    ending: Ending,
-) {
+fn run(server: Server, routes: Routes, connections: mpsc::Receiver<Connection>, ending: Ending) {
     tokio::spawn(async move {
         let incoming = ReceiverStream::new(connections).map(Ok::<_, Infallible>);
         if let Err(error) = server.serve_with_incoming(routes, incoming).await {

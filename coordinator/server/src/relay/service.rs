@@ -70,14 +70,8 @@ impl Down {
 
 /// Takes the calls that other members relay.
 pub struct Relays {
-    member: Arc<Member>,
-}
-
-impl Relays {
-    /// The service of this member.
-    pub fn new(member: Arc<Member>) -> Self {
-        Self { member }
-    }
+    /// The member that serves them.
+    pub member: Arc<Member>,
 }
 
 type Frames = Pin<Box<dyn Stream<Item = Result<RelayDown, Status>> + Send>>;
