@@ -11,7 +11,7 @@ use std::str::FromStr;
 pub use jsonwebtoken::Algorithm;
 use jsonwebtoken::{DecodingKey, Header, Validation, decode, decode_header, errors::ErrorKind, get_current_timestamp};
 
-use crate::proven::{Proven, Refused};
+use crate::proven::{Proven, Refused, refused};
 
 mod claims;
 mod signature;
@@ -134,9 +134,4 @@ impl Settings {
             _ => refused("the id token can't be read", "send it as the provider has issued it: a signed JWT"),
         }
     }
-}
-
-/// A refusal that another try would not change.
-pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> Refused {
-    Refused { message: message.into(), hint: hint.into(), passing: false }
 }

@@ -30,3 +30,8 @@ pub struct Refused {
     /// The failure is transient: a retry may succeed.
     pub passing: bool,
 }
+
+/// A refusal that another try would not change.
+pub fn refused(message: impl Into<String>, hint: impl Into<String>) -> Refused {
+    Refused { message: message.into(), hint: hint.into(), passing: false }
+}

@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use proto::v1::issue_certificate_request::AwsProof;
 
-use crate::proven::Refused;
+use crate::proven::{Refused, refused};
 
 /// The allowed skew between the caller's clock and ours, in either direction: as much as AWS allows.
 const MOST_AGE: Duration = Duration::from_secs(5 * 60);
@@ -30,41 +30,40 @@ impl Signed {
     /// Takes `proof` apart if it was signed for AWS STS in `region`, with every header that the request will have, and
     /// not long before `now`.
     pub fn read(proof: &AwsProof, region: &str, now: SystemTime) -> Result<Self, Refused> {
-        let time = time(&proof.date).ok_or_else(|| refused("its date isn't one like 20261220T120000Z"))?;
+        let time = time(&proof.date).ok_or_else(|| unusable("its date isn't one like 20261220T120000Z"))?;
         let apart = now.duration_since(time).unwrap_or_else(|ahead| ahead.duration());
         if apart > MOST_AGE {
-            return Err(Refused {
-                passing: false,
-                message: format!("the AWS proof is of {}, and here it is {}", said(time), said(now)),
-                hint: "sign a new one, and set the clocks if it happens again".to_owned(),
-            });
+            return Err(refused(
+                format!("the AWS proof is of {}, and here it is {}", said(time), said(now)),
+                "sign a new one, and set the clocks if it happens again",
+            ));
         }
         let token = &proof.session_token;
         if token.len() > MOST_TOKEN || !token.bytes().all(|byte| byte.is_ascii_graphic()) {
-            return Err(refused("its session token isn't one"));
+            return Err(unusable("its session token isn't one"));
         }
         let (algorithm, fields) = proof.authorization.split_once(' ').unwrap_or_default();
         if algorithm != ALGORITHM {
-            return Err(refused(&format!("its algorithm isn't {ALGORITHM}")));
+            return Err(unusable(&format!("its algorithm isn't {ALGORITHM}")));
         }
         let (credential, fields) = field(fields, "Credential=")?;
         let (headers, fields) = field(fields, "SignedHeaders=")?;
         let (signature, rest) = field(fields, "Signature=")?;
         let (key, scope) = credential.split_once('/').unwrap_or_default();
         if !(1..=MOST_KEY).contains(&key.len()) || !key.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
-            return Err(refused("the id of its key isn't one"));
+            return Err(unusable("the id of its key isn't one"));
         }
         let expected = format!("{}/{region}/sts/aws4_request", &proof.date[..8]);
         if scope != expected {
-            return Err(refused(&format!("it isn't signed for `{expected}`")));
+            return Err(unusable(&format!("it isn't signed for `{expected}`")));
         }
         let expected = headers_of(token);
         if headers != expected {
-            return Err(refused(&format!("the headers signed aren't `{expected}`")));
+            return Err(unusable(&format!("the headers signed aren't `{expected}`")));
         }
         let digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
         if signature.len() != 64 || !signature.bytes().all(digit) || !rest.is_empty() {
-            return Err(refused("its signature isn't 64 hexadecimal digits"));
+            return Err(unusable("its signature isn't 64 hexadecimal digits"));
         }
         Ok(Self {
             date: proof.date.clone(),
@@ -88,7 +87,7 @@ fn headers_of(token: &str) -> &'static str {
 
 /// The value of the field that comes next, and the fields after it.
 fn field<'a>(fields: &'a str, name: &str) -> Result<(&'a str, &'a str), Refused> {
-    let rest = fields.strip_prefix(name).ok_or_else(|| refused(&format!("`{name}` is missing where it belongs")))?;
+    let rest = fields.strip_prefix(name).ok_or_else(|| unusable(&format!("`{name}` is missing where it belongs")))?;
     Ok(rest.split_once(", ").unwrap_or((rest, "")))
 }
 
@@ -110,10 +109,9 @@ fn said(time: SystemTime) -> humantime::Rfc3339Timestamp {
     humantime::format_rfc3339_seconds(time)
 }
 
-fn refused(problem: &str) -> Refused {
-    Refused {
-        passing: false,
-        message: format!("the AWS proof can't be used: {problem}"),
-        hint: "sign a `GetCallerIdentity` request as this grid's clients do".to_owned(),
-    }
+fn unusable(problem: &str) -> Refused {
+    refused(
+        format!("the AWS proof can't be used: {problem}"),
+        "sign a `GetCallerIdentity` request as this grid's clients do",
+    )
 }

@@ -13,7 +13,7 @@ use proto::internal::{
     relay_down::{self, Finish},
 };
 use proto::v1::{StreamJobsRequest, WorkerMessage};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     accounts::Account,
@@ -201,6 +201,17 @@ pub fn overloaded() -> Refusal {
     )
 }
 
+/// The refusal for a call that only the leader takes.
+pub fn not_leading() -> Refusal {
+    refusal::refusal(refusal::Code::Unavailable, refusal::NOT_LEADER, "this coordinator doesn't lead", "call again")
+}
+
+/// The refusal for a caller whose role doesn't allow the call.
+pub fn wrong_role(name: &str) -> Refusal {
+    let message = format!("`{name}` may not make this call");
+    refusal::refusal(refusal::Code::PermissionDenied, "PERMISSION_DENIED", message, "use a certificate of another role")
+}
+
 /// Leadership or the way to it was lost in the middle of a call.
 pub fn leader_changed() -> Refusal {
     refusal::refusal(
@@ -218,6 +229,8 @@ pub struct Call {
     ended: bool,
     /// Messages passed to the caller that are not yet acknowledged to the leader.
     taken: u32,
+    /// Dropped with the call, which ends the task that forwards the caller's messages.
+    _open: Option<oneshot::Sender<()>>,
 }
 
 /// The caller's end of [`Answers`].
@@ -258,7 +271,7 @@ impl Call {
 
     /// The caller's end of a call that was opened.
     pub fn new(answers: Unread, way: Way) -> Self {
-        Self { answers, way, ended: false, taken: 0 }
+        Self { answers, way, ended: false, taken: 0, _open: None }
     }
 
     /// The next message; `None` once the call is over and went well.
@@ -298,9 +311,11 @@ impl Call {
         }
     }
 
-    /// A handle for sending further messages of this call to the leader.
-    pub fn way(&self) -> Way {
-        self.way.clone()
+    /// A handle for sending further messages of this call to the leader, and a channel that closes with the call.
+    pub fn way(&mut self) -> (Way, oneshot::Receiver<()>) {
+        let (open, closed) = oneshot::channel();
+        self._open = Some(open);
+        (self.way.clone(), closed)
     }
 }
 

@@ -3,7 +3,6 @@
 pub mod cluster;
 mod identities;
 mod jobs;
-mod logs;
 mod methods;
 mod sessions;
 mod stored;
@@ -16,11 +15,11 @@ use futures::{Stream, stream};
 use proto::internal::{AuditRequest, CallRequest, CheckAdminRequest, TaskCall, call_request, call_response};
 use proto::v1::{AttemptKey, GetFairShareRequest, Role};
 use tokio::time::{Instant, sleep_until, timeout_at};
-use tonic::{Code, Extensions, Response, Status};
+use tonic::{Extensions, Response, Status};
 
 use crate::{
     accounts::{Account, Held},
-    calls::{Call, Sink, Way, overloaded},
+    calls::{Call, Sink, Way, overloaded, wrong_role},
     credentials::Broker,
     identity::Identity,
     member::{Member, Running},
@@ -105,13 +104,7 @@ impl Front {
             None => request,
         };
         if !allows(&request).contains(&identity.role) {
-            return Err(status::refused(
-                Code::PermissionDenied,
-                "PERMISSION_DENIED",
-                &format!("`{}` may not make this call", identity.name),
-                "use a certificate of another role",
-                "",
-            ));
+            return Err(status::from_refusal(&wrong_role(&identity.name)));
         }
         // A session gets an account of its own: its instructions are bounded by what its worker may be granted.
         let is_session = matches!(request, call_request::Request::WorkerConnect(_));
@@ -140,7 +133,7 @@ impl Front {
     /// Puts an admin's call that doesn't pass the core into the audit log, as it came out. The process's own log has it also
     /// when there is no leader.
     fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
-        let (Ok(running), Ok(caller)) = (self.running(), identity(extensions)) else { return };
+        let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else { return };
         let reason = refused.map(|why| status::reason(why).unwrap_or_else(|| "FAILED".to_owned())).unwrap_or_default();
         let (call, target) = (call.to_owned(), format!("{target:.128}"));
         tracing::info!(caller = caller.name, from = caller.address, call, on = target, reason, "an admin's call");
@@ -150,10 +143,6 @@ impl Front {
         tokio::spawn(timeout_at(deadline, async move {
             route(&running, &own, &Arc::default(), request, false, deadline).await.ok()?.next().await
         }));
-    }
-
-    fn running(&self) -> Result<Arc<Running>, Status> {
-        self.member.running()
     }
 }
 
@@ -233,19 +222,20 @@ pub async fn route(
     }
 }
 
-/// The messages of a call, as `pick` reads them; each is told to the core once it has left.
-fn answers<T: Send + 'static>(call: Call, pick: fn(call_response::Response) -> Option<T>) -> Answers<T> {
-    Box::pin(stream::unfold(Some(call), move |call| async move {
-        let mut call = call?;
-        match call.next().await? {
-            Ok(response) => match pick(response) {
-                Some(message) => {
-                    call.taken();
-                    Some((Ok(message), Some(call)))
-                }
-                None => Some((Err(status::internal("an answer of another kind")), None)),
-            },
-            Err(refused) => Some((Err(status::from_refusal(&refused)), None)),
+/// The messages of a call, as `pick` reads them.
+fn answers<T: Send + 'static>(
+    call: Call,
+    pick: impl Fn(call_response::Response) -> Option<T> + Send + 'static,
+) -> Answers<T> {
+    use call_response::Response::{ReadLogs, StoredLog, WatchJobs};
+    Box::pin(stream::try_unfold((call, pick), |(mut call, pick)| async move {
+        let Some(response) = call.next().await else { return Ok::<_, Status>(None) };
+        let response = response.map_err(|refused| status::from_refusal(&refused))?;
+        // The core sends watches and logs no faster than they are taken.
+        if matches!(response, WatchJobs(_) | ReadLogs(_) | StoredLog(_)) {
+            call.taken();
         }
+        let message = pick(response).ok_or_else(|| status::internal("an answer of another kind"))?;
+        Ok(Some((message, (call, pick))))
     }))
 }

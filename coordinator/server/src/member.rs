@@ -262,12 +262,10 @@ impl Member {
                 || tonic::transport::Endpoint::from_shared(format!("https://{}", member.peer_address)).is_err()
         });
         wrong.map_or(Ok(()), |member| {
-            Err(status::refused(
-                Code::InvalidArgument,
-                "INVALID_ARGUMENT",
+            Err(status::invalid(
+                "members.peer_address",
                 &format!("members.peer_address: `{}` of `{}` is no HOST:PORT", member.peer_address, member.name),
                 "let `millgrid cluster bootstrap` ask each coordinator",
-                "members.peer_address",
             ))
         })
     }
@@ -282,13 +280,9 @@ impl Member {
                 "ask it with `millgrid cluster status`; another grid needs other data directories",
                 "",
             ),
-            Failure::BootstrapInvalid { field, .. } => status::refused(
-                Code::InvalidArgument,
-                "INVALID_ARGUMENT",
-                &failure.to_string(),
-                "let `millgrid cluster bootstrap` ask each coordinator",
-                field,
-            ),
+            Failure::BootstrapInvalid { field, .. } => {
+                status::invalid(field, &failure.to_string(), "let `millgrid cluster bootstrap` ask each coordinator")
+            }
             _ => {
                 self.ending.fail(failure);
                 status::internal("this coordinator can't write its disk; see its log")

@@ -64,6 +64,16 @@ pub fn too_large() -> Status {
     refused(Code::InvalidArgument, "MESSAGE_TOO_LARGE", &message, "send less in one call", "")
 }
 
+/// A field of the request can't be used.
+pub fn invalid(field: &str, message: &str, hint: &str) -> Status {
+    refused(Code::InvalidArgument, "INVALID_ARGUMENT", message, hint, field)
+}
+
+/// A coordinator's request is meant for another cluster or member, or is made in another's name.
+pub fn wrong_peer(message: &str) -> Status {
+    refused(Code::PermissionDenied, "WRONG_PEER", message, "", "")
+}
+
 /// Nobody leads.
 pub fn no_leader() -> Status {
     refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", "call again", "")

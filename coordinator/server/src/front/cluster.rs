@@ -45,7 +45,7 @@ impl ClusterService for Front {
         request: Request<GetClusterStatusRequest>,
     ) -> Result<Response<ClusterStatus>, Status> {
         self.check_caller(request.extensions()).await?;
-        let running = self.running()?;
+        let running = self.member.running()?;
         let settled = running.roster().configuration();
         let mark = mark(&running).await;
         let own = running.own_status(mark.unwrap_or(0)).await?;
@@ -94,7 +94,7 @@ impl ClusterService for Front {
 
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
         self.check_admin(request.extensions(), "CreateBackup").await?;
-        let (running, member) = (self.running()?, Arc::clone(&self.member));
+        let (running, member) = (self.member.running()?, Arc::clone(&self.member));
         let turn = member.backups().try_lock_owned().map_err(|_| {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
             status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
@@ -159,7 +159,7 @@ impl ClusterService for Front {
         request: Request<ChangeMembersRequest>,
     ) -> Result<Response<ChangeMembersResponse>, Status> {
         self.check_admin(request.extensions(), "ChangeMembers").await?;
-        let running = self.running()?;
+        let running = self.member.running()?;
         let leader = led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
         let (_, extensions, request) = request.into_parts();
         let target = format!("{} {}", request.change().as_str_name(), request.member);
@@ -181,7 +181,7 @@ impl Front {
         request: TransferLeaderRequest,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let identity = super::identity(extensions)?;
-        let running = self.running()?;
+        let running = self.member.running()?;
         let wanted = match request.member.as_str() {
             "" => None,
             name => Some(running.member_named(name).map_err(|refused| status::from_refusal(&refused))?),

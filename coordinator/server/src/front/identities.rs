@@ -105,7 +105,7 @@ impl Front {
         extensions: &Extensions,
         IssueCertificateRequest { public_key, proof }: IssueCertificateRequest,
     ) -> Result<IssuedCertificate, Status> {
-        let running = self.running()?;
+        let running = self.member.running()?;
         let Some(proof) = proof else {
             let config = self.member.config();
             let (oidc_issuer, oidc_client_id) =
@@ -216,7 +216,7 @@ impl Front {
 
     /// Asks the leader, in this coordinator's name, whether the caller at `address` may have a certificate.
     async fn admit(&self, address: &str, proof: Proof, key_hash: &[u8]) -> Result<call_response::Response, Status> {
-        let running = self.running()?;
+        let running = self.member.running()?;
         let own = Identity::of_coordinator(running.name_of(running.id()));
         let own = Identity { address: address.to_owned(), ..own };
         let request = AdmitRequest { proof: Some(proof), key_hash: Bytes::copy_from_slice(key_hash) };
@@ -249,12 +249,10 @@ fn wished(name: &str) -> Result<&str, Status> {
     match name {
         "" => Ok("worker"),
         name if name.len() <= WISHED_NAME_BYTES && name.bytes().all(good) => Ok(name),
-        _ => Err(status::refused(
-            Code::InvalidArgument,
-            "INVALID_ARGUMENT",
+        _ => Err(status::invalid(
+            "token.name",
             "a worker can't be called so",
             "use up to 64 letters, digits, `-`, `_` and `.`",
-            "token.name",
         )),
     }
 }

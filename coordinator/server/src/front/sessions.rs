@@ -5,11 +5,8 @@ use proto::v1::{CoordinatorMessage, WorkerMessage};
 use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{Answers, Front, identity, name_leader};
-use crate::{
-    calls::{Call, Way},
-    status,
-};
+use super::{Answers, Front, answers, identity, name_leader};
+use crate::calls::Way;
 
 /// Workers of a grid up to this size hold their sessions at the leader itself: a relay less for each start and each end.
 /// Those of larger ones are spread, so that the leader has few connections.
@@ -22,11 +19,14 @@ impl Front {
     ) -> Result<Response<Answers<CoordinatorMessage>>, Status> {
         let (_, extensions, messages) = request.into_parts();
         let connect = WorkerConnect { certificate_expire_s: identity(&extensions)?.expires_s };
-        let call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
-        let (open, closed) = oneshot::channel();
-        tokio::spawn(forward(messages, call.way(), closed));
-        let mut response = Response::new(downstream(call, open));
-        let running = self.running()?;
+        let mut call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
+        let (way, closed) = call.way();
+        tokio::spawn(forward(messages, way, closed));
+        let mut response = Response::new(answers(call, |response| match response {
+            call_response::Response::Coordinator(message) => Some(message),
+            _ => None,
+        }));
+        let running = self.member.running()?;
         if running.figures().sessions <= FEW_SESSIONS {
             name_leader(&running, &mut response);
         }
@@ -48,16 +48,4 @@ async fn forward(mut messages: Streaming<WorkerMessage>, way: Way, mut closed: o
             }
         }
     }
-}
-
-/// `open` is dropped with the stream.
-fn downstream(call: Call, open: oneshot::Sender<()>) -> Answers<CoordinatorMessage> {
-    Box::pin(futures::stream::unfold(Some((call, open)), |state| async move {
-        let (mut call, open) = state?;
-        match call.next().await? {
-            Ok(call_response::Response::Coordinator(message)) => Some((Ok(message), Some((call, open)))),
-            Ok(_) => Some((Err(status::internal("an answer of another kind")), None)),
-            Err(refused) => Some((Err(status::from_refusal(&refused)), None)),
-        }
-    }))
 }

@@ -53,6 +53,9 @@ enum Missing {
     /// S3 refused the request or didn't answer.
     #[error("the log can't be read from S3: {0}")]
     Refused(String),
+    /// Nobody reads on.
+    #[error("the caller hung up")]
+    Gone,
 }
 
 /// Where one stream of one attempt lies.
@@ -92,7 +95,7 @@ impl Stored {
         Box::pin(ReceiverStream::new(receiver))
     }
 
-    async fn send(&self, log: &StoredLog, sender: &mpsc::Sender<Result<ReadLogsResponse, Status>>) -> Result<(), Gone> {
+    async fn send(&self, log: &StoredLog, sender: &Sender) -> Result<(), Missing> {
         let attempt = log.attempt.unwrap_or_default();
         let asked = log.stream();
         for (stream, length, offset) in [
@@ -108,8 +111,9 @@ impl Stored {
             }
             let from = if offset < 0 { length.saturating_sub(offset.unsigned_abs()) } else { offset as u64 };
             let piece = Piece { stream, attempt: attempt.attempt, length, from: from.min(length) };
-            let at = match self.send_stream(log, &piece, sender).await? {
+            let at = match self.send_stream(log, &piece, sender).await {
                 Ok(at) => at,
+                Err(Missing::Gone) => return Err(Missing::Gone),
                 Err(Missing::Absent) => piece.from,
                 Err(missing) => {
                     let (code, hint) = match missing {
@@ -128,7 +132,7 @@ impl Stored {
                     warn!(%missing, below = self.bucket.url(""), "can't read a stored log");
                     let reason = if code == Code::DataLoss { "LOG_ALTERED" } else { "LOG_STORE" };
                     let refused = status::refused(code, reason, &missing.to_string(), hint, "");
-                    sender.send(Err(refused)).await.map_err(|_| Gone)?;
+                    sender.send(Err(refused)).await.map_err(|_| Missing::Gone)?;
                     return Ok(());
                 }
             };
@@ -140,41 +144,30 @@ impl Stored {
                 lost_bytes: length - at,
                 end: true,
             };
-            sender.send(Ok(last)).await.map_err(|_| Gone)?;
+            sender.send(Ok(last)).await.map_err(|_| Missing::Gone)?;
         }
         Ok(())
     }
 
     /// Sends the stored bytes of one stream, and returns the offset reached.
-    async fn send_stream(
-        &self,
-        log: &StoredLog,
-        piece: &Piece,
-        sender: &mpsc::Sender<Result<ReadLogsResponse, Status>>,
-    ) -> Result<Result<u64, Missing>, Gone> {
+    async fn send_stream(&self, log: &StoredLog, piece: &Piece, sender: &Sender) -> Result<u64, Missing> {
         if piece.from >= piece.length {
-            return Ok(Ok(piece.from));
+            return Ok(piece.from);
         }
-        let place = match self.locate(log, piece).await {
-            Ok(place) => place,
-            Err(missing) => return Ok(Err(missing)),
-        };
+        let place = self.locate(log, piece).await?;
         let end = piece.length.min(place.length);
         let mut at = piece.from.max(times::offset_at(&place.times, log.since_ms).min(end));
         while at < end {
             // Chunks are read whole, as each is proven whole.
             let chunk = at / CHUNK;
             let length = CHUNK.min(end - chunk * CHUNK);
-            let bytes = match self
-                .get_when_there(&place.key, &range(place.begin.saturating_add(chunk * CHUNK), length))
-                .await
-            {
-                Ok((bytes, _)) => bytes,
+            let wanted = range(place.begin.saturating_add(chunk * CHUNK), length);
+            let (bytes, _) = match self.get_when_there(&place.key, &wanted).await {
                 Err(Missing::Absent) => break,
-                Err(refused) => return Ok(Err(refused)),
+                read => read?,
             };
             if place.hashes.as_ref().is_some_and(|hashes| !is_chunk(hashes, chunk, &bytes)) {
-                return Ok(Err(Missing::Altered(place.key)));
+                return Err(Missing::Altered(place.key));
             }
             let bytes = bytes.slice(bytes.len().min((at - chunk * CHUNK) as usize)..);
             if bytes.is_empty() {
@@ -189,11 +182,11 @@ impl Stored {
                     lost_bytes: 0,
                     end: false,
                 };
-                sender.send(Ok(response)).await.map_err(|_| Gone)?;
+                sender.send(Ok(response)).await.map_err(|_| Missing::Gone)?;
                 at += data.len() as u64;
             }
         }
-        Ok(Ok(at))
+        Ok(at)
     }
 
     async fn locate(&self, log: &StoredLog, piece: &Piece) -> Result<LogLocation, Missing> {
@@ -285,8 +278,7 @@ fn is_chunk(hashes: &[u8], number: u64, bytes: &[u8]) -> bool {
     hashes.chunks(HASH).nth(number as usize) == Some(blake3::hash(bytes).as_bytes())
 }
 
-/// The caller hung up.
-struct Gone;
+type Sender = mpsc::Sender<Result<ReadLogsResponse, Status>>;
 
 fn range(offset: u64, length: u64) -> String {
     format!("bytes={offset}-{}", offset.saturating_add(length.max(1) - 1))

@@ -7,27 +7,20 @@ use proto::v1::{StreamJobsRequest, StreamJobsResponse};
 use tokio::{sync::oneshot, time::sleep};
 use tonic::Streaming;
 
-use super::Answers;
-use crate::{
-    calls::{Call, Way},
-    status,
-};
+use super::{Answers, answers};
+use crate::calls::{Call, Way};
 
 /// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
 const NO_ROOM: Duration = Duration::from_millis(2);
 
 /// Carries both directions of a stream.
-pub fn serve(messages: Streaming<StreamJobsRequest>, call: Call) -> Answers<StreamJobsResponse> {
-    let (open, closed) = oneshot::channel();
-    tokio::spawn(forward(messages, call.way(), closed));
-    Box::pin(futures::stream::unfold(Some((call, open)), |state| async move {
-        let (mut call, open) = state?;
-        match call.next().await? {
-            Ok(call_response::Response::StreamJobs(message)) => Some((Ok(message), Some((call, open)))),
-            Ok(_) => Some((Err(status::internal("an answer of another kind")), None)),
-            Err(refused) => Some((Err(status::from_refusal(&refused)), None)),
-        }
-    }))
+pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<StreamJobsResponse> {
+    let (way, closed) = call.way();
+    tokio::spawn(forward(messages, way, closed));
+    answers(call, |response| match response {
+        call_response::Response::StreamJobs(message) => Some(message),
+        _ => None,
+    })
 }
 
 /// Carries the client's messages up, until it breaks off or the leader's end closes. A client that has half-closed

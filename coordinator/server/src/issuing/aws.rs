@@ -20,7 +20,7 @@ use hyper::Uri;
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
 
 use self::{callers::Callers, service::Service, used::Used};
-use super::proven::{Proven, Refused};
+use super::proven::{Proven, Refused, refused};
 
 /// Timeout of a request to AWS STS, including name lookup and connecting.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -136,11 +136,7 @@ impl Sts {
         let proven = self.callers.find(&self.service.who_signed(&signed, binding).await?)?;
         // AWS already enforces this, since the binding is signed; a substitute endpoint may be less strict.
         if !self.used.claim(&signed.signature, binding, SystemTime::now()) {
-            return Err(Refused {
-                passing: false,
-                message: "the AWS proof was used for another key".to_owned(),
-                hint: "sign a new one for each key".to_owned(),
-            });
+            return Err(refused("the AWS proof was used for another key", "sign a new one for each key"));
         }
         Ok(proven)
     }

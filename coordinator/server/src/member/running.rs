@@ -221,9 +221,7 @@ impl Running {
         let known = self.members().into_iter().find(|member| member.id == id);
         match known {
             _ if !self.is_other(identity) => Err(not_a_member()),
-            Some(member) if member.name != identity.name => {
-                Err(status::refused(Code::PermissionDenied, "WRONG_PEER", "a disk in another member's name", "", ""))
-            }
+            Some(member) if member.name != identity.name => Err(status::wrong_peer("a disk in another member's name")),
             Some(_) | None => Ok(()),
         }
     }
@@ -263,13 +261,7 @@ impl Running {
             }
             Change::Unspecified => {
                 let hint = "name what is to change";
-                return Err(status::refused(
-                    Code::InvalidArgument,
-                    "INVALID_ARGUMENT",
-                    "change: is missing",
-                    hint,
-                    "change",
-                ));
+                return Err(status::invalid("change", "change: is missing", hint));
             }
         };
         unchanged.map_err(|unchanged| crate::peers::refused(&unchanged))?;
@@ -336,12 +328,7 @@ impl Running {
     pub fn begin_transfer(&self, member: &str) -> Result<(), Refusal> {
         let leads = *self.parts.leadership.borrow();
         if !leads.leading {
-            return Err(refusal::refusal(
-                refusal::Code::Unavailable,
-                refusal::NOT_LEADER,
-                "this coordinator doesn't lead",
-                "call again",
-            ));
+            return Err(crate::calls::not_leading());
         }
         let to = if member.is_empty() { None } else { Some(self.member_named(member)?) };
         let status = self.replica_status();

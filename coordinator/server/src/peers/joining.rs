@@ -20,7 +20,7 @@ pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>
 /// A coordinator asks to take part.
 pub(super) async fn join(running: &Running, identity: &Identity, request: JoinRequest) -> Result<JoinResponse, Status> {
     let member = request.member.unwrap_or_default();
-    let refuse = |what: &str| Err(status::refused(Code::PermissionDenied, "WRONG_PEER", what, "", ""));
+    let refuse = |what: &str| Err(status::wrong_peer(what));
     if !request.cluster_id.is_empty() && request.cluster_id != running.cluster_id() {
         return refuse("it asks to join another cluster");
     }
@@ -87,7 +87,7 @@ pub fn refused(unchanged: &Unchanged) -> Status {
 /// The newest snapshot that counts the caller as a member; if there is none, one is made.
 pub(super) fn snapshot_for(running: &Running, request: &FetchSnapshotRequest) -> Result<Chunks, Status> {
     if request.cluster_id != running.cluster_id() {
-        return Err(status::refused(Code::PermissionDenied, "WRONG_PEER", "a snapshot of another cluster", "", ""));
+        return Err(status::wrong_peer("a snapshot of another cluster"));
     }
     let id = request.member_id;
     let counts = |metadata: &&SnapshotMetadata| {

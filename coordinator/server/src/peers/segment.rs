@@ -12,7 +12,7 @@ use crate::{member::Running, status};
 /// The segment from this disk, verified.
 pub(super) async fn read(running: &Running, request: FetchSegmentRequest) -> Result<FetchSegmentResponse, Status> {
     if request.cluster_id != running.cluster_id() {
-        return Err(status::refused(Code::PermissionDenied, "WRONG_PEER", "a segment of another cluster", "", ""));
+        return Err(status::wrong_peer("a segment of another cluster"));
     }
     let (files, number) = (Arc::clone(running.segments()), request.number);
     let read = spawn_blocking(move || files.read(number, None));

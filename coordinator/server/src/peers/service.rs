@@ -145,7 +145,7 @@ fn identity<T>(request: &Request<T>) -> Result<Arc<Identity>, Status> {
 }
 
 fn check(running: &Running, sender: u64, batch: &PeerBatch) -> Result<(), Status> {
-    let refuse = |what: &str| Err(status::refused(Code::PermissionDenied, "WRONG_PEER", what, "", ""));
+    let refuse = |what: &str| Err(status::wrong_peer(what));
     if batch.cluster_id != running.cluster_id() {
         return refuse("messages of another cluster");
     }

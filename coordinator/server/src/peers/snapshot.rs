@@ -9,7 +9,7 @@ use proto::internal::{SnapshotChunk, peer_service_client::PeerServiceClient};
 use replication::{Failure, Input, PeerMessage, SnapshotFiles, SnapshotMetadata};
 use tokio::{sync::mpsc, task::spawn_blocking, time::timeout};
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Code, Status, Streaming};
+use tonic::{Status, Streaming};
 use tracing::{info, warn};
 
 use super::Membership;
@@ -112,13 +112,7 @@ pub(super) async fn receive(
     let metadata = message.snapshot.clone().ok_or_else(|| Status::invalid_argument("the message has no snapshot"))?;
     running.check_disk(identity, message.from)?;
     if first.cluster_id != running.cluster_id() || message.to != running.id() {
-        return Err(status::refused(
-            Code::PermissionDenied,
-            "WRONG_PEER",
-            "a snapshot for or of somebody else",
-            "",
-            "",
-        ));
+        return Err(status::wrong_peer("a snapshot for or of somebody else"));
     }
     acceptable(running, &message).await?;
     match store(Arc::clone(running.snapshots()), metadata, first, chunks).await? {

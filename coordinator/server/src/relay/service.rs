@@ -16,14 +16,14 @@ use proto::internal::{
     Caller, GetMemberStatusRequest, MemberReport, Refusal, RelayDown, RelayUp, ReportResponse, call_request,
     relay_service_server::RelayService, relay_up,
 };
-use proto::v1::{ChangeMembersRequest, ChangeMembersResponse, MemberStatus, Role, StreamJobsRequest, WorkerMessage};
+use proto::v1::{ChangeMembersRequest, ChangeMembersResponse, MemberStatus, Role};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use crate::{
-    calls::{CoreHandle, Delivery, Sink, overloaded},
+    calls::{CoreHandle, Delivery, Sink, not_leading, overloaded, wrong_role},
     identity::Identity,
     inbox::Lane,
     member::{Member, Running},
@@ -108,8 +108,7 @@ impl RelayService for Relays {
         let mut report = request.into_inner();
         running.check_disk(&identity, report.from)?;
         if report.cluster_id != running.cluster_id() {
-            let message = "a report of another cluster";
-            return Err(status::refused(tonic::Code::PermissionDenied, "WRONG_PEER", message, "", ""));
+            return Err(status::wrong_peer("a report of another cluster"));
         }
         running.core().culprits().learn(std::mem::take(&mut report.culprits));
         running.core().inbox().push(Input::Reported(Box::new(report)));
@@ -124,10 +123,6 @@ impl RelayService for Relays {
         running.peer_of(&request)?;
         running.change_members(request.into_inner()).await.map(Response::new)
     }
-}
-
-fn not_leading() -> Refusal {
-    refusal::refusal(refusal::Code::Unavailable, refusal::NOT_LEADER, "this coordinator doesn't lead", "call again")
 }
 
 /// The open calls of one front, by its numbers. Shared with their sinks: whoever ends a call removes it.
@@ -197,9 +192,11 @@ impl Front {
                 }
             }
             (Some(relay_up::Frame::Worker(message)), Some((call, _))) => {
-                self.worker(frame.call, call, message);
+                self.end_if_dropped(frame.call, core.worker(call, message).is_err());
             }
-            (Some(relay_up::Frame::Stream(message)), Some((call, _))) => self.stream(frame.call, call, message),
+            (Some(relay_up::Frame::Stream(message)), Some((call, _))) => {
+                self.end_if_dropped(frame.call, core.stream(call, message).is_err());
+            }
             (Some(relay_up::Frame::Taken(count)), Some((call, lane))) => {
                 core.inbox().follow(lane, Input::Taken { call, count });
             }
@@ -221,12 +218,7 @@ impl Front {
         let role = caller.role();
         let own = role != Role::Coordinator || caller.name == self.identity.name;
         if !own || !allows(&request).contains(&role) {
-            return Err(refusal::refusal(
-                refusal::Code::PermissionDenied,
-                "PERMISSION_DENIED",
-                format!("`{}` may not make this call", caller.name),
-                "use a certificate of another role",
-            ));
+            return Err(wrong_role(&caller.name));
         }
         if let call_request::Request::TransferLeader(request) = request {
             return self.running.begin_transfer(&request.member);
@@ -238,17 +230,10 @@ impl Front {
         Ok(())
     }
 
-    fn worker(&self, number: u64, call: CallId, message: WorkerMessage) {
-        if self.running.core().worker(call, message).is_err() {
-            // A message was dropped: the worker must reconnect and report what it holds.
-            self.hang_up(number);
-            self.sink(number).deliver(Delivery::End(Some(Box::new(overloaded()))));
-        }
-    }
-
-    fn stream(&self, number: u64, call: CallId, message: StreamJobsRequest) {
-        if self.running.core().stream(call, message).is_err() {
-            // The stream would have a gap from here on; its client sends again what was not answered.
+    /// Ends a call whose message found no room. A worker then reconnects and reports what it holds; a client sends
+    /// again what was not answered.
+    fn end_if_dropped(&self, number: u64, dropped: bool) {
+        if dropped {
             self.hang_up(number);
             self.sink(number).deliver(Delivery::End(Some(Box::new(overloaded()))));
         }

@@ -4,10 +4,8 @@ use bytes::Bytes;
 use proto::internal::StoredLog;
 use proto::v1::{LogStream, ReadLogsResponse};
 use stored_logs::copies;
-use tokio::sync::mpsc;
-use tonic::Status;
 
-use super::{Gone, PIECE, Stored, range};
+use super::{Missing, PIECE, Sender, Stored, range};
 use crate::bucket::Trouble;
 
 impl Stored {
@@ -18,13 +16,13 @@ impl Stored {
         log: &StoredLog,
         stream: LogStream,
         offset: i64,
-        sender: &mpsc::Sender<Result<ReadLogsResponse, Status>>,
-    ) -> Result<(), Gone> {
+        sender: &Sender,
+    ) -> Result<(), Missing> {
         let attempt = log.attempt.unwrap_or_default();
         let send = |offset, data, lost_bytes, end| async move {
             let piece =
                 ReadLogsResponse { stream: stream as i32, attempt: attempt.attempt, offset, data, lost_bytes, end };
-            sender.send(Ok(piece)).await.map_err(|_| Gone)
+            sender.send(Ok(piece)).await.map_err(|_| Missing::Gone)
         };
         let folder = copies::folder(log.session, &attempt);
         let names = self.bucket.list(&folder).await.inspect_err(complain).unwrap_or_default();

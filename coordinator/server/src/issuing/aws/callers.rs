@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::Role;
 
-use super::{Proven, Refused, Settings, Unusable, WorkerRole, service::Caller};
+use super::{Proven, Refused, Settings, Unusable, WorkerRole, refused, service::Caller};
 
 /// Roles and accounts that are let in.
 pub struct Callers {
@@ -33,30 +33,29 @@ impl Callers {
     /// The grid's identity for `caller`, if its role or account is admitted.
     pub fn find(&self, caller: &Caller) -> Result<Proven, Refused> {
         let account = &caller.account;
-        let somebody = parse(caller).ok_or_else(|| Refused {
-            passing: false,
-            message: "AWS knows the caller neither as a role nor as a user".to_owned(),
-            hint: "use the credentials of a role; those of an account's root, or federated ones, don't do".to_owned(),
+        let somebody = parse(caller).ok_or_else(|| {
+            refused(
+                "AWS knows the caller neither as a role nor as a user",
+                "use the credentials of a role; those of an account's root, or federated ones, don't do",
+            )
         })?;
         if let Somebody::Role { name, session } = somebody
             && let Some(role) = self.workers.get(&key(account, name))
         {
             if !is_instance(session) {
-                return Err(Refused {
-                    passing: false,
-                    message: format!("the role `{name}` is for workers, and `{session}` isn't the id of an instance"),
-                    hint: "workers take the credentials of their instance's profile; use another role".to_owned(),
-                });
+                return Err(refused(
+                    format!("the role `{name}` is for workers, and `{session}` isn't the id of an instance"),
+                    "workers take the credentials of their instance's profile; use another role",
+                ));
             }
             let (name, pool, labels) = (session.to_owned(), role.pool.clone(), role.labels.clone());
             return Ok(Proven { role: Role::Worker, name, groups: Vec::new(), pool, labels });
         }
         if !self.accounts.contains(account) {
-            return Err(Refused {
-                passing: false,
-                message: format!("neither the AWS account {account} nor this role of it is let in"),
-                hint: "use credentials of an account or role that the coordinators' configuration names".to_owned(),
-            });
+            return Err(refused(
+                format!("neither the AWS account {account} nor this role of it is let in"),
+                "use credentials of an account or role that the coordinators' configuration names",
+            ));
         }
         let name = match somebody {
             Somebody::Role { name, .. } => format!("aws:{account}/{name}"),

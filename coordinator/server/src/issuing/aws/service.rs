@@ -8,7 +8,7 @@ use hyper::{StatusCode, Uri};
 use storage::caller;
 use tokio::{sync::Semaphore, time::timeout};
 
-use super::{Refused, Signed};
+use super::{Refused, Signed, refused};
 
 /// Concurrent requests to STS. They need a limit because callers without a certificate can cause them.
 const MOST_QUESTIONS: usize = 64;
@@ -68,11 +68,10 @@ impl Service {
         if !status.is_client_error() || status == StatusCode::TOO_MANY_REQUESTS || !is_word || code == "Throttling" {
             return Err(self.unreachable(&format!("it answers with {status}")));
         }
-        Err(Refused {
-            passing: false,
-            message: format!("AWS STS doesn't accept the signature ({code})"),
-            hint: "sign a new one for this key and this grid, with AWS credentials that haven't expired".to_owned(),
-        })
+        Err(refused(
+            format!("AWS STS doesn't accept the signature ({code})"),
+            "sign a new one for this key and this grid, with AWS credentials that haven't expired",
+        ))
     }
 
     fn unreachable(&self, trouble: &dyn Display) -> Refused {

@@ -8,7 +8,6 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coordinator_door::id_token::refused;
 use fetch::{Failure, Service};
 use jsonwebtoken::{
     Algorithm, DecodingKey,
@@ -17,7 +16,7 @@ use jsonwebtoken::{
 use serde::Deserialize;
 use tokio::sync::watch;
 
-use crate::issuing::proven::Refused;
+use crate::issuing::proven::{Refused, refused};
 
 /// Keys that are read, at most. A provider usually has two or three.
 const MOST_KEYS: usize = 32;
