@@ -9,36 +9,27 @@ use tracing::error;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// The process was asked to stop.
-    Stopped,
+    Stopped = 0,
     /// A failure that has no exit code of its own.
-    Failed,
+    Failed = 1,
     /// The configuration can't be used.
-    Configuration,
+    Configuration = 2,
     /// An fsync failed, or the disk is an old copy: nothing may restart this member on it.
-    Sync,
+    Sync = 70,
     /// The log or a snapshot is corrupt.
-    Corrupt,
+    Corrupt = 71,
     /// This replica's state isn't that of the others.
-    Diverged,
+    Diverged = 72,
     /// Another disk has taken this one's place in the grid: it can never come back.
-    Removed,
+    Removed = 73,
     /// Another cluster has the grid's place on S3: one that began with this one's state, or another grid.
-    Superseded,
+    Superseded = 74,
 }
 
 impl Exit {
     /// The exit code.
     pub fn code(self) -> i32 {
-        match self {
-            Exit::Stopped => 0,
-            Exit::Failed => 1,
-            Exit::Configuration => 2,
-            Exit::Sync => 70,
-            Exit::Corrupt => 71,
-            Exit::Diverged => 72,
-            Exit::Removed => 73,
-            Exit::Superseded => 74,
-        }
+        self as i32
     }
 
     /// How a failure of the disk ends the process.
@@ -52,15 +43,9 @@ impl Exit {
 }
 
 /// Any thread may end the process; the first exit status wins.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub struct Ending {
     exit: Arc<watch::Sender<Option<Exit>>>,
-}
-
-impl Default for Ending {
-    fn default() -> Self {
-        Self { exit: Arc::new(watch::Sender::new(None)) }
-    }
 }
 
 impl Ending {

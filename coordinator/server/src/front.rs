@@ -154,7 +154,7 @@ fn name_leader<T>(running: &Running, response: &mut Response<T>) {
 }
 
 /// Who calls, as `permissions::admit` has put it there.
-fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
+pub fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
     extensions.get::<Arc<Identity>>().cloned().ok_or_else(|| Status::unauthenticated("unknown caller"))
 }
 

@@ -149,10 +149,8 @@ impl Inbox {
     }
 
     /// Asks for this member's status.
-    pub fn push_status(&self, digest_index: u64, answer: oneshot::Sender<MemberStatus>) {
-        let mut lanes = self.lanes();
-        lanes.consensus.push_back(Message::MemberStatus { digest_index, answer });
-        self.wake(lanes, None);
+    pub fn ask_status(&self, digest_index: u64) -> oneshot::Receiver<MemberStatus> {
+        self.ask(|answer| Message::MemberStatus { digest_index, answer })
     }
 
     /// Asks for a clone of the state, as far as it is applied here.

@@ -58,4 +58,7 @@ mod routes;
 mod threads;
 
 pub use coordinator_door::identity;
-pub use metrics::Metrics;
+
+fn hexadecimal(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}

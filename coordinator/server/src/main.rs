@@ -4,7 +4,6 @@
 use std::{sync::Arc, time::Duration};
 
 use coordinator::{
-    Metrics,
     anew::{self, Begun, NotBegun},
     backups,
     config::{self, Config, LogFormat, Task},
@@ -87,7 +86,7 @@ fn network_threads() -> usize {
 async fn run(config: Config, peers: Handle) -> Exit {
     info!(version = env!("CARGO_PKG_VERSION"), config = ?config.redacted(), "starting");
     let directory = config.data_dir.clone();
-    let exit = serve(config, peers).await;
+    let exit = serve(config, peers).await.unwrap_or_else(|exit| exit);
     if matches!(exit, Exit::Sync | Exit::Removed) {
         let marked = tokio::task::spawn_blocking(move || DataDirectory::condemn(&directory));
         match timeout(MARK, marked).await {
@@ -101,47 +100,29 @@ async fn run(config: Config, peers: Handle) -> Exit {
     exit
 }
 
-async fn serve(config: Config, peers: Handle) -> Exit {
+/// Logs why the start failed, and passes the exit status on.
+fn failed(exit: Exit, what: &str, error: &dyn std::fmt::Display) -> Exit {
+    error!(%error, "{what}");
+    exit
+}
+
+/// Returns the exit status; as an error, if the start failed.
+async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     // SIGHUP is caught and ignored, so that a closing terminal doesn't end the process.
     let _hangup = signal(SignalKind::hangup());
-    let tls = match tls::load(&config) {
-        Ok(tls) => tls,
-        Err(invalid) => {
-            error!(%invalid, "configuration");
-            return Exit::Configuration;
-        }
-    };
-    if let Err(invalid) = Issuer::load(&config) {
+    let tls = tls::load(&config).and_then(|tls| Issuer::load(&config).map(|_| tls)).map_err(|invalid| {
         error!(%invalid, "configuration");
-        return Exit::Configuration;
-    }
-    let listeners = match Listeners::bind(&config).await {
-        Ok(listeners) => listeners,
-        Err(error) => {
-            error!(%error, "can't listen");
-            return Exit::Failed;
-        }
-    };
+        Exit::Configuration
+    })?;
+    let listeners = Listeners::bind(&config).await.map_err(|error| failed(Exit::Failed, "can't listen", &error))?;
     let ending = Ending::default();
-    let member = match Member::open(config, tls, ending.clone(), Arc::new(Metrics::default()), peers).await {
-        Ok(member) => member,
-        Err(error) => {
-            error!(%error, "can't start");
-            return error.exit();
-        }
-    };
-    if let Err(error) = listeners.serve(Arc::clone(&member), &ending) {
-        error!(%error, "can't serve");
-        return Exit::Failed;
-    }
+    let member = Member::open(config, tls, ending.clone(), peers).await;
+    let member = member.map_err(|error| failed(error.exit(), "can't start", &error))?;
+    listeners.serve(Arc::clone(&member), &ending).map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
     info!(address = member.config().address, "serving");
     let (tls, config) = (Arc::clone(member.tls()), member.config().clone());
-    if let Err(error) =
-        std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config))
-    {
-        error!(%error, "can't start");
-        return Exit::Failed;
-    }
+    let renewing = std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config));
+    renewing.map_err(|error| failed(Exit::Failed, "can't start", &error))?;
     tokio::spawn(Arc::clone(&member).keep_joining());
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());
@@ -152,15 +133,15 @@ async fn serve(config: Config, peers: Handle) -> Exit {
     tokio::spawn(notify_systemd());
     tokio::spawn(backups::keep(Arc::clone(&member)));
     tokio::select! {
-        exit = ending.wait() => exit,
+        exit = ending.wait() => Ok(exit),
         () = told_to_stop() => {
             if let Ok(running) = member.running() {
                 tokio::select! {
-                    exit = ending.wait() => return exit,
+                    exit = ending.wait() => return Ok(exit),
                     () = leave(&member, &running) => {}
                 }
             }
-            Exit::Stopped
+            Ok(Exit::Stopped)
         }
     }
 }

@@ -66,13 +66,7 @@ impl Member {
     ///
     /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
     /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
-    pub async fn open(
-        config: Config,
-        tls: Tls,
-        ending: Ending,
-        metrics: Arc<Metrics>,
-        peer_runtime: Handle,
-    ) -> Result<Arc<Self>, NotStarted> {
+    pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, NotStarted> {
         let directory = start::open_directory(&config)?;
         let bucket = Bucket::new(&config, Patience::Background);
         let member = Arc::new(Self {
@@ -84,7 +78,7 @@ impl Member {
             identity: directory.identity().clone(),
             directory: Mutex::new(directory),
             ending,
-            metrics,
+            metrics: Arc::default(),
             peer_runtime,
             bucket,
             backups: Arc::default(),

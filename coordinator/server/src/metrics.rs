@@ -1,7 +1,7 @@
 //! What is measured, as OpenMetrics. Base units; no job, task or worker is a label.
 
 use std::{
-    sync::{Mutex, PoisonError, atomic::AtomicU64},
+    sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
@@ -15,7 +15,7 @@ use crate::member::{Member, Running};
 
 /// The measurements of one process.
 pub struct Metrics {
-    registry: Mutex<Registry>,
+    registry: Registry,
     log_sync: Histogram,
     snapshot: Histogram,
     snapshot_pause: Gauge<f64, AtomicU64>,
@@ -121,7 +121,7 @@ impl Default for Metrics {
             registry.register(*name, *help, counter.clone());
             scraped.push(Scraped::Counter(counter, *value));
         }
-        Self { registry: Mutex::new(registry), log_sync, snapshot, snapshot_pause, expiries, scraped }
+        Self { registry, log_sync, snapshot, snapshot_pause, expiries, scraped }
     }
 }
 
@@ -149,18 +149,13 @@ impl Metrics {
         if let Ok(running) = &member.running() {
             for one in &self.scraped {
                 match one {
-                    Scraped::Gauge(gauge, value) => {
-                        gauge.set(value(running));
-                    }
-                    Scraped::Counter(counter, value) => {
-                        counter.inner().store(value(running), std::sync::atomic::Ordering::Relaxed);
-                    }
+                    Scraped::Gauge(gauge, value) => _ = gauge.set(value(running)),
+                    Scraped::Counter(counter, value) => counter.inner().store(value(running), Ordering::Relaxed),
                 }
             }
         }
         let mut text = String::new();
-        let registry = self.registry.lock().unwrap_or_else(PoisonError::into_inner);
-        encode(&mut text, &registry).expect("a String grows");
+        encode(&mut text, &self.registry).expect("a String grows");
         text
     }
 }

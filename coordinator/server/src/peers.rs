@@ -10,23 +10,19 @@ pub mod snapshot;
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc, Mutex,
+        Arc,
         atomic::{AtomicUsize, Ordering},
     },
 };
 
 use proto::v1::Member;
-use replication::{PeerMessage, SnapshotFiles};
+use replication::PeerMessage;
 use tokio::{runtime::Handle, sync::mpsc};
 
 pub use joining::refused;
 pub use service::PeerListener;
 
-use crate::{
-    channels::Channels,
-    ending::Ending,
-    threads::{queue, replica},
-};
+use crate::ending::Ending;
 
 /// Messages for one member that may wait, and the bytes of their entries. What is beyond is dropped: raft sends it
 /// again.
@@ -58,16 +54,8 @@ struct Queue {
 }
 
 impl Peers {
-    /// Sends to all coordinators that `channels` knows, including those added later.
-    pub fn new(
-        membership: Membership,
-        channels: Arc<Channels>,
-        files: Arc<Mutex<SnapshotFiles>>,
-        replica: queue::Sender<replica::Message>,
-        ending: Ending,
-        runtime: Handle,
-    ) -> Self {
-        let snapshots = snapshot::Sender { membership, channels, files, replica };
+    /// Sends to all coordinators that `snapshots.channels` knows, including those added later.
+    pub fn new(snapshots: snapshot::Sender, ending: Ending, runtime: Handle) -> Self {
         Self { queues: BTreeMap::new(), snapshots, ending, runtime }
     }
 

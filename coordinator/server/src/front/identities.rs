@@ -231,8 +231,7 @@ impl Front {
 
 /// The hash that binds a proof to this grid and this key, so that the proof is useless elsewhere.
 fn binding(cluster_id: &str, public_key: &[u8]) -> String {
-    let hash = Sha256::digest(grant::bound_to(cluster_id, public_key));
-    hash.iter().map(|byte| format!("{byte:02x}")).collect()
+    crate::hexadecimal(&Sha256::digest(grant::bound_to(cluster_id, public_key)))
 }
 
 fn address_of(extensions: &Extensions) -> String {

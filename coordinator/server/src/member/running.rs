@@ -248,20 +248,14 @@ impl Running {
             self.begin_transfer("").map_err(|refused| status::from_refusal(&refused))?;
             return Err(crate::peers::refused(&Unchanged::NotLeading));
         }
+        let named = name.clone();
         let unchanged = match change {
-            Change::Add if is_known => Err(Unchanged::NameInUse { name: name.clone() }),
-            Change::Replace | Change::Remove if !is_known => Err(Unchanged::Unknown { name: name.clone() }),
-            Change::Add | Change::Replace => {
-                let name = name.clone();
-                self.ask_replica(move |replica| replica.invite(&name)).await?
-            }
-            Change::Remove => {
-                let name = name.clone();
-                self.ask_replica(move |replica| replica.remove(&name)).await?
-            }
+            Change::Add if is_known => Err(Unchanged::NameInUse { name: named }),
+            Change::Replace | Change::Remove if !is_known => Err(Unchanged::Unknown { name: named }),
+            Change::Add | Change::Replace => self.ask_replica(move |replica| replica.invite(&named)).await?,
+            Change::Remove => self.ask_replica(move |replica| replica.remove(&named)).await?,
             Change::Unspecified => {
-                let hint = "name what is to change";
-                return Err(status::invalid("change", "change: is missing", hint));
+                return Err(status::invalid("change", "change: is missing", "name what is to change"));
             }
         };
         unchanged.map_err(|unchanged| crate::peers::refused(&unchanged))?;
@@ -297,8 +291,7 @@ impl Running {
     /// What this member knows of itself; with the digest after `digest_index` (0: the newest), if it gets there in
     /// time.
     pub async fn own_status(&self, digest_index: u64) -> Result<MemberStatus, tonic::Status> {
-        let (answer, digest) = oneshot::channel();
-        self.core().inbox().push_status(digest_index, answer);
+        let digest = self.core().inbox().ask_status(digest_index);
         let known = timeout(DIGEST_WAIT, digest).await.ok().and_then(Result::ok);
         let status = self.replica_status();
         let applied_index = self.applied_index();

@@ -23,7 +23,7 @@ use crate::{
     history::{Counts, Fetcher, Files},
     inbox::Inbox,
     leadership::Leadership,
-    peers::{Membership, Peers},
+    peers::{Membership, Peers, snapshot},
     relay, reports,
     roster::Roster,
     threads::{core, digests, history, log, replica, snapshots, watchdog},
@@ -191,14 +191,13 @@ pub(super) fn start(
         published: Arc::clone(&published),
         metrics: Arc::clone(&member.metrics),
     })?);
-    let peers = Peers::new(
-        membership.clone(),
-        Arc::clone(&channels),
-        Arc::clone(&files),
-        to_replica.clone(),
-        member.ending.clone(),
-        member.peer_runtime.clone(),
-    );
+    let sender = snapshot::Sender {
+        membership: membership.clone(),
+        channels: Arc::clone(&channels),
+        files: Arc::clone(&files),
+        replica: to_replica.clone(),
+    };
+    let peers = Peers::new(sender, member.ending.clone(), member.peer_runtime.clone());
     let leads = leadership.subscribe();
     threads.push(replica::start(
         replica::Parts {

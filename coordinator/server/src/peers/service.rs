@@ -16,7 +16,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{joining, segment, snapshot};
 use crate::{
-    identity::Identity,
+    front::identity,
     member::{Member, Running},
     status,
     threads::replica,
@@ -46,7 +46,7 @@ impl PeerListener {
 
     /// Before bootstrap: checks the stream's first batch for a sign that this coordinator has lost its disk.
     async fn hear_of_cluster(&self, request: Request<Streaming<PeerBatch>>) {
-        let Some(sender) = request.extensions().get::<Arc<Identity>>().cloned() else { return };
+        let Ok(sender) = identity(request.extensions()) else { return };
         if let Ok(Ok(Some(batch))) = timeout(FIRST_BATCH, request.into_inner().message()).await {
             self.member.lost().heard(&sender.name, &batch, self.member.id());
         }
@@ -79,7 +79,7 @@ impl PeerService for PeerListener {
                 return Err(refused);
             }
         };
-        let identity = identity(&request)?;
+        let identity = identity(request.extensions())?;
         let mut batches = request.into_inner();
         let mut sender = None;
         while let Some(batch) = batches.message().await? {
@@ -106,7 +106,7 @@ impl PeerService for PeerListener {
         request: Request<Streaming<SnapshotChunk>>,
     ) -> Result<Response<SendSnapshotResponse>, Status> {
         let running = self.member.running()?;
-        let identity = identity(&request)?;
+        let identity = identity(request.extensions())?;
         snapshot::receive(&running, &identity, request.into_inner()).await?;
         Ok(Response::new(SendSnapshotResponse {}))
     }
@@ -122,7 +122,7 @@ impl PeerService for PeerListener {
 
     async fn join(&self, request: Request<JoinRequest>) -> Result<Response<JoinResponse>, Status> {
         let running = self.member.running()?;
-        let identity = identity(&request)?;
+        let identity = identity(request.extensions())?;
         joining::join(&running, &identity, request.into_inner()).await.map(Response::new)
     }
 
@@ -133,15 +133,10 @@ impl PeerService for PeerListener {
         request: Request<FetchSnapshotRequest>,
     ) -> Result<Response<Self::FetchSnapshotStream>, Status> {
         let running = self.member.running()?;
-        let identity = identity(&request)?;
+        let identity = identity(request.extensions())?;
         running.check_disk(&identity, request.get_ref().member_id)?;
         joining::snapshot_for(&running, &request.into_inner()).map(Response::new)
     }
-}
-
-fn identity<T>(request: &Request<T>) -> Result<Arc<Identity>, Status> {
-    let identity = request.extensions().get::<Arc<Identity>>().cloned();
-    identity.ok_or_else(|| Status::unauthenticated("unknown caller"))
 }
 
 fn check(running: &Running, sender: u64, batch: &PeerBatch) -> Result<(), Status> {

@@ -29,7 +29,7 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Sends snapshots.
 #[derive(Clone)]
-pub(super) struct Sender {
+pub struct Sender {
     pub membership: Membership,
     pub channels: Arc<Channels>,
     pub files: Arc<Mutex<SnapshotFiles>>,
@@ -49,10 +49,7 @@ impl Sender {
         let report = replica::Message::Step(Input::SnapshotReport { to, delivered: result.is_ok() });
         let replica = self.replica.clone();
         // The report must not be lost, so a blocking thread waits for room. The send fails only at shutdown.
-        let _ = spawn_blocking(move || {
-            let _ = replica.send(report);
-        })
-        .await;
+        let _ = spawn_blocking(move || replica.send(report)).await;
     }
 
     async fn transfer(&self, message: PeerMessage) -> Result<(), Status> {

@@ -288,7 +288,7 @@ impl Thread {
             match mark {
                 None => self.statuses.push((wanted, answer)),
                 Some((digest_index, digest)) => {
-                    let digest = if digest_index == 0 { String::new() } else { hexadecimal(&digest) };
+                    let digest = if digest_index == 0 { String::new() } else { crate::hexadecimal(&digest) };
                     // The send below fails harmlessly if the requester has timed out.
                     let whole = core.newest_whole_digest();
                     let status = MemberStatus {
@@ -296,7 +296,7 @@ impl Thread {
                         digest_index,
                         digest,
                         state_digest_index: whole.map_or(0, |(index, _)| index),
-                        state_digest: whole.map(|(_, digest)| hexadecimal(&digest)).unwrap_or_default(),
+                        state_digest: whole.map(|(_, digest)| crate::hexadecimal(&digest)).unwrap_or_default(),
                         ..Default::default()
                     };
                     let _ = answer.send(status);
@@ -304,8 +304,4 @@ impl Thread {
             }
         }
     }
-}
-
-fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -8,7 +8,6 @@ use std::{
 };
 
 use coordinator::{
-    Metrics,
     config::{self, Config},
     ending::{Ending, Exit},
     member::Member,
@@ -148,10 +147,8 @@ impl Node {
                         (addresses.grpc, addresses.peer, addresses.http);
                     config.address = format!("https://{}", addresses.grpc);
                     config.peer_address = addresses.peer.to_string();
-                    let metrics = Arc::new(Metrics::default());
-                    let member = Member::open(config.clone(), tls, ending.clone(), metrics, peers.handle().clone())
-                        .await
-                        .unwrap();
+                    let member =
+                        Member::open(config.clone(), tls, ending.clone(), peers.handle().clone()).await.unwrap();
                     listeners.serve(Arc::clone(&member), &ending).unwrap();
                     (addresses, member)
                 })

@@ -242,24 +242,19 @@ impl Thread {
         self.missing.clear();
         self.unverified.clear();
         let mut ranges: Vec<(u32, u32)> = Vec::new();
-        let mut held: Option<(u32, u32)> = None;
         for (number, segment) in (1..).zip(segments) {
             let expected = Expected::from(segment);
             if self.parts.files.has(number, &expected) {
                 self.unverified.insert(number, expected);
-                held = match held {
-                    Some((first, last)) if last + 1 == number => Some((first, number)),
-                    Some((first, last)) => {
-                        ranges.push((first, last));
-                        Some((number, number))
-                    }
-                    None => Some((number, number)),
-                };
+                match ranges.last_mut() {
+                    Some((_, last)) if *last + 1 == number => *last = number,
+                    _ => ranges.push((number, number)),
+                }
             } else if self.waiting.iter().all(|(waiting, _)| *waiting != number) {
                 self.missing.insert(number, expected);
             }
         }
-        for (first, last) in ranges.into_iter().chain(held) {
+        for (first, last) in ranges {
             self.held(first, last);
         }
         if !self.missing.is_empty() {
