@@ -163,13 +163,13 @@ pub async fn make(running: &Running, bucket: &Bucket) -> Result<Manifest, NotMad
             if let Some(present) = present.filter(|one| one.metadata.index >= index) {
                 return Some(present);
             }
-            running.core().inbox().push(CoreInput::SnapshotWanted);
+            running.core.inbox().push(CoreInput::SnapshotWanted);
             newest.changed().await.ok()?;
         }
     });
     let stored = stored.await.ok().flatten().ok_or(NotMade::TooLate)?;
     let content = {
-        let files = running.snapshots().lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        let files = running.snapshots.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
         files.open_content(&stored.metadata)?
     };
     let cluster_id = running.cluster_id().to_owned();
@@ -255,7 +255,7 @@ async fn copy_history(
 ) -> Result<u64, NotMade> {
     let (there, bytes) = before.map_or((0, 0), |before| (before.segments, before.history_bytes));
     let copy = |number: u32| async move {
-        let files = std::sync::Arc::clone(running.segments());
+        let files = std::sync::Arc::clone(&running.segments);
         let read = spawn_blocking(move || files.copy(number)).await.map_err(|_| NotMade::TooLate)?;
         let file: Bytes = read.map_err(|unreadable| Trouble::Refused(unreadable.to_string()))?;
         let length = file.len() as u64;

@@ -27,7 +27,7 @@ const AT_ONCE: usize = 8;
 
 /// Sweeps while this coordinator leads, whenever jobs have left the state.
 pub async fn collect(member: Arc<Member>) {
-    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket().is_set()) else { return };
+    let Some(running) = member.wait_until_running().await.filter(|_| member.bucket.is_set()) else { return };
     let (mut swept, mut since) = (0, Instant::now());
     loop {
         sleep(PAUSE).await;
@@ -35,11 +35,11 @@ pub async fn collect(member: Arc<Member>) {
             continue;
         }
         let count = |state: scheduler::State| state.moved_jobs() + state.removed_jobs();
-        let Ok(left) = running.core().inbox().ask_state().await.map(count) else { return };
+        let Ok(left) = running.core.inbox().ask_state().await.map(count) else { return };
         if left == swept && since.elapsed() < PERIOD {
             continue;
         }
-        match sweep(&running, member.bucket()).await {
+        match sweep(&running, &member.bucket).await {
             Ok(()) => (swept, since) = (left, Instant::now()),
             Err(trouble) => {
                 tracing::warn!(%trouble, "the checkpoints of jobs that are gone can't be deleted yet");
@@ -53,7 +53,7 @@ async fn sweep(running: &Running, bucket: &Bucket) -> Result<(), Trouble> {
     let (folder, mut token) = (format!("checkpoints/{}/", running.cluster_id()), None);
     loop {
         let (mut names, next) = bucket.page_below(&folder, token).await?;
-        let Ok(state) = running.core().inbox().ask_state().await else { return Ok(()) };
+        let Ok(state) = running.core.inbox().ask_state().await else { return Ok(()) };
         let job_of = |name: &str| name.split_once('/')?.0.parse().ok();
         names.retain(|name| job_of(name).is_some_and(|job| state.gone(job).is_some() || state.was_removed(job)));
         drop(state);

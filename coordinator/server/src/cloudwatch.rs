@@ -34,7 +34,7 @@ enum NotPublished {
 
 /// Publishes for as long as the coordinator runs. Returns at once without `cloudwatch_grid`.
 pub async fn publish(member: Arc<Member>) {
-    let Some(grid) = &member.config().cloudwatch_grid else { return };
+    let Some(grid) = &member.config.cloudwatch_grid else { return };
     let Some(running) = member.wait_until_running().await else { return };
     let shared = storage::load(storage::Access::default()).await;
     let service = match storage::Service::new(shared, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH") {
@@ -64,11 +64,11 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
     let expires_s = expiries(member).map(|(_, expires_s)| expires_s).min().unwrap_or_default();
     let mut data = vec![
         ("Leader", "Count", u64::from(leading)),
-        ("DiskFree", "Bytes", running.disk().free_bytes()),
+        ("DiskFree", "Bytes", running.disk.free_bytes()),
         ("CertificateLeft", "Seconds", (expires_s - now_s).max(0) as u64),
     ];
     if leading
-        && let Ok(state) = running.core().inbox().ask_state().await
+        && let Ok(state) = running.core.inbox().ask_state().await
         && let Ok(oldest_ms) = spawn_blocking(move || state.oldest_waiting_ms()).await
     {
         let figures = running.figures();

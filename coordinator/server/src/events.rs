@@ -37,7 +37,7 @@ enum NotSent {
 
 /// Sends events whenever this coordinator leads. Returns at once if none are asked for.
 pub async fn send(member: Arc<Member>) {
-    let config = member.config();
+    let config = &member.config;
     if !config.sends_ends() {
         return;
     }
@@ -89,7 +89,7 @@ impl Sender {
     async fn round(&mut self, running: &Running) -> Result<(), NotSent> {
         let grid = running.cluster_id();
         if self.unsent.is_empty() {
-            let Some(ends) = self.reader.next(running.core().inbox()).await? else {
+            let Some(ends) = self.reader.next(running.core.inbox()).await? else {
                 sleep(PAUSE).await;
                 return Ok(());
             };
@@ -103,7 +103,7 @@ impl Sender {
         if let Some(bridge) = &self.bridge {
             bridge.put(&mut self.unsent).await?;
         }
-        running.core().inbox().push(Input::EndsSent { position: self.reader.position() });
+        running.core.inbox().push(Input::EndsSent { position: self.reader.position() });
         Ok(())
     }
 }

@@ -56,8 +56,8 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 impl Front {
     /// The services of `member`.
     pub fn new(member: Arc<Member>) -> Self {
-        let stored = Arc::new(Stored::new(member.config()));
-        let broker = Broker::new(member.config()).map(Arc::new);
+        let stored = Arc::new(Stored::new(&member.config));
+        let broker = Broker::new(&member.config).map(Arc::new);
         Self { member, stored, knocks: Knocks::default(), broker }
     }
 
@@ -200,7 +200,7 @@ pub async fn route(
     loop {
         let leads = *leadership.borrow_and_update();
         let link = links.borrow_and_update().clone();
-        let core = running.core();
+        let core = &running.core;
         if leads.leading || (anywhere && leads.leader.is_some() && !core.is_held_up()) {
             let (sender, answers) = Call::channel(account);
             let (call, lane) =

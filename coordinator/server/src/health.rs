@@ -30,7 +30,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
         let member = Arc::clone(&member);
         tokio::spawn(async move {
             // A load balancer that sends the header sends it with its health checks, too.
-            if balancer::caller(&mut stream, address, &member.config().proxy_subnets).await.is_err() {
+            if balancer::caller(&mut stream, address, &member.config.proxy_subnets).await.is_err() {
                 return;
             }
             let _ = timeout(LIFE, converse(member, Box::new(stream), HEADER_TIMEOUT, 8 << 10, answer)).await;

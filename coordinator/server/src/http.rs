@@ -78,7 +78,7 @@ fn answer(member: &Member, request: &Request<Incoming>) -> Response<Full<Bytes>>
             _ => text(StatusCode::SERVICE_UNAVAILABLE, "not leading\n"),
         },
         "/metrics" => {
-            let body = member.metrics().render(member);
+            let body = member.metrics.render(member);
             let mut response = Response::new(Full::new(Bytes::from(body)));
             response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(OPENMETRICS));
             response
@@ -92,7 +92,7 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
     if *member.leaves().borrow() {
         return Err("about to stop\n".into());
     }
-    let running = member.running().map_err(|_| match member.lost().cluster() {
+    let running = member.running().map_err(|_| match member.lost.cluster() {
         Some(cluster) => format!("{}; it takes the place of the lost disk by itself\n", cluster.problem()).into(),
         None => Cow::from(NO_MEMBERS),
     })?;
@@ -105,7 +105,7 @@ pub fn readiness(member: &Member) -> Result<&'static str, Cow<'static, str>> {
     }
     // A member with a low disk stays ready, since it can still relay calls.
     let low = "ready, but the disk is almost full: new jobs are refused while this coordinator leads\n";
-    Ok(if running.disk().is_low() { low } else { "ready\n" })
+    Ok(if running.disk.is_low() { low } else { "ready\n" })
 }
 
 /// An answer of one line.

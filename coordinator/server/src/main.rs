@@ -119,8 +119,8 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     let member = Member::open(config, tls, ending.clone(), peers).await;
     let member = member.map_err(|error| failed(error.exit(), "can't start", &error))?;
     listeners.serve(Arc::clone(&member), &ending).map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
-    info!(address = member.config().address, "serving");
-    let (tls, config) = (Arc::clone(member.tls()), member.config().clone());
+    info!(address = member.config.address, "serving");
+    let (tls, config) = (Arc::clone(&member.tls), member.config.clone());
     let renewing = std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config));
     renewing.map_err(|error| failed(Exit::Failed, "can't start", &error))?;
     tokio::spawn(Arc::clone(&member).keep_joining());
@@ -161,7 +161,7 @@ async fn notify_systemd() {
 async fn leave(member: &Member, running: &Running) {
     member.leave();
     // A single member doesn't pause: load balancers have nowhere else to turn.
-    if running.members().len() > 1 && timeout(member.config().stop_pause, told_to_stop()).await.is_ok() {
+    if running.members().len() > 1 && timeout(member.config.stop_pause, told_to_stop()).await.is_ok() {
         return;
     }
     hand_over(running).await;

@@ -38,24 +38,31 @@ use crate::{
 
 /// This member of the grid, bootstrapped or not.
 pub struct Member {
-    config: Config,
-    tls: Arc<Tls>,
-    provider: Option<Provider>,
-    sts: Option<Sts>,
+    /// The configuration.
+    pub config: Config,
+    /// This member's TLS configuration.
+    pub tls: Arc<Tls>,
+    /// The OpenID Connect provider, if configured.
+    pub(crate) provider: Option<Provider>,
+    /// The verifier of AWS identities, if configured.
+    pub(crate) sts: Option<Sts>,
     /// The revocations, as far as this member has applied them.
-    revoked: Arc<watch::Sender<Revocations>>,
+    pub(crate) revoked: Arc<watch::Sender<Revocations>>,
     identity: replication::Identity,
     /// Held while a bootstrap is under way.
     directory: Mutex<DataDirectory>,
     ending: Ending,
-    metrics: Arc<Metrics>,
-    peer_runtime: Handle,
+    /// The metrics of this process.
+    pub(crate) metrics: Arc<Metrics>,
+    /// The runtime for traffic between coordinators.
+    pub(crate) peer_runtime: Handle,
     /// The grid's own objects.
-    bucket: Bucket,
+    pub(crate) bucket: Bucket,
     /// Held while a backup is being made.
     backups: Arc<Mutex<()>>,
     places: claiming::MemberAddresses,
-    lost: Lost,
+    /// Evidence that this coordinator was a member of a cluster and has lost its disk.
+    pub(crate) lost: Lost,
     running: OnceLock<Arc<Running>>,
     started: watch::Sender<bool>,
     leaves: watch::Sender<bool>,
@@ -97,11 +104,6 @@ impl Member {
         self.running.get().cloned().ok_or_else(status::not_bootstrapped)
     }
 
-    /// Evidence that this coordinator was a member of a cluster and has lost its disk.
-    pub fn lost(&self) -> &Lost {
-        &self.lost
-    }
-
     /// The id of this disk.
     pub fn id(&self) -> u64 {
         self.identity.member_id
@@ -124,55 +126,15 @@ impl Member {
         self.leaves.subscribe()
     }
 
-    /// The grid's own objects.
-    pub fn bucket(&self) -> &Bucket {
-        &self.bucket
-    }
-
     /// The lock that allows one backup at a time.
     pub fn backups(&self) -> Arc<Mutex<()>> {
         Arc::clone(&self.backups)
-    }
-
-    /// The configuration.
-    pub fn config(&self) -> &Config {
-        &self.config
-    }
-
-    /// The runtime for traffic between coordinators.
-    pub fn peer_runtime(&self) -> &Handle {
-        &self.peer_runtime
-    }
-
-    /// The metrics of this process.
-    pub fn metrics(&self) -> &Metrics {
-        &self.metrics
     }
 
     /// The issuing authority, if configured. Its files are read on each call, so that they can be replaced without a
     /// restart.
     pub fn issuer(&self) -> Result<Option<Issuer>, Invalid> {
         Issuer::load(&self.config)
-    }
-
-    /// The OpenID Connect provider, if configured.
-    pub fn provider(&self) -> Option<&Provider> {
-        self.provider.as_ref()
-    }
-
-    /// The verifier of AWS identities, if configured.
-    pub fn sts(&self) -> Option<&Sts> {
-        self.sts.as_ref()
-    }
-
-    /// The current revocations.
-    pub fn revoked(&self) -> &watch::Sender<Revocations> {
-        &self.revoked
-    }
-
-    /// This member's TLS configuration.
-    pub fn tls(&self) -> &Arc<Tls> {
-        &self.tls
     }
 
     /// This member's id, name and addresses.

@@ -45,17 +45,17 @@ const GAUGES: &[(&str, &str, Value)] = &[
         member.replica_status().uncommitted_bytes
     }),
     ("disk_free_bytes", "Bytes free on the disk of the log, its reserve not counted", |member| {
-        member.disk().free_bytes()
+        member.disk.free_bytes()
     }),
     ("replicas_differ", "1 while replicas differ and none has a majority: no new jobs", |member| {
         member.figures().split
     }),
     ("disk_low", "1 while new jobs are refused because the disk is almost full", |member| {
-        u64::from(member.disk().is_low())
+        u64::from(member.disk.is_low())
     }),
-    ("disk_reserve_held", "1 while the log has its reserve", |member| u64::from(member.disk().reserve_is_held())),
-    ("history_segments", "Segments of the history of ended jobs", |member| member.history().segments()),
-    ("history_held", "Those of them that are on this disk", |member| member.history().held()),
+    ("disk_reserve_held", "1 while the log has its reserve", |member| u64::from(member.disk.reserve_is_held())),
+    ("history_segments", "Segments of the history of ended jobs", |member| member.history.segments()),
+    ("history_held", "Those of them that are on this disk", |member| member.history.held()),
     ("members", "Members of the cluster", |member| member.members().len() as u64),
     ("calls_open", "Calls under way at this leader", |member| member.figures().open_calls),
     ("watches", "Watches under way at this leader", |member| member.figures().watches),
@@ -163,5 +163,5 @@ impl Metrics {
 /// The certificates of a coordinator, and when each ends, in seconds since the Unix epoch; 0 if it can't be read.
 pub(crate) fn expiries(member: &Member) -> impl Iterator<Item = (&'static str, i64)> {
     let issuer = member.issuer().transpose().map(|issuer| ("issuer", issuer.map_or(0, |issuer| issuer.expires_s())));
-    [("coordinator", member.tls().expires_s()), ("root", member.tls().root_expires_s())].into_iter().chain(issuer)
+    [("coordinator", member.tls.expires_s()), ("root", member.tls.root_expires_s())].into_iter().chain(issuer)
 }

@@ -94,26 +94,26 @@ impl Listeners {
 
     /// Serves `member` on all of them.
     pub fn serve(self, member: Arc<Member>, ending: &Ending) -> io::Result<()> {
-        let tls = member.tls();
-        let (most, accounts) = (member.config().max_connections, Accounts::default());
+        let tls = &member.tls;
+        let (most, accounts) = (member.config.max_connections, Accounts::default());
         let terms = |port, first_bytes| Terms {
             most,
             first_bytes,
             accounts: accounts.clone(),
             port,
             balancers: if port == Port::Public {
-                member.config().proxy_subnets.as_slice().into()
+                member.config.proxy_subnets.as_slice().into()
             } else {
                 Arc::default()
             },
-            revoked: member.revoked().subscribe(),
+            revoked: member.revoked.subscribe(),
         };
         let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
         // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
         run(server(1 << 20, 4 << 20), public(&member).map_err(io::Error::other)?, grpc, ending.clone());
         {
-            let _runtime = member.peer_runtime().enter();
+            let _runtime = member.peer_runtime.enter();
             // A socket is watched by the runtime in which it was registered.
             let socket = TcpListener::from_std(self.peer.into_std()?)?;
             let peer = listener::accept(socket, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));

@@ -28,14 +28,14 @@ const LOOK: Duration = Duration::from_secs(30);
 
 /// Makes a backup in each interval in which something changed, for as long as this coordinator runs.
 pub async fn keep(member: Arc<Member>) {
-    let Some(interval) = member.config().backup_interval.filter(|_| member.bucket().is_set()) else { return };
+    let Some(interval) = member.config.backup_interval.filter(|_| member.bucket.is_set()) else { return };
     let Some(running) = member.wait_until_running().await else { return };
     let mut keeper = Keeper { interval, since: Instant::now(), tidied: None, done: 0 };
     let mut troubled = false;
     loop {
         sleep((interval / 10).min(LOOK)).await;
         let turn = member.backups().lock_owned().await;
-        let tended = keeper.tend(&running, member.bucket()).await;
+        let tended = keeper.tend(&running, &member.bucket).await;
         drop(turn);
         match &tended {
             Err(trouble) if !troubled => warn!(%trouble, "no backup is made; it is tried again"),

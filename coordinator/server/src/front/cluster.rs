@@ -66,7 +66,7 @@ impl ClusterService for Front {
             leader: leadership.leader.map_or_else(String::new, |leader| running.name_of(leader)),
             term: leadership.term,
             members,
-            answered_by: self.member.config().address.clone(),
+            answered_by: self.member.config.address.clone(),
         }))
     }
 
@@ -101,7 +101,7 @@ impl ClusterService for Front {
         })?;
         // It goes on when whoever asked gives up.
         let making = tokio::spawn(async move {
-            let made = backups::make(&running, member.bucket()).await;
+            let made = backups::make(&running, &member.bucket).await;
             drop(turn);
             made.map(|backup| described(&member, &backup))
         });
@@ -116,7 +116,7 @@ impl ClusterService for Front {
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
         self.check_admin(request.extensions(), "ListBackups").await?;
-        let all = backups::list(self.member.bucket()).await.map_err(|trouble| no_backup(&trouble.into()))?;
+        let all = backups::list(&self.member.bucket).await.map_err(|trouble| no_backup(&trouble.into()))?;
         let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
         Ok(Response::new(ListBackupsResponse { backups }))
     }
@@ -125,7 +125,7 @@ impl ClusterService for Front {
 
     async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<Self::ReadAuditStream>, Status> {
         self.check_admin(request.extensions(), "ReadAudit").await?;
-        let files = audit::Files::of(&self.member.config().data_dir);
+        let files = audit::Files::of(&self.member.config.data_dir);
         let ReadAuditRequest { since, owner } = request.into_inner();
         // RFC 3339 in UTC sorts as times do.
         let since = since
@@ -166,7 +166,7 @@ impl ClusterService for Front {
         let changed = if leader == running.id() {
             running.change_members(request).await.map(Response::new)
         } else {
-            let channel = running.channels().relay(leader).ok_or_else(status::no_leader)?;
+            let channel = running.channels.relay(leader).ok_or_else(status::no_leader)?;
             RelayServiceClient::new(channel).change_members(request).await
         };
         self.audit(&extensions, "ChangeMembers", &target, changed.as_ref().err());
@@ -244,7 +244,7 @@ fn no_backup(trouble: &NotMade) -> Status {
 
 fn described(member: &Coordinator, backup: &Manifest) -> Backup {
     Backup {
-        url: member.bucket().url(&backup.key()),
+        url: member.bucket.url(&backup.key()),
         cluster_id: backup.cluster_id.clone(),
         create_time: Some(Timestamp { seconds: backup.time_s, nanos: 0 }),
         index: backup.index,
@@ -305,7 +305,7 @@ async fn member_status(running: &Running, member: &Member, index: u64, own: &Mem
     if member.id == running.id() {
         return with(own.clone());
     }
-    let Some(channel) = running.channels().relay(member.id) else { return known };
+    let Some(channel) = running.channels.relay(member.id) else { return known };
     let mut client = RelayServiceClient::new(channel);
     let ask = client.get_member_status(GetMemberStatusRequest { digest_index: index });
     match timeout(MEMBER_TIMEOUT + Duration::from_millis(200), ask).await {

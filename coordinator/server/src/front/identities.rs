@@ -107,7 +107,7 @@ impl Front {
     ) -> Result<IssuedCertificate, Status> {
         let running = self.member.running()?;
         let Some(proof) = proof else {
-            let config = self.member.config();
+            let config = &self.member.config;
             let (oidc_issuer, oidc_client_id) =
                 config.oidc.as_ref().map(|oidc| (oidc.issuer.clone(), oidc.client_id.clone())).unwrap_or_default();
             let door = Door {
@@ -130,13 +130,13 @@ impl Front {
             asked::Proof::Renewal(_) => self.renew(&shown).await?,
             asked::Proof::Token(token) => self.use_token(&address_of(extensions), &token, &public_key).await?,
             asked::Proof::Aws(proof) => {
-                let sts = self.member.sts().ok_or_else(no_such_door)?;
+                let sts = self.member.sts.as_ref().ok_or_else(no_such_door)?;
                 let proven =
                     sts.verify(&proof, &binding(running.cluster_id(), &public_key)).await.map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
             }
             asked::Proof::Oidc(proof) => {
-                let provider = self.member.provider().ok_or_else(no_such_door)?;
+                let provider = self.member.provider.as_ref().ok_or_else(no_such_door)?;
                 let nonce = binding(running.cluster_id(), &public_key);
                 let proven = provider.verify(&proof.id_token, &nonce).await.map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
@@ -157,7 +157,7 @@ impl Front {
         let caller = shown.caller();
         // The grant of an IAM role has no end, and no token by which it could be revoked.
         let of_role = caller.grant.as_ref().filter(|grant| caller.role() == Role::Worker && grant.source.is_empty());
-        if of_role.is_some_and(|grant| !self.member.config().aws.as_ref().is_some_and(|aws| aws.gives(grant))) {
+        if of_role.is_some_and(|grant| !self.member.config.aws.as_ref().is_some_and(|aws| aws.gives(grant))) {
             let message = "no `aws_role` gives this certificate's pool and labels any more";
             let hint = "replace the machine, or wait: it proves its role anew when the certificate ends";
             return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));

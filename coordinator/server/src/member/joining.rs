@@ -189,7 +189,7 @@ impl Running {
 
     /// Whether this member has what the others have: the state, and all segments of the history.
     fn has_all(&self) -> bool {
-        let (status, history) = (self.replica_status(), self.history());
+        let (status, history) = (self.replica_status(), &self.history);
         status.leader.is_some()
             && self.applied_index() + CLOSE >= status.commit_index
             && history.held() >= history.segments()

@@ -42,50 +42,49 @@ const DIGEST_WAIT: Duration = Duration::from_secs(1);
 /// A follower that is no further behind may be made leader at once.
 const CAUGHT_UP: u64 = 4_096;
 
-/// What a running member is made of.
-pub(super) struct Parts {
-    pub membership: Membership,
-    pub tls: Arc<Tls>,
-    pub data_dir: PathBuf,
-    pub core: CoreHandle,
-    pub replica: queue::Sender<replica::Message>,
-    pub leadership: watch::Receiver<Leadership>,
-    pub links: watch::Receiver<Option<Arc<Link>>>,
-    pub channels: Arc<Channels>,
-    pub snapshots: Arc<Mutex<SnapshotFiles>>,
-    pub newest_snapshot: watch::Receiver<Option<Newest>>,
-    pub segments: Arc<Files>,
-    pub history: Arc<Counts>,
-    pub status: Arc<RwLock<Status>>,
-    pub disk: Arc<Disk>,
-    pub published: Arc<Published>,
-    pub ending: Ending,
-    pub threads: Mutex<Vec<JoinHandle<()>>>,
-}
-
 /// A bootstrapped member whose threads run.
 pub struct Running {
-    parts: Parts,
+    pub(super) membership: Membership,
+    pub(super) tls: Arc<Tls>,
+    pub(super) data_dir: PathBuf,
+    /// The core of this process.
+    pub(crate) core: CoreHandle,
+    /// The replica of this process.
+    pub(crate) replica: queue::Sender<replica::Message>,
+    pub(super) leadership: watch::Receiver<Leadership>,
+    pub(super) links: watch::Receiver<Option<Arc<Link>>>,
+    /// Connections to the other members.
+    pub(crate) channels: Arc<Channels>,
+    /// The snapshots on this disk.
+    pub(crate) snapshots: Arc<Mutex<SnapshotFiles>>,
+    pub(super) newest_snapshot: watch::Receiver<Option<Newest>>,
+    /// The segments of the history on this disk.
+    pub(crate) segments: Arc<Files>,
+    /// How many segments there are, and how many are here.
+    pub history: Arc<Counts>,
+    pub(super) status: Arc<RwLock<Status>>,
+    /// How full this member's disk is.
+    pub(crate) disk: Arc<Disk>,
+    pub(super) published: Arc<Published>,
+    /// The handle that ends the process.
+    pub(crate) ending: Ending,
+    pub(super) threads: Mutex<Vec<JoinHandle<()>>>,
 }
 
 impl Running {
-    pub(super) fn new(parts: Parts) -> Self {
-        Self { parts }
-    }
-
     /// The cluster.
     pub fn cluster_id(&self) -> &str {
-        &self.parts.membership.cluster_id
+        &self.membership.cluster_id
     }
 
     /// This member's id.
     pub fn id(&self) -> u64 {
-        self.parts.membership.me
+        self.membership.me
     }
 
     /// Who takes part, and where each is reached.
     pub fn roster(&self) -> &Roster {
-        self.parts.channels.roster()
+        self.channels.roster()
     }
 
     /// All members.
@@ -93,89 +92,45 @@ impl Running {
         self.roster().members()
     }
 
-    /// The core of this process.
-    pub fn core(&self) -> &CoreHandle {
-        &self.parts.core
-    }
-
-    /// The replica of this process.
-    pub fn replica(&self) -> &queue::Sender<replica::Message> {
-        &self.parts.replica
-    }
-
     /// A watch on who leads.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.parts.leadership.clone()
+        self.leadership.clone()
     }
 
     /// A watch on the relay stream to the leader.
     pub fn links(&self) -> watch::Receiver<Option<Arc<Link>>> {
-        self.parts.links.clone()
+        self.links.clone()
     }
 
     /// The audit files on this disk.
     pub fn audit(&self) -> audit::Files {
-        audit::Files::of(&self.parts.data_dir)
-    }
-
-    /// Connections to the other members.
-    pub fn channels(&self) -> &Channels {
-        &self.parts.channels
-    }
-
-    /// The snapshots on this disk.
-    pub fn snapshots(&self) -> &Arc<Mutex<SnapshotFiles>> {
-        &self.parts.snapshots
+        audit::Files::of(&self.data_dir)
     }
 
     /// A watch on the newest snapshot that is stored here.
     pub fn newest_snapshot(&self) -> watch::Receiver<Option<Newest>> {
-        self.parts.newest_snapshot.clone()
-    }
-
-    /// The segments of the history on this disk.
-    pub fn segments(&self) -> &Arc<Files> {
-        &self.parts.segments
-    }
-
-    /// How many segments there are, and how many are here.
-    pub fn history(&self) -> &Counts {
-        &self.parts.history
-    }
-
-    /// The handle that ends the process.
-    pub fn ending(&self) -> &Ending {
-        &self.parts.ending
+        self.newest_snapshot.clone()
     }
 
     /// The replica's status, as of the last 50 ms.
     pub fn replica_status(&self) -> Status {
-        self.parts.status.read().unwrap_or_else(PoisonError::into_inner).clone()
-    }
-
-    /// How full this member's disk is.
-    pub fn disk(&self) -> &Disk {
-        &self.parts.disk
+        self.status.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// The core's counts, as of the last 50 ms.
     pub fn figures(&self) -> Figures {
-        *self.parts.published.figures.read().unwrap_or_else(PoisonError::into_inner)
+        *self.published.figures.read().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// How far the core has applied the log.
     pub fn applied_index(&self) -> u64 {
-        *self.parts.published.applied.borrow()
+        *self.published.applied.borrow()
     }
 
     /// Waits until the core has applied the log so far.
     pub async fn wait_until_applied(&self, index: u64) {
         // The wait fails only when the process is ending.
-        let _ = self.parts.published.applied.subscribe().wait_for(|applied| *applied >= index).await;
-    }
-
-    pub(super) fn threads(&self) -> &Mutex<Vec<JoinHandle<()>>> {
-        &self.parts.threads
+        let _ = self.published.applied.subscribe().wait_for(|applied| *applied >= index).await;
     }
 
     /// The leader, if it is known and another member.
@@ -281,7 +236,7 @@ impl Running {
         let (answer, answered) = oneshot::channel();
         // The send fails only if the caller has timed out.
         let ask = replica::Message::Ask(Box::new(move |replica| _ = answer.send(ask(replica))));
-        self.replica().try_send(ask).map_err(|_| tonic::Status::resource_exhausted("the replica is busy"))?;
+        self.replica.try_send(ask).map_err(|_| tonic::Status::resource_exhausted("the replica is busy"))?;
         match timeout(REPLICA_WAIT, answered).await {
             Ok(Ok(answer)) => Ok(answer),
             _ => Err(tonic::Status::unavailable("the replica doesn't answer")),
@@ -291,7 +246,7 @@ impl Running {
     /// What this member knows of itself; with the digest after `digest_index` (0: the newest), if it gets there in
     /// time.
     pub async fn own_status(&self, digest_index: u64) -> Result<MemberStatus, tonic::Status> {
-        let digest = self.core().inbox().ask_status(digest_index);
+        let digest = self.core.inbox().ask_status(digest_index);
         let known = timeout(DIGEST_WAIT, digest).await.ok().and_then(Result::ok);
         let status = self.replica_status();
         let applied_index = self.applied_index();
@@ -309,17 +264,17 @@ impl Running {
             // The two indexes are read at different moments, and an applied entry is always committed.
             commit_index: status.commit_index.max(applied_index),
             applied_index,
-            certificate_expire_time: Some(Timestamp { seconds: self.parts.tls.expires_s(), nanos: 0 }),
-            version: self.parts.membership.record.version.clone(),
-            zone: self.parts.membership.record.zone.clone(),
-            disk_free_bytes: Some(self.disk().free_bytes()),
+            certificate_expire_time: Some(Timestamp { seconds: self.tls.expires_s(), nanos: 0 }),
+            version: self.membership.record.version.clone(),
+            zone: self.membership.record.zone.clone(),
+            disk_free_bytes: Some(self.disk.free_bytes()),
             ..known.unwrap_or_default()
         })
     }
 
     /// Asks the replica to hand leadership to the member of that name, or to the best one when it is empty.
     pub fn begin_transfer(&self, member: &str) -> Result<(), Refusal> {
-        let leads = *self.parts.leadership.borrow();
+        let leads = *self.leadership.borrow();
         if !leads.leading {
             return Err(crate::calls::not_leading());
         }
@@ -340,7 +295,7 @@ impl Running {
                 "see `millgrid cluster status`, then call again",
             ));
         }
-        let asked = self.replica().try_send(replica::Message::Step(Input::TransferLeader { to }));
+        let asked = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to }));
         asked.map_err(|_| crate::calls::overloaded())
     }
 }

@@ -9,7 +9,7 @@ use scheduler::State;
 use tokio::{runtime::Handle, sync::watch};
 use tracing::{error, info, warn};
 
-use super::{Member, Running, running};
+use super::{Member, Running};
 use crate::{
     audit,
     calls::CoreHandle,
@@ -222,7 +222,7 @@ pub(super) fn start(
     let linked = links.subscribe();
     tokio::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
 
-    Ok(Arc::new(Running::new(running::Parts {
+    Ok(Arc::new(Running {
         membership,
         tls: Arc::clone(&member.tls),
         data_dir: config.data_dir.clone(),
@@ -240,7 +240,7 @@ pub(super) fn start(
         published,
         ending: member.ending.clone(),
         threads: Mutex::new(threads),
-    })))
+    }))
 }
 
 /// The id of a disk. 53 bits: exact in every reader of JSON.
@@ -267,9 +267,9 @@ impl Running {
     /// Stops all threads and joins them, for callers whose process goes on, such as tests.
     pub fn stop(&self) {
         // The send fails only if the thread has ended already.
-        let _ = self.replica().send(replica::Message::Stop);
-        self.core().inbox().close();
-        let threads = std::mem::take(&mut *self.threads().lock().unwrap_or_else(PoisonError::into_inner));
+        let _ = self.replica.send(replica::Message::Stop);
+        self.core.inbox().close();
+        let threads = std::mem::take(&mut *self.threads.lock().unwrap_or_else(PoisonError::into_inner));
         for thread in threads {
             let _ = thread.join();
         }

@@ -93,10 +93,10 @@ pub(super) fn snapshot_for(running: &Running, request: &FetchSnapshotRequest) ->
     let counts = |metadata: &&SnapshotMetadata| {
         metadata.configuration.as_ref().is_some_and(|members| members.learners.contains(&id))
     };
-    let files = Arc::clone(running.snapshots());
+    let files = Arc::clone(&running.snapshots);
     let newest = files.lock().unwrap_or_else(PoisonError::into_inner).list().iter().rfind(counts).cloned();
     let Some(metadata) = newest else {
-        running.core().inbox().push(CoreInput::SnapshotWanted);
+        running.core.inbox().push(CoreInput::SnapshotWanted);
         return Err(Status::unavailable("the snapshot isn't made yet"));
     };
     let (sender, chunks) = mpsc::channel(4);

@@ -14,7 +14,7 @@ pub(super) async fn read(running: &Running, request: FetchSegmentRequest) -> Res
     if request.cluster_id != running.cluster_id() {
         return Err(status::wrong_peer("a segment of another cluster"));
     }
-    let (files, number) = (Arc::clone(running.segments()), request.number);
+    let (files, number) = (Arc::clone(&running.segments), request.number);
     let read = spawn_blocking(move || files.read(number, None));
     match read.await.map_err(|_| Status::internal("the reader ended"))? {
         Ok(data) => Ok(FetchSegmentResponse { data }),

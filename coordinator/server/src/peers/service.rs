@@ -48,7 +48,7 @@ impl PeerListener {
     async fn hear_of_cluster(&self, request: Request<Streaming<PeerBatch>>) {
         let Ok(sender) = identity(request.extensions()) else { return };
         if let Ok(Ok(Some(batch))) = timeout(FIRST_BATCH, request.into_inner().message()).await {
-            self.member.lost().heard(&sender.name, &batch, self.member.id());
+            self.member.lost.heard(&sender.name, &batch, self.member.id());
         }
     }
 
@@ -95,7 +95,7 @@ impl PeerService for PeerListener {
             }
             for message in batch.messages {
                 // A full inbox drops the message, as a network does.
-                let _ = running.replica().try_send(replica::Message::Step(Input::Message(message)));
+                let _ = running.replica.try_send(replica::Message::Step(Input::Message(message)));
             }
         }
         Ok(Response::new(PushResponse {}))

@@ -112,15 +112,15 @@ pub(super) async fn receive(
         return Err(status::wrong_peer("a snapshot for or of somebody else"));
     }
     acceptable(running, &message).await?;
-    match store(Arc::clone(running.snapshots()), metadata, first, chunks).await? {
+    match store(Arc::clone(&running.snapshots), metadata, first, chunks).await? {
         Ok(()) => {}
         Err(failure) if failure.exit_code() == 1 => return Err(Status::aborted(failure.to_string())),
         Err(failure) => {
-            running.ending().fail(&failure);
+            running.ending.fail(&failure);
             return Err(Status::internal("the disk failed"));
         }
     }
-    let stepped = running.replica().try_send(replica::Message::Step(Input::Message(message)));
+    let stepped = running.replica.try_send(replica::Message::Step(Input::Message(message)));
     stepped.map_err(|_| Status::resource_exhausted("the replica is busy"))
 }
 

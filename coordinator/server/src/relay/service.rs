@@ -110,8 +110,8 @@ impl RelayService for Relays {
         if report.cluster_id != running.cluster_id() {
             return Err(status::wrong_peer("a report of another cluster"));
         }
-        running.core().culprits().learn(std::mem::take(&mut report.culprits));
-        running.core().inbox().push(Input::Reported(Box::new(report)));
+        running.core.culprits().learn(std::mem::take(&mut report.culprits));
+        running.core.inbox().push(Input::Reported(Box::new(report)));
         Ok(Response::new(ReportResponse {}))
     }
 
@@ -178,12 +178,12 @@ impl Front {
         }
         let open = std::mem::take(&mut *self.calls.lock());
         for (call, lane) in open.into_values() {
-            self.running.core().inbox().follow(lane, Input::Hangup { call });
+            self.running.core.inbox().follow(lane, Input::Hangup { call });
         }
     }
 
     fn take(&self, frame: RelayUp) {
-        let core: &CoreHandle = self.running.core();
+        let core: &CoreHandle = &self.running.core;
         match (frame.frame, self.calls.get(frame.call)) {
             (Some(relay_up::Frame::Open(open)), None) => {
                 let request = open.request.and_then(|request| request.request);
@@ -225,7 +225,7 @@ impl Front {
         }
         // The lock spans the open and the insert, so that an immediate answer finds the entry that it removes.
         let mut calls = self.calls.lock();
-        let opened = self.running.core().open(caller, request, self.sink(number))?;
+        let opened = self.running.core.open(caller, request, self.sink(number))?;
         calls.insert(number, opened);
         Ok(())
     }
@@ -245,7 +245,7 @@ impl Front {
 
     fn hang_up(&self, number: u64) {
         if let Some((call, lane)) = self.calls.remove(number) {
-            self.running.core().inbox().follow(lane, Input::Hangup { call });
+            self.running.core.inbox().follow(lane, Input::Hangup { call });
         }
     }
 }

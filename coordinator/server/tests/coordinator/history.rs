@@ -39,7 +39,7 @@ async fn moved(authority: &Authority, node: &Node, count: u64) -> History {
 async fn all_held(node: &Node) {
     eventually("it has all segments", || async {
         let running = node.member.running().unwrap();
-        let (segments, held) = (running.history().segments(), running.history().held());
+        let (segments, held) = (running.history.segments(), running.history.held());
         (segments > 0 && segments == held).then_some(())
     })
     .await
