@@ -6,7 +6,6 @@ use proto::v1::{
     GetMemberRequest, ReadAuditRequest, UploadBlobRequest, cluster_service_client::ClusterServiceClient,
     job_service_client::JobServiceClient,
 };
-use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
@@ -14,7 +13,7 @@ use tokio::{
 };
 use tonic::Code;
 
-use crate::support::{Authority, Node, connector, eventually, reason, record};
+use crate::support::{Authority, Node, eventually, reason, record, secured};
 
 /// Reads until the other end closes.
 async fn closed(stream: &mut (impl AsyncReadExt + Unpin)) {
@@ -32,14 +31,12 @@ async fn garbage_on_a_port_closes_that_connection_and_nothing_else() {
     let authority = Authority::new();
     let node = Node::new(&authority, "c1");
     let mut client = ClusterServiceClient::new(authority.client(&node).await);
-    let connector = connector(&authority);
     for port in [node.addresses.grpc.port(), node.addresses.peer.port(), node.addresses.http.port()] {
         let mut raw = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
         raw.write_all(&garbage()).await.unwrap();
         closed(&mut raw).await;
 
-        let plain = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-        let mut inside = connector.connect(ServerName::try_from("localhost").unwrap(), plain).await.unwrap();
+        let mut inside = secured(&authority, port).await;
         inside.write_all(&garbage()).await.unwrap();
         closed(&mut inside).await;
 

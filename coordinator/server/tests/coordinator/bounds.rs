@@ -4,20 +4,13 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use proto::v1::{GetMemberRequest, cluster_service_client::ClusterServiceClient};
-use rustls::pki_types::ServerName;
 use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
 use tokio_rustls::client::TlsStream;
 
-use crate::support::{Authority, Node, connector};
+use crate::support::{Authority, Node, secured};
 
 /// A timeout that is long enough for a busy machine.
 const SOON: Duration = Duration::from_secs(60);
-
-/// A connection of `alice` on which nothing is said.
-async fn silent(authority: &Authority, port: u16) -> TlsStream<TcpStream> {
-    let plain = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
-    connector(authority).connect(ServerName::try_from("localhost").unwrap(), plain).await.unwrap()
-}
 
 /// Waits until the other end closes.
 async fn closed(mut stream: TlsStream<TcpStream>) -> bool {
@@ -35,7 +28,7 @@ async fn who_says_nothing_is_closed_and_who_is_idle_stays() {
     let addresses = [node.addresses.grpc, node.addresses.peer, node.addresses.http];
     let mut all = Vec::new();
     for address in addresses {
-        all.push(closed(silent(&authority, address.port()).await));
+        all.push(closed(secured(&authority, address.port()).await));
     }
     assert_eq!(join_all(all).await, [true; 3]);
     // This connection has been idle for as long, and answered pings.
@@ -52,7 +45,7 @@ async fn one_certificate_leaves_connections_for_others() {
     let port = node.addresses.grpc.port();
     let mut held = Vec::new();
     for _ in 0..12 {
-        held.push(silent(&authority, port).await);
+        held.push(secured(&authority, port).await);
     }
     let bob = authority.issue("millgrid", "client", "bob");
     let mut bob = ClusterServiceClient::new(authority.connect(port, Some(&bob)).await.unwrap());

@@ -13,7 +13,7 @@ use tonic::Code;
 
 use crate::support::{Authority, Node, eventually, leader, reason, record, submit, three};
 
-async fn status(authority: &Authority, node: &Node) -> ClusterStatus {
+pub async fn status(authority: &Authority, node: &Node) -> ClusterStatus {
     let mut client = ClusterServiceClient::new(authority.client(node).await);
     client.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner()
 }

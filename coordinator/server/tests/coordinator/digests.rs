@@ -12,7 +12,7 @@ use proto::internal::{StatePiece, state_piece::Piece};
 use replication::{FileVolume, Snapshots};
 
 use crate::{
-    cluster::submitted,
+    cluster::{status, submitted},
     support::{Authority, Node, eventually, leader, three},
 };
 
@@ -128,10 +128,8 @@ async fn at_one_to_one_no_new_jobs_are_taken_until_the_third_has_spoken() {
 }
 
 async fn agreed_but_one(authority: &Authority, nodes: &[Node]) {
-    use proto::v1::{GetClusterStatusRequest, cluster_service_client::ClusterServiceClient};
     eventually("the two have one digest of the whole state", || async {
-        let mut client = ClusterServiceClient::new(authority.client(&nodes[0]).await);
-        let status = client.get_cluster_status(GetClusterStatusRequest {}).await.unwrap().into_inner();
+        let status = status(authority, &nodes[0]).await;
         let here: Vec<_> = status.members.iter().filter(|member| member.reachable).collect();
         let equal = here.iter().all(|member| member.state_digest == here[0].state_digest);
         (here.len() == 2 && equal && here[0].state_digest_index > 0).then_some(())

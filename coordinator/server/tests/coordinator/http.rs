@@ -1,20 +1,15 @@
 //! Health and metrics.
 
-use rustls::pki_types::ServerName;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
-};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{
     cluster::submitted,
-    support::{Authority, Node, connector, eventually, three},
+    support::{Authority, Node, eventually, secured, three},
 };
 
 /// Head and body of an answer.
 async fn get(authority: &Authority, node: &Node, path: &str) -> String {
-    let plain = TcpStream::connect(node.addresses.http).await.unwrap();
-    let mut stream = connector(authority).connect(ServerName::try_from("localhost").unwrap(), plain).await.unwrap();
+    let mut stream = secured(authority, node.addresses.http.port()).await;
     let request = format!("GET {path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await.unwrap();
     let mut answer = String::new();

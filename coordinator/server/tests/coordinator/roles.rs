@@ -11,35 +11,6 @@ use tonic_prost::ProstCodec;
 
 use crate::support::{Authority, Issued, Node, reason};
 
-/// The parts of a `FileDescriptorSet` that name packages, services and methods.
-#[derive(Clone, PartialEq, prost::Message)]
-struct Files {
-    #[prost(message, repeated, tag = "1")]
-    file: Vec<File>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct File {
-    #[prost(string, tag = "2")]
-    package: String,
-    #[prost(message, repeated, tag = "6")]
-    service: Vec<Named>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Named {
-    #[prost(string, tag = "1")]
-    name: String,
-    #[prost(message, repeated, tag = "2")]
-    method: Vec<Method>,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-struct Method {
-    #[prost(string, tag = "1")]
-    name: String,
-}
-
 /// Every method that is served, from the descriptors.
 fn methods() -> BTreeSet<String> {
     let mut paths = BTreeSet::new();
@@ -49,10 +20,10 @@ fn methods() -> BTreeSet<String> {
         tonic_reflection::pb::v1::FILE_DESCRIPTOR_SET,
         tonic_reflection::pb::v1alpha::FILE_DESCRIPTOR_SET,
     ] {
-        for file in Files::decode(descriptors).unwrap().file {
+        for file in prost_types::FileDescriptorSet::decode(descriptors).unwrap().file {
             for service in &file.service {
                 for method in &service.method {
-                    paths.insert(format!("/{}.{}/{}", file.package, service.name, method.name));
+                    paths.insert(format!("/{}.{}/{}", file.package(), service.name(), method.name()));
                 }
             }
         }

@@ -2,7 +2,6 @@
 
 use std::{
     future::Future,
-    path::Path,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -20,11 +19,11 @@ use rcgen::{
 };
 use rustls::{
     ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
+    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
 };
 use tempfile::TempDir;
-use tokio::runtime::Runtime;
-use tokio_rustls::TlsConnector;
+use tokio::{net::TcpStream, runtime::Runtime};
+use tokio_rustls::{TlsConnector, client::TlsStream};
 use tonic::{
     Status,
     transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity},
@@ -192,12 +191,8 @@ impl Node {
     }
 
     pub fn snapshots(&self) -> usize {
-        count(&self.config.data_dir.join("snapshots"))
+        std::fs::read_dir(self.config.data_dir.join("snapshots")).map_or(0, Iterator::count)
     }
-}
-
-fn count(folder: &Path) -> usize {
-    std::fs::read_dir(folder).map_or(0, Iterator::count)
 }
 
 /// A port that was given back a moment ago may still be closing.
@@ -257,8 +252,8 @@ pub fn submit(request_id: &str) -> v1::SubmitJobRequest {
     }
 }
 
-/// A raw TLS connector with the client certificate of `alice`.
-pub fn connector(authority: &Authority) -> TlsConnector {
+/// A raw TLS connection with the client certificate of `alice`.
+pub async fn secured(authority: &Authority, port: u16) -> TlsStream<TcpStream> {
     let issued = authority.issue("millgrid", "client", "alice");
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_file(authority.folder.path().join("ca.pem")).unwrap()).unwrap();
@@ -271,5 +266,6 @@ pub fn connector(authority: &Authority) -> TlsConnector {
             PrivateKeyDer::from_pem_slice(issued.key.as_bytes()).unwrap(),
         )
         .unwrap();
-    TlsConnector::from(Arc::new(config))
+    let plain = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+    TlsConnector::from(Arc::new(config)).connect(ServerName::try_from("localhost").unwrap(), plain).await.unwrap()
 }

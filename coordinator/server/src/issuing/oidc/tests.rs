@@ -27,6 +27,14 @@ fn settings(stand: &Stand) -> Settings {
     }
 }
 
+/// The key `k1`, a provider that publishes it, and what checks its tokens.
+async fn trusted() -> (Key, Stand, Provider) {
+    let key = Key::new("k1");
+    let stand = Stand::start(&[&key]).await;
+    let provider = Provider::new(settings(&stand)).unwrap();
+    (key, stand, provider)
+}
+
 fn now() -> i64 {
     get_current_timestamp() as i64
 }
@@ -58,9 +66,7 @@ fn changed(mut claims: Value, changes: Value) -> Value {
 
 #[tokio::test]
 async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
-    let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let (key, stand, provider) = trusted().await;
     let ada = provider.verify(&key.sign(&person(&stand.issuer, json!({}))), BINDING).await.unwrap();
     let expected = Proven {
         role: proto::v1::Role::Client,
@@ -77,9 +83,7 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
 
 #[tokio::test]
 async fn each_claim_that_is_wrong_is_refused_by_its_name() {
-    let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let (key, stand, provider) = trusted().await;
     let people = [
         (json!({ "iss": "https://example.org" }), "of `https://example.org`"),
         (json!({ "iss": [&stand.issuer] }), "can't be read"),
@@ -124,9 +128,7 @@ async fn each_claim_that_is_wrong_is_refused_by_its_name() {
 
 #[tokio::test]
 async fn what_is_allowed_at_the_edges() {
-    let key = Key::new("k1");
-    let stand = Stand::start(&[&key]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let (key, stand, provider) = trusted().await;
     let allowed = [
         person(&stand.issuer, json!({ "exp": now() - 50 })),
         person(&stand.issuer, json!({ "iat": now() + 50, "nbf": now() + 50 })),
@@ -162,9 +164,7 @@ async fn groups_that_nobody_could_name_are_left_out() {
 
 #[tokio::test]
 async fn only_the_providers_signature_counts() {
-    let (key, other) = (Key::new("k1"), Key::new("k1"));
-    let stand = Stand::start(&[&key]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let ((key, stand, provider), other) = (trusted().await, Key::new("k1"));
     let claims = person(&stand.issuer, json!({}));
     let good = key.sign(&claims);
     assert!(provider.verify(&good, BINDING).await.is_ok());
@@ -194,9 +194,7 @@ async fn only_the_providers_signature_counts() {
 
 #[tokio::test]
 async fn a_new_key_is_asked_for_at_most_once_a_minute() {
-    let (old, new) = (Key::new("k1"), Key::new("k2"));
-    let stand = Stand::start(&[&old]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let ((old, stand, provider), new) = (trusted().await, Key::new("k2"));
     let token = |key: &Key| key.sign(&person(&stand.issuer, json!({})));
     assert!(provider.verify(&token(&old), BINDING).await.is_ok());
     stand.publish(&[&old, &new]);
@@ -211,9 +209,7 @@ async fn a_new_key_is_asked_for_at_most_once_a_minute() {
 
 #[tokio::test]
 async fn a_key_that_was_withdrawn_counts_for_an_hour_unless_the_provider_is_away() {
-    let (old, new) = (Key::new("k1"), Key::new("k2"));
-    let stand = Stand::start(&[&old]).await;
-    let provider = Provider::new(settings(&stand)).unwrap();
+    let ((old, stand, provider), new) = (trusted().await, Key::new("k2"));
     let token = old.sign(&person(&stand.issuer, json!({})));
     assert!(provider.verify(&token, BINDING).await.is_ok());
     stand.break_down();
