@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
+use tokio::time::{Instant, sleep_until};
 
 /// First pause once every endpoint has failed; a change of leader takes about a second, so that the first few
 /// pauses are well below it.
@@ -20,20 +21,23 @@ pub(crate) struct Pauses {
 impl Pauses {
     /// For a grid of so many endpoints.
     pub(crate) fn new(endpoints: usize) -> Self {
-        let mut seed = [0u8; 8];
-        getrandom::fill(&mut seed).expect("the operating system has randomness once it has booted");
         let endless = ExponentialBuilder::new()
             .with_min_delay(MIN_PAUSE)
             .with_max_delay(MAX_PAUSE)
             .with_jitter()
-            .with_jitter_seed(u64::from_le_bytes(seed))
+            .with_jitter_seed(u64::from_le_bytes(crate::random()))
             .without_max_times()
             .build();
         Self { at_once: endpoints.saturating_sub(1), endless }
     }
 
-    /// The pause before the next try.
-    pub(crate) fn next_pause(&mut self) -> Duration {
+    /// Sleeps until the next try is due, or until the deadline.
+    pub(crate) async fn wait(&mut self, deadline: Option<Instant>) {
+        let wake = Instant::now() + self.next_pause();
+        sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;
+    }
+
+    fn next_pause(&mut self) -> Duration {
         match self.at_once.checked_sub(1) {
             Some(left) => {
                 self.at_once = left;

@@ -96,9 +96,7 @@ impl Connections {
         let slots =
             settings.endpoints.iter().map(|url| Slot::new(url, settings, &pems)).collect::<Result<Vec<_>, _>>()?;
         // A random first endpoint spreads callers over the coordinators; each of them accepts every call.
-        let mut random = [0u8; 8];
-        getrandom::fill(&mut random).expect("the operating system has randomness once it has booted");
-        let good = AtomicUsize::new(u64::from_le_bytes(random) as usize % slots.len());
+        let good = AtomicUsize::new(u64::from_le_bytes(crate::random()) as usize % slots.len());
         Ok(Self {
             slots,
             good,

@@ -8,13 +8,12 @@ use std::{
 };
 
 use tokio::time::{Instant, timeout_at};
-use tonic::{Code, Response, Status};
+use tonic::{Code, Response, Status, Streaming};
 
 use crate::{
     backoff::Pauses,
     connections::{Channel, Connection, Connections},
     error::{Answer, Error, Trouble},
-    services::{Cluster, Identities, Jobs, Queues, Workers},
     settings::Settings,
 };
 
@@ -123,31 +122,6 @@ impl Grid {
         self.deadline
     }
 
-    /// Jobs and their tasks.
-    pub fn jobs(&self) -> Jobs<'_> {
-        Jobs { grid: self }
-    }
-
-    /// Queues.
-    pub fn queues(&self) -> Queues<'_> {
-        Queues { grid: self }
-    }
-
-    /// Workers.
-    pub fn workers(&self) -> Workers<'_> {
-        Workers { grid: self }
-    }
-
-    /// Certificates, tokens and roles.
-    pub fn identities(&self) -> Identities<'_> {
-        Identities { grid: self }
-    }
-
-    /// The coordinators themselves.
-    pub fn cluster(&self) -> Cluster<'_> {
-        Cluster { grid: self }
-    }
-
     /// Calls until there is an answer, or the time is over. `attempt` must be safe to repeat: a read, or a
     /// write with a request id.
     pub async fn call<T, F, A>(&self, attempt: F) -> Result<T, Error>
@@ -187,6 +161,14 @@ impl Grid {
         if last.is_none_or(|last| last.elapsed() >= BETWEEN_NOTICES) {
             *last = Some(Instant::now());
             tracing::warn!("{text}");
+        }
+    }
+
+    /// The next message of a stream; `None` if the deadline comes first.
+    pub(crate) async fn message<T>(&self, stream: &mut Streaming<T>) -> Option<Result<Option<T>, Status>> {
+        match self.deadline {
+            None => Some(stream.message().await),
+            Some(deadline) => timeout_at(deadline, stream.message()).await.ok(),
         }
     }
 
@@ -254,8 +236,7 @@ impl Grid {
                 told = true;
                 self.notice(&format!("no coordinator answers; still trying ({best})"));
             }
-            let wake = Instant::now() + pauses.next_pause();
-            tokio::time::sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;
+            pauses.wait(deadline).await;
         }
     }
 

@@ -34,8 +34,7 @@ impl JoinToken {
     pub fn draw(endpoints: Vec<String>, ca_pem: &[u8]) -> Option<Self> {
         let authorities: Vec<Bytes> =
             CertificateDer::pem_slice_iter(ca_pem).map_while(Result::ok).map(|one| one.to_vec().into()).collect();
-        let mut secret = [0; 32];
-        getrandom::fill(&mut secret).expect("the operating system has randomness once it has booted");
+        let secret: [u8; 32] = crate::random();
         let token = v1::JoinToken { endpoints, authorities, secret: Bytes::copy_from_slice(&secret) };
         (!token.authorities.is_empty()).then_some(Self(token))
     }

@@ -47,3 +47,9 @@ pub use services::{Cluster, Identities, Jobs, Queues, Workers};
 pub use settings::{DEFAULT_TIMEOUT, Settings};
 pub use stream::{Decided, JobStream};
 pub use watch::Watch;
+
+fn random<const BYTES: usize>() -> [u8; BYTES] {
+    let mut bytes = [0; BYTES];
+    getrandom::fill(&mut bytes).expect("the operating system has randomness once it has booted");
+    bytes
+}

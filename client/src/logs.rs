@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use proto::v1::{LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client::JobServiceClient};
-use tokio::time::{Duration, Instant, sleep_until, timeout_at};
+use tokio::time::{Duration, Instant};
 use tonic::Streaming;
 
 use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble};
@@ -66,7 +66,6 @@ impl Logs {
         let mut passing: Option<Box<Answer>> = None;
         let mut told = false;
         loop {
-            let deadline = self.grid.deadline();
             let request = self.resumed();
             let (connection, stream) = match &mut self.open {
                 Some(open) => open,
@@ -75,15 +74,8 @@ impl Logs {
                     closed.insert(open(&self.grid, request).await.map_err(|error| late(error, passing.take()))?)
                 }
             };
-            let message = match deadline {
-                None => stream.message().await,
-                Some(deadline) => match timeout_at(deadline, stream.message()).await {
-                    Ok(message) => message,
-                    Err(_) => {
-                        let waited = started.elapsed();
-                        return Err(late(Error::TimedOut { waited, request_id: String::new() }, passing));
-                    }
-                },
+            let Some(message) = self.grid.message(stream).await else {
+                return Err(late(Error::TimedOut { waited: started.elapsed(), request_id: String::new() }, passing));
             };
             match message {
                 Ok(Some(message)) => {
@@ -117,8 +109,7 @@ impl Logs {
             }
             self.grid.discard(connection).await;
             self.open = None;
-            let wake = Instant::now() + self.pauses.next_pause();
-            sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;
+            self.pauses.wait(self.grid.deadline()).await;
         }
     }
 

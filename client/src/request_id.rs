@@ -2,9 +2,7 @@
 
 /// A fresh request id: 128 random bits in hexadecimal.
 pub fn request_id() -> String {
-    let mut bytes = [0u8; 16];
-    getrandom::fill(&mut bytes).expect("the operating system has randomness once it has booted");
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+    crate::random::<16>().iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 #[cfg(test)]

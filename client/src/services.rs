@@ -11,39 +11,23 @@ use crate::{Error, Grid, JobStream, Logs, Watch, request_id};
 /// Largest answer that is read: a page of a thousand tasks with their attempts is below it.
 const MAX_ANSWER_BYTES: usize = 32 << 20;
 
-/// Jobs and their tasks.
-#[derive(Clone, Copy)]
-pub struct Jobs<'a> {
-    pub(crate) grid: &'a Grid,
-}
-
-/// Queues.
-#[derive(Clone, Copy)]
-pub struct Queues<'a> {
-    pub(crate) grid: &'a Grid,
-}
-
-/// Workers.
-#[derive(Clone, Copy)]
-pub struct Workers<'a> {
-    pub(crate) grid: &'a Grid,
-}
-
-/// Certificates, tokens and roles.
-#[derive(Clone, Copy)]
-pub struct Identities<'a> {
-    pub(crate) grid: &'a Grid,
-}
-
-/// The coordinators themselves.
-#[derive(Clone, Copy)]
-pub struct Cluster<'a> {
-    pub(crate) grid: &'a Grid,
-}
-
-/// A row for each method. A request that carries jobs is followed by the name of the field that has them.
+/// A service: its handle, the method of [`Grid`] that gives it, and a row for each call. A request that carries jobs is
+/// followed by the name of the field that has them.
 macro_rules! calls {
-    ($handle:ident, $client:ident: $($kind:ident $name:ident = $method:ident($request:ident $(, $specs:ident)?) -> $response:ident, $doc:literal;)*) => {
+    ($about:literal $service:ident -> $handle:ident, $client:ident: $($kind:ident $name:ident = $method:ident($request:ident $(, $specs:ident)?) -> $response:ident, $doc:literal;)*) => {
+        #[doc = $about]
+        #[derive(Clone, Copy)]
+        pub struct $handle<'a> {
+            pub(crate) grid: &'a Grid,
+        }
+
+        impl Grid {
+            #[doc = $about]
+            pub fn $service(&self) -> $handle<'_> {
+                $handle { grid: self }
+            }
+        }
+
         impl $handle<'_> {
             $(
                 #[doc = $doc]
@@ -76,7 +60,7 @@ macro_rules! calls {
     (@id write $request:ident) => { $request.request_id.clone() };
 }
 
-calls! { Jobs, JobServiceClient:
+calls! { "Jobs and their tasks." jobs -> Jobs, JobServiceClient:
     write submit = submit_job(SubmitJobRequest, spec) -> Job, "Submits one job; draws a request id when there is none.";
     write submit_all = submit_jobs(SubmitJobsRequest, specs) -> SubmitJobsResponse, "Submits several jobs, all or none.";
     read plan = plan_jobs(PlanJobsRequest, specs) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
@@ -100,7 +84,7 @@ calls! { Jobs, JobServiceClient:
     read explain = explain_job(ExplainJobRequest) -> Explanation, "Why a job or a task is where it is.";
 }
 
-calls! { Queues, QueueServiceClient:
+calls! { "Queues." queues -> Queues, QueueServiceClient:
     read get = get_queue(GetQueueRequest) -> Queue, "One queue.";
     read list = list_queues(ListQueuesRequest) -> ListQueuesResponse, "A page of queues.";
     write create = create_queue(CreateQueueRequest) -> Queue, "Makes a queue.";
@@ -114,7 +98,7 @@ calls! { Queues, QueueServiceClient:
     read owners = list_owners(ListOwnersRequest) -> ListOwnersResponse, "Who has how much in the grid.";
 }
 
-calls! { Workers, WorkerServiceClient:
+calls! { "Workers." workers -> Workers, WorkerServiceClient:
     read get = get_worker(GetWorkerRequest) -> Worker, "One worker.";
     read list = list_workers(ListWorkersRequest) -> ListWorkersResponse, "A page of workers.";
     write drain = drain_worker(DrainWorkerRequest) -> Worker, "Gives a worker no further tasks.";
@@ -126,7 +110,7 @@ calls! { Workers, WorkerServiceClient:
     write uncordon = uncordon_worker(UncordonWorkerRequest) -> Worker, "Ends a cordon, and a quarantine.";
 }
 
-calls! { Cluster, ClusterServiceClient:
+calls! { "The coordinators themselves." cluster -> Cluster, ClusterServiceClient:
     read status = get_cluster_status(GetClusterStatusRequest) -> ClusterStatus, "All members, their places in the log and digests.";
     read transfer_leader = transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, "Moves leadership; a repeat moves it to the same member.";
     read member = get_member(GetMemberRequest) -> Member, "The coordinator that answers, bootstrapped or not.";
@@ -136,7 +120,7 @@ calls! { Cluster, ClusterServiceClient:
     read bootstrap = bootstrap(BootstrapRequest) -> Member, "Names the first members; a repeat changes nothing.";
 }
 
-calls! { Identities, IdentityServiceClient:
+calls! { "Certificates, tokens and roles." identities -> Identities, IdentityServiceClient:
     read issue = issue_certificate(IssueCertificateRequest) -> IssuedCertificate, "A certificate for a proof; a repeat for the same key is free.";
     read caller = get_caller(GetCallerRequest) -> CallerInfo, "Who the caller is to the grid.";
     read folders = get_folders(GetFoldersRequest) -> Folders, "The folders of S3 that the caller's jobs may use.";

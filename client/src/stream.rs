@@ -5,10 +5,7 @@ use std::collections::VecDeque;
 use proto::v1::{
     JobSpec, StreamJobsRequest, StreamJobsResponse, job_service_client::JobServiceClient, stream_jobs_response::Refused,
 };
-use tokio::{
-    sync::mpsc,
-    time::{Instant, sleep_until, timeout_at},
-};
+use tokio::{sync::mpsc, time::Instant};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::{Code, Streaming};
 
@@ -190,13 +187,8 @@ impl JobStream {
     async fn receive(&mut self) -> Result<Option<StreamJobsResponse>, Error> {
         let Some(open) = &mut self.open else { return Ok(None) };
         let started = Instant::now();
-        let deadline = self.grid.deadline();
-        let message = match deadline {
-            None => open.answers.message().await,
-            Some(deadline) => match timeout_at(deadline, open.answers.message()).await {
-                Ok(message) => message,
-                Err(_) => return Err(Error::TimedOut { waited: started.elapsed(), request_id: self.id.clone() }),
-            },
+        let Some(message) = self.grid.message(&mut open.answers).await else {
+            return Err(Error::TimedOut { waited: started.elapsed(), request_id: self.id.clone() });
         };
         match message {
             Ok(Some(message)) => {
@@ -213,8 +205,7 @@ impl JobStream {
         }
         self.grid.discard(&open.connection).await;
         self.open = None;
-        let wake = Instant::now() + self.pauses.next_pause();
-        sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;
+        self.pauses.wait(self.grid.deadline()).await;
         Ok(None)
     }
 

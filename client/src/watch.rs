@@ -1,7 +1,7 @@
 //! A watch that outlives its connections.
 
 use proto::v1::{WatchJobsRequest, WatchJobsResponse, job_service_client::JobServiceClient};
-use tokio::time::{Instant, sleep_until, timeout_at};
+use tokio::time::Instant;
 use tonic::Streaming;
 
 use crate::{Connection, Error, Grid, backoff::Pauses, error::Trouble};
@@ -33,7 +33,6 @@ impl Watch {
     pub async fn next(&mut self) -> Result<WatchJobsResponse, Error> {
         let started = Instant::now();
         loop {
-            let deadline = self.grid.deadline();
             let (connection, stream) = match &mut self.open {
                 Some(open) => open,
                 closed => match open(&self.grid, &self.request).await {
@@ -47,15 +46,8 @@ impl Watch {
                     Err(error) => return Err(error),
                 },
             };
-            let message = match deadline {
-                None => stream.message().await,
-                Some(deadline) => match timeout_at(deadline, stream.message()).await {
-                    Ok(message) => message,
-                    Err(_) => {
-                        let waited = started.elapsed();
-                        return Err(Error::TimedOut { waited, request_id: String::new() });
-                    }
-                },
+            let Some(message) = self.grid.message(stream).await else {
+                return Err(Error::TimedOut { waited: started.elapsed(), request_id: String::new() });
             };
             match message {
                 Ok(Some(message)) => {
@@ -74,8 +66,7 @@ impl Watch {
             }
             self.grid.discard(connection).await;
             self.open = None;
-            let wake = Instant::now() + self.pauses.next_pause();
-            sleep_until(deadline.map_or(wake, |deadline| wake.min(deadline))).await;
+            self.pauses.wait(self.grid.deadline()).await;
         }
     }
 }
