@@ -20,16 +20,9 @@ pub async fn patient_config(patience: Duration) -> SdkConfig {
 }
 
 /// Why a call failed: in the service's own words where it has any, since what the SDK says by itself is only that it went wrong.
-pub fn why<E, R>(error: &SdkError<E, R>) -> String
-where
-    E: ProvideErrorMetadata + std::error::Error + 'static,
-    R: std::fmt::Debug,
-{
+pub fn why(error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> String {
     match (error.code(), error.message()) {
         (Some(code), Some(message)) => format!("{message} ({code})"),
-        _ => {
-            let first: &dyn std::error::Error = error;
-            std::iter::successors(Some(first), |error| error.source()).last().unwrap_or(first).to_string()
-        }
+        _ => storage::root_cause(error),
     }
 }

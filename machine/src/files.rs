@@ -71,10 +71,12 @@ pub fn put(host: &Host, name: &str, content: &str, mode: u32, owner: Option<Acco
 /// Removes a file, if it is there.
 pub fn remove(host: &Host, name: &str) -> Result<(), NotWritten> {
     let path = host.at(FOLDER).join(name);
-    match fs::remove_file(&path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(NotWritten { path, error }),
-        _ => Ok(()),
-    }
+    unlink(&path).map_err(|error| NotWritten { path, error })
+}
+
+/// Removes whatever file is at a path, if there is one.
+pub fn unlink(path: &Path) -> io::Result<()> {
+    fs::remove_file(path).or_else(|error| if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) })
 }
 
 /// The content of a file; none if there is none.
@@ -85,15 +87,9 @@ pub fn read(host: &Host, name: &str) -> Option<String> {
 fn write(path: &Path, content: &str, mode: u32, owner: Option<Account>) -> io::Result<()> {
     let folder = path.parent().unwrap_or(path);
     fs::create_dir_all(folder)?;
-    let mut new = path.as_os_str().to_owned();
-    new.push(".new");
-    let new = PathBuf::from(new);
+    let new = path.with_added_extension("new");
     // A temporary file left by a crash may have another mode.
-    if let Err(error) = fs::remove_file(&new)
-        && error.kind() != io::ErrorKind::NotFound
-    {
-        return Err(error);
-    }
+    unlink(&new)?;
     let mut file = OpenOptions::new().write(true).create_new(true).mode(SECRET).open(&new)?;
     if let Some(owner) = owner {
         std::os::unix::fs::fchown(&file, Some(owner.user), Some(owner.group))?;

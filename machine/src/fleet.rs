@@ -164,9 +164,7 @@ fn token(machine: &str, zone: &str) -> String {
     hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>()[..TOKEN].to_owned()
 }
 
-fn why<E: ProvideErrorMetadata + std::error::Error + 'static, R: std::fmt::Debug>(
-    error: &SdkError<E, R>,
-) -> anyhow::Error {
+fn why(error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> anyhow::Error {
     anyhow!("{}", aws::why(error))
 }
 

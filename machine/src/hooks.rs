@@ -146,11 +146,7 @@ impl Hooks {
     }
 }
 
-fn failure<E, R>(call: &'static str, error: &SdkError<E, R>) -> Failure
-where
-    E: ProvideErrorMetadata + std::error::Error + 'static,
-    R: std::fmt::Debug,
-{
+fn failure(call: &'static str, error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> Failure {
     Failure { call, why: aws::why(error) }
 }
 

@@ -95,11 +95,7 @@ impl Metadata {
         match self.client.get(path).await {
             Ok(answer) => Ok(Some(answer.into())),
             Err(ImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == NOT_FOUND => Ok(None),
-            Err(error) => {
-                let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| (*error).source());
-                let why = chain.last().map_or_else(String::new, ToString::to_string);
-                Err(NoMetadata::Failed { path: path.to_owned(), why })
-            }
+            Err(error) => Err(NoMetadata::Failed { path: path.to_owned(), why: storage::root_cause(&error) }),
         }
     }
 }

@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use storage::NotProven;
-
-const CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
+use storage::{NotProven, caller::CONTENT_TYPE};
 
 /// Sends a call once. A refusal is an answer like any other.
 pub async fn send<E>(service: &storage::Service, form: Form, patience: Duration) -> Result<fetch::Answer, E>

@@ -1,7 +1,7 @@
 //! A signed request to AWS STS that asks who signed it. Whoever is handed one can have AWS answer it, and do nothing
 //! else.
 
-use std::{error::Error, time::SystemTime};
+use std::time::SystemTime;
 
 use aws_config::SdkConfig;
 use aws_sdk_s3::config::{Credentials, ProvideCredentials};
@@ -90,10 +90,7 @@ pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, No
     let Some(provider) = shared.credentials_provider() else {
         return Err(NotProven::Credentials { problem: "none are configured".to_owned() });
     };
-    provider.provide_credentials().await.map_err(|error| {
-        let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-        NotProven::Credentials { problem: chain.last().map_or_else(String::new, ToString::to_string) }
-    })
+    provider.provide_credentials().await.map_err(|error| NotProven::Credentials { problem: crate::root_cause(&error) })
 }
 
 /// Like [`prove_caller`], with given credentials and time.

@@ -17,3 +17,4 @@ pub use client::{Access, connect, load, network};
 pub use parameter::ask_parameter;
 pub use role::{NotAssumed, Role};
 pub use service::{Service, SignedRequest};
+pub use trouble::root_cause;

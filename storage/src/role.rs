@@ -1,6 +1,6 @@
 //! Temporary credentials of an IAM role, narrowed by a session policy.
 
-use std::{error::Error, time::Duration};
+use std::time::Duration;
 
 use aws_config::{SdkConfig, sts::AssumeRoleProvider};
 use aws_sdk_s3::config::{Credentials, ProvideCredentials};
@@ -38,9 +38,6 @@ impl Role {
     pub async fn assume(&self, session: &str, policy: &str) -> Result<Credentials, NotAssumed> {
         let builder = AssumeRoleProvider::builder(&self.arn).configure(&self.shared);
         let provider = builder.session_name(session).policy(policy).session_length(LIFE).build().await;
-        provider.provide_credentials().await.map_err(|error| {
-            let chain = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source());
-            NotAssumed(chain.last().map_or_else(String::new, ToString::to_string))
-        })
+        provider.provide_credentials().await.map_err(|error| NotAssumed(crate::root_cause(&error)))
     }
 }

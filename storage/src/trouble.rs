@@ -41,3 +41,8 @@ impl Intercept for Tell {
         Ok(())
     }
 }
+
+/// The message of an error's root cause. The SDK's own message says only that something went wrong.
+pub fn root_cause(error: &(dyn Error + 'static)) -> String {
+    std::iter::successors(Some(error), |error| (*error).source()).last().unwrap_or(error).to_string()
+}

@@ -33,14 +33,8 @@ pub fn instances(body: &[u8]) -> Read<BTreeMap<String, Instance>> {
 
 /// Parses the response of `CreateVolume`.
 pub fn volume_id(body: &[u8]) -> Read<String> {
-    let mut id = None;
-    each(&mut Document::try_from(body)?.root_element()?, |name, element| {
-        if name == "volumeId" {
-            id = Some(text(element)?);
-        }
-        Ok(())
-    })?;
-    id.ok_or_else(|| XmlDecodeError::custom("no volumeId"))
+    let [id] = texts(&mut Document::try_from(body)?.root_element()?, ["volumeId"])?;
+    if id.is_empty() { Err(XmlDecodeError::custom("no volumeId")) } else { Ok(id) }
 }
 
 /// Ignores the response of a call whose result isn't needed.
@@ -50,18 +44,12 @@ pub fn nothing(_: &[u8]) -> Read<()> {
 
 /// Code and message of a call that was refused.
 pub fn refusal(body: &[u8]) -> Read<(String, String)> {
-    let (mut code, mut message) = (None, String::new());
+    let (mut code, mut message) = (String::new(), String::new());
     items(&mut Document::try_from(body)?.root_element()?, "Errors", |error| {
-        each(error, |name, element| {
-            match name {
-                "Code" => code = Some(text(element)?),
-                "Message" => message = text(element)?,
-                _ => {}
-            }
-            Ok(())
-        })
+        [code, message] = texts(error, ["Code", "Message"])?;
+        Ok(())
     })?;
-    Ok((code.ok_or_else(|| XmlDecodeError::custom("no code"))?, message))
+    if code.is_empty() { Err(XmlDecodeError::custom("no code")) } else { Ok((code, message)) }
 }
 
 fn volume(item: &mut ScopedDecoder) -> Read<Volume> {
@@ -83,15 +71,7 @@ fn volume(item: &mut ScopedDecoder) -> Read<Volume> {
                 Ok(())
             })?,
             "tagSet" => each(element, |_, item| {
-                let (mut key, mut value) = (String::new(), String::new());
-                each(item, |name, element| {
-                    match name {
-                        "key" => key = text(element)?,
-                        "value" => value = text(element)?,
-                        _ => {}
-                    }
-                    Ok(())
-                })?;
+                let [key, value] = texts(item, ["key", "value"])?;
                 volume.tags.insert(key, value);
                 Ok(())
             })?,
@@ -103,18 +83,8 @@ fn volume(item: &mut ScopedDecoder) -> Read<Volume> {
 }
 
 fn attachment(item: &mut ScopedDecoder) -> Read<Attachment> {
-    let mut attachment = Attachment::default();
-    each(item, |name, element| {
-        match name {
-            "instanceId" => attachment.instance = text(element)?,
-            "device" => attachment.device = text(element)?,
-            "status" => attachment.settled = text(element)? == "attached",
-            "deleteOnTermination" => attachment.ends_with_it = text(element)? == "true",
-            _ => {}
-        }
-        Ok(())
-    })?;
-    Ok(attachment)
+    let [instance, device, status, ends] = texts(item, ["instanceId", "device", "status", "deleteOnTermination"])?;
+    Ok(Attachment { instance, device, settled: status == "attached", ends_with_it: ends == "true" })
 }
 
 fn instance(item: &mut ScopedDecoder) -> Read<(String, Instance)> {
@@ -122,19 +92,10 @@ fn instance(item: &mut ScopedDecoder) -> Read<(String, Instance)> {
     each(item, |name, element| {
         match name {
             "instanceId" => id = text(element)?,
-            "instanceState" => each(element, |name, element| {
-                if name == "name" {
-                    instance.state = text(element)?;
-                }
-                Ok(())
-            })?,
+            "instanceState" => [instance.state] = texts(element, ["name"])?,
             "blockDeviceMapping" => each(element, |_, item| {
-                each(item, |name, element| {
-                    if name == "deviceName" {
-                        instance.devices.push(text(element)?);
-                    }
-                    Ok(())
-                })
+                instance.devices.extend(texts(item, ["deviceName"])?);
+                Ok(())
             })?,
             _ => {}
         }
@@ -155,6 +116,18 @@ fn each(parent: &mut ScopedDecoder, mut take: impl FnMut(&str, &mut ScopedDecode
 /// Calls `take` with each item of the list `name` right below this element.
 fn items(parent: &mut ScopedDecoder, name: &str, mut take: impl FnMut(&mut ScopedDecoder) -> Read<()>) -> Read<()> {
     each(parent, |found, list| if found == name { each(list, |_, item| take(item)) } else { Ok(()) })
+}
+
+/// The texts of these elements right below this one; empty for those that are missing.
+fn texts<const N: usize>(parent: &mut ScopedDecoder, names: [&str; N]) -> Read<[String; N]> {
+    let mut found = [const { String::new() }; N];
+    each(parent, |name, element| {
+        if let Some(index) = names.iter().position(|wanted| *wanted == name) {
+            found[index] = text(element)?;
+        }
+        Ok(())
+    })?;
+    Ok(found)
 }
 
 fn text(element: &mut ScopedDecoder) -> Read<String> {

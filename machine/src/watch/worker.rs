@@ -85,10 +85,7 @@ impl Worker {
 
 /// Writes a new file: tasks of former releases may have put a link there.
 fn write(path: &Path, text: &str) -> io::Result<()> {
-    match fs::remove_file(path) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
+    files::unlink(path)?;
     OpenOptions::new().write(true).create_new(true).mode(0o644).open(path)?.write_all(text.as_bytes())
 }
 
