@@ -167,7 +167,7 @@ impl CoreHandle {
         let lane = Lane::of(&request);
         let bytes = request.encoded_len() + 256;
         self.duty.calls.insert(call, sink, asked);
-        let opened = self.inbox.offer(lane, Message::Open { call, caller, request }, bytes);
+        let opened = self.inbox.offer(lane, Message::Input(Input::Open { call, caller, request }), bytes);
         opened.map(|()| (call, lane)).map_err(|_| {
             self.duty.calls.remove(call);
             overloaded()
@@ -177,9 +177,9 @@ impl CoreHandle {
     /// The next message of a stream of submits; given back when too much waits.
     pub fn stream(&self, call: CallId, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
         let bytes = message.encoded_len() + 64;
-        match self.inbox.offer_or_return(Lane::Clients, Message::Stream { call, message }, bytes) {
+        match self.inbox.offer_or_return(Lane::Clients, Message::Input(Input::Stream { call, message }), bytes) {
             Ok(()) => Ok(()),
-            Err(Message::Stream { message, .. }) => Err(Box::new(message)),
+            Err(Message::Input(Input::Stream { message, .. })) => Err(Box::new(message)),
             Err(_) => unreachable!("what is given back is what was offered"),
         }
     }
@@ -187,7 +187,7 @@ impl CoreHandle {
     /// A worker's next message.
     pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), Full> {
         let bytes = message.encoded_len() + 64;
-        self.inbox.offer(Lane::Workers, Message::Worker { call, message }, bytes)
+        self.inbox.offer(Lane::Workers, Message::Input(Input::Worker { call, message }), bytes)
     }
 }
 

@@ -8,7 +8,7 @@ mod sessions;
 mod stored;
 mod streams;
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
 
 use coordinator_core::{allows, answered_anywhere, refusal};
 use futures::{Stream, stream};
@@ -23,11 +23,11 @@ use crate::{
     credentials::Broker,
     identity::Identity,
     member::{Member, Running},
+    permits::Permits,
     relay::NotSent,
     status,
 };
 
-use identities::Knocks;
 pub use methods::Methods;
 use stored::Stored;
 
@@ -43,7 +43,8 @@ const LARGE_ANSWER: usize = 16 << 10;
 pub struct Front {
     member: Arc<Member>,
     stored: Arc<Stored>,
-    knocks: Knocks,
+    /// Limits concurrent certificate requests, by address.
+    knocks: Permits<IpAddr>,
     broker: Option<Arc<Broker>>,
 }
 
@@ -58,7 +59,7 @@ impl Front {
     pub fn new(member: Arc<Member>) -> Self {
         let stored = Arc::new(Stored::new(&member.config));
         let broker = Broker::new(&member.config).map(Arc::new);
-        Self { member, stored, knocks: Knocks::default(), broker }
+        Self { member, stored, knocks: Permits::new(identities::MOST_KNOCKS), broker }
     }
 
     /// Makes a unary call. A call refused with `NOT_LEADER` is retried until `CALL_WAIT` is over.

@@ -7,9 +7,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coordinator_core::{CallId, Input};
-use proto::internal::{Caller, call_request};
-use proto::v1::{MemberStatus, StreamJobsRequest, WorkerMessage, worker_message};
+use coordinator_core::Input;
+use proto::internal::call_request;
+use proto::v1::{MemberStatus, worker_message};
 use scheduler::{Archive, Segment, State};
 use tokio::sync::oneshot;
 
@@ -27,14 +27,8 @@ pub type Archives = Option<Vec<Arc<Archive>>>;
 
 /// One thing for the core thread to do.
 pub enum Message {
-    /// From the replica, the snapshot thread, or the end of a call.
+    /// From the replica, another thread, or a call.
     Input(Input),
-    /// A call arrives.
-    Open { call: CallId, caller: Caller, request: call_request::Request },
-    /// A further message of a worker's call.
-    Worker { call: CallId, message: WorkerMessage },
-    /// A further message of a client's stream of submits.
-    Stream { call: CallId, message: StreamJobsRequest },
     /// Waits for the digest after `digest_index` (0: the newest).
     MemberStatus { digest_index: u64, answer: oneshot::Sender<MemberStatus> },
     /// Asks for a clone of the state.
@@ -113,10 +107,8 @@ struct Bounded {
 /// Whether a message waits for the core thread to wake up for something else, which the core's clock makes it do soon:
 /// a renewal is answered with many others, a tenth of a second later. Ten thousand workers renew 3,333 times a second.
 fn is_patient(message: &Message) -> bool {
-    match message {
-        Message::Worker { message, .. } => matches!(message.message, Some(worker_message::Message::Renew(_))),
-        _ => false,
-    }
+    let Message::Input(Input::Worker { message, .. }) = message else { return false };
+    matches!(message.message, Some(worker_message::Message::Renew(_)))
 }
 
 impl Lanes {
@@ -264,10 +256,13 @@ impl Inbox {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
+    use coordinator_core::CallId;
+    use proto::v1::WorkerMessage;
+
     use super::*;
 
     fn renewal(call: u64) -> Message {
-        Message::Worker { call: CallId(call), message: WorkerMessage::default() }
+        Message::Input(Input::Worker { call: CallId(call), message: WorkerMessage::default() })
     }
 
     fn taken(inbox: &Inbox) -> Vec<u64> {
@@ -276,8 +271,7 @@ mod tests {
         messages
             .into_iter()
             .map(|message| match message {
-                Message::Worker { call, .. } => call.0,
-                Message::Input(Input::Hangup { call }) => call.0,
+                Message::Input(Input::Worker { call, .. } | Input::Hangup { call }) => call.0,
                 Message::Input(Input::Tick) => 0,
                 _ => unreachable!(),
             })

@@ -20,12 +20,12 @@ use crate::{
         proven::{Proven, Refused},
     },
     listener::{Peer, network},
-    permits::{Permit, Permits},
+    permits::Permit,
     status,
 };
 
 /// Calls for a certificate that are under way at one time, over all addresses.
-const MOST_KNOCKS: usize = 256;
+pub(super) const MOST_KNOCKS: usize = 256;
 /// The delay before an invalid proof is refused. The call keeps its slot meanwhile, which slows guessing.
 const WRONG_PROOF: Duration = Duration::from_secs(1);
 /// Bytes of the name that a worker asks for.
@@ -35,28 +35,17 @@ const KEY_DIGITS: usize = 20;
 /// How long a client can renew its certificate before it must prove its identity again.
 const PEOPLES_TIME_S: i64 = 7 * 86_400;
 
-/// Limits concurrent certificate requests, by address.
-#[derive(Clone)]
-pub struct Knocks(Permits<IpAddr>);
-
-impl Default for Knocks {
-    fn default() -> Self {
-        Self(Permits::new(MOST_KNOCKS))
-    }
-}
-
-impl Knocks {
-    fn take(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
+impl Front {
+    /// A place among the calls for certificates, if the caller's address hasn't used up its share.
+    fn knock(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
         let address = extensions.get::<Peer>().map(|peer| peer.address.ip());
         let address = address.ok_or_else(|| status::internal("a call from nowhere"))?;
-        self.0.take(&network(address)).ok_or_else(|| {
+        self.knocks.take(&network(address)).ok_or_else(|| {
             let message = format!("too many calls for certificates are under way from {address}");
             status::refused(Code::Unavailable, "TOO_MANY_CALLS", &message, "call again in a second", "")
         })
     }
-}
 
-impl Front {
     pub(super) async fn get_caller(&self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
         let (_, extensions, message) = request.into_parts();
         match self.unary(&extensions, call_request::Request::GetCaller(message)).await? {
@@ -87,7 +76,7 @@ impl Front {
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssuedCertificate>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let (permit, front) = (self.knocks.take(&extensions)?, self.clone());
+        let (permit, front) = (self.knock(&extensions)?, self.clone());
         // In a task of its own, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
             let issued = front.issue(&extensions, message).await;

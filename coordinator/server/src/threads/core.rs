@@ -179,6 +179,8 @@ impl Thread {
     fn take(&mut self, message: Message, now: u64, wall: i64) {
         let core = &mut self.parts.core;
         match message {
+            // The watchdog may have ended the call while this thread was stalled.
+            Message::Input(Input::Open { call, .. }) if !self.parts.duty.calls.has(call) => {}
             Message::Input(input) => {
                 if let Input::Hangup { call } = &input {
                     self.parts.duty.calls.remove(*call);
@@ -195,13 +197,6 @@ impl Thread {
                     core.step(input, now, wall);
                 }
             }
-            // The watchdog may have ended the call while this thread was stalled.
-            Message::Open { call, caller, request } if self.parts.duty.calls.has(call) => {
-                core.step(Input::Open { call, caller, request }, now, wall);
-            }
-            Message::Open { .. } => {}
-            Message::Worker { call, message } => core.step(Input::Worker { call, message }, now, wall),
-            Message::Stream { call, message } => core.step(Input::Stream { call, message }, now, wall),
             Message::MemberStatus { digest_index, answer } => self.statuses.push((digest_index, answer)),
             Message::State { answer } => drop(answer.send(core.state().clone())),
             Message::Archives { segments, answer } => self.parts.history.read_for(answer, segments),
