@@ -15,9 +15,14 @@ mod spawn;
 mod staging;
 mod submits;
 
-use std::time::Duration;
+use std::{fs, path::Path, process::Command, time::Duration};
 
-use crate::figure::{Bar, Figure};
+use anyhow::{Context, ensure};
+
+use crate::{
+    figure::{Bar, Figure},
+    load::{Loaded, carry},
+};
 
 /// Figures that are measured together.
 pub struct Measurement {
@@ -33,17 +38,17 @@ pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: st
 /// All others.
 pub const MEASUREMENTS: [Measurement; 13] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
-    Measurement { bars: &dispatch::BARS, measure: dispatch::measure },
-    Measurement { bars: &submits::BARS, measure: submits::measure },
+    Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },
+    Measurement { bars: &submits::BARS, measure: || without_workers(submits::measure) },
     Measurement { bars: &latency::BARS, measure: latency::measure },
-    Measurement { bars: &array::BARS, measure: array::measure },
-    Measurement { bars: &million::BARS, measure: million::measure },
-    Measurement { bars: &sessions::BARS, measure: sessions::measure },
-    Measurement { bars: &reads::BARS, measure: reads::measure },
+    Measurement { bars: &array::BARS, measure: || without_workers(array::measure) },
+    Measurement { bars: &million::BARS, measure: || without_workers(million::measure) },
+    Measurement { bars: &sessions::BARS, measure: || without_workers(sessions::measure) },
+    Measurement { bars: &reads::BARS, measure: || without_workers(reads::measure) },
     Measurement { bars: &command_line::BARS, measure: command_line::measure },
     Measurement { bars: &[pool_start::START], measure: pool_start::measure },
     Measurement { bars: &[pool_decision::DECISION], measure: pool_decision::measure },
-    Measurement { bars: &failover::BARS, measure: failover::measure },
+    Measurement { bars: &failover::BARS, measure: || without_workers(failover::measure) },
     Measurement { bars: &[grid_start::START], measure: grid_start::measure },
 ];
 
@@ -52,4 +57,19 @@ const PATIENCE: Duration = Duration::from_secs(120);
 
 fn milliseconds(time: Duration) -> f64 {
     time.as_secs_f64() * 1000.0
+}
+
+/// Measures on a new grid that has no workers of its own.
+fn without_workers(measure: impl AsyncFnOnce(&Loaded) -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<Figure>> {
+    let grid = Loaded::start(0)?;
+    carry(measure(&grid))
+}
+
+/// Makes `program` from a source in C, with one more option for the compiler.
+fn compile(program: &Path, source: &str, option: &str) -> anyhow::Result<()> {
+    let file = program.with_extension("c");
+    fs::write(&file, source)?;
+    let compiled = Command::new("cc").args(["-O2", option, "-o"]).arg(program).arg(&file).status();
+    ensure!(compiled.context("can't run cc")?.success(), "cc failed");
+    Ok(())
 }

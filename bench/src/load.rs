@@ -5,9 +5,13 @@ pub mod check;
 pub mod clients;
 pub mod connection;
 pub mod disk;
-pub mod fleet;
-pub mod grid;
+mod fleet;
+mod grid;
 mod metrics;
 pub mod process;
 pub mod s3;
 mod worker;
+
+pub use clients::Jobs;
+pub use fleet::{Fleet, Snapshot};
+pub use grid::{Loaded, carry};

@@ -4,10 +4,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     fmt::Write as _,
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
     time::{Duration, Instant},
 };
 
@@ -58,17 +55,8 @@ impl AutoScaling {
         let groups =
             Groups { desired: names.iter().map(|name| ((*name).to_owned(), 0)).collect(), ..Groups::default() };
         let groups = Arc::new(Mutex::new(groups));
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
         let served = Arc::clone(&groups);
-        // The thread ends with the test's process.
-        thread::spawn(move || {
-            for stream in listener.incoming().flatten() {
-                let groups = Arc::clone(&served);
-                thread::spawn(move || serve(&stream, &groups));
-            }
-        });
-        Self { url, groups }
+        Self { url: crate::serve(move |head, body| respond(head, body, &served)), groups }
     }
 
     /// The environment variables that point the AWS SDK at this service.
@@ -225,48 +213,27 @@ impl Groups {
     }
 }
 
-/// Answers one request, and hangs up.
-fn serve(stream: &TcpStream, groups: &Mutex<Groups>) {
-    let mut reader = BufReader::new(stream);
-    let (mut line, mut length, mut signature) = (String::new(), 0, String::new());
-    while reader.read_line(&mut line).is_ok_and(|read| read > 0) && line != "\r\n" {
-        let (name, value) = line.split_once(':').unwrap_or_default();
-        match name.to_ascii_lowercase().as_str() {
-            "content-length" => length = value.trim().parse().unwrap(),
-            "authorization" => value.clone_into(&mut signature),
-            _ => {}
-        }
-        line.clear();
-    }
-    let mut body = vec![0; length];
-    if length == 0 || reader.read_exact(&mut body).is_err() {
-        return;
-    }
+/// The status and the document that answer a request.
+fn respond(head: &str, body: &str, groups: &Mutex<Groups>) -> (u16, String) {
     // No name or value that is read here has a letter that would be escaped.
-    let pairs = std::str::from_utf8(&body).unwrap().split('&').filter_map(|pair| pair.split_once('='));
+    let pairs = body.split('&').filter_map(|pair| pair.split_once('='));
     let form: BTreeMap<String, String> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
     let action = form.get("Action").cloned().unwrap_or_default();
     let service = if action == "PutMetricData" { "monitoring" } else { "autoscaling" };
     let mut groups = groups.lock().unwrap_or_else(PoisonError::into_inner);
     groups.calls += 1;
-    let answer = if !signature.contains(&format!("/eu-central-1/{service}/aws4_request")) {
+    let answer = if !head.contains(&format!("/eu-central-1/{service}/aws4_request")) {
         Err(("IncompleteSignature", "the request isn't signed".to_owned()))
     } else if groups.calls.is_multiple_of(7) && service == "autoscaling" {
         Err(("Throttling", "Rate exceeded".to_owned()))
     } else {
         groups.answer(&form).map_err(|message| ("ValidationError", message))
     };
-    drop(groups);
-    let (status, text) = match answer {
-        Ok(result) => {
-            ("200 OK", format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>"))
-        }
+    match answer {
+        Ok(result) => (200, format!("<{action}Response><{action}Result>{result}</{action}Result></{action}Response>")),
         Err((code, message)) => {
             let error = format!("<Type>Sender</Type><Code>{code}</Code><Message>{message}</Message>");
-            ("400 Bad Request", format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"))
+            (400, format!("<ErrorResponse><Error>{error}</Error></ErrorResponse>"))
         }
-    };
-    let head =
-        format!("HTTP/1.1 {status}\r\ncontent-type: text/xml\r\ncontent-length: {}\r\nconnection: close", text.len());
-    let _ = write!(&*stream, "{head}\r\n\r\n{text}");
+    }
 }

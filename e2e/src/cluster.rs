@@ -12,7 +12,7 @@ use std::{
     process::{self, Child, Command, Stdio},
     sync::atomic::{AtomicU32, Ordering},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -20,29 +20,20 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
+    command_line::{COORDINATORS, CommandLine, ELECTED},
+    disk::Disk,
     network::Network,
-    output::{Output, Running},
-    permission::skip,
+    output::{Output, Running, show_end},
     processes::{kill_processes_of, processes_of},
-    programs::{bare, bare_millgrid},
-    replicas,
+    programs::bare,
     wait::{eventually, until},
 };
-
-/// The coordinators of every cluster.
-const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 
 /// The worker of every cluster.
 const WORKER: &str = "worker-1";
 
 /// Where each coordinator serves, on an address of its own: clients and workers, peers, metrics, load balancers.
 const PORTS: [u16; 4] = [23_070, 23_170, 23_270, 23_370];
-
-/// A process that was killed is gone by then.
-const GONE: Duration = Duration::from_secs(5);
-
-/// By then a grid that was just started has a leader, or another one leads.
-const ELECTED: Duration = Duration::from_secs(15);
 
 /// Where the processes of a cluster are.
 pub enum Hosting {
@@ -60,7 +51,7 @@ pub struct Cluster {
     moved: BTreeSet<String>,
     environments: BTreeMap<String, Vec<(String, String)>>,
     processes: BTreeMap<String, Child>,
-    mounts: Vec<PathBuf>,
+    disks: Vec<Disk>,
     folder: TempDir,
 }
 
@@ -83,7 +74,7 @@ impl Cluster {
             moved: BTreeSet::new(),
             environments: BTreeMap::new(),
             processes: BTreeMap::new(),
-            mounts: Vec::new(),
+            disks: Vec::new(),
             folder,
         };
         for name in ["home", "work", "logs"].iter().chain(&COORDINATORS).chain([&WORKER]) {
@@ -124,6 +115,11 @@ impl Cluster {
         self.environments.entry(name.to_owned()).or_default().push((variable.to_owned(), value.into()));
     }
 
+    /// The same for a key of the three coordinators, named without `MILLGRID_COORDINATOR_`.
+    pub fn set_all(&mut self, key: &str, value: &str) {
+        COORDINATORS.iter().for_each(|name| self.set(name, &format!("MILLGRID_COORDINATOR_{key}"), value));
+    }
+
     /// Takes such a variable away again.
     pub fn unset(&mut self, name: &str, variable: &str) {
         self.environments.entry(name.to_owned()).or_default().retain(|(known, _)| known != variable);
@@ -153,15 +149,9 @@ impl Cluster {
     /// is said and under `CI=true` is a failure.
     #[track_caller]
     pub fn limit_disk(&mut self, name: &str, mib: u64) -> bool {
-        let folder = self.data(name);
-        let size = format!("size={mib}m");
-        let output = Command::new("mount").args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(&folder).output().unwrap();
-        if output.status.success() {
-            self.mounts.push(folder);
-        } else {
-            skip("a disk of its own (root)", String::from_utf8_lossy(&output.stderr).trim());
-        }
-        output.status.success()
+        let Some(disk) = Disk::mount(self.data(name), mib) else { return false };
+        self.disks.push(disk);
+        true
     }
 
     /// Starts the coordinators, tells them who they are, and waits for a leader.
@@ -224,7 +214,7 @@ impl Cluster {
     pub fn health(&self, name: &str, path: &str) -> Option<(u16, String)> {
         let mut stream =
             self.place.on(name, || TcpStream::connect((self.addresses[name], self.ports(name)[3]))).ok()?;
-        stream.set_read_timeout(Some(GONE)).unwrap();
+        stream.set_read_timeout(Some(Duration::from_secs(5))).unwrap();
         write!(stream, "GET {path} HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n").ok()?;
         let mut answer = String::new();
         stream.read_to_string(&mut answer).ok()?;
@@ -259,16 +249,6 @@ impl Cluster {
         self.folder().join(name)
     }
 
-    /// A file in the folder where `millgrid` works, which tasks see too.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.folder().join("work").join(name)
-    }
-
-    /// The lines of a file in the `work` folder; none if it doesn't exist.
-    pub fn lines(&self, name: &str) -> Vec<String> {
-        fs::read_to_string(self.file(name)).unwrap_or_default().lines().map(str::to_owned).collect()
-    }
-
     /// The network that it is on.
     #[track_caller]
     pub fn network(&self) -> &Network {
@@ -288,11 +268,6 @@ impl Cluster {
         if self.moved.contains(name) { PORTS.map(|port| port + 1_000) } else { PORTS }
     }
 
-    /// Runs `millgrid` to its end, on the host `client`, with all coordinators as endpoints.
-    pub fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
-        self.start_millgrid_on("client", arguments).output()
-    }
-
     /// Starts `millgrid` on a host, with all coordinators as endpoints.
     pub fn start_millgrid_on<S: AsRef<OsStr>>(&self, host: &str, arguments: impl IntoIterator<Item = S>) -> Running {
         let mut command = self.bare_command();
@@ -304,46 +279,10 @@ impl Cluster {
         self.place.on(host, || Running::start(&mut command))
     }
 
-    /// `submit` with these arguments: the job's number.
-    #[track_caller]
-    pub fn submit(&self, arguments: &[&str]) -> u64 {
-        self.millgrid(["submit"].iter().chain(arguments)).ok().id()
-    }
-
-    /// `show ID -o json`, with its tasks.
-    #[track_caller]
-    pub fn job(&self, id: u64) -> Value {
-        self.millgrid(["show", &id.to_string(), "--tasks", "-o", "json"]).ok().json()
-    }
-
-    /// Waits until the job is in this state; returns it.
-    #[track_caller]
-    pub fn wait_for_state(&self, id: u64, state: &str, limit: Duration) -> Value {
-        eventually(&format!("job {id} is {state}"), limit, || {
-            let job = self.job(id);
-            (job["state"] == state).then_some(job)
-        })
-    }
-
-    /// The leader's name, once there is one.
-    #[track_caller]
-    pub fn leader(&self) -> String {
-        eventually("there is a leader", ELECTED, || {
-            let status = self.millgrid(["cluster", "status", "-o", "json", "--timeout", "2s"]);
-            (status.code == 0).then(|| status.json()["leader"].as_str().map(str::to_owned)).flatten()
-        })
-    }
-
     /// The coordinators but this one.
     pub fn others(&self, name: &str) -> [&'static str; 2] {
         let others: Vec<&str> = COORDINATORS.into_iter().filter(|other| *other != name).collect();
         others.try_into().unwrap_or_else(|_| panic!("no coordinator is named `{name}`"))
-    }
-
-    /// Waits until all three replicas are reachable and have the same digest at one index.
-    #[track_caller]
-    pub fn check_replicas(&self) {
-        replicas::agree(|arguments| self.millgrid([&["cluster", "status"], arguments].concat()));
     }
 
     fn issue_certificates(&self) {
@@ -389,16 +328,6 @@ cpu_milli = 2000
         fs::write(self.folder().join(format!("{name}.toml")), head + more).unwrap();
     }
 
-    fn bare_command(&self) -> Command {
-        let mut command = bare_millgrid(&self.folder().join("home"));
-        command.current_dir(self.folder().join("work"));
-        command
-    }
-
-    fn folder(&self) -> &Path {
-        self.folder.path()
-    }
-
     /// The folder of its authority, with all certificates and keys.
     pub fn certificates(&self) -> PathBuf {
         self.folder().join("ca")
@@ -406,6 +335,23 @@ cpu_milli = 2000
 
     fn log_file(&self, name: &str) -> PathBuf {
         self.folder().join("logs").join(format!("{name}.log"))
+    }
+}
+
+impl CommandLine for Cluster {
+    /// Runs `millgrid` to its end, on the host `client`, with all coordinators as endpoints.
+    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
+        self.start_millgrid_on("client", arguments).output()
+    }
+
+    /// `show ID -o json`, with its tasks.
+    #[track_caller]
+    fn job(&self, id: u64) -> Value {
+        self.json(&["show", &id.to_string(), "--tasks"])
+    }
+
+    fn folder(&self) -> &Path {
+        self.folder.path()
     }
 }
 
@@ -423,9 +369,7 @@ impl Drop for Cluster {
     fn drop(&mut self) {
         if thread::panicking() {
             for name in COORDINATORS.iter().chain([&WORKER]) {
-                let log = self.log(name);
-                let lines: Vec<&str> = log.lines().collect();
-                eprintln!("--- {name}\n{}", lines[lines.len().saturating_sub(30)..].join("\n"));
+                show_end(&self.log_file(name), 30);
             }
         }
         for child in self.processes.values_mut() {
@@ -433,16 +377,7 @@ impl Drop for Cluster {
             let _ = child.kill();
             let _ = child.wait();
         }
-        // The keeper and its tasks are killed repeatedly, since they may fork meanwhile.
-        let start = Instant::now();
-        while kill_processes_of(self.folder()) > 0 && start.elapsed() < GONE {
-            thread::sleep(Duration::from_millis(10));
-        }
-        for mount in &self.mounts {
-            let status = Command::new("umount").arg(mount).status();
-            let done = status.is_ok_and(|status| status.success());
-            assert!(done || thread::panicking(), "{} is still mounted", mount.display());
-        }
+        kill_processes_of(self.folder());
         let left = processes_of(self.folder());
         assert!(left.is_empty() || thread::panicking(), "processes were left behind: {left:#?}");
     }

@@ -14,13 +14,13 @@ pub fn whole(document: &Value, field: &str) -> u64 {
     document[field].as_u64().unwrap_or_else(|| panic!("`{field}` is no whole number in {document}"))
 }
 
-/// Checks that every field is there and of its type: `text`, `whole`, `integer`, `number`, `bool`, `array`,
-/// `object`, `time` (RFC 3339 UTC); `?` behind a type allows null.
+/// Checks that each of `fields`, written as `NAME:TYPE NAME:TYPE`, is there and of its type: `text`, `whole`, `integer`,
+/// `number`, `bool`, `array`, `object`, `time` (RFC 3339 UTC); `?` behind a type allows null.
 #[track_caller]
-pub fn check_fields(document: &Value, fields: &[(&str, &str)]) {
-    for (name, kind) in fields {
+pub fn check_fields(document: &Value, fields: &str) {
+    for (name, kind) in fields.split_whitespace().map(|field| field.split_once(':').unwrap()) {
         let Some(value) = document.get(name) else { panic!("`{name}` is missing in {document}") };
-        let (kind, optional) = kind.strip_suffix('?').map_or((*kind, false), |kind| (kind, true));
+        let (kind, optional) = kind.strip_suffix('?').map_or((kind, false), |kind| (kind, true));
         let fits = match kind {
             "text" => value.is_string(),
             "whole" => value.is_u64(),

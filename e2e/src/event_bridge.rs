@@ -1,11 +1,6 @@
 //! A stand-in for `PutEvents` of Amazon EventBridge, and for a collector of traces at the same address.
 
-use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{TcpListener, TcpStream},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
-    thread,
-};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 
@@ -36,11 +31,14 @@ impl EventBridge {
 
     /// Serves until the test's process ends.
     pub fn start() -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let url = format!("http://{}", listener.local_addr().unwrap());
-        let received = Arc::new(Mutex::default());
+        let received = Arc::new(Mutex::new(Received::default()));
         let served = Arc::clone(&received);
-        thread::spawn(move || listener.incoming().flatten().for_each(|stream| serve(&stream, &served)));
+        let url = crate::serve(move |head, body| {
+            let body: Value = serde_json::from_str(body).unwrap();
+            // A failed assertion poisons the lock, so that no retry is answered and the test fails.
+            let (status, answer) = served.lock().unwrap().answer(head, &body);
+            (status, answer.to_string())
+        });
         Self { url, received }
     }
 
@@ -81,16 +79,4 @@ impl Received {
         self.events.push(serde_json::from_str(entry["Detail"].as_str().unwrap()).unwrap());
         json!({"EventId": self.entries.to_string()})
     }
-}
-
-/// Answers one request, and hangs up.
-fn serve(stream: &TcpStream, received: &Mutex<Received>) {
-    let (mut reader, mut head) = (BufReader::new(stream), String::new());
-    while reader.read_line(&mut head).is_ok_and(|read| read > 2) {}
-    let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-    // A coordinator may be killed in the middle of a request.
-    let Ok(body) = serde_json::from_reader(reader.take(length.unwrap_or(0))) else { return };
-    let (status, answer) = received.lock().unwrap_or_else(PoisonError::into_inner).answer(&head, &body);
-    let text = answer.to_string();
-    let _ = write!(&*stream, "HTTP/1.1 {status} \r\ncontent-length: {}\r\nconnection: close\r\n\r\n{text}", text.len());
 }

@@ -16,19 +16,15 @@ use serde_json::Value;
 use tempfile::TempDir;
 
 use crate::{
-    output::{Output, Running},
+    command_line::{COORDINATORS, CommandLine},
+    output::{Output, Running, show_end},
     permission::skip,
     ports, processes,
-    programs::{Environment, bare_millgrid},
-    replicas,
-    wait::{eventually, until},
+    programs::Environment,
 };
 
 /// What `down` may take, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
 const DOWN: Duration = Duration::from_secs(10);
-
-/// By then members that can reach each other have a leader.
-const ELECTED: Duration = Duration::from_secs(15);
 
 /// Tests that measure wait here until they are alone.
 static ROOM: RwLock<()> = RwLock::new(());
@@ -166,13 +162,6 @@ impl Grid {
         command
     }
 
-    /// Like `command`, without the environment of `dev env`.
-    pub fn bare_command(&self) -> Command {
-        let mut command = bare_millgrid(&self.folder().join("home"));
-        command.current_dir(self.work());
-        command
-    }
-
     /// Runs a script in bash, with the environment of [`Grid::command`], and `millgrid` and `~/bin` on its PATH.
     pub fn shell(&self, script: &str) -> Output {
         let (millgrid, mut shell) = (self.command::<&str>([]), Command::new("bash"));
@@ -185,11 +174,6 @@ impl Grid {
         let programs = Path::new(millgrid.get_program()).parent().unwrap();
         shell.args(["-c", &format!("PATH=$1:~/bin:$PATH\n{script}"), "bash"]).arg(programs).current_dir(self.work());
         Running::start(shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped())).output()
-    }
-
-    /// Runs `millgrid` to its end.
-    pub fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
-        Running::start(&mut self.command(arguments)).output()
     }
 
     /// Starts `millgrid`.
@@ -206,28 +190,10 @@ impl Grid {
         Running::start(&mut command).output()
     }
 
-    /// `submit` with these arguments: the job's number.
-    #[track_caller]
-    pub fn submit(&self, arguments: &[&str]) -> u64 {
-        self.millgrid(["submit"].iter().chain(arguments)).ok().id()
-    }
-
-    /// `submit -- sh -c SCRIPT` with these options.
-    #[track_caller]
-    pub fn submit_shell(&self, options: &[&str], script: &str) -> u64 {
-        self.submit(&[options, &["--", "sh", "-c", script]].concat())
-    }
-
-    /// `show ID -o json`.
-    #[track_caller]
-    pub fn job(&self, id: u64) -> Value {
-        self.millgrid(["show", &id.to_string(), "-o", "json"]).ok().json()
-    }
-
     /// The tasks of a job, with their attempts, by index.
     #[track_caller]
     pub fn tasks(&self, id: u64) -> Vec<Value> {
-        let job = self.millgrid(["show", &id.to_string(), "--tasks", "--attempts", "-o", "json"]).ok().json();
+        let job = self.json(&["show", &id.to_string(), "--tasks", "--attempts"]);
         job["task_list"].as_array().unwrap_or_else(|| panic!("no `task_list` in {job}")).clone()
     }
 
@@ -237,34 +203,6 @@ impl Grid {
         let tasks = self.tasks(id);
         assert_eq!(tasks.len(), 1, "{tasks:?}");
         tasks[0].clone()
-    }
-
-    /// Waits until the job is in one of these states, separated by `|`; returns it.
-    #[track_caller]
-    pub fn wait_for_state(&self, id: u64, states: &str, limit: Duration) -> Value {
-        let mut last = Value::Null;
-        let what = format!("job {id} is {states}");
-        eventually(&what, limit, || {
-            last = self.job(id);
-            let state = last["state"].as_str().unwrap_or_default();
-            states.split('|').any(|wanted| wanted == state).then(|| last.clone())
-        })
-    }
-
-    /// Waits until every task of the job has ended; returns the job.
-    #[track_caller]
-    pub fn wait_for_end(&self, id: u64, limit: Duration) -> Value {
-        self.wait_for_state(id, "succeeded|failed|cancelled|skipped", limit)
-    }
-
-    /// The leader's name, once there is one.
-    #[track_caller]
-    pub fn leader(&self) -> String {
-        eventually("there is a leader", ELECTED, || {
-            let status = self.millgrid(["cluster", "status", "-o", "json", "--timeout", "2s"]);
-            let leader = (status.code == 0).then(|| status.json()["leader"].as_str().map(str::to_owned));
-            leader.flatten()
-        })
     }
 
     /// `dev status -o json`.
@@ -280,22 +218,6 @@ impl Grid {
         let list = status["processes"].as_array().cloned().unwrap_or_default();
         let found = list.into_iter().find(|process| process["name"] == name);
         found.unwrap_or_else(|| panic!("no process `{name}` in {status}"))
-    }
-
-    /// Waits until all three replicas are reachable and have the same digest.
-    #[track_caller]
-    pub fn check_replicas(&self) {
-        replicas::agree(|arguments| self.millgrid([&["cluster", "status"], arguments].concat()));
-    }
-
-    /// The folder with all files of this grid, its state included.
-    pub fn folder(&self) -> &Path {
-        self.folder.as_ref().expect("it goes only with the grid").path()
-    }
-
-    /// Where commands run.
-    pub fn work(&self) -> PathBuf {
-        self.folder().join("work")
     }
 
     /// The folder given to `--state`.
@@ -319,6 +241,22 @@ impl Grid {
         self.dev("restart", &[name]).ok();
     }
 
+    /// Restarts each coordinator with a changed configuration file.
+    #[track_caller]
+    pub fn reconfigure(&self, change: impl Fn(&str) -> String) {
+        for name in COORDINATORS {
+            let file = self.state.join(format!("config/{name}.toml"));
+            fs::write(&file, change(&fs::read_to_string(&file).unwrap())).unwrap();
+            self.dev("restart", &[name]).ok();
+        }
+    }
+
+    /// The objects below a folder of the grid's own that contain this text.
+    pub fn stored(&self, folder: &str, text: &str) -> Vec<PathBuf> {
+        let holds = |path: &PathBuf| fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(text));
+        files_below(&self.object(".millgrid").join(folder)).into_iter().filter(holds).collect()
+    }
+
     /// The file behind `s3://dev/KEY`.
     pub fn object(&self, key: &str) -> PathBuf {
         self.state.join("s3/dev").join(key)
@@ -336,40 +274,29 @@ impl Grid {
         fs::read_to_string(self.object(key)).ok()
     }
 
-    /// The path of a file in the `work` folder. Tests that share a grid must choose distinct names.
-    pub fn file(&self, name: &str) -> PathBuf {
-        self.work().join(name)
-    }
-
-    /// The lines of a file in the `work` folder; none if it doesn't exist.
-    pub fn lines(&self, name: &str) -> Vec<String> {
-        fs::read_to_string(self.file(name)).unwrap_or_default().lines().map(str::to_owned).collect()
-    }
-
-    /// Waits until a file of the `work` folder has at least so many lines.
-    #[track_caller]
-    pub fn wait_for_lines(&self, name: &str, count: usize, limit: Duration) {
-        until(&format!("{count} lines in {name}"), limit, || self.lines(name).len() >= count);
-    }
-
     fn show_logs(&self) {
-        let mut folders = vec![self.state.clone()];
-        while let Some(folder) = folders.pop() {
-            for entry in fs::read_dir(folder).into_iter().flatten().flatten() {
-                let path = entry.path();
-                if path.is_dir() && !path.ends_with("s3") && !path.ends_with("tasks") {
-                    folders.push(path);
-                } else if path.extension().is_some_and(|extension| extension == "log")
-                    // Segments of the write-ahead log are binary.
-                    && !entry.file_name().to_string_lossy().starts_with("segment-")
-                {
-                    let text = fs::read(&path).unwrap_or_default();
-                    let text = String::from_utf8_lossy(&text).into_owned();
-                    let lines: Vec<&str> = text.lines().collect();
-                    eprintln!("--- {}\n{}", path.display(), lines[lines.len().saturating_sub(15)..].join("\n"));
-                }
+        for path in files_below(&self.state) {
+            let name = path.strip_prefix(&self.state).unwrap().to_string_lossy();
+            // Segments of the write-ahead log are binary.
+            if name.ends_with(".log") && !["s3/", "tasks/", "segment-"].iter().any(|part| name.contains(part)) {
+                show_end(&path, 15);
             }
         }
+    }
+}
+
+impl CommandLine for Grid {
+    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
+        Running::start(&mut self.command(arguments)).output()
+    }
+
+    #[track_caller]
+    fn job(&self, id: u64) -> Value {
+        self.json(&["show", &id.to_string()])
+    }
+
+    fn folder(&self) -> &Path {
+        self.folder.as_ref().expect("it goes only with the grid").path()
     }
 }
 
@@ -407,4 +334,10 @@ impl Drop for Test {
             self.grid.check_replicas();
         }
     }
+}
+
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let is_folder = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
+    entries.flat_map(|entry| if is_folder(&entry) { files_below(&entry.path()) } else { vec![entry.path()] }).collect()
 }

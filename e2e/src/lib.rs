@@ -2,15 +2,18 @@
 //!
 //! A test takes [`Grid::shared`] when it only submits work, [`Grid::start`] when it breaks something, and
 //! [`Grid::start_alone`] when it measures. However the test ends, the grid's replicas are compared and every
-//! process of it is gone afterwards.
+//! process of it is gone afterwards. A [`Cluster`] is set up without `millgrid dev`; [`CommandLine`] drives both kinds.
 
 #![allow(clippy::unwrap_used)]
 
 mod auto_scaling;
 mod cluster;
+mod command_line;
+mod disk;
 mod document;
 mod event_bridge;
 mod grid;
+mod http;
 mod machine;
 mod network;
 mod output;
@@ -18,15 +21,16 @@ mod permission;
 mod ports;
 mod processes;
 mod programs;
-mod replicas;
 mod transcript;
 mod wait;
 
 pub use auto_scaling::{AutoScaling, Change};
 pub use cluster::{Cluster, Hosting};
+pub use command_line::{COORDINATORS, CommandLine};
 pub use document::{check_fields, text, whole};
 pub use event_bridge::{EventBridge, Received};
 pub use grid::{Grid, Options, Test};
+pub use http::serve;
 pub use machine::Machine;
 pub use network::Network;
 pub use output::{Output, Running};

@@ -6,13 +6,11 @@ use std::{
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-use crate::{grid::Grid, output::Running, permission::skip, processes::kill_processes_of, programs::bare, wait::until};
+use crate::{CommandLine, Grid, Running, bare, disk::Disk, processes::kill_processes_of, until};
 
-/// Processes that were killed are gone by then.
-const GONE: Duration = Duration::from_secs(5);
 /// A worker has joined by then.
 const JOINED: Duration = Duration::from_secs(30);
 /// Tasks see the files of the test.
@@ -23,7 +21,8 @@ pub struct Machine {
     folder: PathBuf,
     environment: Vec<(&'static str, String)>,
     agent: Option<Child>,
-    mounted: bool,
+    /// Unmounted after the processes have ended.
+    _disk: Option<Disk>,
     /// See [`Self::start_sandboxed_after`]; empty: the agent is started directly.
     prelude: String,
 }
@@ -43,7 +42,7 @@ impl Machine {
     #[track_caller]
     pub fn start_with_disk(grid: &Grid, name: &str, extra: &str, mib: u64) -> Option<Self> {
         let mut machine = Self::prepare(grid, name, &format!("{AS_WORKER}{extra}"));
-        machine.mount_disk(mib)?;
+        machine._disk = Some(Disk::mount(machine.state(), mib)?);
         machine.start_agent();
         Some(machine)
     }
@@ -68,40 +67,23 @@ impl Machine {
             Self::prepare(grid, name, &format!("sandbox = 'required'\nlabels.machine = '{name}'\n{extra}"));
         fs::set_permissions(&machine.folder, fs::Permissions::from_mode(0o711)).unwrap();
         machine.prelude = prelude.to_owned();
-        disk_mib.map_or(Some(()), |mib| machine.mount_disk(mib))?;
+        if let Some(mib) = disk_mib {
+            machine._disk = Some(Disk::mount(machine.state(), mib)?);
+        }
         machine.start_agent();
         until("the worker joins", JOINED, || grid.millgrid(["worker", "show", name]).code == 0);
         Some(machine)
     }
 
+    /// Starts a machine that has only a join token and the lines `extra`, in a folder of its own below `parent`.
     #[track_caller]
-    fn mount_disk(&mut self, mib: u64) -> Option<()> {
-        let size = format!("size={mib}m");
-        let mut mount = Command::new("mount");
-        let output = mount.args(["-t", "tmpfs", "-o", &size, "tmpfs"]).arg(self.state()).output().unwrap();
-        if !output.status.success() {
-            skip("a disk of its own (root)", String::from_utf8_lossy(&output.stderr).trim());
-            return None;
-        }
-        self.mounted = true;
-        Some(())
-    }
-
-    /// Starts a machine that has only a join token, in a folder of its own below `parent`.
-    #[track_caller]
-    pub fn start_with_token(parent: &Path, token: &str) -> Self {
-        Self::start_with_token_and(parent, token, "")
-    }
-
-    /// Like `start_with_token`, with further lines of configuration.
-    #[track_caller]
-    pub fn start_with_token_and(parent: &Path, token: &str, extra: &str) -> Self {
+    pub fn start_with_token(parent: &Path, token: &str, extra: &str) -> Self {
         let folder = tempfile::Builder::new().prefix("machine-").tempdir_in(parent).unwrap().keep();
         let state = folder.join("state");
         let config =
             format!("token = '{token}'\nstate_dir = {state:?}\ncpus = 1\nmemory = '1G'\ntask_users = 'none'\n");
         fs::write(folder.join("worker.toml"), config + extra).unwrap();
-        let mut machine = Self { folder, environment: Vec::new(), agent: None, mounted: false, prelude: String::new() };
+        let mut machine = Self { folder, environment: Vec::new(), agent: None, _disk: None, prelude: String::new() };
         machine.start_agent();
         machine
     }
@@ -154,7 +136,7 @@ impl Machine {
         fs::create_dir(state).unwrap();
         let names = ["AWS_ENDPOINT_URL_S3", "AWS_REGION", "AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"];
         let environment = names.map(|name| (name, grid.variable(name))).to_vec();
-        Self { folder, environment, agent: None, mounted: false, prelude: String::new() }
+        Self { folder, environment, agent: None, _disk: None, prelude: String::new() }
     }
 
     fn start_agent(&mut self) {
@@ -203,13 +185,6 @@ impl Drop for Machine {
             let _ = agent.kill();
             let _ = agent.wait();
         }
-        let start = Instant::now();
-        while kill_processes_of(&self.folder) > 0 && start.elapsed() < GONE {
-            thread::sleep(Duration::from_millis(10));
-        }
-        if self.mounted {
-            let done = Command::new("umount").arg(self.state()).status().is_ok_and(|status| status.success());
-            assert!(done || thread::panicking(), "{} is still mounted", self.state().display());
-        }
+        kill_processes_of(&self.folder);
     }
 }

@@ -3,6 +3,7 @@
 use std::{
     io::Read,
     os::unix::process::ExitStatusExt,
+    path::Path,
     process::{Child, Command, ExitStatus},
     thread::{self, JoinHandle},
     time::{Duration, Instant},
@@ -78,6 +79,14 @@ impl Output {
         error.unwrap_or_else(|| panic!("no error document: {}\n--- stderr\n{}", self.command, self.stderr))
     }
 
+    /// Stdout as a number in each line, in ascending order.
+    #[track_caller]
+    pub fn ids(&self) -> Vec<u64> {
+        let mut ids: Vec<u64> = self.stdout.lines().map(|line| line.parse().unwrap()).collect();
+        ids.sort_unstable();
+        ids
+    }
+
     /// Stdout as one number, as `submit` prints it.
     #[track_caller]
     pub fn id(&self) -> u64 {
@@ -115,6 +124,13 @@ impl Running {
     /// Sends a signal to the command's process, not to its children.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
+    }
+
+    /// Waits until it ended by itself.
+    #[track_caller]
+    pub fn ends_within(&mut self, limit: Duration) {
+        let command = self.command.clone();
+        wait::until(&format!("the end of {command}"), limit, || !self.is_running());
     }
 
     /// Waits for its end.
@@ -160,11 +176,9 @@ fn collect(mut pipe: impl Read + Send + 'static) -> JoinHandle<String> {
     })
 }
 
-impl Running {
-    /// Waits until it ended by itself.
-    #[track_caller]
-    pub fn ends_within(&mut self, limit: Duration) {
-        let command = self.command.clone();
-        wait::until(&format!("the end of {command}"), limit, || !self.is_running());
-    }
+/// Prints the last lines of a log, for a test that has failed.
+pub fn show_end(log: &Path, count: usize) {
+    let text = String::from_utf8_lossy(&std::fs::read(log).unwrap_or_default()).into_owned();
+    let lines: Vec<&str> = text.lines().collect();
+    eprintln!("--- {}\n{}", log.display(), lines[lines.len().saturating_sub(count)..].join("\n"));
 }

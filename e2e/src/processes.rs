@@ -1,6 +1,11 @@
 //! The processes of a grid, as the system sees them.
 
-use std::{fs, path::Path};
+use std::{
+    fs,
+    path::Path,
+    thread,
+    time::{Duration, Instant},
+};
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -10,16 +15,20 @@ pub fn processes_of(folder: &Path) -> Vec<String> {
     find(folder).into_iter().map(|(pid, command)| format!("{pid} {command}")).collect()
 }
 
-/// Kills the processes that `processes_of` lists; returns their number.
-pub fn kill_processes_of(folder: &Path) -> usize {
-    let found = find(folder);
-    for (pid, _) in &found {
-        if let Some(pid) = i32::try_from(*pid).ok().and_then(Pid::from_raw) {
+/// Kills the processes that `processes_of` lists, repeatedly, since they may fork meanwhile. Gives up after 5 s.
+pub fn kill_processes_of(folder: &Path) {
+    let start = Instant::now();
+    loop {
+        let found = find(folder);
+        for pid in found.iter().filter_map(|(pid, _)| Pid::from_raw(i32::try_from(*pid).ok()?)) {
             // An error means that it ended meanwhile.
             let _ = kill_process(pid, Signal::KILL);
         }
+        if found.is_empty() || start.elapsed() >= Duration::from_secs(5) {
+            return;
+        }
+        thread::sleep(Duration::from_millis(10));
     }
-    found.len()
 }
 
 fn find(folder: &Path) -> Vec<(u32, String)> {

@@ -3,17 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, ensure};
-use proto::v1::{CancelJobRequest, GetJobRequest, IndexRange, Job, SubmitJobRequest, TaskArray, TaskCounts};
+use e2e::CommandLine;
+use proto::v1::{CancelJobRequest, GetJobRequest, Job, SubmitJobRequest, TaskCounts};
 
 use super::milliseconds;
 use crate::{
     figure::{Bar, Figure},
-    load::{
-        check,
-        clients::{self, Jobs},
-        grid::{Loaded, carry},
-        process::resident_bytes,
-    },
+    load::{Jobs, Loaded, check, clients, process},
 };
 
 const ACCEPT: Bar = Bar::at_most("array_accept_ms", "ms", 100.0, 20.0);
@@ -30,34 +26,30 @@ const ROUNDS: usize = 5;
 const TASKS: u64 = 10_000_000;
 
 /// Times are of the call, from a client that is connected. The tasks stay queued: there are no workers.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (leader, pid) = grid.leader()?;
-    let (accepts, cancels, memories) = carry(async {
-        let client = clients::connect(&grid, 1).await?.remove(0);
-        // A small array warms the grid up, so that one-time costs are not counted.
-        let (first, _) = submit(client.clone(), "first", 100).await?;
-        let (mut accepts, mut cancels, mut memories) = (vec![], vec![], vec![]);
-        let mut acknowledged = vec![(first.id, first.name)];
-        for round in 0..ROUNDS {
-            let name = format!("array-{round}");
-            let before = resident_bytes(pid)?;
-            let (job, elapsed) = submit(client.clone(), &name, TASKS).await?;
-            accepts.push(milliseconds(elapsed));
-            let counts = tasks(client.clone(), job.id).await?;
-            ensure!(counts.queued == TASKS, "not all are queued: {counts:?}");
-            memories.push(resident_bytes(pid)? - before);
-            acknowledged.push((job.id, name));
-            let start = Instant::now();
-            let cancel = CancelJobRequest { job_id: job.id, ..CancelJobRequest::default() };
-            client.clone().cancel_job(cancel).await.context("the cancel was refused")?;
-            cancels.push(milliseconds(start.elapsed()));
-            let counts = tasks(client.clone(), job.id).await?;
-            ensure!(counts.cancelled == TASKS, "not all were cancelled: {counts:?}");
-        }
-        check::submits(&grid, client, &acknowledged).await?;
-        Ok::<_, anyhow::Error>((accepts, cancels, memories))
-    })?;
+    let client = clients::connect(grid, 1).await?.remove(0);
+    // A small array warms the grid up, so that one-time costs are not counted.
+    let (first, _) = submit(client.clone(), "first", 100).await?;
+    let (mut accepts, mut cancels, mut memories) = (vec![], vec![], vec![]);
+    let mut acknowledged = vec![(first.id, first.name)];
+    for round in 0..ROUNDS {
+        let name = format!("array-{round}");
+        let before = process::resident_bytes(pid)?;
+        let (job, elapsed) = submit(client.clone(), &name, TASKS).await?;
+        accepts.push(milliseconds(elapsed));
+        let counts = tasks(client.clone(), job.id).await?;
+        ensure!(counts.queued == TASKS, "not all are queued: {counts:?}");
+        memories.push(process::resident_bytes(pid)? - before);
+        acknowledged.push((job.id, name));
+        let start = Instant::now();
+        let cancel = CancelJobRequest { job_id: job.id, ..CancelJobRequest::default() };
+        client.clone().cancel_job(cancel).await.context("the cancel was refused")?;
+        cancels.push(milliseconds(start.elapsed()));
+        let counts = tasks(client.clone(), job.id).await?;
+        ensure!(counts.cancelled == TASKS, "not all were cancelled: {counts:?}");
+    }
+    check::submits(grid, client, &acknowledged).await?;
     ensure!(grid.grid.leader() == leader, "the leader changed");
     // Only the first round is sure to grow the process; later rounds may reuse its memory.
     let first = memories[0];
@@ -70,9 +62,7 @@ pub fn measure() -> anyhow::Result<Vec<Figure>> {
 }
 
 async fn submit(mut client: Jobs, name: &str, count: u64) -> anyhow::Result<(Job, Duration)> {
-    let ranges = vec![IndexRange { first: 0, last: count - 1, step: 1 }];
-    let mut spec = clients::job(name.to_owned());
-    spec.array = Some(TaskArray { ranges, rows: None });
+    let spec = clients::array(name.to_owned(), count);
     let request = SubmitJobRequest { request_id: name.to_owned(), spec: Some(spec) };
     let start = Instant::now();
     let job = client.submit_job(request).await.context("the array was refused")?.into_inner();

@@ -1,7 +1,7 @@
 //! The command line itself: its help, a long list, and a large sweep.
 
 use std::{
-    fs::{self, File},
+    fs::File,
     io::{BufRead, BufReader, BufWriter, Write},
     process::Stdio,
     thread,
@@ -9,15 +9,12 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use e2e::Grid;
+use e2e::{CommandLine, Grid};
 
 use super::milliseconds;
 use crate::{
     figure::{Bar, Figure},
-    load::{
-        clients,
-        grid::{Loaded, carry},
-    },
+    load::{Loaded, carry, clients, process},
 };
 
 const HELP: Bar = Bar::at_most("cli_help_ms", "ms", 20.0, 10.0);
@@ -80,18 +77,11 @@ fn sweep(grid: &Grid, round: usize) -> anyhow::Result<(f64, f64)> {
     let (start, mut peak) = (Instant::now(), None);
     let mut child = command.stderr(Stdio::inherit()).spawn()?;
     while child.try_wait()?.is_none() {
-        peak = peak_megabytes(child.id()).or(peak);
+        peak = process::peak_bytes(child.id().into()).ok().or(peak);
         thread::sleep(Duration::from_millis(5));
     }
     let seconds = start.elapsed().as_secs_f64();
     let id = String::from_utf8(child.wait_with_output()?.stdout)?.trim().parse().context("the sweep was refused")?;
     ensure!(grid.job(id)["task_count"] == ROWS, "the job has not a task for each row");
-    Ok((seconds, peak.context("the command's memory can't be read")?))
-}
-
-/// The most that a live process has had resident.
-fn peak_megabytes(pid: u32) -> Option<f64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
-    let kib: f64 = status.split_once("VmHWM:")?.1.split_whitespace().next()?.parse().ok()?;
-    Some(kib * 1024.0 / 1e6)
+    Ok((seconds, peak.context("the command's memory can't be read")? / 1e6))
 }

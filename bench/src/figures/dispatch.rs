@@ -2,20 +2,13 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use proto::v1::{IndexRange, JobSpec, SubmitJobsRequest, TaskArray};
+use anyhow::ensure;
 use tokio::time::sleep;
 
 use super::PATIENCE;
 use crate::{
     figure::{Bar, Figure, median},
-    load::{
-        check,
-        clients::{self, Jobs},
-        fleet::{Fleet, Snapshot},
-        grid::{Loaded, carry},
-        process::cpu_seconds,
-    },
+    load::{Fleet, Jobs, Loaded, Snapshot, check, clients, process},
 };
 
 const RATE: Bar = Bar::at_least("dispatch_rate", "tasks/s", 60_000.0, 200_000.0);
@@ -41,15 +34,10 @@ const WINDOW: Duration = Duration::from_secs(3);
 
 /// Arrays are submitted as fast as they are taken, so that the depth stays as it is; first with few tasks queued, then
 /// with many.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
-    carry(run(&grid))
-}
-
-async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (_, leader) = grid.leader()?;
     let client = clients::connect(grid, 1).await?.remove(0);
-    let fleet = Fleet::start(&grid.authority, &grid.endpoints, SESSIONS, SLOTS, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
     let mut queue = Queue { client: client.clone(), arrays: 0 };
 
     let shallow = queue.windows(&fleet, leader, SHALLOW).await?;
@@ -93,12 +81,12 @@ impl Queue {
         self.fill(fleet, depth).await?;
         self.keep(fleet, depth, Duration::from_secs(1)).await?;
         for _ in 0..WINDOWS {
-            let (start, before, cpu) = (Instant::now(), fleet.now(), cpu_seconds(leader)?);
+            let (start, before, cpu) = (Instant::now(), fleet.now(), process::cpu_seconds(leader)?);
             self.keep(fleet, depth, WINDOW).await?;
             let ends = (fleet.now().accepted - before.accepted) as f64;
             ensure!(ends > 0.0, "no task ended");
             windows.rates.push(ends / start.elapsed().as_secs_f64());
-            windows.cpus.push((cpu_seconds(leader)? - cpu) * 1e6 / ends);
+            windows.cpus.push((process::cpu_seconds(leader)? - cpu) * 1e6 / ends);
         }
         Ok(windows)
     }
@@ -119,19 +107,12 @@ impl Queue {
             if missing == 0 {
                 return Ok(());
             }
-            let specs = (0..missing).map(|_| array()).collect();
-            let request = SubmitJobsRequest { request_id: String::new(), specs, edges: Vec::new() };
-            let answer = self.client.submit_jobs(request).await.context("an array was refused")?;
-            self.arrays += answer.into_inner().jobs.len() as u64;
+            let specs = (0..missing).map(|_| clients::array(String::new(), ARRAY)).collect();
+            self.arrays += clients::submit_all(&mut self.client, specs).await?.len() as u64;
         }
     }
 
     fn queued(&self, now: Snapshot) -> u64 {
         (self.arrays * ARRAY).saturating_sub(now.granted)
     }
-}
-
-fn array() -> JobSpec {
-    let ranges = vec![IndexRange { first: 0, last: ARRAY - 1, step: 1 }];
-    JobSpec { array: Some(TaskArray { ranges, rows: None }), ..clients::job(String::new()) }
 }

@@ -8,21 +8,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::{
-    figure::{Bar, Figure},
-    load::{
-        check,
-        clients::{self},
-        fleet::Fleet,
-        grid::{Loaded, carry},
-    },
-};
-use proto::v1::{IndexRange, SubmitJobRequest, TaskArray};
+use anyhow::ensure;
+use e2e::CommandLine;
+use proto::v1::SubmitJobRequest;
 
 use super::PATIENCE;
+use crate::{
+    figure::{Bar, Figure},
+    load::{Fleet, Loaded, check, clients, process},
+};
 
 const FAILOVER: Bar = Bar::at_most("failover_s", "s", 1.5, 0.6);
 const WORST: Bar = Bar::at_most("failover_worst_s", "s", 5.0, 2.0);
@@ -40,32 +34,22 @@ const TASKS: u64 = 200_000;
 
 /// From the kill to the answer to a submit that began right after it and was repeated, under one request id, as the
 /// client crate does it.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
-    let seconds = carry(run(&grid))?;
-    let worst = seconds.iter().copied().fold(0.0, f64::max);
-    Ok(vec![FAILOVER.measured(&seconds), WORST.measured(&[worst])])
-}
-
-async fn run(grid: &Loaded) -> anyhow::Result<Vec<f64>> {
-    let fleet = Fleet::start(&grid.authority, &grid.endpoints, SESSIONS, SLOTS, PATIENCE).await?;
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
+    let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
     let client = grid.client()?;
     let (mut seconds, mut acknowledged) = (Vec::new(), Vec::new());
     // One stream of submits stays open through all the kills.
     let over = Arc::new(AtomicBool::new(false));
     let streamed = tokio::spawn(stream(client.clone(), Arc::clone(&over)));
     for round in 0..KILLS {
-        let mut spec = clients::job(format!("load-{round}"));
-        let ranges = vec![IndexRange { first: 0, last: TASKS - 1, step: 1 }];
-        spec.array = Some(TaskArray { ranges, rows: None });
+        let spec = clients::array(format!("load-{round}"), TASKS);
         let load = client.jobs().submit(SubmitJobRequest { spec: Some(spec), ..Default::default() }).await?;
         acknowledged.push((load.id, load.name));
         fleet.all_attached(PATIENCE).await?;
         ends_arrive(&fleet).await?;
         let (name, pid) = grid.leader()?;
-        let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).context("the leader has no pid")?;
         let start = Instant::now();
-        kill_process(pid, Signal::KILL)?;
+        process::kill(pid)?;
         let spec = Some(clients::job(format!("after-{round}")));
         let job = client.jobs().submit(SubmitJobRequest { spec, ..Default::default() }).await?;
         seconds.push(start.elapsed().as_secs_f64());
@@ -87,7 +71,8 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<f64>> {
     let own = clients::connect(grid, 1).await?.remove(0);
     check::submits(grid, own.clone(), &acknowledged).await?;
     check::ends_at_least(grid, own, done.accepted).await?;
-    Ok(seconds)
+    let worst = seconds.iter().copied().fold(0.0, f64::max);
+    Ok(vec![FAILOVER.measured(&seconds), WORST.measured(&[worst])])
 }
 
 /// Submits jobs one by one until it is told to stop; their numbers and names.

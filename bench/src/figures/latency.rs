@@ -3,22 +3,18 @@
 use std::{
     fs,
     path::Path,
-    process::Command,
     time::{Duration, Instant, SystemTime, UNIX_EPOCH},
 };
 
-use anyhow::{Context, ensure};
+use anyhow::Context;
+use e2e::CommandLine;
 use proto::v1::{JobState, SubmitJobRequest, WatchJobsRequest};
 use tokio::time::sleep;
 
 use super::{PATIENCE, milliseconds};
 use crate::{
     figure::{Bar, Figure},
-    load::{
-        check,
-        clients::{self, Jobs},
-        grid::{Loaded, carry},
-    },
+    load::{Jobs, Loaded, carry, check, clients},
 };
 
 const START: Bar = Bar::at_most("start_ms", "ms", 5.0, 2.0);
@@ -37,10 +33,7 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let grid = Loaded::start(2)?;
     let program = grid.grid.folder().join("stamp");
-    let source = grid.grid.folder().join("stamp.c");
-    fs::write(&source, include_str!("stamp.c"))?;
-    let compiled = Command::new("cc").args(["-O2", "-static", "-o"]).arg(&program).arg(&source).status();
-    ensure!(compiled.context("can't run cc")?.success(), "cc failed");
+    super::compile(&program, include_str!("stamp.c"), "-static")?;
     carry(run(&grid, &program))
 }
 

@@ -6,21 +6,13 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use proto::v1::{
-    GetClusterStatusRequest, GetJobRequest, SubmitJobsRequest, cluster_service_client::ClusterServiceClient,
-};
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::time::sleep;
+use proto::v1::{GetClusterStatusRequest, GetJobRequest, cluster_service_client::ClusterServiceClient};
+use tokio::{task::JoinSet, time::sleep};
 
 use super::PATIENCE;
 use crate::{
     figure::{Bar, Figure},
-    load::{
-        check,
-        clients::{self, Jobs},
-        grid::{Loaded, carry},
-        process::resident_bytes,
-    },
+    load::{Jobs, Loaded, check, clients, process},
 };
 
 const MEMORY: Bar = Bar::at_most("job_bytes", "B", 280.0, 200.0);
@@ -45,19 +37,14 @@ const CALLS: usize = 4;
 const RESTARTS: usize = 3;
 
 /// A grid without workers: all jobs stay queued.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
-    carry(run(&grid))
-}
-
-async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, CALLS).await?;
     let (leader, pid) = grid.leader()?;
     let snapshots = |name: &str| grid.metric(name, "millgrid_snapshots_stored_total");
     let log_bytes = || grid.metric(&leader, "millgrid_raft_log_bytes");
 
     let mut acknowledged = submit(&clients, FIRST, BATCH).await?;
-    let (before, log_before) = (resident_bytes(pid)?, log_bytes()?);
+    let (before, log_before) = (process::resident_bytes(pid)?, log_bytes()?);
     let start = Instant::now();
     acknowledged += submit(&clients, JOBS, BATCH).await?;
     eprintln!("  {JOBS} jobs accepted in {:.1} s", start.elapsed().as_secs_f64());
@@ -71,7 +58,7 @@ async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         }
         stored = now;
     }
-    let (grown, log) = (resident_bytes(pid)? - before, log_bytes()? - log_before);
+    let (grown, log) = (process::resident_bytes(pid)? - before, log_bytes()? - log_before);
     let spec = spec_bytes(clients[0].clone()).await?;
     let job = (grown - log) / JOBS as f64 - spec;
     eprintln!(
@@ -125,22 +112,12 @@ async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<u64>
             let mut accepted = 0;
             for _ in 0..share {
                 let specs = (0..batch).map(|_| clients::job("true".to_owned())).collect();
-                let request = SubmitJobsRequest { request_id: String::new(), specs, edges: Vec::new() };
-                let answer = client.submit_jobs(request).await.context("a submit was refused")?;
-                accepted += answer.into_inner().jobs.len() as u64;
+                accepted += clients::submit_all(&mut client, specs).await?.len() as u64;
             }
             Ok::<u64, anyhow::Error>(accepted)
         }
     });
-    let mut set = tokio::task::JoinSet::new();
-    calls.for_each(|call| {
-        set.spawn(call);
-    });
-    let mut accepted = 0;
-    while let Some(ended) = set.join_next().await {
-        accepted += ended??;
-    }
-    Ok(accepted)
+    calls.collect::<JoinSet<_>>().join_all().await.into_iter().sum()
 }
 
 /// What the state keeps of each job as it was submitted.
@@ -152,9 +129,9 @@ async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
 
 /// Kills a follower and starts it again: until it has applied what the others have, and answers.
 async fn restart(grid: &Loaded, name: &str) -> anyhow::Result<f64> {
-    let pid = i32::try_from(grid.pid(name)?).ok().and_then(Pid::from_raw).context("it has no pid")?;
+    let pid = grid.pid(name)?;
     let number = name.trim_start_matches('c').parse::<usize>()? - 1;
-    kill_process(pid, Signal::KILL)?;
+    process::kill(pid)?;
     // The kernel takes a while to free what a large process had, and it has its ports until then.
     let killed = Instant::now();
     while grid.channel(number).await.is_ok() || is_there(pid) {
@@ -186,9 +163,7 @@ async fn replace(grid: &Loaded, name: &str) -> anyhow::Result<(f64, Vec<f64>)> {
     loop {
         for _ in 0..20 {
             let asked = Instant::now();
-            let specs = vec![clients::job("true".to_owned())];
-            let request = SubmitJobsRequest { request_id: String::new(), specs, edges: Vec::new() };
-            client.submit_jobs(request).await.context("a submit was refused")?;
+            clients::submit_all(&mut client, vec![clients::job("true".to_owned())]).await?;
             waits.push(asked.elapsed().as_secs_f64() * 1000.0);
             sleep(Duration::from_millis(5)).await;
         }
@@ -217,8 +192,8 @@ fn percentile(mut values: Vec<f64>, hundredths: usize) -> f64 {
 }
 
 /// Whether a process exists and is not a zombie.
-fn is_there(pid: Pid) -> bool {
-    let status = std::fs::read_to_string(format!("/proc/{}/status", pid.as_raw_nonzero())).unwrap_or_default();
+fn is_there(pid: u64) -> bool {
+    let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
     status.lines().any(|line| line.starts_with("State:") && !line.contains('Z'))
 }
 

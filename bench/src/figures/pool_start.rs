@@ -3,7 +3,7 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::Context;
-use e2e::{Grid, Options};
+use e2e::{CommandLine, Grid, Options};
 
 use super::milliseconds;
 use crate::figure::{Bar, Figure};

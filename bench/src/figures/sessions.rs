@@ -2,18 +2,12 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use anyhow::ensure;
 use tokio::time::sleep;
 
 use crate::{
     figure::{Bar, Figure},
-    load::{
-        check,
-        fleet::Fleet,
-        grid::{Loaded, carry},
-        process::cpu_seconds,
-    },
+    load::{Fleet, Loaded, check, process},
 };
 
 const CPU: Bar = Bar::at_most("sessions_cpu", "cores", 0.3, 0.1);
@@ -30,30 +24,24 @@ const WINDOWS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(9);
 
 /// Each worker has a certificate, a connection and a session of its own, and renews it every 3 s.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
-    carry(run(&grid))
-}
-
-async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let start = Instant::now();
-    let fleet = Fleet::start(&grid.authority, &grid.endpoints, SESSIONS as usize, 1, PATIENCE).await?;
+    let fleet = Fleet::start(grid, SESSIONS as usize, 1, PATIENCE).await?;
     eprintln!("  {SESSIONS} sessions opened in {:.1} s", start.elapsed().as_secs_f64());
     let (name, leader) = grid.leader()?;
     // Every worker renews once before the measurement begins.
     sleep(Duration::from_secs(4)).await;
     let mut cores = Vec::new();
     for _ in 0..WINDOWS {
-        let (start, before, cpu) = (Instant::now(), fleet.now(), cpu_seconds(leader)?);
+        let (start, before, cpu) = (Instant::now(), fleet.now(), process::cpu_seconds(leader)?);
         sleep(WINDOW).await;
         let span = start.elapsed().as_secs_f64();
-        cores.push((cpu_seconds(leader)? - cpu) / span);
+        cores.push((process::cpu_seconds(leader)? - cpu) / span);
         let renewed = (fleet.now().renewed - before.renewed) as f64;
         let due = SESSIONS as f64 * span / 3.0;
         ensure!(renewed > 0.9 * due, "only {renewed} of {due:.0} renewals were answered");
     }
-    let pid = i32::try_from(leader).ok().and_then(Pid::from_raw).context("the leader has no pid")?;
-    kill_process(pid, Signal::KILL)?;
+    process::kill(leader)?;
     let back = fleet.all_renewed(PATIENCE).await?.as_secs_f64();
     let lost = fleet.now().lost;
     ensure!(lost == 0, "{lost} sessions were lost with the leader");

@@ -1,9 +1,9 @@
 //! `spawn_ratio`: tiny tasks against the bare loop that does nothing but start and wait.
 
-use std::{fs, path::Path, process::Command, time::Instant};
+use std::{path::Path, process::Command, time::Instant};
 
 use anyhow::{Context, ensure};
-use e2e::{Grid, Options};
+use e2e::{CommandLine, Grid, Options};
 
 use crate::figure::{Bar, Figure, median};
 
@@ -21,10 +21,7 @@ const ROUNDS: usize = 5;
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let folder = tempfile::tempdir()?;
     let program = folder.path().join("spawn");
-    let source = folder.path().join("spawn.c");
-    fs::write(&source, include_str!("spawn.c"))?;
-    let compiled = Command::new("cc").args(["-O2", "-pthread", "-o"]).arg(&program).arg(&source).status();
-    ensure!(compiled.context("can't run cc")?.success(), "cc failed");
+    super::compile(&program, include_str!("spawn.c"), "-pthread")?;
 
     let options = || Options { workers: 2, cpus: 1, ..Options::default() };
     let (mut loops, mut plain, mut sandboxed) = (Vec::new(), Vec::new(), Vec::new());
@@ -55,5 +52,5 @@ fn rate(grid: &Grid) -> f64 {
 
 /// Whether the machine allows more than a user for each task.
 fn has_sandbox(grid: &Grid) -> bool {
-    grid.millgrid(["worker", "show", "worker-1", "-o", "json"]).ok().json()["labels"]["sandbox"] == "on"
+    grid.worker("worker-1")["labels"]["sandbox"] == "on"
 }

@@ -10,7 +10,7 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use e2e::{Grid, Options, Test, whole};
+use e2e::{CommandLine, Grid, Options, Test, whole};
 
 use crate::{
     figure::{Bar, Figure, median},

@@ -3,17 +3,13 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
+use e2e::CommandLine;
 use proto::v1::SubmitJobRequest;
 
 use super::milliseconds;
 use crate::{
     figure::{Bar, Figure, median},
-    load::{
-        check,
-        clients::{self, Jobs},
-        disk::median_sync_ms,
-        grid::{Loaded, carry},
-    },
+    load::{Jobs, Loaded, check, clients, disk},
 };
 
 const ONE: Bar = Bar::at_most("submit_one_ratio", "ms", 2.0, 1.2);
@@ -31,18 +27,13 @@ const WINDOWS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3);
 
 /// A grid without workers: what is accepted stays queued.
-pub fn measure() -> anyhow::Result<Vec<Figure>> {
-    let grid = Loaded::start(0)?;
-    carry(run(&grid))
-}
-
-async fn run(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
+pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, CLIENTS).await?;
     let mut acknowledged = Vec::new();
     for number in 0..30 {
         acknowledged.push(submit(clients[number % 3].clone(), format!("first-{number}")).await?);
     }
-    let sync_ms = median_sync_ms(grid.grid.folder())?;
+    let sync_ms = disk::median_sync_ms(grid.grid.folder())?;
     let mut times = Vec::with_capacity(SINGLE);
     for number in 0..SINGLE {
         let client = clients[number % 3].clone();

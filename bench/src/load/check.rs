@@ -3,6 +3,7 @@
 use std::collections::HashMap;
 
 use anyhow::{Context, ensure};
+use e2e::CommandLine;
 use proto::v1::{Job, ListJobsRequest};
 
 use super::{clients::Jobs, grid::Loaded};
@@ -33,8 +34,7 @@ pub async fn submits(grid: &Loaded, client: Jobs, acknowledged: &[(u64, String)]
     ids.sort_unstable();
     ids.dedup();
     ensure!(ids.len() == acknowledged.len(), "a number was given to two submits");
-    let digests = digests(grid);
-    eprintln!("  {} submits acknowledged, 0 lost; {digests}", acknowledged.len());
+    eprintln!("  {} submits acknowledged, 0 lost; {}", acknowledged.len(), digests(grid));
     Ok(())
 }
 
@@ -43,8 +43,7 @@ pub async fn ends(grid: &Loaded, client: Jobs, acknowledged: u64) -> anyhow::Res
     let jobs = all_jobs(client).await?;
     let succeeded: u64 = jobs.iter().filter_map(|job| job.tasks.as_ref()).map(|tasks| tasks.succeeded).sum();
     ensure!(succeeded == acknowledged, "{acknowledged} ends acknowledged, {succeeded} tasks succeeded");
-    let digests = digests(grid);
-    eprintln!("  {acknowledged} ends acknowledged, 0 lost; {digests}");
+    eprintln!("  {acknowledged} ends acknowledged, 0 lost; {}", digests(grid));
     Ok(())
 }
 
@@ -53,8 +52,7 @@ pub async fn ends_at_least(grid: &Loaded, client: Jobs, acknowledged: u64) -> an
     let jobs = all_jobs(client).await?;
     let succeeded: u64 = jobs.iter().filter_map(|job| job.tasks.as_ref()).map(|tasks| tasks.succeeded).sum();
     ensure!(succeeded >= acknowledged, "{acknowledged} ends acknowledged, {succeeded} tasks succeeded");
-    let digests = digests(grid);
-    eprintln!("  {acknowledged} ends acknowledged, {succeeded} recorded, 0 lost; {digests}");
+    eprintln!("  {acknowledged} ends acknowledged, {succeeded} recorded, 0 lost; {}", digests(grid));
     Ok(())
 }
 

@@ -1,7 +1,6 @@
 //! Many clients that call one after the other, each over a connection of its own.
 
 use std::{
-    future::Future,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU64, Ordering},
@@ -11,7 +10,7 @@ use std::{
 
 use super::{connection::Connection, grid::Loaded};
 use anyhow::Context;
-use proto::v1::{JobSpec, job_service_client::JobServiceClient};
+use proto::v1::{IndexRange, Job, JobSpec, SubmitJobsRequest, TaskArray, job_service_client::JobServiceClient};
 use tokio::{task::JoinSet, time::sleep};
 
 /// A client of jobs.
@@ -30,6 +29,18 @@ pub async fn connect(grid: &Loaded, count: usize) -> anyhow::Result<Vec<Jobs>> {
 /// A job of one task that does nothing.
 pub fn job(name: String) -> JobSpec {
     JobSpec { name, command: vec!["/bin/true".to_owned()], ..JobSpec::default() }
+}
+
+/// An array of so many such tasks.
+pub fn array(name: String, tasks: u64) -> JobSpec {
+    let ranges = vec![IndexRange { first: 0, last: tasks - 1, step: 1 }];
+    JobSpec { array: Some(TaskArray { ranges, rows: None }), ..job(name) }
+}
+
+/// Submits jobs in one call.
+pub async fn submit_all(client: &mut Jobs, specs: Vec<JobSpec>) -> anyhow::Result<Vec<Job>> {
+    let request = SubmitJobsRequest { request_id: String::new(), specs, edges: Vec::new() };
+    Ok(client.submit_jobs(request).await.context("a submit was refused")?.into_inner().jobs)
 }
 
 /// Lets every client call again and again: answered calls a second in each of `windows` spans of so long, after a

@@ -10,7 +10,6 @@ use proto::v1::DrainWorkerRequest;
 use tokio::{task::JoinSet, time::sleep};
 
 use super::{
-    authority::Authority,
     grid::Loaded,
     worker::{Settings, Tally, Worker},
 };
@@ -35,21 +34,15 @@ pub struct Snapshot {
 
 impl Fleet {
     /// Starts so many workers with so many slots each, spread over the coordinators; returns when all have a session.
-    pub async fn start(
-        authority: &Authority,
-        endpoints: &[String],
-        sessions: usize,
-        slots: u64,
-        patience: Duration,
-    ) -> anyhow::Result<Self> {
+    pub async fn start(grid: &Loaded, sessions: usize, slots: u64, patience: Duration) -> anyhow::Result<Self> {
         let tally = Arc::new(Tally::default());
-        let endpoints: Arc<[String]> = endpoints.into();
+        let endpoints: Arc<[String]> = grid.endpoints.as_slice().into();
         let mut workers = JoinSet::new();
         let started = Instant::now();
         for number in 0..sessions {
             let settings = Settings {
                 endpoints: Arc::clone(&endpoints),
-                tls: authority.worker(&format!("sim-{number}"))?,
+                tls: grid.authority.worker(&format!("sim-{number}"))?,
                 spread: number,
                 slots,
                 phase: Duration::from_millis(3_000 * (number as u64 + 1) / sessions as u64),
@@ -104,10 +97,7 @@ impl Fleet {
             let client = client.clone();
             async move { client.workers().drain(DrainWorkerRequest { name, ..DrainWorkerRequest::default() }).await }
         };
-        let mut calls = JoinSet::new();
-        for number in 0..self.sessions {
-            calls.spawn(drain(number));
-        }
+        let mut calls: JoinSet<_> = (0..self.sessions).map(drain).collect();
         while let Some(ended) = calls.join_next().await {
             ended??;
         }

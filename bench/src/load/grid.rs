@@ -3,7 +3,7 @@
 use std::{future::Future, sync::Arc, time::Duration};
 
 use anyhow::Context;
-use e2e::{Grid, Options, Test};
+use e2e::{CommandLine, Grid, Options, Test};
 use rustls::{
     ClientConfig, RootCertStore,
     pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject},
@@ -82,8 +82,7 @@ impl Loaded {
         let address = listeners.iter().find(|listener| listener["name"] == "http");
         let address = address.and_then(|http| http["address"].as_str()).context("no address for http")?;
         let address = address.trim_start_matches("https://");
-        let client::Settings { ca_pem, cert_pem, key_pem, .. } = &self.settings;
-        metrics::value(&metrics::fetch(address, ca_pem, cert_pem, key_pem)?, name)
+        metrics::value(&metrics::fetch(address, ClientConfig::clone(&self.tls))?, name)
     }
 
     /// Measures what the coordinators and this program use from now on, the leader first.

@@ -8,21 +8,13 @@ use std::{
 };
 
 use anyhow::{Context, ensure};
-use rustls::{
-    ClientConfig, ClientConnection, RootCertStore, StreamOwned,
-    pki_types::{CertificateDer, PrivateKeyDer, ServerName, pem::PemObject},
-};
+use rustls::{ClientConfig, ClientConnection, StreamOwned, client::Resumption, pki_types::ServerName};
 
 /// The numbers of one coordinator, asked for with a client's certificate.
-pub fn fetch(address: &str, ca_pem: &[u8], cert_pem: &[u8], key_pem: &[u8]) -> anyhow::Result<String> {
-    let mut roots = RootCertStore::empty();
-    roots.add(CertificateDer::from_pem_slice(ca_pem)?)?;
-    let certificates = vec![CertificateDer::from_pem_slice(cert_pem)?];
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()?
-        .with_root_certificates(roots)
-        .with_client_auth_cert(certificates, PrivateKeyDer::from_pem_slice(key_pem)?)?;
+pub fn fetch(address: &str, mut config: ClientConfig) -> anyhow::Result<String> {
+    // This request is HTTP/1.1, and leaves no session for the measured connections to resume.
+    config.alpn_protocols.clear();
+    config.resumption = Resumption::disabled();
     let stream = TcpStream::connect(address).context("no connection to the metrics")?;
     stream.set_read_timeout(Some(Duration::from_secs(10)))?;
     let connection = ClientConnection::new(Arc::new(config), ServerName::try_from("127.0.0.1")?)?;

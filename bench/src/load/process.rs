@@ -3,6 +3,12 @@
 use std::fs;
 
 use anyhow::Context;
+use rustix::process::{Pid, Signal, kill_process};
+
+/// Sends SIGKILL to a process.
+pub fn kill(pid: u64) -> anyhow::Result<()> {
+    Ok(kill_process(Pid::from_raw(i32::try_from(pid)?).context("0 is no process")?, Signal::KILL)?)
+}
 
 /// Processor time of a process so far, user and system, all threads, seconds.
 pub fn cpu_seconds(pid: u64) -> anyhow::Result<f64> {

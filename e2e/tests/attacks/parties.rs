@@ -7,7 +7,7 @@ use std::{
 };
 
 use client::{Channel, Settings};
-use e2e::Test;
+use e2e::{CommandLine, Test};
 use proto::v1::{
     ExplainJobRequest, GetJobRequest, Job, JobSpec, JobState, ListTasksRequest, SubmitJobRequest, TaskState,
 };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use e2e::{Environment, Grid, Machine, Options, Output, Running, Test, bare, eventually, text, until};
+use e2e::{CommandLine, Environment, Grid, Machine, Options, Output, Running, Test, bare, eventually, text, until};
 use serde_json::Value;
 
 use crate::SOON;
@@ -39,10 +39,6 @@ impl<'g> User<'g> {
         }
         output.code
     }
-}
-
-fn jobs(output: &Output) -> BTreeSet<u64> {
-    output.stdout.lines().map(|line| line.parse().unwrap()).collect()
 }
 
 #[test]
@@ -83,11 +79,11 @@ fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
         assert_eq!(bob.code(refused), 4, "{refused:?}");
     }
     // Lists are filtered before they are cut into pages.
-    assert_eq!(jobs(&bob.millgrid(&["ls", "--all", "-o", "id"]).ok()), BTreeSet::from([his]));
-    assert_eq!(jobs(&bob.millgrid(&["ls", "--all", "-l", "team=a", "-o", "id"]).ok()), BTreeSet::from([his]));
+    assert_eq!(bob.millgrid(&["ls", "--all", "-o", "id"]).ok().ids(), [his]);
+    assert_eq!(bob.millgrid(&["ls", "--all", "-l", "team=a", "-o", "id"]).ok().ids(), [his]);
     assert_eq!(text(&grid.job(held.parse().unwrap()), "state"), "queued");
     // Whoever started the grid sees both, and another role sees the state, and no more.
-    assert!(jobs(&grid.millgrid(["ls", "--all", "-o", "id"]).ok()).len() >= 3);
+    assert!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids().len() >= 3);
     let eve = User::new(&grid, "eve", "viewer");
     let seen = eve.millgrid(&["show", &hers, "-o", "json"]).ok();
     assert!(text(&seen.json(), "state") == "succeeded" && !seen.stdout.contains("hunter2"));
@@ -141,7 +137,7 @@ fn what_a_task_asks_for_is_asked_by_its_owner_and_no_more_than_that() {
 
 /// Names of the workers of a pool.
 fn workers(grid: &Test, pool: &str) -> BTreeSet<String> {
-    let all = grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
+    let all = grid.json(&["worker", "ls"]);
     let of_pool = all.as_array().unwrap().iter().filter(|worker| text(worker, "pool") == pool);
     of_pool.filter(|worker| text(worker, "state") == "ready").map(|worker| text(worker, "name").to_owned()).collect()
 }
@@ -152,7 +148,7 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     let create = ["token", "create", "--role", "worker", "--pool", "cpu", "--uses", "5", "-o", "json"];
     let token = grid.millgrid(create).ok().json();
     let (id, secret) = (text(&token, "id").to_owned(), text(&token, "secret").to_owned());
-    let start = || Machine::start_with_token(&grid.work(), &secret);
+    let start = || Machine::start_with_token(&grid.work(), &secret, "");
     let mut machines: Vec<Machine> = (0..5).map(|_| start()).collect();
     let all = eventually("five workers", SOON, || Some(workers(&grid, "cpu")).filter(|workers| workers.len() == 5));
     assert_eq!(grid.millgrid(["run", "--", "echo", "there"]).ok().stdout, "there\n");
@@ -163,7 +159,7 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     assert!(why.contains("`token`") && why.contains("used up"), "{why}");
     machines[4].restart();
     until("it is back", SOON, || workers(&grid, "cpu") == all);
-    assert_eq!(grid.millgrid(["token", "ls", "-o", "json"]).ok().json()[0]["uses_left"], 0);
+    assert_eq!(grid.json(&["token", "ls"])[0]["uses_left"], 0);
 
     grid.millgrid(["token", "revoke", &id]).ok();
     // Their connections end at once; the sessions then expire like those of any worker that is gone.
@@ -171,10 +167,10 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     // A token with uses left lets nobody in either, once it is revoked.
     let token = grid.millgrid(create).ok().json();
     grid.millgrid(["token", "revoke", text(&token, "id")]).ok();
-    let mut late = Machine::start_with_token(&grid.work(), text(&token, "secret"));
+    let mut late = Machine::start_with_token(&grid.work(), text(&token, "secret"), "");
     late.ends_within(SOON);
     assert!(late.log().contains("revoked"), "{}", late.log());
-    assert!(grid.millgrid(["token", "ls", "-o", "json"]).ok().json().as_array().unwrap().is_empty());
+    assert!(grid.json(&["token", "ls"]).as_array().unwrap().is_empty());
 }
 
 #[test]
@@ -184,10 +180,7 @@ fn somebody_logs_in_by_a_token_and_is_put_out_within_a_second() {
     let token = grid.millgrid(create).ok().json();
     let home = grid.file("home-of-ci");
     fs::create_dir_all(&home).unwrap();
-    let ci = |arguments: &[&str]| {
-        let mut command = grid.bare_command();
-        Running::start(command.env("HOME", &home).args(arguments)).output()
-    };
+    let ci = |arguments: &[&str]| Running::start(grid.bare_command().env("HOME", &home).args(arguments)).output();
     ci(&["login", "--token", "mg1.nonsense"]).exits(2).complains(&["token"]);
     ci(&["login", "--token", text(&token, "secret")]).ok().complains(&["you are token:"]);
     let name = text(&ci(&["whoami", "-o", "json"]).ok().json(), "name").to_owned();
@@ -203,6 +196,6 @@ fn somebody_logs_in_by_a_token_and_is_put_out_within_a_second() {
     until("it is let in again", Duration::from_secs(3), || ci(&["ls"]).code == 0);
     ci(&["logout"]).ok();
     assert_eq!(ci(&["ls"]).code, 2);
-    let left: Vec<Value> = grid.millgrid(["cluster", "revoke", "-o", "json"]).ok().json().as_array().unwrap().clone();
+    let left: Vec<Value> = grid.json(&["cluster", "revoke"]).as_array().unwrap().clone();
     assert!(left.is_empty());
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{Grid, Test, whole};
+use e2e::{CommandLine, Grid, Test, whole};
 
 use crate::SOON;
 
@@ -15,9 +15,8 @@ fn indices(grid: &Test, options: &[&str]) -> Vec<u64> {
 }
 
 /// What the tasks of a job printed, in order of their indices.
-fn printed(grid: &Test, id: u64) -> Vec<String> {
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(job["state"], "succeeded", "{job}");
+pub fn printed(grid: &Test, id: u64) -> Vec<String> {
+    grid.succeeds(id, SOON);
     let list = grid.tasks(id);
     let print = |index: u64| grid.millgrid(["logs", &format!("{id}.{index}"), "--stdout"]).ok().stdout;
     list.iter().map(|task| print(whole(task, "index"))).collect()

@@ -1,15 +1,11 @@
 //! Copies of the grid's state, and grids that begin with them or with what is left on one disk.
 
-use std::{fs, time::Duration};
+use std::{fs, process::Stdio, time::Duration};
 
-use e2e::{Cluster, Grid, Hosting, Options, Test, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, Running, Test, text, until, whole};
 
-use crate::{
-    SOON,
-    members::{is_whole, members},
-};
+use crate::{SOON, members::is_whole};
 
-const ALL: [&str; 3] = ["c1", "c2", "c3"];
 /// The coordinator on which a restore is rehearsed.
 const REHEARSAL: &str = "rehearsal";
 
@@ -29,20 +25,20 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     let held_once = grid.submit(&["--at-most-once", "--hold", "--", "true"]);
 
     let made = grid.millgrid(["cluster", "backup", "now"]).ok().stdout;
-    let listed = grid.millgrid(["cluster", "backup", "ls", "-o", "json"]).ok().json();
+    let listed = grid.json(&["cluster", "backup", "ls"]);
     assert_eq!(text(&listed[0], "url"), made.trim(), "{listed}");
     grid.submit(&["--hold", "--", "true"]);
 
-    ALL.iter().for_each(|name| drop(grid.dev("lose", &[name]).ok()));
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("lose", &[name]).ok()));
     let restored = restore(&grid, "c1", made.trim());
     for words in ["run again: 2", "may have: 2", "start c2 and c3"] {
         assert!(restored.contains(words), "no `{words}`: {restored}");
     }
-    ALL.iter().for_each(|name| drop(grid.dev("restart", &[name])));
-    until("the grid is whole again", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name])));
+    until("the grid is whole again", SOON, || is_whole(&grid.members()));
 
     fs::write(grid.file("go"), "").unwrap();
-    assert_eq!(text(&grid.wait_for_end(runs, SOON), "state"), "succeeded");
+    grid.succeeds(runs, SOON);
     assert_eq!(grid.lines("runs").len(), 4, "each of its tasks ran again");
     for job in [once, held_once] {
         grid.millgrid(["retry", &job.to_string()]).exits(6).complains(&["at most once"]);
@@ -51,10 +47,10 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     }
     assert_eq!(grid.lines("once").len(), 1, "it never starts twice");
     assert_eq!(text(&grid.job(held), "state"), "queued");
-    assert_eq!(grid.millgrid(["logs", &said.to_string()]).ok().stdout, "its words\n");
+    assert_eq!(grid.logs(said), "its words\n");
     // The one after the backup had the next number; it isn't given again.
     assert!(grid.submit(&["--hold", "--", "true"]) >= 10_000_000);
-    assert_eq!(grid.millgrid(["ls", "--all", "-o", "json"]).ok().json().as_array().unwrap().len(), 6);
+    assert_eq!(grid.json(&["ls", "--all"]).as_array().unwrap().len(), 6);
     assert_eq!(grid.millgrid(["run", "--in", &format!("job:{said}/n"), "--", "cat", "n"]).ok().stdout, "7\n");
 }
 
@@ -64,10 +60,7 @@ fn restore(grid: &Test, name: &str, from: &str) -> String {
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
         command.env(variable, grid.variable(variable));
     }
-    let output = command.output().unwrap();
-    let (stdout, stderr) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "{stdout}\n{stderr}");
-    stdout.into_owned()
+    Running::start(command.stdout(Stdio::piped()).stderr(Stdio::piped())).output().ok().stdout
 }
 
 #[test]
@@ -88,9 +81,9 @@ fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
     }
     let recovered = grid.coordinator("c1", &["recover"]).ok().stdout;
     assert!(recovered.contains("have not ended: 1") && recovered.contains("c2 and c3"), "{recovered}");
-    ALL.iter().for_each(|name| grid.start_one(name));
+    COORDINATORS.iter().for_each(|name| grid.start_one(name));
     until("its users accept it", SOON, || grid.millgrid(["cluster", "accept"]).code == 0);
-    until("the grid is whole again", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    until("the grid is whole again", SOON, || is_whole(&grid.members()));
     grid.check_replicas();
     assert_eq!(text(&grid.job(job), "state"), "queued");
     assert!(grid.data("c1").join("former").is_dir(), "what was there is kept");
@@ -102,7 +95,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     let folder = format!("grid-{}", std::process::id());
     let prefix = format!("s3://dev/{folder}/");
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    ALL.iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_BOOTSTRAP", "c1,c2,c3"));
+    grid.set_all("BOOTSTRAP", "c1,c2,c3");
     for name in ["c1", "c2", "c3", REHEARSAL] {
         grid.set(name, "MILLGRID_COORDINATOR_GRID_PREFIX", &prefix);
         grid.set(name, "MILLGRID_COORDINATOR_HISTORY_PAUSE", "1s");
@@ -111,24 +104,22 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
             grid.set(name, variable, s3.variable(variable));
         }
     }
-    ALL.iter().for_each(|name| grid.start_one(name));
-    until("they have begun a grid", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    COORDINATORS.iter().for_each(|name| grid.start_one(name));
+    until("they have begun a grid", SOON, || is_whole(&grid.members()));
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     let ended = grid.submit(&["--hold", "--", "true"]);
     grid.millgrid(["cancel", &ended.to_string()]).ok();
     let job = grid.submit(&["--hold", "--", "true"]);
-    until("the ended one is in the history", SOON, || {
-        whole(&grid.millgrid(["cluster", "history", "-o", "json"]).ok().json(), "moved_jobs") == 1
-    });
+    until("the ended one is in the history", SOON, || whole(&grid.json(&["cluster", "history"]), "moved_jobs") == 1);
     grid.millgrid(["cluster", "backup", "now"]).ok();
 
     rehearse(&mut grid, &prefix, job);
 
     // All of them come back at other ports, and none is told where the others are.
-    ALL.iter().for_each(|name| grid.kill(name));
-    ALL.iter().for_each(|name| grid.move_elsewhere(name));
-    ALL.iter().for_each(|name| grid.start_one(name));
-    until("they have found one another", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    COORDINATORS.iter().for_each(|name| grid.kill(name));
+    COORDINATORS.iter().for_each(|name| grid.move_elsewhere(name));
+    COORDINATORS.iter().for_each(|name| grid.start_one(name));
+    until("they have found one another", SOON, || is_whole(&grid.members()));
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
     // Two machines are lost, and somebody begins anew while the third still lives.
@@ -156,7 +147,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     grid.start_one("c2");
     grid.start_one("c3");
     until("its users accept it", SOON, || grid.millgrid(["cluster", "accept"]).code == 0);
-    until("the new grid is whole", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    until("the new grid is whole", SOON, || is_whole(&grid.members()));
     assert_eq!(text(&grid.job(job), "state"), "queued");
     grid.millgrid(["cluster", "backup", "now"]).ok();
 }
@@ -177,9 +168,7 @@ fn rehearse(grid: &mut Cluster, prefix: &str, job: u64) {
 #[test]
 fn load_balancers_hear_first_that_a_coordinator_stops_and_then_another_leads() {
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    for name in ALL {
-        grid.set(name, "MILLGRID_COORDINATOR_STOP_PAUSE", "3s");
-    }
+    grid.set_all("STOP_PAUSE", "3s");
     grid.start_one("c1");
     until("it lives", SOON, || grid.health("c1", "/livez") == Some((200, "ok".to_owned())));
     assert_eq!(grid.health("c1", "/readyz"), Some((503, "not ready".to_owned())));

@@ -1,6 +1,6 @@
 //! Bad input: an error that names the field and the way out, the code of the table, and nothing changed.
 
-use e2e::Grid;
+use e2e::{CommandLine, Grid};
 
 /// The exit code, words that the error must have, and the arguments of `submit`.
 const SUBMITS: &[(i32, &[&str], &[&str])] = &[
@@ -155,8 +155,7 @@ fn an_unknown_key_of_a_configuration_names_its_line() {
     std::fs::create_dir_all(&folder).unwrap();
     std::fs::write(folder.join(".millgrid.toml"), "current = 'lab'\n[context.lab]\nendpoint = ['x']\n").unwrap();
     let mut command = grid.command(["ls"]);
-    let output = e2e::Running::start(command.current_dir(&folder)).output().exits(2);
-    assert!(output.stderr.contains(".millgrid.toml:3") && output.stderr.contains("endpoint"), "{}", output.stderr);
+    e2e::Running::start(command.current_dir(&folder)).output().exits(2).complains(&[".millgrid.toml:3", "endpoint"]);
 }
 
 #[test]
@@ -173,8 +172,7 @@ fn a_folder_sends_nobody_to_another_grid_without_a_word() {
         }
         e2e::Running::start(command.current_dir(&folder).args(arguments)).output()
     };
-    let output = call(&["submit", "--", "true"]).exits(2);
-    assert!(output.stderr.contains("names a grid") && output.stderr.contains("context trust"), "{}", output.stderr);
+    call(&["submit", "--", "true"]).exits(2).complains(&["names a grid", "context trust"]);
     // Whoever says where to go goes there.
     call(&["ls", "--endpoint", &grid.variable("MILLGRID_ENDPOINT")]).ok();
     call(&["context", "trust"]).ok();

@@ -1,6 +1,6 @@
 //! Cancel, and what it does to what runs.
 
-use e2e::{Grid, text, until, whole};
+use e2e::{CommandLine, Grid, text, until, whole};
 use serde_json::Value;
 
 use crate::SOON;

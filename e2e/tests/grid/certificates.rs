@@ -3,21 +3,22 @@
 use std::{
     collections::BTreeSet,
     fs,
+    path::Path,
     time::{Duration, Instant},
 };
 
-use e2e::{Cluster, Hosting, Machine, Running, bare_millgrid, eventually, text, until};
-use rcgen::{BasicConstraints, CertificateParams, IsCa, Issuer, KeyPair};
+use e2e::{COORDINATORS, Cluster, CommandLine, Hosting, Machine, Running, bare_millgrid, eventually, text, until};
+use rcgen::{
+    BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, date_time_ymd,
+};
 
 use crate::SOON;
-
-const ALL: [&str; 3] = ["c1", "c2", "c3"];
 
 /// A cluster whose coordinators issue certificates that live so long, their own too.
 pub fn issuing(life: &str) -> Cluster {
     let mut grid = Cluster::prepare(Hosting::Loopback);
     let ca = grid.certificates();
-    for name in ALL {
+    for name in COORDINATORS {
         grid.issue(&ca, "renewer", name);
         grid.issue(&ca, "issuer", name);
         grid.set(name, "MILLGRID_COORDINATOR_ISSUER_CERT", format!("{}/{name}-issuer.pem", ca.display()));
@@ -34,6 +35,26 @@ pub fn token(grid: &Cluster, role: &str) -> String {
     text(&made.json(), "secret").to_owned()
 }
 
+/// Writes a certificate that the authority in a folder signs, and its key beside it.
+fn sign(authority: &Path, params: &CertificateParams, key: &KeyPair, file: &Path) {
+    let read = |name: &str| fs::read_to_string(authority.join(name)).unwrap();
+    let root = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
+    fs::write(file, params.signed_by(key, &root).unwrap().pem()).unwrap();
+    fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
+}
+
+/// The same for a certificate that ended years ago. With `hosts` it is a server's too.
+pub fn sign_expired(authority: &Path, role: &str, name: &str, hosts: &[String], file: &Path) {
+    let mut params = CertificateParams::new(hosts).unwrap();
+    params.distinguished_name.push(DnType::OrganizationName, "millgrid");
+    params.distinguished_name.push(DnType::OrganizationalUnitName, role);
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
+    params.extended_key_usages.extend((!hosts.is_empty()).then_some(ExtendedKeyUsagePurpose::ServerAuth));
+    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
+    sign(authority, &params, &KeyPair::generate().unwrap(), file);
+}
+
 /// Starts a command of a user who has nothing but a home.
 fn as_user(grid: &Cluster, arguments: &[&str]) -> Running {
     Running::start(bare_millgrid(&grid.file("home")).current_dir(grid.file("")).args(arguments))
@@ -46,15 +67,15 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
     let mut grid = issuing("20s");
     let started = Instant::now();
     grid.start();
-    let machine = Machine::start_with_token(&grid.file(""), &token(&grid, "worker"));
-    let listed = || grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
+    let machine = Machine::start_with_token(&grid.file(""), &token(&grid, "worker"), "");
+    let listed = || grid.json(&["worker", "ls"]);
     let joined = eventually("it has joined", SOON, || listed().get(0).map(|worker| worker["join_time"].clone()));
     as_user(&grid, &["login", "--token", &token(&grid, "submitter")]).output().ok();
     // One command and its task last through all of it, with one endpoint, as behind a load balancer.
     let script = format!("echo first; until [ -e {} ]; do sleep 0.5; done; exit 42", grid.file("go").display());
     let long = as_user(&grid, &["run", "--endpoint", &grid.endpoint("c1"), "--cpus", "0.5", "--", "sh", "-c", &script]);
     // Certificates of the former issuers are renewed by these.
-    ALL.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
+    COORDINATORS.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
 
     let chain = || fs::read_to_string(machine.state().join("identity/cert.pem")).unwrap();
     let (began, mut seen, mut tasks) = (Instant::now(), BTreeSet::new(), 0);
@@ -72,10 +93,10 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
     assert!((2..=2 + seconds / 10).contains(&(seen.len() as u64)), "{} certificates: not at two thirds", seen.len());
     let issuer = |name| fs::read_to_string(grid.certificates().join(format!("{name}-issuer.pem"))).unwrap();
     let last = chain();
-    assert!(ALL.iter().any(|name| last.ends_with(&issuer(name))), "a former issuer still signs");
+    assert!(COORDINATORS.iter().any(|name| last.ends_with(&issuer(name))), "a former issuer still signs");
     // These connections are new, and the coordinators' first certificates have expired.
     grid.check_replicas();
-    for name in ALL {
+    for name in COORDINATORS {
         grid.millgrid(["ls", "--endpoint", &grid.endpoint(name)]).ok();
         let renewals = grid.log(name).matches("this coordinator's certificate was renewed").count() as u64;
         assert!((2..=started.elapsed().as_secs() / 12).contains(&renewals), "{name} renewed {renewals} times");
@@ -86,20 +107,16 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
 #[test]
 fn a_leaked_issuer_is_revoked_with_all_that_it_signed() {
     let mut grid = issuing("1h");
-    let read = |name: &str| fs::read_to_string(grid.certificates().join(name)).unwrap();
-    let root = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
     let (mut params, key) = (CertificateParams::default(), KeyPair::generate().unwrap());
     (params.is_ca, params.serial_number) = (IsCa::Ca(BasicConstraints::Constrained(0)), Some(0x1eac.into()));
-    for name in ALL {
-        let file = grid.certificates().join(format!("{name}-issuer.pem"));
-        fs::write(&file, params.signed_by(&key, &root).unwrap().pem()).unwrap();
-        fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
+    for name in COORDINATORS {
+        sign(&grid.certificates(), &params, &key, &grid.certificates().join(format!("{name}-issuer.pem")));
     }
     grid.start();
     let login = ["login", "--token", &token(&grid, "submitter")];
     as_user(&grid, &login).output().ok();
     as_user(&grid, &["ls"]).output().ok();
-    ALL.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
+    COORDINATORS.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
     grid.millgrid(["cluster", "revoke", "serial:1EAC"]).ok();
     until("the user is out", SOON, || as_user(&grid, &["ls"]).output().code == 4);
     as_user(&grid, &login).output().ok();
@@ -111,7 +128,7 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     let mut grid = issuing("1h");
     grid.start_with_worker();
     let script = format!("until [ -e {} ]; do sleep 0.2; done", grid.file("go").display());
-    let job = grid.submit(&["--", "sh", "-c", &script]);
+    let job = grid.submit_shell(&[], &script);
     let waits = grid.start_millgrid_on("client", ["wait", &job.to_string()]);
     grid.wait_for_state(job, "running", SOON);
 
@@ -126,7 +143,7 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     };
     let all_accept = |client: &str, ca: &str, accepted: bool| {
         let (cert, key) = (format!("../ca/{client}.pem"), format!("../ca/{client}.key"));
-        for name in ALL {
+        for name in COORDINATORS {
             let list = ["ls", "--endpoint", &grid.endpoint(name), "--ca", ca, "--cert", &cert, "--key", &key];
             let code = if accepted { 0 } else { 4 };
             until(&format!("{list:?} ends with {code}"), SOON, || grid.millgrid(list).code == code);
@@ -137,7 +154,7 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     all_accept("of-new", "../ca/ca.pem", true);
     let token = token(&grid, "submitter");
 
-    for name in ALL {
+    for name in COORDINATORS {
         grid.issue(&new, "coordinator", name);
         grid.issue(&new, "issuer", name);
     }
@@ -150,8 +167,8 @@ fn the_root_is_replaced_while_a_task_runs_and_a_command_waits() {
     as_user(&grid, &["login", "--token", &token]).output().ok();
     as_user(&grid, &["ls"]).output().ok();
     // Worker and command have to connect again, with what the files hold now.
-    ALL.iter().for_each(|name| grid.kill(name));
-    ALL.iter().for_each(|name| grid.start_one(name));
+    COORDINATORS.iter().for_each(|name| grid.kill(name));
+    COORDINATORS.iter().for_each(|name| grid.start_one(name));
     fs::write(grid.file("go"), "").unwrap();
     waits.output().ok();
     assert_eq!(grid.job(job)["task_list"][0]["attempt"], 1);

@@ -1,6 +1,6 @@
 //! Removing, fetching, retrying what was skipped, and filters in place of numbers.
 
-use e2e::{Grid, Options, until};
+use e2e::{CommandLine, Grid, Options, until};
 
 use crate::{SOON, access::User};
 

@@ -1,18 +1,14 @@
 //! Tasks that go on where their last attempt stopped.
 
-use std::{fs, path::Path};
+use std::fs;
 
-use e2e::{Grid, Options, Test, text, until};
+use e2e::{CommandLine, Grid, Options, Test, text, until};
 
 use crate::{EXPIRY, SOON};
 
 /// Whether an object below a folder of the grid's own has this word in it.
 fn is_stored(grid: &Test, folder: &str, word: &str) -> bool {
-    fn has(path: &Path, word: &str) -> bool {
-        fs::read(path).is_ok_and(|bytes| String::from_utf8_lossy(&bytes).contains(word))
-            || fs::read_dir(path).into_iter().flatten().flatten().any(|entry| has(&entry.path(), word))
-    }
-    has(&grid.object(&format!(".millgrid/{folder}")), word)
+    !grid.stored(folder, word).is_empty()
 }
 
 fn log(grid: &Test, id: u64, options: &[&str]) -> String {
@@ -21,8 +17,8 @@ fn log(grid: &Test, id: u64, options: &[&str]) -> String {
 
 #[track_caller]
 fn succeeds(grid: &Test, id: u64) -> String {
-    assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded", "{}", grid.task(id));
-    log(grid, id, &[])
+    grid.succeeds(id, EXPIRY);
+    grid.logs(id)
 }
 
 #[test]
@@ -45,7 +41,7 @@ fn a_spot_notice_saves_at_once_and_again_after_sigterm() {
         trap 'echo stopped >> ckpt/steps; exit' TERM
         echo begun | tee ckpt/steps; sleep 600 & wait";
     let id = grid.submit_shell(&["--checkpoint", "ckpt:1h"], script);
-    until("it has begun", SOON, || log(&grid, id, &[]) == "begun\n");
+    until("it has begun", SOON, || grid.logs(id) == "begun\n");
     let task = grid.task(id);
     grid.dev("spot", &[text(&task, "worker"), "--notice", "1h"]).ok();
     until("the notice has saved it", SOON, || is_stored(&grid, "checkpoints", "begun"));
@@ -90,7 +86,7 @@ fn a_checkpoint_is_read_with_the_rights_of_its_task_and_restored_as_its_own() {
         [ {attempt} = 1 ] || chmod 0 ckpt/a/steps; exit 85";
     let id = grid.submit_shell(&["--checkpoint", "ckpt", "--requeue-exit", "85", "--backoff", "10ms..10ms"], script);
     assert_eq!(text(&grid.wait_for_end(id, SOON), "cause"), "stage_out");
-    assert_eq!(log(&grid, id, &[]), "1\n2\n");
+    assert_eq!(grid.logs(id), "1\n2\n");
     assert!(grid.millgrid(["show", &id.to_string()]).ok().stdout.contains("may not read"));
 }
 

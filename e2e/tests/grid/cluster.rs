@@ -1,40 +1,25 @@
 //! What the coordinators say about themselves.
 
-use e2e::{Grid, Options, check_fields, text, whole};
+use e2e::{COORDINATORS, CommandLine, Grid, Options, check_fields, text, whole};
 
 #[test]
 fn the_status_has_all_its_fields_for_each_of_three_members() {
     let grid = Grid::shared();
     // Right after the start the members have yet to find each other.
     let status = e2e::eventually("all are reachable", crate::SOON, || {
-        let status = grid.millgrid(["cluster", "status", "-o", "json"]).ok().json();
+        let status = grid.json(&["cluster", "status"]);
         let members = status["members"].as_array().unwrap();
         members.iter().all(|member| member["reachable"] == true).then_some(status)
     });
-    check_fields(&status, &[("leader", "text?"), ("term", "whole"), ("members", "array")]);
+    check_fields(&status, "leader:text? term:whole members:array");
     let members = status["members"].as_array().unwrap();
     let mut names: Vec<&str> = members.iter().map(|member| text(member, "name")).collect();
     names.sort_unstable();
     assert_eq!(names, ["c1", "c2", "c3"]);
     for member in members {
-        check_fields(
-            member,
-            &[
-                ("id", "whole"),
-                ("name", "text"),
-                ("role", "text"),
-                ("address", "text"),
-                ("reachable", "bool"),
-                ("term", "whole"),
-                ("commit_index", "whole"),
-                ("applied_index", "whole"),
-                ("digest_index", "whole"),
-                ("digest", "text?"),
-                ("zone", "text"),
-                ("release", "text"),
-                ("lag", "whole"),
-            ],
-        );
+        let fields = "id:whole name:text role:text address:text reachable:bool term:whole commit_index:whole \
+            applied_index:whole digest_index:whole digest:text? zone:text release:text lag:whole";
+        check_fields(member, fields);
         assert_eq!(text(member, "state"), "voter");
         let role = if text(member, "name") == text(&status, "leader") { "leader" } else { "follower" };
         assert_eq!(text(member, "role"), role);
@@ -46,10 +31,10 @@ fn the_status_has_all_its_fields_for_each_of_three_members() {
 fn a_dead_member_is_shown_as_such() {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
     let leader = grid.leader();
-    let dead = ["c1", "c2", "c3"].into_iter().find(|name| *name != leader).unwrap();
+    let dead = COORDINATORS.into_iter().find(|name| *name != leader).unwrap();
     grid.dev("kill", &[dead]).ok();
     let member = e2e::eventually("it is unreachable", crate::SOON, || {
-        let status = grid.millgrid(["cluster", "status", "-o", "json"]).ok().json();
+        let status = grid.json(&["cluster", "status"]);
         let members = status["members"].as_array().unwrap().clone();
         let member = members.into_iter().find(|member| member["name"] == dead).unwrap();
         (member["reachable"] == false).then_some(member)

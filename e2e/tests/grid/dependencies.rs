@@ -1,6 +1,6 @@
 //! Jobs that wait for jobs.
 
-use e2e::{Grid, text, until, whole};
+use e2e::{CommandLine, Grid, text, until, whole};
 
 use crate::SOON;
 
@@ -12,8 +12,7 @@ fn a_job_starts_after_the_success_of_all_it_waits_for() {
     let second = grid.submit_shell(&[], &format!("sleep 0.3; echo first >> {file}")).to_string();
     let both = format!("{first},{second}");
     let last = grid.submit_shell(&["--after", &both], &format!("echo last >> {file}"));
-    let job = grid.wait_for_end(last, SOON);
-    assert_eq!(text(&job, "state"), "succeeded");
+    grid.succeeds(last, SOON);
     let lines = grid.lines("after");
     assert_eq!((lines.len(), lines[11].as_str()), (12, "last"));
 }
@@ -25,11 +24,10 @@ fn a_waiting_job_says_what_it_waits_for() {
     let second = grid.submit(&["--after", &first, "--", "true"]);
     assert_eq!(text(&grid.job(second), "state"), "waiting");
     assert_eq!(whole(&grid.job(second)["tasks"], "waiting"), 1);
-    let explanation = grid.millgrid(["explain", &second.to_string(), "-o", "json"]).ok().json();
-    let reasons = explanation["reasons"].as_array().unwrap();
-    assert!(reasons.iter().any(|reason| reason["reason"] == "dependency"), "{explanation}");
+    let reasons = grid.reasons(second);
+    assert!(reasons.iter().any(|reason| reason == "dependency"), "{reasons:?}");
     grid.millgrid(["job", "release", &first]).ok();
-    assert_eq!(text(&grid.wait_for_end(second, SOON), "state"), "succeeded");
+    grid.succeeds(second, SOON);
 }
 
 #[test]
@@ -44,7 +42,7 @@ fn what_can_no_longer_run_is_skipped_and_so_is_what_waits_for_it() {
         assert_eq!((text(&job, "state"), text(&job, "cause")), ("skipped", "dependency"), "{job}");
     }
     assert_eq!(whole(&grid.job(skipped)["tasks"], "skipped"), 5);
-    assert_eq!(text(&grid.wait_for_end(anyway, SOON), "state"), "succeeded");
+    grid.succeeds(anyway, SOON);
 }
 
 #[test]
@@ -112,7 +110,7 @@ fn elements_wait_for_their_twins_alone_and_a_failure_skips_only_its_own() {
     until("the chain has run as far as it can", SOON, || whole(&grid.job(third)["tasks"], "succeeded") == 8);
     let waiting = grid.job(third);
     assert_eq!((whole(&waiting["tasks"], "skipped"), whole(&waiting["tasks"], "waiting")), (1, 1), "{waiting}");
-    let explanation = grid.millgrid(["explain", &format!("{third}.9"), "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &format!("{third}.9")]);
     assert_eq!(explanation["reasons"][0]["reason"], "dependency", "{explanation}");
     std::fs::write(grid.file("twins"), "").unwrap();
     for id in [second, third] {

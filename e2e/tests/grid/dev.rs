@@ -5,7 +5,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use e2e::{Grid, Options, Running, check_fields, eventually, processes_of, text, until};
+use e2e::{CommandLine, Grid, Options, Running, check_fields, eventually, processes_of, text, until};
 use rustix::process::Signal;
 
 use crate::SOON;
@@ -90,16 +90,14 @@ fn who_asks_a_grid_that_was_stopped_hears_so_at_once() {
 fn the_status_names_every_process_and_its_listeners() {
     let grid = Grid::start(Options::default());
     let status = grid.status();
-    check_fields(&status, &[("state", "text"), ("processes", "array")]);
+    check_fields(&status, "state:text processes:array");
     let processes = status["processes"].as_array().unwrap();
     let mut names: Vec<&str> = processes.iter().map(|process| text(process, "name")).collect();
     names.sort_unstable();
     let expected = ["c1", "c2", "c3", "s3", "worker-1", "worker-1-keeper", "worker-2", "worker-2-keeper"];
     assert_eq!(names, expected);
     for process in processes {
-        let fields =
-            [("name", "text"), ("role", "text"), ("pid", "whole?"), ("address", "text?"), ("listeners", "array")];
-        check_fields(process, &fields);
+        check_fields(process, "name:text role:text pid:whole? address:text? listeners:array");
         assert!(process["pid"].is_u64(), "{process}");
         let name = text(process, "name");
         let listeners: Vec<&str> =
@@ -170,7 +168,7 @@ fn a_reset_forgets_everything() {
 fn the_workers_together_promise_no_more_memory_than_the_machine_has() {
     let grid = Grid::start(Options::default());
     let promised_mib = ["worker-1", "worker-2"].map(|name| {
-        let worker = grid.millgrid(["worker", "show", name, "-o", "json"]).ok().json();
+        let worker = grid.worker(name);
         worker["capacity"]["memory_mib"].as_u64().unwrap()
     });
     let meminfo = fs::read_to_string("/proc/meminfo").unwrap();

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use e2e::{Cluster, Hosting, Output, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Hosting, Output, until};
 
 use crate::SOON;
 
@@ -47,10 +47,7 @@ fn submit(grid: &Cluster, count: usize) -> Vec<u64> {
 
 #[track_caller]
 fn check_jobs(grid: &Cluster, acknowledged: &[u64]) {
-    let listed = grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout;
-    let mut ids: Vec<u64> = listed.lines().map(|line| line.parse().unwrap()).collect();
-    ids.sort_unstable();
-    assert_eq!(ids, acknowledged);
+    assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids(), acknowledged);
 }
 
 /// Waits until the last two of three members have the same digest, which includes that they can be reached.
@@ -73,7 +70,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     let library = grid.file("failing-sync.so");
     compile(FAILING_SYNC, &library);
     let switch = |name: &str| format!("{}-sync-fails", library.display()) + name;
-    for name in ["c1", "c2", "c3"] {
+    for name in COORDINATORS {
         grid.set(name, "LD_PRELOAD", library.display().to_string());
         grid.set(name, "SYNC_FAILS_WHILE", switch(name));
     }
@@ -157,7 +154,7 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     let held = grid.submit(&["--hold", "--", "true"]).to_string();
     let gate = grid.file("gate");
     let script = format!("until test -e {}; do sleep 0.05; done", gate.display());
-    let array = grid.submit(&["--array", "0-1999", "--", "sh", "-c", &script]);
+    let array = grid.submit_shell(&["--array", "0-1999"], &script);
     let first = grid.submit(&["--request-id", "before", "--hold", "--", "true"]);
 
     let filler = grid.data("c1").join("filler");
@@ -195,10 +192,10 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     assert!(log.contains("the disk is almost full") && log.contains("there is room on the disk again"), "{log}");
 }
 
-/// Moves leadership; it is refused until the member has caught up.
+/// Moves leadership, and checks that it has arrived.
 #[track_caller]
 fn lead(grid: &Cluster, name: &str) {
-    until("leadership moves", SOON, || grid.millgrid(["cluster", "transfer-leader", name]).code == 0);
+    grid.transfer_leader(name);
     assert_eq!(grid.leader(), name);
 }
 
@@ -233,7 +230,7 @@ fn record_at(segment: &[u8], byte: usize) -> (usize, usize) {
 fn a_member_that_lost_its_disk_is_no_second_grid() {
     let mut grid = Cluster::prepare(Hosting::Loopback);
     // Until it takes the place of its lost disk.
-    ["c1", "c2", "c3"].into_iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "10m"));
+    grid.set_all("REPLACE_AFTER", "10m");
     grid.start();
     let acknowledged = submit(&grid, 1);
     let [lost, _] = grid.others(&grid.leader());
@@ -242,8 +239,7 @@ fn a_member_that_lost_its_disk_is_no_second_grid() {
     fs::create_dir(grid.data(lost)).unwrap();
     grid.start_one(lost);
     let alone = ["cluster", "bootstrap", "--endpoint", &grid.endpoint(lost)];
-    let output = grid.millgrid([&alone[..], &["--single"]].concat()).exits(6);
-    assert!(output.stderr.contains("empty disk"), "{}", output.stderr);
+    grid.millgrid([&alone[..], &["--single"]].concat()).exits(6).complains(&["empty disk"]);
     grid.millgrid(alone).exits(2).complains(&["--single"]);
     grid.millgrid(["cluster", "bootstrap"]).exits(6);
     check_jobs(&grid, &acknowledged);
@@ -256,7 +252,7 @@ fn a_client_keeps_to_the_grid_that_it_knows() {
     submit(&grid, 1);
     let known = grid.file("../home/.local/state/millgrid/clusters");
     let before = fs::read(&known).unwrap();
-    for name in ["c1", "c2", "c3"] {
+    for name in COORDINATORS {
         grid.kill(name);
         fs::remove_dir_all(grid.data(name)).unwrap();
     }

@@ -1,8 +1,6 @@
 //! Ends of jobs and tasks reach EventBridge, whatever happens to it and to the leader.
 
-use std::fs;
-
-use e2e::{EventBridge, Grid, Options, eventually, text, until, whole};
+use e2e::{CommandLine, EventBridge, Grid, Options, eventually, text, until, whole};
 use serde_json::{Value, json};
 
 use crate::SOON;
@@ -10,11 +8,7 @@ use crate::SOON;
 fn send_to(grid: &Grid, service: &EventBridge) {
     let (bus, url) = (EventBridge::BUS, service.url());
     let keys = format!("event_bus = '{bus}'\nevent_endpoint = '{url}'\ntrace_endpoint = '{url}/v1/traces'\n");
-    for name in ["c1", "c2", "c3"] {
-        let file = grid.state().join("config").join(format!("{name}.toml"));
-        fs::write(&file, keys.clone() + &fs::read_to_string(&file).unwrap()).unwrap();
-        grid.dev("restart", &[name]).ok();
-    }
+    grid.reconfigure(|lines| format!("{keys}{lines}"));
 }
 
 fn events_of(service: &EventBridge, job: u64) -> Vec<Value> {
@@ -51,7 +45,7 @@ fn every_end_is_sent_after_an_outage_a_lost_leader_and_a_move_to_the_history() {
     let last = grid.submit(&["--wait", "--", "true"]);
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     until("all but the newest job have moved, and events were refused", SOON, || {
-        let history = grid.millgrid(["cluster", "history", "-o", "json"]).ok().json();
+        let history = grid.json(&["cluster", "history"]);
         whole(&history, "moved_jobs") == 4 && service.received().refused > 0
     });
     let (leader, sent_before) = (grid.leader(), events_of(&service, early).len());

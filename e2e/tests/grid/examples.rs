@@ -5,7 +5,7 @@ mod setting_up;
 
 use std::{fs, path::Path, sync::LazyLock};
 
-use e2e::{Grid, Options, Test, bare};
+use e2e::{CommandLine, Grid, Options, Test, bare};
 
 /// What an example needs around it. Each has a test that runs its examples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Stdio};
 
-use e2e::{Grid, Options, Running, processes_of, text, until};
+use e2e::{CommandLine, Grid, Options, Running, processes_of, text, until};
 use rustix::process::Signal;
 
 use crate::{SOON, access::User};

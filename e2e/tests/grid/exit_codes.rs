@@ -3,7 +3,7 @@
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
-use e2e::{Grid, text};
+use e2e::{CommandLine, Grid, text};
 use rustix::process::Signal;
 
 use crate::SOON;
@@ -74,7 +74,7 @@ fn a_time_out_is_124_and_the_job_goes_on() {
     let output = grid.millgrid(["wait", &id.to_string(), "--timeout", "1s"]).exits(124);
     assert!(output.elapsed >= Duration::from_secs(1), "{:?}", output.elapsed);
     grid.millgrid(["run", "--timeout", "2s", "--label", "subject=time-out", "--", "sleep", "601"]).exits(124);
-    let list = grid.millgrid(["ls", "-l", "subject=time-out", "-o", "json"]).ok().json();
+    let list = grid.json(&["ls", "-l", "subject=time-out"]);
     let running = &list[0];
     assert_eq!(grid.job(id)["state"], "running");
     assert!(matches!(text(running, "state"), "running" | "queued"), "{running}");

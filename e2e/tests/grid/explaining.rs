@@ -1,6 +1,6 @@
 //! Explain: why something waits, counted over workers, and why something failed, attempt by attempt.
 
-use e2e::{Grid, Options, check_fields, text, until, whole};
+use e2e::{CommandLine, Grid, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
 use crate::SOON;
@@ -9,16 +9,14 @@ use crate::SOON;
 fn what_waits_for_room_says_how_much_and_behind_whom() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
     let blocking = grid.submit(&["--array", "0-1", "--", "sleep", "600"]).to_string();
-    until("both cpus are taken", SOON, || {
-        whole(&grid.millgrid(["queue", "show", "default", "-o", "json"]).ok().json(), "running") == 2
-    });
+    until("both cpus are taken", SOON, || whole(&grid.json(&["queue", "show", "default"]), "running") == 2);
     let first = grid.submit(&["--", "true"]);
     let second = grid.submit(&["--", "true"]).to_string();
-    let explanation = grid.millgrid(["explain", &second, "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &second]);
     assert_eq!((&explanation["position"], &explanation["ahead"]), (&2.into(), &first.into()), "{explanation}");
     let reason = explanation["reasons"].as_array().unwrap().iter().find(|one| one["reason"] == "resources_cpu");
     let reason = reason.unwrap_or_else(|| panic!("no word of cpus in {explanation}"));
-    check_fields(reason, &[("reason", "text"), ("workers", "whole"), ("detail", "text"), ("advice", "text?")]);
+    check_fields(reason, "reason:text workers:whole detail:text advice:text?");
     assert_eq!(whole(reason, "workers"), 2, "{explanation}");
     let screen = grid.millgrid(["explain", &second]).ok().stdout;
     for words in ["queued", "resources_cpu", "2 workers", "position 2", &format!("behind job {first}")] {
@@ -35,7 +33,7 @@ fn what_failed_is_told_attempt_by_attempt_with_its_last_words() {
     let id = grid.submit_shell(&options, script);
     grid.wait_for_end(id, SOON);
     for selector in [id.to_string(), format!("{id}.5")] {
-        let explanation = grid.millgrid(["explain", &selector, "-o", "json"]).ok().json();
+        let explanation = grid.json(&["explain", &selector]);
         let attempts: Vec<_> = explanation["attempts"].as_array().unwrap().clone();
         let codes: Vec<&Value> = attempts.iter().map(|attempt| &attempt["exit_code"]).collect();
         assert_eq!(codes, [&Value::from(1), &Value::from(2)], "{explanation}");
@@ -50,6 +48,6 @@ fn what_failed_is_told_attempt_by_attempt_with_its_last_words() {
     // One that succeeded has nothing to explain.
     let fine = grid.submit(&["--", "true"]);
     grid.wait_for_end(fine, SOON);
-    let explanation = grid.millgrid(["explain", &fine.to_string(), "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &fine.to_string()]);
     assert_eq!((&explanation["attempts"], &explanation["log_tail"]), (&serde_json::json!([]), &Value::Null));
 }

@@ -2,11 +2,9 @@
 
 use std::{fmt::Write, fs};
 
-use e2e::{AutoScaling, Change, Grid, Options, bare, eventually, text, until, whole};
+use e2e::{AutoScaling, COORDINATORS, Change, CommandLine, Grid, Options, bare, eventually, text, until, whole};
 
 use crate::SOON;
-
-const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 
 /// Has the coordinators start machines by `millgrid-machine fleet`, which finds this service.
 pub fn follow(grid: &Grid, service: &AutoScaling) {
@@ -14,18 +12,15 @@ pub fn follow(grid: &Grid, service: &AutoScaling) {
     let mut command = "env".to_owned();
     service.variables().iter().for_each(|(name, value)| _ = write!(command, " {name}={value}"));
     let _ = write!(command, " {} fleet", program.get_program().display());
-    for name in COORDINATORS {
-        let file = grid.state().join("config").join(format!("{name}.toml"));
-        let lines = fs::read_to_string(&file).unwrap();
+    grid.reconfigure(|lines| {
         let changed = lines.lines().map(|line| match line.starts_with("fleet_command") {
             true => format!("fleet_command = \"{command}\"\n"),
             false => format!("{line}\n"),
         });
         let changed: String = changed.collect();
         assert!(changed.contains("millgrid-machine"), "{lines}");
-        fs::write(file, changed).unwrap();
-        grid.dev("restart", &[name]).ok();
-    }
+        changed
+    });
 }
 
 /// Boots and ends workers as the service says; how many it has booted.
@@ -63,7 +58,7 @@ fn a_pool_of_auto_scaling_groups_grows_and_leaves_no_instance_behind() {
         play(&grid, &service);
         service.counts() == (0, 0)
     });
-    let pool = grid.millgrid(["pool", "show", "cpu", "-o", "json"]).ok().json();
+    let pool = grid.json(&["pool", "show", "cpu"]);
     let shape = |group: usize| whole(&pool["groups"][group], "cpu_milli");
     assert_eq!((shape(0), shape(1)), (0, 1_000), "what a machine has is learned from the first: {pool}");
     for name in COORDINATORS {

@@ -1,14 +1,8 @@
 //! Two users share a worker and a bucket, and neither reaches the other's data.
 
-use std::{
-    collections::BTreeMap,
-    io::{BufRead, BufReader, Read, Write},
-    net::TcpListener,
-    sync::mpsc,
-    thread,
-};
+use std::{collections::BTreeMap, sync::mpsc};
 
-use e2e::{Grid, Options, Running, bare, bare_millgrid, text};
+use e2e::{CommandLine, Grid, Options, Running, bare, bare_millgrid, text};
 use serde_json::{Value, json};
 
 use crate::certificates::{issuing, token};
@@ -24,22 +18,10 @@ fn sts(s3: &Grid) -> (String, mpsc::Receiver<BTreeMap<String, String>>) {
         s3.variable("AWS_ACCESS_KEY_ID"),
         s3.variable("AWS_SECRET_ACCESS_KEY")
     );
-    let (listener, (sender, requests)) = (TcpListener::bind("127.0.0.1:0").unwrap(), mpsc::channel());
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let (mut reader, mut head, mut body) = (BufReader::new(&stream), String::new(), Vec::new());
-            while reader.read_line(&mut head).is_ok_and(|read| read > 2) {}
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            let Some(length) = length else { continue };
-            reader.take(length).read_to_end(&mut body).unwrap();
-            sender.send(form_urlencoded::parse(&body).into_owned().collect()).unwrap();
-            let _ = write!(
-                &stream,
-                "HTTP/1.1 200 \r\ncontent-length: {}\r\nconnection: close\r\n\r\n{answer}",
-                answer.len()
-            );
-        }
+    let (sender, requests) = mpsc::channel();
+    let url = e2e::serve(move |_, body| {
+        sender.send(form_urlencoded::parse(body.as_bytes()).into_owned().collect()).unwrap();
+        (200, answer.clone())
     });
     (url, requests)
 }
@@ -75,19 +57,8 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
 
     let program = bare("millgrid").get_program().to_string_lossy().into_owned();
     let script = format!("cp genome copy.txt; env > env.txt; {program} folders --queue other --credentials > key.txt");
-    bob(&[
-        "submit",
-        "--wait",
-        "--in",
-        "s3://dev/ref/genome",
-        "--out",
-        &format!("*.txt={his}"),
-        "--",
-        "sh",
-        "-c",
-        &script,
-    ])
-    .ok();
+    let out = format!("*.txt={his}");
+    bob(&["submit", "--wait", "--in", "s3://dev/ref/genome", "--out", &out, "--", "sh", "-c", &script]).ok();
     let [copy, environment, key] = ["copy", "env", "key"].map(|name| s3.get(&format!("{home}{name}.txt")).unwrap());
     assert_eq!(copy, "ACGT");
     assert!(!environment.contains("own-secret"), "{environment}");

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use e2e::{Grid, Options, text};
+use e2e::{CommandLine, Grid, Options, text};
 
 /// Deterministic nonsense.
 fn noise(length: usize, seed: u64) -> Vec<u8> {

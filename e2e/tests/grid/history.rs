@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{Cluster, Grid, Hosting, Options, check_fields, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
 use crate::SOON;
@@ -66,41 +66,28 @@ fn answers(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) -> Vec<(String, i32,
     questions.into_iter().map(ask).collect()
 }
 
-/// `cluster history -o json`.
-fn history(output: e2e::Output) -> Value {
-    output.ok().json()
-}
-
 #[test]
 fn what_has_moved_answers_as_before_also_after_each_member_was_restarted() {
     let grid = Grid::start(Options::default());
     let jobs = ended_jobs(&grid);
     let before = answers(&grid, &jobs);
-    let untouched = history(grid.millgrid(["cluster", "history", "-o", "json"]));
-    check_fields(
-        &untouched,
-        &[
-            ("keep_seconds", "number"),
-            ("keep_jobs", "whole"),
-            ("moved_jobs", "whole"),
-            ("segments", "whole"),
-            ("settled_segments", "whole"),
-            ("rules_version", "whole"),
-        ],
-    );
+    let untouched = grid.json(&["cluster", "history"]);
+    let fields = "keep_seconds:number keep_jobs:whole moved_jobs:whole segments:whole settled_segments:whole \
+        rules_version:whole";
+    check_fields(&untouched, fields);
     assert_eq!((whole(&untouched, "moved_jobs"), whole(&untouched, "segments")), (0, 0));
 
-    let set = history(grid.millgrid(["cluster", "history", "--keep-jobs", "0", "-o", "json"]));
+    let set = grid.json(&["cluster", "history", "--keep-jobs", "0"]);
     assert_eq!((whole(&set, "keep_jobs"), &set["keep_seconds"]), (0, &untouched["keep_seconds"]));
     until("all jobs but the newest have moved", SOON, || {
-        let now = history(grid.millgrid(["cluster", "history", "-o", "json"]));
+        let now = grid.json(&["cluster", "history"]);
         whole(&now, "moved_jobs") == jobs.len() as u64 && now["settled_segments"] == now["segments"]
     });
     assert_eq!(answers(&grid, &jobs), before);
     check_writes(&grid, &jobs);
-    for name in ["c1", "c2", "c3"] {
+    for name in COORDINATORS {
         grid.dev("restart", &[name]).ok();
-        lead(name, |arguments| grid.millgrid(arguments));
+        grid.transfer_leader(name);
         assert_eq!(answers(&grid, &jobs)[..before.len() - 3], before[..before.len() - 3], "{name} leads");
     }
 }
@@ -124,7 +111,7 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     }
     let exit = format!("{}=3", id("bad"));
     let job = grid.submit(&["--after-exit", &exit, "--", "true"]);
-    assert_eq!(text(&grid.wait_for_end(job, SOON), "state"), "succeeded");
+    grid.succeeds(job, SOON);
     let input = format!("job:{}/res/b", id("outputs"));
     assert_eq!(grid.millgrid(["run", "--in", &input, "--", "cat", "b"]).ok().stdout, "two\n");
 
@@ -141,27 +128,19 @@ fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     grid.wait_for_end(first, SOON);
     let newest = grid.submit(&["--", "true"]);
     grid.wait_for_end(newest, SOON);
-    let moved = || whole(&history(grid.millgrid(["cluster", "history", "-o", "json"])), "moved_jobs");
+    let moved = || whole(&grid.json(&["cluster", "history"]), "moved_jobs");
     until("it has moved", SOON, || moved() == newest - 1);
     assert_eq!(grid.submit(&same), first);
     grid.millgrid(["submit", "--request-id", "moving", "--", "echo", "twice"]).exits(6);
     assert_eq!(grid.millgrid(["wait", &first.to_string()]).ok().stdout, "");
 }
 
-/// Moves leadership; it is refused until the member has caught up.
-#[track_caller]
-fn lead(name: &str, millgrid: impl Fn([&str; 3]) -> e2e::Output) {
-    until("leadership moves", SOON, || millgrid(["cluster", "transfer-leader", name]).code == 0);
-}
-
 /// A cluster that moves ended jobs at once, and forgets its log soon.
 fn hasty() -> Cluster {
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    for name in ["c1", "c2", "c3"] {
-        grid.set(name, "MILLGRID_COORDINATOR_HISTORY_PAUSE", "100ms");
-        grid.set(name, "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "100");
-        grid.set(name, "MILLGRID_COORDINATOR_LOG_ENTRIES_KEPT", "10");
-    }
+    grid.set_all("HISTORY_PAUSE", "100ms");
+    grid.set_all("SNAPSHOT_COMMANDS", "100");
+    grid.set_all("LOG_ENTRIES_KEPT", "10");
     grid
 }
 
@@ -191,7 +170,7 @@ fn run_and_move(grid: &Cluster, count: usize) -> Value {
 #[track_caller]
 fn moved(grid: &Cluster, jobs: u64) -> Value {
     e2e::eventually(&format!("{jobs} jobs have moved"), SOON, || {
-        let now = history(grid.millgrid(["cluster", "history", "-o", "json"]));
+        let now = grid.json(&["cluster", "history"]);
         (whole(&now, "moved_jobs") == jobs && now["settled_segments"] == now["segments"]).then_some(now)
     })
 }
@@ -221,7 +200,7 @@ fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
     has_all(&grid, away, segments, &leader);
     grid.check_replicas();
 
-    lead(away, |arguments| grid.millgrid(arguments));
+    grid.transfer_leader(away);
     assert_eq!(list(&grid), before);
     // It alone has this one now, and gives it to the one that is asked.
     for name in [&leader, third] {
@@ -230,7 +209,7 @@ fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
     grid.kill(third);
     grid.start_one(third);
     has_all(&grid, third, segments, away);
-    lead(third, |arguments| grid.millgrid(arguments));
+    grid.transfer_leader(third);
     assert_eq!(list(&grid), before);
     grid.check_replicas();
 }
@@ -242,14 +221,18 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     run_and_move(&grid, 3);
     let before = list(&grid);
-    let names = ["c1", "c2", "c3"];
-    for name in names {
+    for name in COORDINATORS {
         has_all(&grid, name, 1, "c1");
     }
     let good = fs::read(segment(&grid, "c1", 1)).unwrap();
     let is_whole = |path: &Path| fs::read(path).is_ok_and(|file| file == good);
+    let flip = |path: &Path, byte: usize| {
+        let mut damaged = good.clone();
+        damaged[byte] ^= 1;
+        fs::write(path, damaged).unwrap();
+    };
     // Nobody has it in memory.
-    for name in names {
+    for name in COORDINATORS {
         grid.kill(name);
         grid.start_one(name);
     }
@@ -259,11 +242,7 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
         let path = segment(&grid, name, 1);
         match damage {
             None => fs::remove_file(&path).unwrap(),
-            Some(byte) => {
-                let mut damaged = good.clone();
-                damaged[byte] ^= 1;
-                fs::write(&path, damaged).unwrap();
-            }
+            Some(byte) => flip(&path, byte),
         }
         // Whoever is asked reads it, from its disk as long as it has not read it before.
         let asked = ["ls", "--all", "-o", "json", "--limit", "1000", "--endpoint", &grid.endpoint(name)];
@@ -275,24 +254,22 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
     // Nobody reads: it is found at the start all the same, in its content too.
     grid.kill("c2");
     let path = segment(&grid, "c2", 1);
-    let mut damaged = good.clone();
-    damaged[good.len() - 1] ^= 1;
-    fs::write(&path, damaged).unwrap();
+    flip(&path, good.len() - 1);
     grid.start_one("c2");
     until("c2 has it again", SOON, || is_whole(&path));
 
     // Nobody has it, not in memory either: the job is known, and it is said why it can't be shown.
-    for name in names {
+    for name in COORDINATORS {
         grid.kill(name);
     }
-    for name in names {
+    for name in COORDINATORS {
         grid.start_one(name);
     }
     grid.check_replicas();
-    for name in names {
+    for name in COORDINATORS {
         has_all(&grid, name, 1, "c1");
     }
-    for name in names {
+    for name in COORDINATORS {
         fs::remove_file(segment(&grid, name, 1)).unwrap();
     }
     let refused = grid.millgrid(["show", "1", "-o", "json", "--timeout", "2s"]).exits(5).error();
@@ -309,10 +286,10 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     grid.start_with_worker();
     // Whoever leads.
     for name in ["c2", "c3", "c1"] {
-        lead(name, |arguments| grid.millgrid(arguments));
+        grid.transfer_leader(name);
         let id = grid.submit(&["--", "true"]);
         grid.wait_for_state(id, "succeeded", SOON);
-        let now = history(grid.millgrid(["cluster", "history", "-o", "json"]));
+        let now = grid.json(&["cluster", "history"]);
         assert_eq!((whole(&now, "rules_version"), whole(&now, "moved_jobs")), (1, 0));
     }
     let refused = grid.millgrid(["cluster", "history", "--keep-jobs", "0", "-o", "json"]).exits(6).error();
@@ -323,9 +300,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     grid.kill("c1");
     grid.set("c1", newest_rules, "2");
     grid.start_one("c1");
-    until("the rules have risen", SOON, || {
-        whole(&history(grid.millgrid(["cluster", "history", "-o", "json"])), "rules_version") == 2
-    });
+    until("the rules have risen", SOON, || whole(&grid.json(&["cluster", "history"]), "rules_version") == 2);
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
     // What ended under the old rules moves too.
     run_and_move(&grid, 2);

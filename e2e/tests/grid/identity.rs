@@ -1,12 +1,10 @@
 //! Certificates: who may come in, and as what.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::path::{Path, PathBuf};
 
-use e2e::{Grid, Output, Running, Test};
-use rcgen::{CertificateParams, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, date_time_ymd};
+use e2e::{CommandLine, Grid, Output, Running, Test};
+
+use crate::certificates::sign_expired;
 
 /// A certificate of a role by the authority in a folder: its file; the key is beside it.
 fn issue(grid: &Test, authority: &Path, role: &str, name: &str) -> PathBuf {
@@ -20,19 +18,6 @@ fn list_as(grid: &Test, cert: &Path) -> Output {
     let mut command = grid.command(["ls", "--timeout", "10s"]);
     command.env("MILLGRID_CERT", cert).env("MILLGRID_KEY", cert.with_extension("key"));
     Running::start(&mut command).output()
-}
-
-/// The folder below the grid's state that holds its authority.
-fn own_authority(grid: &Test) -> PathBuf {
-    let mut folders = vec![grid.state().to_owned()];
-    while let Some(folder) = folders.pop() {
-        if folder.join("ca.key").exists() {
-            return folder;
-        }
-        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
-        folders.extend(entries.map(|entry| entry.path()).filter(|path| path.is_dir()));
-    }
-    panic!("no authority below {}", grid.state().display());
 }
 
 #[test]
@@ -52,26 +37,14 @@ fn a_certificate_of_another_authority_is_refused() {
 #[test]
 fn an_expired_certificate_is_refused() {
     let grid = Grid::shared();
-    let authority = own_authority(&grid);
-    let read = |name: &str| fs::read_to_string(authority.join(name)).unwrap();
-    let issuer = Issuer::from_ca_cert_pem(&read("ca.pem"), KeyPair::from_pem(&read("ca.key")).unwrap()).unwrap();
-    let mut params = CertificateParams::default();
-    params.distinguished_name.push(DnType::OrganizationName, "millgrid");
-    params.distinguished_name.push(DnType::OrganizationalUnitName, "client");
-    params.distinguished_name.push(DnType::CommonName, "late");
-    params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
-    (params.not_before, params.not_after) = (date_time_ymd(2020, 1, 1), date_time_ymd(2021, 1, 1));
-    let key = KeyPair::generate().unwrap();
-    let certificate = params.signed_by(&key, &issuer).unwrap();
-    fs::write(grid.file("late.pem"), certificate.pem()).unwrap();
-    fs::write(grid.file("late.key"), key.serialize_pem()).unwrap();
+    sign_expired(&grid.state().join("ca"), "client", "late", &[], &grid.file("late.pem"));
     list_as(&grid, &grid.file("late.pem")).exits(4);
 }
 
 #[test]
 fn each_role_stays_in_its_own() {
     let grid = Grid::shared();
-    let authority = own_authority(&grid);
+    let authority = grid.state().join("ca");
     list_as(&grid, &issue(&grid, &authority, "worker", "as-worker")).exits(4);
     list_as(&grid, &issue(&grid, &authority, "coordinator", "as-coordinator")).exits(4);
     list_as(&grid, &issue(&grid, &authority, "client", "as-client")).ok();
@@ -80,7 +53,7 @@ fn each_role_stays_in_its_own() {
 #[test]
 fn the_owner_of_a_job_is_the_certificates_name() {
     let grid = Grid::shared();
-    let ada = issue(&grid, &own_authority(&grid), "client", "ada");
+    let ada = issue(&grid, &grid.state().join("ca"), "client", "ada");
     let mut command = grid.command(["submit", "--hold", "-o", "json", "--", "true"]);
     command.env("MILLGRID_CERT", &ada).env("MILLGRID_KEY", ada.with_extension("key"));
     let job = Running::start(&mut command).output().ok().json();

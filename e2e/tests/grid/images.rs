@@ -4,7 +4,7 @@ pub mod making;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
-use e2e::{Grid, Machine, Options, Output, Test, text, until};
+use e2e::{CommandLine, Grid, Machine, Options, Output, Test, text, until};
 use serde_json::json;
 
 use crate::{SOON, access::User};
@@ -54,7 +54,7 @@ fn check_starts(grid: &Test) {
     });
     let manifest = layout.image(&[&layout.layer(PROGRAMS), &layout.layer(entry)], config);
     assert_eq!(grid.millgrid(["run", "--image", image]).ok().stdout, "70:80 /app 1\napp\n");
-    let task = grid.millgrid(["show", "1.0", "--attempts", "-o", "json"]).ok().json();
+    let task = grid.json(&["show", "1.0", "--attempts"]);
     assert_eq!([&task["image_digest"], &task["attempt_list"][0]["image_digest"]], [&manifest["digest"]; 2]);
 
     let pinned = format!("s3://dev/tool@{}", text(&manifest, "digest"));

@@ -2,7 +2,7 @@
 
 use std::io::Write;
 
-use e2e::{Grid, Options, Running, text};
+use e2e::{CommandLine, Grid, Options, Running, text};
 
 use super::SOON;
 
@@ -45,7 +45,7 @@ fn input_goes_on_with_another_leader_agent_and_worker() {
     grid.wait_for_lines("lines", 2, SOON);
     grid.dev("restart", &[&leader]).ok();
 
-    let job = grid.millgrid(["show", "last", "-o", "json"]).ok().json();
+    let job = grid.json(&["show", "last"]);
     let task = grid.task(job["id"].as_u64().unwrap());
     let worker = text(&task, "worker").to_owned();
     grid.dev("kill", &[&worker, "--agent-only"]).ok();

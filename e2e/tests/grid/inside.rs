@@ -2,9 +2,9 @@
 
 use std::fs;
 
-use e2e::{Grid, Options, Running, Test, eventually, text, until, whole};
+use e2e::{CommandLine, Grid, Options, Running, Test, eventually, text, until, whole};
 
-use crate::SOON;
+use crate::{SOON, sandbox::logs};
 
 /// Submits a shell script that finds the command line as `$mg`.
 #[track_caller]
@@ -12,11 +12,6 @@ fn submit(grid: &Test, options: &[&str], script: &str) -> u64 {
     let program = grid.bare_command().get_program().to_str().unwrap().to_owned();
     let variable = format!("mg={program}");
     grid.submit_shell(&[options, &["--env", &variable]].concat(), script)
-}
-
-fn logs(grid: &Test, id: u64) -> String {
-    let output = grid.millgrid(["logs", &id.to_string()]).ok();
-    output.stdout + &output.stderr
 }
 
 #[test]
@@ -65,12 +60,10 @@ fn the_secret_of_a_task_is_worth_nothing_once_it_is_over() {
     };
     assert!(ask(token).ok().stdout.contains(&id.to_string()));
     // That of another attempt, made up.
-    let other = ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4);
-    assert!(other.stderr.contains("no secret of a task"), "{}", other.stderr);
+    ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4).complains(&["no secret of a task"]);
     fs::write(go, "").unwrap();
     grid.wait_for_end(id, SOON);
-    let late = ask(token).exits(4);
-    assert!(late.stderr.contains("the task that makes this call is over"), "{}", late.stderr);
+    ask(token).exits(4).complains(&["the task that makes this call is over"]);
 }
 
 #[test]
@@ -98,7 +91,7 @@ fn a_nested_wait_that_never_ends_is_explained() {
     until("both tasks have submitted a job", SOON, || {
         grid.millgrid(["show", &(outer + 2).to_string(), "-o", "json"]).code == 0
     });
-    let explanation = grid.millgrid(["explain", &inner.to_string(), "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &inner.to_string()]);
     let first = &explanation["reasons"][0];
     assert_eq!(first["reason"], "parent", "{explanation}");
     assert!(text(first, "detail").contains(&format!("task {outer}.")), "{explanation}");

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Grid, Options, Running, Test, text, until, whole};
+use e2e::{COORDINATORS, CommandLine, Grid, Options, Running, Test, text, until, whole};
 
 use crate::SOON;
 
@@ -38,7 +38,7 @@ fn a_running_array_survives_its_leader_again_and_again() {
         grid.check_replicas();
     }
     for id in acknowledged {
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "job {id}");
+        grid.succeeds(id, SOON);
     }
 }
 
@@ -95,7 +95,7 @@ fn cancel_and_release_get_through_a_change_of_leader() {
     cancel.output().ok();
     release.output().ok();
     assert_eq!(text(&grid.wait_for_end(running, SOON), "state"), "cancelled");
-    assert_eq!(text(&grid.wait_for_end(held, SOON), "state"), "succeeded");
+    grid.succeeds(held, SOON);
     grid.dev("restart", &[&killed]).ok();
 }
 
@@ -110,10 +110,7 @@ fn what_is_submitted_while_there_is_no_leader_is_one_job_each() {
     let running: Vec<Running> = (0..20).map(submit).collect();
     let mut ids: Vec<u64> = running.into_iter().map(|running| running.output().ok().id()).collect();
     ids.sort_unstable();
-    let list = grid.millgrid(["ls", "--all", "-l", "subject=failover", "-o", "id"]).ok().stdout;
-    let mut listed: Vec<u64> = list.lines().map(|line| line.parse().unwrap()).collect();
-    listed.sort_unstable();
-    assert_eq!(listed, ids);
+    assert_eq!(grid.millgrid(["ls", "--all", "-l", "subject=failover", "-o", "id"]).ok().ids(), ids);
     grid.dev("restart", &[&killed]).ok();
 }
 
@@ -124,11 +121,11 @@ fn a_paused_leader_is_replaced_and_follows_when_it_wakes() {
     let long = grid.submit_shell(&[], "sleep 5; echo slept");
     grid.dev("pause", &["leader"]).ok();
     let id = grid.millgrid(["submit", "--timeout", "20s", "--", "true"]).ok().id();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     assert_ne!(grid.leader(), leader);
     grid.dev("resume", &[&leader]).ok();
     grid.check_replicas();
-    assert_eq!(text(&grid.wait_for_end(long, SOON), "state"), "succeeded");
+    grid.succeeds(long, SOON);
     assert_eq!(whole(&grid.task(long), "attempt"), 1);
 }
 
@@ -143,19 +140,17 @@ fn a_running_task_survives_the_loss_of_all_coordinators() {
     let held = grid.submit(&["--hold", "--array", "0-9999", "--", "true"]);
     grid.wait_for_end(ended, SOON);
     grid.wait_for_lines("through", 2, SOON);
-    let names = ["c1", "c2", "c3"];
-    names.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
     let killed = Instant::now();
     grid.millgrid(["show", &ended.to_string(), "--timeout", "1s"]).exits(5);
     until("4 s have passed", SOON, || killed.elapsed() > Duration::from_secs(4));
-    names.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
-    let job = grid.wait_for_end(running, SOON);
-    assert_eq!(text(&job, "state"), "succeeded", "{job}");
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
+    grid.succeeds(running, SOON);
     assert_eq!(grid.lines("through"), ["start", "start", "end", "end"], "nothing was started again");
     for task in grid.tasks(running) {
         assert_eq!(whole(&task, "attempt"), 1, "{task}");
     }
-    assert_eq!(text(&grid.wait_for_end(waiting, SOON), "state"), "succeeded");
+    grid.succeeds(waiting, SOON);
     assert_eq!(text(&grid.job(ended), "state"), "succeeded");
     assert_eq!(whole(&grid.job(held)["tasks"], "queued"), 10_000);
 }
@@ -166,10 +161,9 @@ fn a_task_that_ends_while_nobody_listens_is_recorded() {
     let file = grid.file("unheard").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo up >> {file}; sleep 2; echo end >> {file}; exit 6"));
     grid.wait_for_lines("unheard", 1, SOON);
-    let names = ["c1", "c2", "c3"];
-    names.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
     grid.wait_for_lines("unheard", 2, SOON);
-    names.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
+    COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
     let job = grid.wait_for_end(id, SOON);
     assert_eq!((text(&job, "state"), &job["exit_code"]), ("failed", &6.into()));
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
@@ -179,7 +173,7 @@ fn a_task_that_ends_while_nobody_listens_is_recorded() {
 fn without_a_majority_nothing_is_acknowledged() {
     let grid = Grid::start(Options::default());
     let leader = grid.leader();
-    let others: Vec<&str> = ["c1", "c2", "c3"].into_iter().filter(|name| *name != leader).collect();
+    let others: Vec<&str> = COORDINATORS.into_iter().filter(|name| *name != leader).collect();
     others.iter().for_each(|name| drop(grid.dev("kill", &[name]).ok()));
     let request = ["submit", "--request-id", "minority", "--timeout", "3s", "--", "true"];
     let output = grid.millgrid(request);
@@ -187,7 +181,7 @@ fn without_a_majority_nothing_is_acknowledged() {
     others.iter().for_each(|name| drop(grid.dev("restart", &[name]).ok()));
     // The same request afterwards is one job, whatever became of the first try.
     let id = grid.submit(&["--request-id", "minority", "--", "true"]);
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     assert_eq!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout, format!("{id}\n"));
 }
 
@@ -195,15 +189,14 @@ fn without_a_majority_nothing_is_acknowledged() {
 fn a_follower_that_missed_much_catches_up() {
     let grid = Grid::start(Options::default());
     let leader = grid.leader();
-    let follower = ["c1", "c2", "c3"].into_iter().find(|name| *name != leader).unwrap();
+    let follower = COORDINATORS.into_iter().find(|name| *name != leader).unwrap();
     grid.dev("kill", &[follower]).ok();
     let array = grid.submit(&["--array", "0-499", "--", "true"]);
     assert_eq!(whole(&grid.wait_for_end(array, SOON)["tasks"], "succeeded"), 500);
     grid.dev("restart", &[follower]).ok();
     grid.check_replicas();
     // It is as good as the others: it may lead, as soon as the leader knows that it has everything.
-    let transfer = || grid.millgrid(["cluster", "transfer-leader", follower]).code;
-    until("it takes over", SOON, || transfer() == 0);
+    grid.transfer_leader(follower);
     assert_eq!(grid.leader(), follower);
     assert_eq!(whole(&grid.job(array)["tasks"], "succeeded"), 500);
 }

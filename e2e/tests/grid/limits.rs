@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use e2e::{Grid, text, whole};
+use e2e::{CommandLine, Grid, text, whole};
 use serde_json::Value;
 
 use crate::SOON;
@@ -11,9 +11,8 @@ use crate::SOON;
 fn a_task_over_its_time_is_asked_to_end() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--time", "1s"], "trap 'echo asked; exit 0' TERM; while :; do sleep 0.05; done");
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "time_limit"), "{job}");
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "asked\n");
+    grid.fails(id, "time_limit", SOON);
+    assert_eq!(grid.logs(id), "asked\n");
 }
 
 #[test]
@@ -37,8 +36,7 @@ fn a_task_knows_its_deadline() {
 fn time_limits_are_retried_when_asked_for() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--time", "1s", "--retries", "1"], "test {attempt} = 2 || sleep 600");
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(text(&job, "state"), "succeeded", "{job}");
+    grid.succeeds(id, SOON);
     assert_eq!(text(&grid.task(id)["attempt_list"][0], "cause"), "time_limit");
 }
 
@@ -63,20 +61,18 @@ fn job_set_gives_a_running_task_less_time() {
     let id = grid.submit_shell(&[], &format!("echo up >> {file}; exec sleep 600"));
     grid.wait_for_lines("less-time", 1, SOON);
     grid.millgrid(["job", "set", &id.to_string(), "--time", "1s"]).ok();
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "time_limit"), "{job}");
+    grid.fails(id, "time_limit", SOON);
 }
 
 #[test]
 fn a_job_that_never_starts_fails_when_its_time_in_the_queue_is_over() {
     let grid = Grid::shared();
     let id = grid.submit(&["--queue-time", "2s", "--constraint", "zone=nowhere", "--array", "0-2", "--", "true"]);
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "queue_time_limit"), "{job}");
+    let job = grid.fails(id, "queue_time_limit", SOON);
     assert_eq!(whole(&job["tasks"], "failed"), 3, "{job}");
     // One that started in time has as long as it wants.
     let id = grid.submit(&["--queue-time", "20s", "--", "sleep", "1"]);
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
 }
 
 #[test]
@@ -86,8 +82,7 @@ fn a_job_ends_when_its_time_in_all_is_over() {
     // One runs, the others wait for it; retries don't help.
     let options = ["--total-time", "4s", "--retries", "5", "--array", "0-2%1"];
     let id = grid.submit_shell(&options, &format!("echo up >> {file}; exec sleep 600"));
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "time_limit"), "{job}");
+    let job = grid.fails(id, "time_limit", SOON);
     assert_eq!(whole(&job["tasks"], "failed"), 3, "{job}");
     assert_eq!(grid.lines("total"), ["up"]);
 }

@@ -1,6 +1,6 @@
 //! Tasks go to the worker that holds their large inputs.
 
-use e2e::{Grid, Options, text};
+use e2e::{CommandLine, Grid, Options, text};
 
 use crate::SOON;
 
@@ -9,7 +9,7 @@ fn a_worker_that_holds_the_inputs_is_preferred_while_it_has_room() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
     let worker_of = |options: &[&str]| {
         let id = grid.submit_shell(options, "true");
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+        grid.succeeds(id, SOON);
         text(&grid.task(id), "worker").to_owned()
     };
     grid.put("7", vec![0; 16 << 20]);

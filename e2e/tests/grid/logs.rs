@@ -1,8 +1,8 @@
 //! What tasks write: live, after the end, and when their worker is gone.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
-use e2e::{Grid, Options, until};
+use e2e::{CommandLine, Grid, Options, until};
 
 use crate::SOON;
 
@@ -12,7 +12,7 @@ fn logs_can_be_followed_from_the_start_to_the_end() {
     let gate = grid.file("follow-gate").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo one; until test -e {gate}; do sleep 0.05; done; echo two"));
     // Live, before the end.
-    until("the first line is readable", SOON, || grid.millgrid(["logs", &id.to_string()]).ok().stdout == "one\n");
+    until("the first line is readable", SOON, || grid.logs(id) == "one\n");
     let follower = grid.start_millgrid(["logs", "-f", &id.to_string()]);
     std::fs::write(&gate, "").unwrap();
     let output = follower.output().ok();
@@ -47,7 +47,7 @@ fn long_lines_of_several_tasks_stay_whole() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--array", "0-1"], "head -c 200000 /dev/zero | tr '\\0' x; echo");
     grid.wait_for_end(id, SOON);
-    let output = grid.millgrid(["logs", &id.to_string()]).ok().stdout;
+    let output = grid.logs(id);
     let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
     assert_eq!(lines, [0, 1].map(|index| format!("{id}.{index} | {}", "x".repeat(200_000))));
@@ -58,7 +58,7 @@ fn lines_of_several_tasks_carry_their_names() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--array", "7-8"], "echo line {index}; printf 'no newline'");
     grid.wait_for_end(id, SOON);
-    let output = grid.millgrid(["logs", &id.to_string()]).ok().stdout;
+    let output = grid.logs(id);
     let mut lines: Vec<&str> = output.lines().collect();
     lines.sort_unstable();
     let expected: Vec<String> =
@@ -90,7 +90,7 @@ fn a_large_log_arrives_whole() {
     let grid = Grid::shared();
     let id = grid.submit(&["--", "seq", "1", "700000"]);
     grid.wait_for_end(id, SOON);
-    let output = grid.millgrid(["logs", &id.to_string()]).ok().stdout;
+    let output = grid.logs(id);
     assert_eq!((output.lines().count(), output.lines().last()), (700_000, Some("700000")));
 }
 
@@ -100,7 +100,7 @@ fn bytes_that_are_no_text_are_passed_on() {
     let id = grid.submit_shell(&[], "printf 'a\\000b\\033[31m'");
     grid.wait_for_end(id, SOON);
     // Not a terminal here: nothing is changed.
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "a\0b\x1b[31m");
+    assert_eq!(grid.logs(id), "a\0b\x1b[31m");
 }
 
 #[test]
@@ -111,10 +111,9 @@ fn logs_outlive_their_worker() {
     let large = grid.submit(&["--", "seq", "1", "100000"]);
     grid.wait_for_end(large, SOON);
     // Logs go to S3 within seconds of the end; a worker that dies before takes them along, which is said.
-    let stored = |kind: &str| walk(&grid.object(".millgrid/logs")).iter().any(|path| path.contains(kind));
-    until("logs are stored", SOON, || stored(&format!("{large}.0.1.stdout")));
-    let holds = |path: &String| std::fs::read(path).is_ok_and(|log| String::from_utf8_lossy(&log).contains("kept 3"));
-    until("bundles are stored", SOON, || walk(&grid.object(".millgrid/logs")).iter().any(holds));
+    let is_large = |path: &PathBuf| path.to_string_lossy().contains(&format!("{large}.0.1.stdout"));
+    until("logs are stored", SOON, || grid.stored("logs", "").iter().any(is_large));
+    until("bundles are stored", SOON, || !grid.stored("logs", "kept 3").is_empty());
     grid.dev("kill", &["worker-1"]).ok();
     let read = |selector: String| grid.millgrid(["logs", &selector, "--timeout", "20s"]);
     let output = read(format!("{id}.3")).ok();
@@ -126,16 +125,11 @@ fn logs_outlive_their_worker() {
 #[test]
 fn a_log_that_a_killed_agent_had_not_stored_yet_is_stored_by_the_next() {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
-    let stored = |text: &str| {
-        let files = walk(&grid.object(".millgrid/logs"));
-        let holds = |content: Vec<u8>| String::from_utf8_lossy(&content).contains(text);
-        files.iter().any(|path| std::fs::read(path).is_ok_and(holds))
-    };
+    let stored = |text: &str| !grid.stored("logs", text).is_empty();
     // Nothing can be stored before the agent dies.
     grid.dev("pause", &["s3"]).ok();
     let id = grid.submit(&["--array", "0-2", "--", "echo", "promised {index}"]);
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(job["state"], "succeeded");
+    grid.succeeds(id, SOON);
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     until("the agent is dead", SOON, || grid.process("worker-1")["pid"].is_null());
     grid.dev("resume", &["s3"]).ok();
@@ -148,16 +142,4 @@ fn a_log_that_a_killed_agent_had_not_stored_yet_is_stored_by_the_next() {
         let output = grid.millgrid(["logs", &format!("{id}.{index}"), "--timeout", "20s"]).ok();
         assert_eq!(output.stdout, format!("promised {index}\n"), "{}", output.stderr);
     }
-}
-
-/// Every file below a folder.
-fn walk(folder: &std::path::Path) -> Vec<String> {
-    let mut found = Vec::new();
-    for entry in std::fs::read_dir(folder).into_iter().flatten().flatten() {
-        match entry.path().is_dir() {
-            true => found.extend(walk(&entry.path())),
-            false => found.push(entry.path().display().to_string()),
-        }
-    }
-    found
 }

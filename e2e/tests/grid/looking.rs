@@ -7,7 +7,7 @@ use std::{
     time::Instant,
 };
 
-use e2e::{Environment, Grid, Options, Running, until};
+use e2e::{CommandLine, Environment, Grid, Options, Running, until};
 use serde_json::Value;
 
 use crate::{SOON, access::User};

@@ -2,14 +2,9 @@
 
 use std::{fs, process::Command};
 
-use e2e::{Grid, Machine, Options, Test, eventually, text, until, whole};
-use serde_json::Value;
+use e2e::{CommandLine, Grid, Machine, Options, eventually, text, until, whole};
 
 use crate::{EXPIRY, SOON};
-
-fn worker(grid: &Test, name: &str) -> Value {
-    grid.millgrid(["worker", "show", name, "-o", "json"]).ok().json()
-}
 
 /// A second machine with a worker's certificate, while that worker's agent is stopped as by SIGSTOP: nothing of the first
 /// may still run when the second one gets it.
@@ -28,7 +23,7 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     let second = Machine::start(&grid, "worker-1", "");
     until("it says why it waits", SOON, || second.log().contains("has a session already"));
     let shown = eventually("an operator sees it", SOON, || {
-        let shown = worker(&grid, "worker-1");
+        let shown = grid.worker("worker-1");
         shown["reason"].as_str().is_some_and(|reason| reason.contains("waits for this name")).then_some(shown)
     });
     assert_eq!(text(&shown, "state"), "ready", "{shown}");
@@ -47,10 +42,10 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
     // The first one comes back, and waits in its turn.
     signal("-CONT");
     fs::write(&gate, "").unwrap();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     assert_eq!(whole(&grid.task(id), "attempt"), 2);
     until("the first one asks", SOON, || {
-        worker(&grid, "worker-1")["reason"].as_str().is_some_and(|reason| reason.contains("waits for this name"))
+        grid.worker("worker-1")["reason"].as_str().is_some_and(|reason| reason.contains("waits for this name"))
     });
 }
 
@@ -78,22 +73,22 @@ fn a_worker_with_a_full_disk_eats_no_array_and_goes_on_when_there_is_room() {
     until("it has joined", SOON, || grid.millgrid(["worker", "show", "small"]).code == 0);
     let written = "head -c 100000 /dev/zero > file && test $(wc -c < file) = 100000";
     let before = grid.submit_shell(&["--array", "0-39"], written);
-    assert_eq!(text(&grid.wait_for_end(before, SOON), "state"), "succeeded");
+    grid.succeeds(before, SOON);
     assert!(grid.tasks(before).iter().any(|task| task["worker"] == "small"), "it takes part");
 
     let hog = small.state().join("hog");
     fill(&hog);
     // Each would fail there at once, and nobody asked for retries.
     let array = grid.submit_shell(&["--array", "0-199"], written);
-    assert_eq!(text(&grid.wait_for_end(array, SOON), "state"), "succeeded", "{}", grid.job(array));
+    grid.succeeds(array, SOON);
     let shown = eventually("it is said", SOON, || {
-        let shown = worker(&grid, "small");
+        let shown = grid.worker("small");
         (shown["state"] == "disk_full").then_some(shown)
     });
     assert!(text(&shown, "reason").contains("MiB free"), "{shown}");
     let wanted = ["--constraint", "disk=small"];
     let waiting = grid.submit_shell(&wanted, written);
-    let explained = grid.millgrid(["explain", &waiting.to_string(), "-o", "json"]).ok().json();
+    let explained = grid.json(&["explain", &waiting.to_string()]);
     assert!(explained.to_string().contains("a disk is full there"), "{explained}");
 
     fs::remove_file(hog).unwrap();
@@ -106,8 +101,7 @@ fn a_task_that_fills_every_disk_by_itself_ends() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let Some(_small) = Machine::start_with_disk(&grid, "small", "labels = { disk = 'small' }", 32) else { return };
     let id = grid.submit_shell(&["--constraint", "disk=small"], "cat /dev/zero > file");
-    let job = grid.wait_for_end(id, EXPIRY);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "worker_lost"), "{job}");
+    grid.fails(id, "worker_lost", EXPIRY);
     assert_eq!(whole(&grid.task(id), "attempt"), 11, "{}", grid.task(id));
     let shown = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
     assert!(shown.contains("disk was full"), "{shown}");

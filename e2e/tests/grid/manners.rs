@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{Grid, Options, Output, Running, Test, until};
+use e2e::{CommandLine, Grid, Options, Output, Running, Test, until};
 
 use crate::SOON;
 

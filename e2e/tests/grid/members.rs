@@ -2,12 +2,11 @@
 
 use std::{fs, time::Instant};
 
-use e2e::{Cluster, Grid, Hosting, Options, Output, text, until, whole};
+use e2e::{COORDINATORS, Cluster, CommandLine, Grid, Hosting, Options, text, until, whole};
 use serde_json::Value;
 
 use super::SOON;
 
-const ALL: [&str; 3] = ["c1", "c2", "c3"];
 const WORKER: &str = "worker-1";
 
 /// How often a coordinator is lost; `MILLGRID_TEST_LOSSES` says otherwise.
@@ -17,11 +16,11 @@ const LOSSES: usize = 3;
 fn whoever_tries_it_loses_a_coordinator_and_starts_another() {
     let grid = Grid::start(Options::default());
     let job = grid.submit(&["--hold", "--", "true"]);
-    let before = disk(&members(|arguments| grid.millgrid(arguments)), "c2");
+    let before = disk(&grid.members(), "c2");
     grid.dev("lose", &["c2"]).ok();
     grid.dev("restart", &["c2"]).ok();
     until("the grid is whole again", SOON, || {
-        let members = members(|arguments| grid.millgrid(arguments));
+        let members = grid.members();
         is_whole(&members) && disk(&members, "c2") != before
     });
     grid.check_replicas();
@@ -32,13 +31,13 @@ fn whoever_tries_it_loses_a_coordinator_and_starts_another() {
 fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is() {
     let s3 = Grid::shared();
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    let mut endpoints = ALL.map(|name| grid.endpoint(name)).to_vec();
-    for name in ALL {
+    let mut endpoints = COORDINATORS.map(|name| grid.endpoint(name)).to_vec();
+    for name in COORDINATORS {
         grid.move_elsewhere(name);
         endpoints.push(grid.endpoint(name));
         grid.move_elsewhere(name);
     }
-    ALL.iter().for_each(|name| grid.set(name, "MILLGRID_COORDINATOR_JOIN", endpoints.join(",")));
+    grid.set_all("JOIN", &endpoints.join(","));
     grid.set(WORKER, "MILLGRID_WORKER_ENDPOINTS", endpoints.join(","));
     grid.set(WORKER, "MILLGRID_WORKER_S3_ENDPOINT", s3.variable("AWS_ENDPOINT_URL_S3"));
     for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
@@ -52,11 +51,11 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
     let losses = std::env::var("MILLGRID_TEST_LOSSES").map_or(LOSSES, |count| count.parse().unwrap());
     let (mut arrays, mut acknowledged, mut times) = (Vec::new(), Vec::new(), Vec::new());
     for round in 0..losses {
-        arrays.push(grid.submit(&["--array", "0-49", "--out", &out, "--", "sh", "-c", &script]));
+        arrays.push(grid.submit_shell(&["--array", "0-49", "--out", &out], &script));
         let leader = grid.leader();
         // Whoever leads every other time.
         let lost = if round % 2 == 0 { grid.others(&leader)[round / 2 % 2] } else { &leader };
-        let before = disk(&members(|arguments| grid.millgrid(arguments)), lost);
+        let before = disk(&grid.members(), lost);
         grid.kill(lost);
         acknowledged.push(grid.submit(&["--", "true"]));
         fs::remove_dir_all(grid.data(lost)).unwrap();
@@ -65,7 +64,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
         grid.start_one(lost);
         until("the grid is whole again", SOON, || {
             acknowledged.push(grid.submit(&["--", "true"]));
-            let members = members(|arguments| grid.millgrid(arguments));
+            let members = grid.members();
             is_whole(&members) && disk(&members, lost) != before
         });
         times.push(started.elapsed());
@@ -90,11 +89,9 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
 #[test]
 fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_back() {
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    let join = ["c1", "c2", "c3"].map(|name| grid.endpoint(name)).join(",");
-    for name in ["c1", "c2", "c3"] {
-        grid.set(name, "MILLGRID_COORDINATOR_REPLACE_AFTER", "2s");
-        grid.set(name, "MILLGRID_COORDINATOR_JOIN", &join);
-    }
+    let join = COORDINATORS.map(|name| grid.endpoint(name)).join(",");
+    grid.set_all("REPLACE_AFTER", "2s");
+    grid.set_all("JOIN", &join);
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     let [lost, _] = grid.others(&grid.leader());
@@ -103,7 +100,7 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     fs::rename(&data, &kept).unwrap();
     grid.move_elsewhere(lost);
     grid.start_one(lost);
-    until("the grid is whole again", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    until("the grid is whole again", SOON, || is_whole(&grid.members()));
     grid.check_replicas();
     assert_eq!(text(&grid.job(job), "state"), "queued");
 
@@ -134,7 +131,7 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     alone(&["cluster", "add", "c3"]).ok();
     grid.start_one("c2");
     grid.start_one("c3");
-    until("three vote", SOON, || is_whole(&members(|arguments| grid.millgrid(arguments))));
+    until("three vote", SOON, || is_whole(&grid.members()));
     grid.check_replicas();
 
     for name in ["c4", "c5"] {
@@ -142,7 +139,7 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
         grid.set(name, "MILLGRID_COORDINATOR_JOIN", &first);
         grid.start_one(name);
     }
-    let five_vote = |grid: &Cluster| all_vote(&members(|arguments| grid.millgrid(arguments)), 5);
+    let five_vote = |grid: &Cluster| all_vote(&grid.members(), 5);
     until("five vote", SOON, || {
         // A new leader doesn't know whom the former one let in.
         ["c4", "c5"].iter().for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
@@ -156,7 +153,7 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
 
     for name in ["c4", "c5"] {
         // A leader that is to go hands leadership on first.
-        until("it leads", SOON, || grid.millgrid(["cluster", "transfer-leader", name]).code == 0);
+        grid.transfer_leader(name);
         grid.millgrid(["cluster", "remove", name]).ok();
         assert_eq!(grid.exit_code(name, SOON), 73, "{}", grid.log(name));
     }
@@ -164,17 +161,8 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     // Three bear the loss of one; five of which two are gone would not.
     grid.kill("c1");
     grid.submit(&["--hold", "--", "true"]);
-    let jobs = grid.millgrid(["ls", "-o", "json"]).ok().json();
+    let jobs = grid.json(&["ls"]);
     assert_eq!(jobs.as_array().unwrap().len(), 3, "{jobs}");
-}
-
-/// What `cluster status` says of each; none where nobody answers now.
-pub fn members(millgrid: impl Fn([&'static str; 6]) -> Output) -> Vec<Value> {
-    let status = millgrid(["cluster", "status", "-o", "json", "--timeout", "10s"]);
-    if status.code != 0 {
-        return Vec::new();
-    }
-    status.json()["members"].as_array().unwrap().clone()
 }
 
 /// Whether three vote and can be reached.

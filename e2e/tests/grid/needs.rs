@@ -1,13 +1,13 @@
 //! What tasks need beside cpus: labels of workers, other resources instead, licenses.
 
-use e2e::{Grid, Options, Test, text, until, whole};
+use e2e::{CommandLine, Grid, Options, Test, text, until, whole};
 
-use crate::SOON;
+use crate::{SOON, queues::most_at_once};
 
 /// The workers that ran an array with these options, each once.
 fn workers_of(grid: &Test, options: &[&str]) -> Vec<String> {
     let id = grid.submit(&[options, &["--array", "0-7", "--", "true"]].concat());
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
     workers.sort();
     workers.dedup();
@@ -17,7 +17,7 @@ fn workers_of(grid: &Test, options: &[&str]) -> Vec<String> {
 #[test]
 fn constraints_choose_workers_by_their_labels() {
     let grid = Grid::start(Options { workers: 2, cpus: 2, ..Options::default() });
-    let worker = grid.millgrid(["worker", "show", "worker-2", "-o", "json"]).ok().json();
+    let worker = grid.worker("worker-2");
     assert_eq!(worker["labels"]["zone"], "dev-b");
     let architecture = text(&worker["labels"], "architecture").to_owned();
     assert_eq!(workers_of(&grid, &["--constraint", "zone=dev-b"]), ["worker-2"]);
@@ -28,7 +28,7 @@ fn constraints_choose_workers_by_their_labels() {
     // One at a time, so that the better worker is always free.
     assert_eq!(workers_of(&grid, &["--prefer", "zone=dev-b", "--max-running", "1"]), ["worker-2"]);
     let id = grid.submit(&["--constraint", "!zone", "--", "true"]).to_string();
-    let explanation = grid.millgrid(["explain", &id, "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &id]);
     let reason = &explanation["reasons"][0];
     assert_eq!((text(reason, "reason"), whole(reason, "workers")), ("constraint", 2), "{explanation}");
     grid.millgrid(["cancel", &id]).ok();
@@ -58,25 +58,20 @@ fn licenses_are_never_used_more_often_than_there_are() {
     let options = ["--cpus", "0.1", "--license", "solver", "--array"];
     let jobs = ["0-11", "0-3"].map(|array| grid.submit_shell(&[&options[..], &[array]].concat(), &script));
     for id in jobs {
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+        grid.succeeds(id, SOON);
     }
-    let (mut running, mut most) = (0, 0);
-    for line in grid.lines("licensed") {
-        running += if line == "+" { 1 } else { -1 };
-        most = most.max(running);
-    }
-    assert_eq!((running, most), (0, 2));
+    assert_eq!(most_at_once(&grid, "licensed"), 2);
     let holder = grid.submit(&["--license", "solver=2", "--", "sleep", "600"]).to_string();
-    let used = || grid.millgrid(["license", "ls", "-o", "json"]).ok().json()[0]["used"].clone();
+    let used = || grid.json(&["license", "ls"])[0]["used"].clone();
     until("it has its licenses", SOON, || used() == 2);
     let waiting = grid.submit(&["--license", "solver", "--", "true"]);
-    let explanation = grid.millgrid(["explain", &waiting.to_string(), "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &waiting.to_string()]);
     assert_eq!(explanation["reasons"][0]["reason"], "resources_license", "{explanation}");
     grid.millgrid(["cancel", &holder]).ok();
-    assert_eq!(text(&grid.wait_for_end(waiting, SOON), "state"), "succeeded");
+    grid.succeeds(waiting, SOON);
     until("all were given back", SOON, || used() == 0);
     grid.millgrid(["submit", "--license", "solver=3", "--", "true"]).exits(7).complains(&["solver"]);
     grid.millgrid(["submit", "--license", "nosuch", "--", "true"]).exits(3).complains(&["nosuch", "license"]);
     grid.millgrid(["license", "set", "solver", "--total", "0"]).ok();
-    assert_eq!(grid.millgrid(["license", "ls", "-o", "json"]).ok().json(), serde_json::json!([]));
+    assert_eq!(grid.json(&["license", "ls"]), serde_json::json!([]));
 }

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Cluster, Hosting, Network, Output, Running, text, until, whole};
+use e2e::{Cluster, CommandLine, Hosting, Network, Output, Running, text, until, whole};
 
 use crate::SOON;
 
@@ -70,9 +70,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     // What it didn't acknowledge is a job once it is asked for again, and one only.
     let again = grid.submit(&["--request-id", "cut-off", "--", "true"]);
     grid.wait_for_state(again, "succeeded", SOON);
-    let listed = grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout;
-    let mut ids: Vec<u64> = listed.lines().map(|line| line.parse().unwrap()).collect();
-    ids.sort_unstable();
+    let ids = grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids();
     let mut expected = vec![before, during, held.parse().unwrap(), again];
     expected.sort_unstable();
     assert_eq!(ids, expected);
@@ -106,7 +104,7 @@ fn a_worker_that_is_cut_off_for_ten_seconds_loses_nothing() {
     let submit = |name: &str, wait: &str| {
         let file = grid.file(name).display().to_string();
         let script = format!("echo up >> {file}; {wait}; echo end >> {file}");
-        let id = grid.submit(&["--", "sh", "-c", &script]);
+        let id = grid.submit_shell(&[], &script);
         until("it runs", SOON, || grid.lines(name) == ["up"]);
         id
     };

@@ -1,6 +1,6 @@
 //! Pools: workers that come with the work and go without it.
 
-use e2e::{Grid, Options, text, until, whole};
+use e2e::{CommandLine, Grid, Options, text, until, whole};
 
 use crate::SOON;
 
@@ -17,12 +17,12 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
     // Whoever leads next goes on with the same machines.
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     let mut workers: Vec<String> = grid.tasks(id).iter().map(|task| text(task, "worker").to_owned()).collect();
     workers.sort();
     workers.dedup();
     assert_eq!(workers, ["cpu-1", "cpu-2"]);
-    let show = || grid.millgrid(["pool", "show", "cpu", "-o", "json"]).ok().json();
+    let show = || grid.json(&["pool", "show", "cpu"]);
     until("all are gone", SOON, || {
         let pool = show();
         whole(&pool, "desired") + whole(&pool, "draining") == 0

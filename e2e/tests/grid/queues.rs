@@ -2,15 +2,21 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Grid, Options, check_fields, text, until, whole};
+use e2e::{CommandLine, Grid, Options, check_fields, text, until, whole};
 use serde_json::Value;
 
 use crate::{SOON, access::User};
 
-fn reasons(grid: &Grid, id: u64) -> Vec<String> {
-    let explanation = grid.millgrid(["explain", &id.to_string(), "-o", "json"]).ok().json();
-    let reasons = explanation["reasons"].as_array().unwrap();
-    reasons.iter().map(|reason| text(reason, "reason").to_owned()).collect()
+/// The most tasks that ran at once, by a file in which each has written `+` at its start and `-` at its end.
+#[track_caller]
+pub fn most_at_once(grid: &Grid, file: &str) -> i32 {
+    let (mut running, mut most) = (0, 0);
+    for line in grid.lines(file) {
+        running += if line == "+" { 1 } else { -1 };
+        most = most.max(running);
+    }
+    assert_eq!(running, 0, "each task has ended");
+    most
 }
 
 #[test]
@@ -18,8 +24,8 @@ fn a_queue_is_made_changed_and_deleted() {
     let grid = Grid::shared();
     let create = ["queue", "create", "lab", "--weight", "3", "--max-running", "5", "--placement", "pack", "-o", "json"];
     let queue = grid.millgrid(create).ok().json();
-    check_fields(&queue, &[("name", "text"), ("weight", "whole"), ("paused", "bool"), ("draining", "bool")]);
-    check_fields(&queue, &[("limits", "object"), ("guarantee", "object"), ("usage", "number"), ("share", "number")]);
+    check_fields(&queue, "name:text weight:whole paused:bool draining:bool");
+    check_fields(&queue, "limits:object guarantee:object usage:number share:number");
     assert_eq!((&queue["limits"]["max_running"], text(&queue, "placement")), (&5.into(), "pack"));
     grid.millgrid(create).exits(6).complains(&["lab", "queue set"]);
     let set = ["queue", "set", "lab", "--max-running", "none", "--guarantee-cpus", "0.5", "-o", "json"];
@@ -51,9 +57,9 @@ fn a_paused_queue_takes_jobs_and_starts_none() {
     // What came later and elsewhere has run meanwhile.
     grid.millgrid(["run", "--", "true"]).ok();
     assert_eq!(text(&grid.job(id), "state"), "queued");
-    assert_eq!(reasons(&grid, id), ["queue_paused"]);
+    assert_eq!(grid.reasons(id), ["queue_paused"]);
     grid.millgrid(["queue", "resume", "paused"]).ok();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
 }
 
 #[test]
@@ -63,10 +69,10 @@ fn a_draining_queue_runs_what_it_has_and_takes_nothing() {
     let id = grid.submit(&["--queue", "drained", "--array", "0-9", "--", "sleep", "0.1"]);
     grid.millgrid(["queue", "drain", "drained"]).ok();
     grid.millgrid(["submit", "--queue", "drained", "--", "true"]).exits(6).complains(&["drained", "resume"]);
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     grid.millgrid(["queue", "resume", "drained"]).ok();
     let id = grid.submit(&["--queue", "drained", "--", "true"]);
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
 }
 
 #[test]
@@ -75,28 +81,23 @@ fn limits_bound_what_a_queue_runs_and_holds() {
     grid.millgrid(["queue", "create", "bound", "--max-running", "2", "--max-queued", "20"]).ok();
     let file = grid.file("bound").display().to_string();
     let script = format!("echo + >> {file}; sleep 0.2; echo - >> {file}");
-    let most_at_once = |options: &[&str]| {
+    let most_with = |options: &[&str]| {
         std::fs::write(grid.file("bound"), "").unwrap();
         let id = grid.submit_shell(&[&["--queue", "bound", "--array", "0-11"], options].concat(), &script);
         grid.wait_for_end(id, SOON);
-        let (mut running, mut most) = (0, 0);
-        for line in grid.lines("bound") {
-            running += if line == "+" { 1 } else { -1 };
-            most = most.max(running);
-        }
-        most
+        most_at_once(&grid, "bound")
     };
-    assert_eq!(most_at_once(&[]), 2);
+    assert_eq!(most_with(&[]), 2);
     grid.millgrid(["queue", "set", "bound", "--max-running", "none", "--max-cpus", "1.5"]).ok();
-    assert_eq!(most_at_once(&["--cpus", "0.5"]), 3);
+    assert_eq!(most_with(&["--cpus", "0.5"]), 3);
     let full = ["submit", "--queue", "bound", "--array", "0-20", "--", "true"];
     grid.millgrid(full).exits(5).complains(&["bound", "--max-queued"]);
     // Explain says which limit it is.
     let first = grid.submit(&["--queue", "bound", "--cpus", "1.5", "--", "sleep", "600"]);
     until("it runs", SOON, || text(&grid.job(first), "state") == "running");
     let second = grid.submit(&["--queue", "bound", "--", "true"]);
-    assert_eq!(reasons(&grid, second), ["queue_limit"]);
-    assert_eq!(whole(&grid.millgrid(["queue", "show", "bound", "-o", "json"]).ok().json(), "running"), 1);
+    assert_eq!(grid.reasons(second), ["queue_limit"]);
+    assert_eq!(whole(&grid.json(&["queue", "show", "bound"]), "running"), 1);
     grid.millgrid(["cancel", &first.to_string(), &second.to_string()]).ok();
 }
 
@@ -107,7 +108,7 @@ fn a_job_moves_forward_in_its_queue() {
     grid.millgrid(["queue", "pause", "moved"]).ok();
     let jobs: Vec<u64> = (0..3).map(|_| grid.submit(&["--queue", "moved", "--", "true"])).collect();
     let place = |id: u64| {
-        let explanation = grid.millgrid(["explain", &id.to_string(), "-o", "json"]).ok().json();
+        let explanation = grid.json(&["explain", &id.to_string()]);
         (explanation["position"].clone(), explanation["ahead"].clone())
     };
     assert_eq!(place(jobs[2]), (3.into(), jobs[1].into()));
@@ -116,7 +117,7 @@ fn a_job_moves_forward_in_its_queue() {
     assert_eq!(place(jobs[0]), (2.into(), jobs[2].into()));
     grid.millgrid(["queue", "resume", "moved"]).ok();
     for id in jobs {
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+        grid.succeeds(id, SOON);
     }
 }
 
@@ -128,7 +129,7 @@ fn an_owner_has_a_quota_and_others_pass_by() {
     grid.millgrid(["queue", "quota", "default", "eve", "--max-cpus", "none", "-o", "json"]).ok();
     let mine = grid.submit(&["--array", "0-5", "--", "sleep", "600"]);
     until("two run", SOON, || whole(&grid.job(mine)["tasks"], "running") == 2);
-    assert_eq!(reasons(&grid, mine), ["quota"]);
+    assert_eq!(grid.reasons(mine), ["quota"]);
     grid.millgrid(["submit", "--array", "0-5", "--", "true"]).exits(5).complains(&["4 of 9", "queue show"]);
     // Whoever comes later and has nothing yet starts at once, and sees what is theirs alone.
     let other = User::new(&grid, "ann", "submitter");

@@ -1,12 +1,8 @@
 //! The README and the pages beside it do what they say.
 
-use std::{
-    fs,
-    path::Path,
-    process::{Command, Stdio},
-};
+use std::{fs, path::Path, process::Stdio};
 
-use e2e::{Grid, Options, Running, blocks, matches};
+use e2e::{COORDINATORS, CommandLine, Grid, Options, Running, blocks, matches};
 
 /// Separates one command's output from the next.
 const MARK: &str = "=-= end of step";
@@ -49,13 +45,8 @@ fn check(page: &str) {
     for step in blocks.iter().flat_map(|block| &block.steps) {
         script += &format!("{{ {}\n}} 2>&1\nprintf '\\n{MARK} %s\\n' $?\n", step.command);
     }
-    let mut shell = Command::new("bash");
+    let mut shell = e2e::bare("/bin/bash");
     shell.arg("-c").arg(script).current_dir(grid.work()).env("PATH", path).env("HOME", grid.folder().join("home"));
-    for (name, _) in std::env::vars_os() {
-        if name.to_string_lossy().starts_with("MILLGRID_") || name.to_string_lossy().starts_with("XDG_") {
-            shell.env_remove(name);
-        }
-    }
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let output = Running::start(&mut shell).output();
     let mut rest = output.stdout.as_str();
@@ -74,7 +65,7 @@ fn check(page: &str) {
         }
     }
     // The README kills the leader; who was killed comes back, so that all three can be compared.
-    for name in ["c1", "c2", "c3"] {
+    for name in COORDINATORS {
         if grid.process(name)["pid"].is_null() {
             grid.dev("restart", &[name]).ok();
         }

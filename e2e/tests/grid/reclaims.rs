@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use e2e::{Grid, Options, Test, eventually, text, until};
+use e2e::{CommandLine, Grid, Options, Test, eventually, text, until};
 
 use crate::SOON;
 
@@ -38,7 +38,7 @@ fn hold_in_upload(grid: &Test) -> (u64, &'static str) {
 
 fn finish(grid: &Test, id: u64) {
     grid.dev("resume", &["s3"]).ok();
-    assert_eq!(text(&grid.wait_for_end(id, SOON * 2), "state"), "succeeded");
+    grid.succeeds(id, SOON * 2);
 }
 
 fn wait_until_handed_on(grid: &Test, id: u64, from: &str) {
@@ -72,9 +72,7 @@ fn a_long_notice_holds_the_machine_until_its_outputs_are_published() {
     let grid = start();
     let (id, worker) = hold_in_upload(&grid);
     grid.dev("spot", &[worker, "--notice", "1h"]).ok();
-    until("the worker drains", SOON, || {
-        text(&grid.millgrid(["worker", "show", worker, "-o", "json"]).ok().json(), "state").starts_with("drain")
-    });
+    until("the worker drains", SOON, || text(&grid.worker(worker), "state").starts_with("drain"));
     let done = grid.state().join(worker).join("spot-notice.done");
     assert!(!done.exists());
     finish(&grid, id);

@@ -1,6 +1,6 @@
 //! A request id makes a submit safe to repeat.
 
-use e2e::{Grid, Running};
+use e2e::{CommandLine, Grid, Running};
 
 #[test]
 fn the_same_request_is_the_same_job() {
@@ -18,8 +18,7 @@ fn the_same_request_is_the_same_job() {
 fn another_content_under_the_same_request_is_a_conflict() {
     let grid = Grid::shared();
     let id = grid.submit(&["--request-id", "other-1", "--", "echo", "one"]);
-    let conflict = grid.millgrid(["submit", "--request-id", "other-1", "--", "echo", "two"]).exits(6);
-    assert!(conflict.stderr.contains("request"), "{}", conflict.stderr);
+    grid.millgrid(["submit", "--request-id", "other-1", "--", "echo", "two"]).exits(6).complains(&["request"]);
     grid.millgrid(["submit", "--request-id", "other-1", "--priority", "1", "--", "echo", "one"]).exits(6);
     assert_eq!(grid.submit(&["--request-id", "other-1", "--", "echo", "one"]), id);
 }

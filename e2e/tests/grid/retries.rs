@@ -1,8 +1,8 @@
 //! Retries and what they never do.
 
-use e2e::{Grid, eventually, text, whole};
+use e2e::{CommandLine, Grid, text, until, whole};
 
-use crate::SOON;
+use crate::{SOON, queues::most_at_once};
 
 #[test]
 fn retries_are_attempts_after_the_first() {
@@ -17,13 +17,9 @@ fn retries_are_attempts_after_the_first() {
 #[test]
 fn a_retry_waits_and_explain_says_so() {
     let grid = Grid::shared();
-    let id = grid.submit_shell(&["--retries", "3"], "exit 1").to_string();
-    eventually("it waits for its next attempt", SOON, || {
-        let explanation = grid.millgrid(["explain", &id, "-o", "json"]).ok().json();
-        let reasons = explanation["reasons"].as_array().unwrap().clone();
-        reasons.iter().any(|reason| reason["reason"] == "retry_backoff").then_some(())
-    });
-    grid.millgrid(["cancel", &id]).ok();
+    let id = grid.submit_shell(&["--retries", "3"], "exit 1");
+    until("it waits for its next attempt", SOON, || grid.reasons(id).iter().any(|reason| reason == "retry_backoff"));
+    grid.millgrid(["cancel", &id.to_string()]).ok();
 }
 
 #[test]
@@ -39,8 +35,7 @@ fn what_can_never_work_is_not_retried() {
     let grid = Grid::shared();
     let check = |cause: &str, arguments: &[&str]| {
         let id = grid.submit(&[&["--retries", "3"], arguments].concat());
-        let job = grid.wait_for_end(id, SOON);
-        assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", cause), "{job}");
+        grid.fails(id, cause, SOON);
         assert_eq!(whole(&grid.task(id), "attempt"), 1, "{cause}");
     };
     check("command_not_found", &["--", "no-such-command-anywhere"]);
@@ -52,8 +47,7 @@ fn what_can_never_work_is_not_retried() {
 fn a_signal_is_retried() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&["--retries", "1"], "test $MILLGRID_ATTEMPT = 2 || kill -KILL $$");
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(text(&job, "state"), "succeeded");
+    grid.succeeds(id, SOON);
     let task = grid.task(id);
     assert_eq!(text(&task["attempt_list"][0], "cause"), "signal", "{task}");
 }
@@ -77,12 +71,7 @@ fn max_running_bounds_what_runs_at_once() {
         std::fs::write(grid.file("bounded"), "").unwrap();
         let id = grid.submit_shell(&[&["--cpus", "0.1"], bound].concat(), &script);
         grid.wait_for_end(id, SOON);
-        let (mut running, mut most) = (0, 0);
-        for line in grid.lines("bounded") {
-            running += if line == "+" { 1 } else { -1 };
-            most = most.max(running);
-        }
-        assert_eq!((running, most), (0, 2), "{bound:?}");
+        assert_eq!(most_at_once(&grid, "bounded"), 2, "{bound:?}");
     }
 }
 

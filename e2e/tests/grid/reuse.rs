@@ -2,16 +2,14 @@
 
 use std::fs;
 
-use e2e::{Grid, Options, Test, text, until};
+use e2e::{CommandLine, Grid, Options, Test, until};
 use serde_json::{Value, json};
 
 use crate::{EXPIRY, SOON, access::User};
 
 fn start() -> Test {
     let grid = Grid::start(Options::default());
-    until("the rules know reuse", SOON, || {
-        grid.millgrid(["cluster", "history", "-o", "json"]).ok().json()["rules_version"].as_u64() >= Some(7)
-    });
+    until("the rules know reuse", SOON, || grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(7));
     grid
 }
 
@@ -21,8 +19,7 @@ fn run(grid: &Test, options: &str, script: &str) -> (Value, usize) {
     let before = grid.lines("starts").len();
     let options: Vec<&str> = options.split(' ').chain(["--reuse"]).collect();
     let id = grid.submit_shell(&options, &format!("echo x >> {}; {script}", grid.file("starts").display()));
-    let job = grid.wait_for_end(id, EXPIRY);
-    assert_eq!(text(&job, "state"), "succeeded", "{:?}", grid.tasks(id));
+    let job = grid.succeeds(id, EXPIRY);
     (job, grid.lines("starts").len() - before)
 }
 

@@ -1,7 +1,7 @@
 //! The table of rights holds on every way into the grid, and the audit log says who tried what.
 
 use client::Channel;
-use e2e::{Grid, Options, eventually};
+use e2e::{CommandLine, Grid, Options, eventually};
 use proto::v1::{
     GetJobRequest, HoldJobRequest, JobSpec, ReleaseJobRequest, StreamJobsRequest, SubmitJobsRequest, WatchJobsRequest,
     job_service_client::JobServiceClient,

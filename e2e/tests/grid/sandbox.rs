@@ -12,24 +12,23 @@ use std::{
     process::Command,
 };
 
-use e2e::{Grid, Options, Running, Test, bare_millgrid, processes_of, text, until};
+use e2e::{CommandLine, Grid, Options, Running, Test, bare_millgrid, processes_of, until};
 
 use crate::SOON;
 
 /// The first user that a task can have.
 const FIRST_USER: u32 = 2_001_000_000;
 
-fn logs(grid: &Test, id: u64) -> String {
+/// Both streams of a job's tasks.
+pub fn logs(grid: &Test, id: u64) -> String {
     let output = grid.millgrid(["logs", &id.to_string()]).ok();
     output.stdout + &output.stderr
 }
 
 #[track_caller]
 fn succeeds(grid: &Test, id: u64) -> String {
-    let job = grid.wait_for_end(id, SOON);
-    let log = logs(grid, id);
-    assert_eq!(text(&job, "state"), "succeeded", "{job} {log}");
-    log
+    grid.succeeds(id, SOON);
+    logs(grid, id)
 }
 
 /// Starts a task that runs `first`, prints its user and waits until its working directory has the file `go`. Returns its job,

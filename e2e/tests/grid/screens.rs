@@ -5,7 +5,7 @@
 
 use std::{fs, path::Path};
 
-use e2e::{Grid, Options, skip, until};
+use e2e::{CommandLine, Grid, Options, skip, until};
 
 use crate::SOON;
 

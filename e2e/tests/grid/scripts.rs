@@ -2,7 +2,7 @@
 
 use std::{fs, io::Write, process::Stdio};
 
-use e2e::{Grid, Running, Test};
+use e2e::{CommandLine, Grid, Running, Test};
 
 use crate::SOON;
 
@@ -50,7 +50,7 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
     let id = output.id();
     let job = grid.wait_for_end(id, SOON);
     assert_eq!((job["name"].as_str(), job["task_count"].as_u64()), (Some("fit"), Some(3)));
-    let logs = grid.millgrid(["logs", &id.to_string()]).ok().stdout;
+    let logs = grid.logs(id);
     for index in [1, 3, 5] {
         assert!(logs.contains(&format!("{index} 100\n")), "{logs}");
     }

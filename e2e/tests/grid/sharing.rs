@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Grid, Options, text, until, whole};
+use e2e::{CommandLine, Grid, Options, text, until, whole};
 
 use crate::SOON;
 
@@ -48,7 +48,7 @@ fn a_large_job_gets_its_room_and_only_short_ones_go_before_it() {
     assert_eq!((text(&grid.job(large), "state"), text(&grid.job(endless), "state")), ("queued", "queued"));
     std::fs::write(grid.file("room-gate"), "").unwrap();
     for id in [first, large, endless] {
-        assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+        grid.succeeds(id, SOON);
     }
     assert_eq!(grid.lines("room")[..2], ["short", "large"]);
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{Grid, Options};
+use e2e::{CommandLine, Grid, Options};
 
 const SETUP: &str = "millgrid slurm install ~/bin && millgrid queue create main";
 

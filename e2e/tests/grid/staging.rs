@@ -2,34 +2,20 @@
 
 use std::{fs, process::Command};
 
-use e2e::{Grid, Options, Running, Test, text, until};
+use e2e::{CommandLine, Grid, Options, Running, text, until};
 
 use crate::SOON;
-
-fn succeeds(grid: &Test, id: u64) {
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(text(&job, "state"), "succeeded", "{job} {:?}", grid.tasks(id));
-}
-
-fn fails(grid: &Test, id: u64, cause: &str) {
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", cause), "{job}");
-}
-
-fn logs(grid: &Test, id: u64) -> String {
-    grid.millgrid(["logs", &id.to_string()]).ok().stdout
-}
 
 #[test]
 fn an_object_is_there_when_the_task_starts() {
     let grid = Grid::shared();
     grid.put("in/words.txt", "one two three\n");
     let id = grid.submit(&["--in", "s3://dev/in/words.txt", "--", "cat", "words.txt"]);
-    succeeds(&grid, id);
-    assert_eq!(logs(&grid, id), "one two three\n");
+    grid.succeeds(id, SOON);
+    assert_eq!(grid.logs(id), "one two three\n");
     let id = grid.submit(&["--in", "s3://dev/in/words.txt:deep/er/name", "--", "cat", "deep/er/name"]);
-    succeeds(&grid, id);
-    assert_eq!(logs(&grid, id), "one two three\n");
+    grid.succeeds(id, SOON);
+    assert_eq!(grid.logs(id), "one two three\n");
 }
 
 #[test]
@@ -39,8 +25,8 @@ fn a_prefix_is_a_folder() {
         grid.put(&format!("folder/{name}"), name);
     }
     let id = grid.submit_shell(&["--in", "s3://dev/folder/:got"], "cd got && find . -type f | sort");
-    succeeds(&grid, id);
-    assert_eq!(logs(&grid, id), "./a.txt\n./b.txt\n./below/c.txt\n");
+    grid.succeeds(id, SOON);
+    assert_eq!(grid.logs(id), "./a.txt\n./b.txt\n./below/c.txt\n");
 }
 
 #[test]
@@ -49,8 +35,8 @@ fn a_local_file_travels_along() {
     fs::write(grid.file("local.txt"), "from here").unwrap();
     let id = grid.submit(&["--in", "local.txt:there.txt", "--", "cat", "there.txt"]);
     fs::remove_file(grid.file("local.txt")).unwrap();
-    succeeds(&grid, id);
-    assert_eq!(logs(&grid, id), "from here");
+    grid.succeeds(id, SOON);
+    assert_eq!(grid.logs(id), "from here");
 }
 
 #[test]
@@ -60,7 +46,7 @@ fn a_large_object_arrives_whole() {
     grid.put("in/large.bin", &content);
     let out = "copy.bin=s3://dev/large-out/";
     let id = grid.submit_shell(&["--in", "s3://dev/in/large.bin", "--out", out], "cp large.bin copy.bin");
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     assert!(fs::read(grid.object("large-out/copy.bin")).unwrap() == content, "the content differs");
 }
 
@@ -73,7 +59,7 @@ fn each_task_of_an_array_stages_its_own() {
     let out = "count=s3://dev/each-out/{job}/{index}/";
     let options = ["--array", "0-5", "--in", "s3://dev/each/{index}.txt:in.txt", "--out", out];
     let id = grid.submit_shell(&options, "wc -w < in.txt > count");
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     for index in 0..6 {
         let count = grid.get(&format!("each-out/{id}/{index}/count"));
         assert_eq!(count.map(|text| text.trim().to_owned()), Some((index + 1).to_string()));
@@ -85,7 +71,7 @@ fn the_literal_folder_of_a_glob_is_dropped() {
     let grid = Grid::shared();
     let script = "mkdir -p res/deep; echo 1 > res/a.bam; echo 2 > res/b.bam; echo 3 > res/c.txt";
     let id = grid.submit_shell(&["--out", "res/*.bam=s3://dev/globs/{job}/"], script);
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     assert_eq!(grid.get(&format!("globs/{id}/a.bam")).as_deref(), Some("1\n"));
     assert_eq!(grid.get(&format!("globs/{id}/b.bam")).as_deref(), Some("2\n"));
     assert_eq!(fs::read_dir(grid.object(&format!("globs/{id}"))).unwrap().count(), 2);
@@ -100,8 +86,8 @@ fn outputs_of_one_job_are_inputs_of_another() {
     let first = grid.submit_shell(&options, "echo {index} > part-{index}");
     let input = format!("job:{first}.2/part-2:two.txt");
     let second = grid.submit(&["--after", &first.to_string(), "--in", &input, "--", "cat", "two.txt"]);
-    succeeds(&grid, second);
-    assert_eq!(logs(&grid, second), "2\n");
+    grid.succeeds(second, SOON);
+    assert_eq!(grid.logs(second), "2\n");
 }
 
 #[test]
@@ -111,13 +97,13 @@ fn outputs_appear_after_success_and_never_after_failure() {
     let out = "result=s3://dev/visible/{job}/";
     let script = format!("echo done > result; echo ready; until test -e {gate}; do sleep 0.05; done");
     let id = grid.submit_shell(&["--out", out], &script);
-    until("the task has written its result", SOON, || logs(&grid, id) == "ready\n");
+    until("the task has written its result", SOON, || grid.logs(id) == "ready\n");
     assert_eq!(grid.get(&format!("visible/{id}/result")), None);
     fs::write(&gate, "").unwrap();
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     assert_eq!(grid.get(&format!("visible/{id}/result")).as_deref(), Some("done\n"));
     let id = grid.submit_shell(&["--out", out], "echo done > result; exit 1");
-    fails(&grid, id, "exit_code");
+    grid.fails(id, "exit_code", SOON);
     assert_eq!(grid.get(&format!("visible/{id}/result")), None);
 }
 
@@ -126,7 +112,7 @@ fn only_the_outputs_of_the_attempt_that_counted_appear() {
     let grid = Grid::shared();
     let out = "attempt-*=s3://dev/attempts/{job}/";
     let id = grid.submit_shell(&["--retries", "1", "--out", out], "touch attempt-{attempt}; test {attempt} = 2");
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     assert_eq!(grid.get(&format!("attempts/{id}/attempt-1")), None);
     assert!(grid.get(&format!("attempts/{id}/attempt-2")).is_some());
 }
@@ -135,7 +121,7 @@ fn only_the_outputs_of_the_attempt_that_counted_appear() {
 fn a_missing_input_fails_its_task_and_names_the_key() {
     let grid = Grid::shared();
     let id = grid.submit(&["--in", "s3://dev/in/never-was.txt", "--", "true"]);
-    fails(&grid, id, "stage_in");
+    grid.fails(id, "stage_in", SOON);
     let shown = grid.millgrid(["show", &id.to_string()]).ok().stdout;
     let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
     assert!(shown.contains("in/never-was.txt") || explained.contains("in/never-was.txt"), "{shown}\n{explained}");
@@ -145,11 +131,11 @@ fn a_missing_input_fails_its_task_and_names_the_key() {
 fn a_glob_without_a_match_fails_unless_it_is_optional() {
     let grid = Grid::shared();
     let id = grid.submit(&["--out", "*.none=s3://dev/none/", "--", "true"]);
-    fails(&grid, id, "stage_out");
+    grid.fails(id, "stage_out", SOON);
     let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
     assert!(explained.contains("*.none"), "{explained}");
     let id = grid.submit(&["--out", "*.none=s3://dev/none/", "--out-optional", "--", "true"]);
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
 }
 
 #[test]
@@ -169,8 +155,8 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let script = "mkdir -p some/folder; for n in $(seq 1 100); do echo $MILLGRID_TASK_INDEX $n > \
                   some/folder/a-file-with-quite-a-long-name-$n; done; echo first > some/file";
     let first = grid.submit_shell(&["--array", "0-1", "--out", "**=s3://dev/many/{index}/"], script);
-    succeeds(&grid, first);
-    let listed = grid.millgrid(["job", "outputs", &first.to_string(), "-o", "json"]).ok().json();
+    grid.succeeds(first, SOON);
+    let listed = grid.json(&["job", "outputs", &first.to_string()]);
     let listed = listed.as_array().unwrap().clone();
     assert_eq!(listed.len(), 202, "{listed:?}");
     assert!(listed.is_sorted_by_key(|object| object["index"].as_u64()));
@@ -182,12 +168,12 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let (file, folder) = (format!("job:{first}.1/some/file:one"), format!("job:{first}.1/some/folder/:all"));
     let script = "cat one; ls all | wc -l; cat all/a-file-with-quite-a-long-name-77";
     let second = grid.submit_shell(&["--in", &file, "--in", &folder], script);
-    succeeds(&grid, second);
-    assert_eq!(logs(&grid, second), "first\n100\n1 77\n");
+    grid.succeeds(second, SOON);
+    assert_eq!(grid.logs(second), "first\n100\n1 77\n");
     // What was replaced since is not what the job made.
     grid.put("many/1/some/file", "second, and longer\n");
     let third = grid.submit(&["--in", &file, "--", "cat", "one"]);
-    fails(&grid, third, "stage_in");
+    grid.fails(third, "stage_in", SOON);
 }
 
 #[test]
@@ -197,7 +183,7 @@ fn a_line_in_a_glob_is_a_name_and_no_pattern() {
     let list = grid.file("names.txt").display().to_string();
     let options = ["--each-line", &list, "--out", "{line}.txt=s3://dev/names/{job}/{index}/"];
     let id = grid.submit(&[&options[..], &["--", "touch", "{line}.txt", "s1.txt", "other.txt"]].concat());
-    succeeds(&grid, id);
+    grid.succeeds(id, SOON);
     let names = |index: u32| {
         let files = fs::read_dir(grid.object(&format!("names/{id}/{index}"))).unwrap().flatten();
         files.map(|file| file.file_name().into_string().unwrap()).collect::<Vec<_>>()
@@ -226,11 +212,11 @@ fn a_file_from_a_listed_server_is_resumed_checked_and_cached() {
     };
 
     let (right, wrong) = ("bef57ec7f53a6d40beb640a780a639c83bc29ac8a9816f1fc6c5c6dcd93c4721", "0".repeat(64));
-    succeeds(&grid, submit("127.0.0.1", right));
+    grid.succeeds(submit("127.0.0.1", right), SOON);
     for (id, why) in [(submit("127.0.0.1", &wrong), "its sha256 is"), (submit("127.0.0.2", right), "public internet")] {
-        fails(&grid, id, "stage_in");
+        grid.fails(id, "stage_in", SOON);
         grid.millgrid(["wait", &id.to_string()]).complains(&[why]);
     }
     drop(server);
-    succeeds(&grid, submit("127.0.0.1", right));
+    grid.succeeds(submit("127.0.0.1", right), SOON);
 }

@@ -1,28 +1,16 @@
 //! What lies on S3: the grid's own is nobody else's, is not believed, and its trouble is told.
 
-use std::{fs, path::PathBuf};
+use std::fs;
 
-use e2e::{Grid, Options, Test, until};
+use e2e::{CommandLine, Grid, Options, Test, until};
 
 use crate::SOON;
 
 /// A grid of one worker that keeps what proves its logs: it begins with older rules for a moment.
 fn grid() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
-    until("the newest rules hold", SOON, || {
-        grid.millgrid(["cluster", "history", "-o", "json"]).ok().json()["rules_version"].as_u64() >= Some(3)
-    });
+    until("the newest rules hold", SOON, || grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3));
     grid
-}
-
-/// The stored objects with logs that hold these bytes.
-fn holding(grid: &Test, text: &str) -> Vec<PathBuf> {
-    let sessions = fs::read_dir(grid.object(".millgrid/logs")).into_iter().flatten().flatten();
-    let objects = sessions.flat_map(|session| fs::read_dir(session.path()).into_iter().flatten().flatten());
-    let holds = |path: &PathBuf| {
-        fs::read(path).is_ok_and(|content| content.windows(text.len()).any(|window| window == text.as_bytes()))
-    };
-    objects.map(|object| object.path()).filter(holds).collect()
 }
 
 #[test]
@@ -34,7 +22,7 @@ fn a_log_that_was_changed_on_s3_is_refused() {
     let large = grid.submit(&["--", "seq", "1000000", "1300000"]);
     grid.wait_for_end(large, SOON);
     until("both are stored", SOON, || {
-        !holding(&grid, "what the task wrote").is_empty() && !holding(&grid, "1299999").is_empty()
+        !grid.stored("logs", "what the task wrote").is_empty() && !grid.stored("logs", "1299999").is_empty()
     });
     grid.dev("kill", &["worker-1"]).ok();
     let logs = |id: u64, options: &[&str]| {
@@ -44,16 +32,15 @@ fn a_log_that_was_changed_on_s3_is_refused() {
     assert_eq!(logs(small, &[]).ok().stdout, "what the task wrote\n");
     assert_eq!(logs(large, &[]).ok().stdout.lines().count(), 300_001);
 
-    for path in holding(&grid, "what the task wrote") {
+    for path in grid.stored("logs", "what the task wrote") {
         let forged = fs::read(&path).unwrap();
         let at = forged.windows(4).position(|window| window == b"what").unwrap();
         fs::write(&path, [&forged[..at], b"WHAT", &forged[at + 4..]].concat()).unwrap();
     }
-    let refused = logs(small, &[]).exits(1);
-    assert!(refused.stderr.contains("is not what the task wrote"), "{}", refused.stderr);
+    let refused = logs(small, &[]).exits(1).complains(&["is not what the task wrote"]);
     assert_eq!(refused.stdout, "");
 
-    for path in holding(&grid, "1200000") {
+    for path in grid.stored("logs", "1200000") {
         let forged = String::from_utf8(fs::read(&path).unwrap()).unwrap().replace("1200000", "1200001");
         fs::write(&path, forged).unwrap();
     }
@@ -89,7 +76,7 @@ fn trouble_with_s3_is_told() {
     grid.put("in/x", "x");
     let ended = grid.submit(&["--", "echo", "a log"]);
     grid.wait_for_end(ended, SOON);
-    until("it is stored", SOON, || !holding(&grid, "a log").is_empty());
+    until("it is stored", SOON, || !grid.stored("logs", "a log").is_empty());
     grid.dev("pause", &["s3"]).ok();
     let waits = grid.submit(&["--in", "s3://dev/in/x", "--", "cat", "x"]);
     until("`explain` says what it waits for", SOON, || {
@@ -117,6 +104,6 @@ fn a_task_that_replaces_its_log_shows_nothing_and_stops_nothing() {
         // The worker goes on.
         let next = grid.submit(&["--", "echo", "next"]);
         assert_eq!(grid.wait_for_end(next, SOON)["state"], "succeeded");
-        assert_eq!(grid.millgrid(["logs", &next.to_string()]).ok().stdout, "next\n");
+        assert_eq!(grid.logs(next), "next\n");
     }
 }

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use e2e::{Grid, Options, Test, text, until, whole};
+use e2e::{CommandLine, Grid, Options, Test, text, until, whole};
 
 use crate::SOON;
 
@@ -55,7 +55,7 @@ fn run_starts_in_the_callers_folder_and_submit_in_its_own() {
     assert_eq!(output_of(&grid, &["--chdir", "/", "--", "pwd", "-P"]), "/\n");
     let id = grid.submit(&["--", "pwd", "-P"]);
     grid.wait_for_end(id, SOON);
-    let place = grid.millgrid(["logs", &id.to_string()]).ok().stdout;
+    let place = grid.logs(id);
     assert!(
         place.trim() != work && place.contains(&*grid.state().canonicalize().unwrap().to_string_lossy()),
         "{place}"
@@ -82,12 +82,12 @@ fn a_script_travels_with_its_options() {
     let job = grid.wait_for_end(id, SOON);
     assert_eq!((text(&job, "name"), text(&job["labels"], "kind")), ("from-script", "script"));
     // A script's body is never expanded.
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "argument {index} 2\n");
+    assert_eq!(grid.logs(id), "argument {index} 2\n");
     fs::write(&script, body).unwrap();
     let id = grid.submit(&["--cpus", "1", "--name", "from-line", "script.sh", "x"]);
     let job = grid.wait_for_end(id, SOON);
     assert_eq!(text(&job, "name"), "from-line");
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "x {index} 1\n");
+    assert_eq!(grid.logs(id), "x {index} 1\n");
 }
 
 #[test]
@@ -95,15 +95,14 @@ fn a_script_comes_from_stdin_too() {
     let grid = Grid::shared();
     let id = grid.millgrid_with_stdin("#!/bin/sh\necho from stdin\n", ["submit", "-"]).ok().id();
     grid.wait_for_end(id, SOON);
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "from stdin\n");
+    assert_eq!(grid.logs(id), "from stdin\n");
 }
 
 #[test]
 fn a_held_job_waits_for_its_release() {
     let grid = Grid::shared();
     let id = grid.submit(&["--hold", "--", "true"]).to_string();
-    let waiting = grid.millgrid(["wait", &id, "--timeout", "1s"]).exits(124);
-    assert!(waiting.stderr.contains("held"), "{}", waiting.stderr);
+    grid.millgrid(["wait", &id, "--timeout", "1s"]).exits(124).complains(&["held"]);
     grid.millgrid(["job", "release", &id]).ok();
     grid.millgrid(["wait", &id]).ok();
 }
@@ -116,7 +115,7 @@ fn a_queued_job_can_be_held() {
     grid.millgrid(["job", "hold", &second]).ok();
     grid.millgrid(["job", "release", &first]).ok();
     grid.millgrid(["wait", &first]).ok();
-    let job = grid.millgrid(["show", &second, "-o", "json"]).ok().json();
+    let job = grid.json(&["show", &second]);
     assert_eq!((text(&job, "state"), &job["held"]), ("queued", &true.into()));
     grid.millgrid(["job", "release", &second]).ok();
     grid.millgrid(["wait", &second]).ok();
@@ -160,7 +159,7 @@ fn higher_priority_goes_first_and_equals_in_order_of_arrival() {
     for (priority, name) in [("0", "b"), ("-5", "d"), ("7", "a"), ("0", "c")] {
         last = grid.submit_shell(&["--priority", priority], &format!("echo {name} >> {order}"));
     }
-    let explanation = grid.millgrid(["explain", &last.to_string(), "-o", "json"]).ok().json();
+    let explanation = grid.json(&["explain", &last.to_string()]);
     assert!(whole(&explanation, "ahead") >= 1, "{explanation}");
     fs::write(&gate, "").unwrap();
     until("all ran", SOON, || grid.lines("order").len() == 4);

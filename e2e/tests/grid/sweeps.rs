@@ -2,17 +2,9 @@
 
 use std::fs;
 
-use e2e::{Grid, Test, text, whole};
+use e2e::{CommandLine, Grid, text};
 
-use crate::SOON;
-
-/// What the tasks of a job printed, in order of their indices.
-fn printed(grid: &Test, id: u64) -> Vec<String> {
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(job["state"], "succeeded", "{job}");
-    let print = |task| grid.millgrid(["logs", &format!("{id}.{}", whole(task, "index")), "--stdout"]).ok().stdout;
-    grid.tasks(id).iter().map(print).collect()
-}
+use crate::arrays::printed;
 
 #[test]
 fn each_row_of_a_table_is_a_task() {

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{Grid, Machine, Options, Output, Running, Test, bare, eventually, text};
+use e2e::{CommandLine, Grid, Machine, Options, Output, Running, Test, bare, eventually, text};
 use proto::{
     inside,
     v1::{AttemptKey, GetJobRequest, JobSpec, ParentTask, SubmitJobsRequest, job_service_client::JobServiceClient},
@@ -32,16 +32,16 @@ impl<'g> Tenant<'g> {
             "pool = '{other}'\nlabels = {{ 'millgrid/queue' = '{other}', \
              team = '{other}', trusted = 'yes', instance_type = 'own' }}\n"
         );
-        let machine = Machine::start_with_token_and(
+        let machine = Machine::start_with_token(
             &grid.work(),
             token(&["worker", "--pool", name, "--label", &format!("team={name}")]).trim(),
             &lies,
         );
         let worker = eventually("its worker has joined", SOON, || {
-            let all = grid.millgrid(["worker", "ls", "-o", "json"]).ok().json();
+            let all = grid.json(&["worker", "ls"]);
             all.as_array()?.iter().find(|one| one["pool"] == name).map(|one| text(one, "name").to_owned())
         });
-        let labels = &grid.millgrid(["worker", "show", &worker, "-o", "json"]).ok().json()["labels"];
+        let labels = &grid.worker(&worker)["labels"];
         assert!(labels["team"] == name && labels["instance_type"] == "own" && labels["trusted"].is_null(), "{labels}");
         let tenant = Self { grid, home: grid.file(name), machine, worker };
         tenant.millgrid(&["login", "--token", &token(&["submitter"])]).ok();
@@ -120,7 +120,7 @@ fn neither_user_delays_or_bills_the_other() {
     let [her, him] =
         [&ann, &bob].map(|one| text(&one.millgrid(&["whoami", "-o", "json"]).ok().json(), "name").to_owned());
     let bill = |by: &str, name: &str| {
-        let sums = grid.millgrid(["ls", "--all", "--cost", "--by", by, "-o", "json"]).ok().json();
+        let sums = grid.json(&["ls", "--all", "--cost", "--by", by]);
         let sum = sums.as_array().unwrap().iter().find(|sum| sum["name"] == name).unwrap();
         (sum["jobs"].as_u64().unwrap(), sum["cost"].as_f64().unwrap())
     };

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use e2e::{Grid, Options, Test, text, until};
+use e2e::{CommandLine, Grid, Options, Test, until};
 
 use crate::{EXPIRY, SOON};
 
@@ -110,7 +110,7 @@ fn an_input_of_a_thousand_tasks_shows_its_progress_and_crosses_the_wire_once() {
         grid.job(id)["progress"]["staging"][0].as_str().is_some_and(|sentence| !sentence.contains("(0 of"))
     });
     down.slow_after.store(0, Relaxed);
-    assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded");
+    grid.succeeds(id, EXPIRY);
     assert_eq!(down.mib(), 256);
 }
 
@@ -131,7 +131,7 @@ fn streamed_outputs_travel_while_the_task_runs_and_appear_as_it_left_them() {
     until("all is uploaded", EXPIRY, || up.mib() >= 25 && open_uploads(&grid) == 5);
     assert!(!grid.object(&id.to_string()).exists());
     fs::write(grid.file("gate"), "").unwrap();
-    assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded", "{}", grid.task(id));
+    grid.succeeds(id, EXPIRY);
     let content = |name: &str| grid.get(&format!("{id}/{name}")).unwrap_or_else(|| "absent".to_owned());
     let small = ["same", "rewritten", "removed", "late", "shrinks"].map(content);
     assert_eq!(small, ["old\n", "new\n", "absent", "late\n", "\0\0\0"]);

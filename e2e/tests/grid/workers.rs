@@ -1,6 +1,6 @@
 //! Workers that die, are drained, or lose half of themselves.
 
-use e2e::{Grid, Options, Test, eventually, processes_of, text, until, whole};
+use e2e::{COORDINATORS, CommandLine, Grid, Options, Test, eventually, processes_of, text, until, whole};
 
 use crate::{EXPIRY, SOON};
 
@@ -9,6 +9,13 @@ fn worker_of(grid: &Test, id: u64) -> String {
         let task = grid.task(id);
         (task["state"] == "running").then(|| text(&task, "worker").to_owned())
     })
+}
+
+#[track_caller]
+fn drains_for_spot(grid: &Test, name: &str) {
+    let drains = |shown: &serde_json::Value| text(shown, "state").starts_with("drain");
+    let shown = eventually("it drains", SOON, || Some(grid.worker(name)).filter(drains));
+    assert!(text(&shown, "reason").contains("spot reclaim"), "{shown}");
 }
 
 #[test]
@@ -27,13 +34,12 @@ fn tasks_of_a_lost_worker_run_elsewhere_except_those_that_may_not() {
     let once_lost: Vec<u64> = once.iter().copied().filter(on_lost).collect();
     grid.dev("kill", &[&lost]).ok();
     for id in &once_lost {
-        let job = grid.wait_for_end(*id, EXPIRY);
-        assert_eq!((text(&job, "state"), text(&job, "cause")), ("failed", "worker_lost"), "{job}");
+        grid.fails(*id, "worker_lost", EXPIRY);
         assert_eq!(whole(&grid.task(*id), "attempt"), 1);
     }
     std::fs::write(grid.file("worker-gate"), "").unwrap();
     for id in again {
-        assert_eq!(text(&grid.wait_for_end(id, EXPIRY), "state"), "succeeded");
+        grid.succeeds(id, EXPIRY);
         let task = grid.task(id);
         if again_lost.contains(&id) {
             assert!(whole(&task, "attempt") >= 2, "{task}");
@@ -69,8 +75,7 @@ fn a_worker_lost_while_it_stages_costs_nothing_but_time() {
             .find(|name| grid.folder().join("state").join(name).join("tasks").join(format!("{id}.0.1")).is_dir())
     });
     grid.dev("kill", &[worker]).ok();
-    let job = grid.wait_for_end(id, EXPIRY);
-    assert_eq!(text(&job, "state"), "succeeded", "{job}");
+    grid.succeeds(id, EXPIRY);
     assert_eq!(grid.get("staged/size").as_deref(), Some("629145600\n"));
     assert_eq!(whole(&grid.task(id), "attempt"), 2, "{}", grid.task(id));
     grid.dev("restart", &[worker]).ok();
@@ -87,8 +92,7 @@ fn outputs_of_a_worker_lost_while_it_publishes_are_whole_all_the_same() {
     let worker = worker_of(&grid, id);
     grid.wait_for_lines("published", 1, SOON);
     grid.dev("kill", &[&worker]).ok();
-    let job = grid.wait_for_end(id, EXPIRY);
-    assert_eq!(text(&job, "state"), "succeeded", "{job}");
+    grid.succeeds(id, EXPIRY);
     for number in 1..=40 {
         let size = std::fs::metadata(grid.object(&format!("lost/part-{number}"))).map(|metadata| metadata.len());
         assert_eq!(size.ok(), Some(8_000_000), "part-{number}");
@@ -126,11 +130,10 @@ fn a_task_that_ends_without_an_agent_is_recorded_when_one_is_back() {
     grid.dev("kill", &["worker-1", "--agent-only"]).ok();
     grid.wait_for_lines("ends", 2, SOON);
     grid.dev("restart", &["worker-1"]).ok();
-    let job = grid.wait_for_end(id, SOON);
-    assert_eq!(text(&job, "state"), "succeeded", "{job}");
+    grid.succeeds(id, SOON);
     assert_eq!(grid.lines("ends"), ["up", "end"]);
     assert_eq!(grid.get("ends/out").as_deref(), Some("result\n"));
-    assert_eq!(grid.millgrid(["logs", &id.to_string()]).ok().stdout, "said\n");
+    assert_eq!(grid.logs(id), "said\n");
 }
 
 #[test]
@@ -140,19 +143,18 @@ fn a_drained_worker_ends_what_it_has_and_gets_nothing_new() {
     let drained = worker_of(&grid, running);
     grid.millgrid(["worker", "drain", &drained]).ok();
     let array = grid.submit(&["--array", "0-19", "--", "true"]);
-    assert_eq!(text(&grid.wait_for_end(array, SOON), "state"), "succeeded");
+    grid.succeeds(array, SOON);
     assert!(grid.tasks(array).iter().all(|task| task["worker"] != *drained));
-    assert_eq!(text(&grid.wait_for_end(running, SOON), "state"), "succeeded");
+    grid.succeeds(running, SOON);
     assert_eq!(whole(&grid.task(running), "attempt"), 1);
-    let worker = grid.millgrid(["worker", "show", &drained, "-o", "json"]).ok().json();
+    let worker = grid.worker(&drained);
     assert!(text(&worker, "state").starts_with("drain"), "{worker}");
     // A task that nothing may run says so.
     let other = if drained == "worker-1" { "worker-2" } else { "worker-1" };
     grid.millgrid(["worker", "drain", other]).ok();
-    let waiting = grid.submit(&["--", "true"]).to_string();
-    let explanation = grid.millgrid(["explain", &waiting, "-o", "json"]).ok().json();
-    let reasons = explanation["reasons"].as_array().unwrap();
-    assert!(reasons.iter().any(|reason| reason["reason"] == "worker_draining"), "{explanation}");
+    let waiting = grid.submit(&["--", "true"]);
+    let reasons = grid.reasons(waiting);
+    assert!(reasons.iter().any(|reason| reason == "worker_draining"), "{reasons:?}");
 }
 
 #[test]
@@ -177,11 +179,7 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     let array = grid.submit(&["--array", "0-9", "--", "true"]);
 
     grid.dev("spot", &[&worker, "--notice", "6s"]).ok();
-    let shown = eventually("it drains", SOON, || {
-        let shown = grid.millgrid(["worker", "show", &worker, "-o", "json"]).ok().json();
-        text(&shown, "state").starts_with("drain").then_some(shown)
-    });
-    assert!(text(&shown, "reason").contains("spot reclaim"), "{shown}");
+    drains_for_spot(&grid, &worker);
     grid.wait_for_lines("spot", 2, SOON);
     let attempt = eventually("its attempt ends", SOON, || {
         let attempt = grid.task(id)["attempt_list"][0].clone();
@@ -194,7 +192,7 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
 
     std::fs::write(grid.file("spot-gate"), "").unwrap();
     for ended in [id, array] {
-        assert_eq!(text(&grid.wait_for_end(ended, SOON), "state"), "succeeded");
+        grid.succeeds(ended, SOON);
         assert!(grid.tasks(ended).iter().all(|task| task["worker"] == *other), "{:?}", grid.tasks(ended));
     }
     assert_eq!(grid.lines("spot"), ["up 1", "term", "up 2"]);
@@ -207,14 +205,14 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     grid.dev("restart", &[&worker]).ok();
     let again = grid.submit(&["--array", "0-3", "--", "sleep", "1"]);
     until("it works again", SOON, || grid.tasks(again).iter().any(|task| task["worker"] == *worker));
-    assert_eq!(text(&grid.wait_for_end(again, SOON), "state"), "succeeded");
+    grid.succeeds(again, SOON);
 }
 
 #[test]
 fn a_worker_that_has_published_outputs_lets_its_machine_go_at_once() {
     let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
     let id = grid.submit_shell(&["--out", "result=s3://dev/done/"], "echo made; echo 1 > result");
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     grid.dev("spot", &["worker-1", "--notice", "1h"]).ok();
     until("it says that nothing is left", SOON, || grid.state().join("worker-1/spot-notice.done").exists());
 }
@@ -227,7 +225,7 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
     let script = format!("echo up >> {file}; until test -e {gate_text}; do sleep 0.05; done; echo end >> {file}");
     let id = grid.submit_shell(&[], &script);
     grid.wait_for_lines("later", 1, SOON);
-    for coordinator in ["c1", "c2", "c3"] {
+    for coordinator in COORDINATORS {
         grid.dev("kill", &[coordinator]).ok();
     }
     // Long enough that the task has more than its grace.
@@ -236,21 +234,16 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
     grid.dev("restart", &["worker-1"]).ok();
     std::fs::write(&gate, "").unwrap();
     grid.wait_for_lines("later", 2, SOON);
-    for coordinator in ["c1", "c2", "c3"] {
+    for coordinator in COORDINATORS {
         grid.dev("restart", &[coordinator]).ok();
     }
     grid.leader();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
-    let shown = eventually("it has drained", SOON, || {
-        let shown = grid.millgrid(["worker", "show", "worker-1", "-o", "json"]).ok().json();
-        text(&shown, "state").starts_with("drain").then_some(shown)
-    });
-    assert!(text(&shown, "reason").contains("spot reclaim"), "{shown}");
-    let waiting = grid.submit(&["--", "true"]).to_string();
-    let explanation = grid.millgrid(["explain", &waiting, "-o", "json"]).ok().json();
-    let reasons = explanation["reasons"].as_array().unwrap();
-    assert!(reasons.iter().any(|reason| reason["reason"] == "worker_draining"), "{explanation}");
+    drains_for_spot(&grid, "worker-1");
+    let waiting = grid.submit(&["--", "true"]);
+    let reasons = grid.reasons(waiting);
+    assert!(reasons.iter().any(|reason| reason == "worker_draining"), "{reasons:?}");
 }
 
 #[test]
@@ -263,7 +256,7 @@ fn a_paused_worker_shorter_than_its_lease_loses_nothing() {
     let paused = std::time::Instant::now();
     until("it was away for 10 s", SOON, || paused.elapsed().as_secs() >= 10);
     grid.dev("resume", &["worker-1"]).ok();
-    assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded");
+    grid.succeeds(id, SOON);
     assert_eq!(grid.lines("paused"), ["up", "end"]);
     assert_eq!(whole(&grid.task(id), "attempt"), 1);
 }

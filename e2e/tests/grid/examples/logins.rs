@@ -2,14 +2,12 @@
 
 use std::{
     fs,
-    io::{self, BufRead, BufReader, Read, Write},
-    net::TcpListener,
+    io::{self, BufRead, BufReader},
     path::Path,
     process::{Command, Stdio},
-    thread,
 };
 
-use e2e::{Grid, Options, Running, bare, text, until};
+use e2e::{CommandLine, Grid, Options, Running, bare, text, until};
 
 use super::Needs;
 use crate::SOON;
@@ -23,7 +21,7 @@ fn the_examples_of_logins_run() {
     let provider = start_provider();
     let grid = start(provider.as_ref().map(|(_, issuer)| issuer.as_str()));
     for (number, example) in Needs::Identity.examples().iter().enumerate() {
-        let token = grid.millgrid(["token", "create", "--role", "submitter", "-o", "json"]).ok().json();
+        let token = grid.json(&["token", "create", "--role", "submitter"]);
         fs::write(grid.file("token.txt"), text(&token, "secret")).unwrap();
         let line = example
             .replace("3f2a9c0b1d4e", text(&token, "id"))
@@ -88,11 +86,7 @@ fn start(issuer: Option<&str>) -> e2e::Test {
         "aws_region = 'eu-central-1'\naws_accounts = '123456789012'\naws_sts_endpoint = '{sts}'\n\
          oidc_issuer = '{issuer}'\noidc_alias = 'corp'\noidc_client_id = 'millgrid'\n"
     );
-    for name in ["c1", "c2", "c3"] {
-        let file = grid.state().join(format!("config/{name}.toml"));
-        fs::write(&file, format!("{keys}{}", fs::read_to_string(&file).unwrap())).unwrap();
-        grid.dev("restart", &[name]).ok();
-    }
+    grid.reconfigure(|lines| format!("{keys}{lines}"));
     for name in [BY_BROWSER, BY_AWS] {
         grid.millgrid(["role", "grant", name, "submitter"]).ok();
     }
@@ -103,25 +97,12 @@ fn start(issuer: Option<&str>) -> e2e::Test {
 
 /// The URL of an STS that takes the id of a key for its user's name. The coordinator's own tests check signatures.
 fn start_sts() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let url = format!("http://{}", listener.local_addr().unwrap());
-    thread::spawn(move || {
-        for stream in listener.incoming().flatten() {
-            let (mut reader, mut head) = (BufReader::new(&stream), String::new());
-            while reader.read_line(&mut head).is_ok_and(|read| read > 2) {}
-            let length = head.lines().find_map(|line| line.strip_prefix("content-length: ")?.parse().ok());
-            // An unread body would reset the connection.
-            let _ = io::copy(&mut reader.take(length.unwrap_or(0)), &mut io::sink());
-            let Some((user, _)) = head.split("Credential=").nth(1).and_then(|rest| rest.split_once('/')) else {
-                continue;
-            };
-            let body = format!(
-                "<GetCallerIdentityResponse><GetCallerIdentityResult><Account>123456789012</Account>\
-                 <Arn>arn:aws:iam::123456789012:user/{user}</Arn></GetCallerIdentityResult></GetCallerIdentityResponse>"
-            );
-            let _ =
-                write!(&stream, "HTTP/1.1 200 OK\r\ncontent-length: {}\r\nconnection: close\r\n\r\n{body}", body.len());
-        }
-    });
-    url
+    e2e::serve(|head, _| {
+        let (user, _) = head.split("Credential=").nth(1).and_then(|rest| rest.split_once('/')).unwrap();
+        let body = format!(
+            "<GetCallerIdentityResponse><GetCallerIdentityResult><Account>123456789012</Account>\
+             <Arn>arn:aws:iam::123456789012:user/{user}</Arn></GetCallerIdentityResult></GetCallerIdentityResponse>"
+        );
+        (200, body)
+    })
 }

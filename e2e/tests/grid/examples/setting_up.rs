@@ -2,7 +2,7 @@
 
 use std::fs::File;
 
-use e2e::{AutoScaling, Cluster, Grid, Hosting, Options, Running, text, until};
+use e2e::{AutoScaling, Cluster, CommandLine, Grid, Hosting, Options, Running, text, until};
 use rustix::process::Signal;
 
 use super::Needs;

@@ -3,10 +3,10 @@
 use std::{
     fs::{self, File},
     path::{Path, PathBuf},
-    process::{Child, Command},
+    process::Command,
 };
 
-use e2e::eventually;
+use e2e::{Running, eventually};
 use serde_json::{Value, json};
 
 use crate::SOON;
@@ -82,7 +82,7 @@ impl Layout {
 
 /// Debian's `docker-registry`, which asks for [`CREDENTIALS`].
 pub struct Registry {
-    process: Child,
+    _process: Running,
     log: PathBuf,
     scheme: &'static str,
     pub host: String,
@@ -104,21 +104,13 @@ impl Registry {
         let scheme = if tls.is_some() { "https" } else { "http" };
         fs::write(&config, settings.to_string()).and_then(|()| fs::write(users, HTPASSWD)).unwrap();
         let file = File::create(&log).unwrap();
-        let process =
-            Command::new(program).arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file).spawn();
-        let mut registry = Self { process: process.unwrap(), log, scheme, host: String::new() };
-        registry.host = eventually("the registry listens", SOON, || {
-            Some(
-                fs::read_to_string(&registry.log)
-                    .ok()?
-                    .split_once("listening on ")?
-                    .1
-                    .split_once(['"', ','])?
-                    .0
-                    .to_owned(),
-            )
+        let mut serve = Command::new(program);
+        let process = Running::start(serve.arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file));
+        let host = eventually("the registry listens", SOON, || {
+            let said = fs::read_to_string(&log).ok()?;
+            Some(said.split_once("listening on ")?.1.split_once(['"', ','])?.0.to_owned())
         });
-        registry
+        Self { _process: process, log, scheme, host }
     }
 
     /// Uploads an image of a layout, and returns its reference.
@@ -141,12 +133,6 @@ impl Registry {
     pub fn downloads(&self, blob: &Value) -> usize {
         let request = format!("GET /v2/lab/debian/blobs/{} HTTP/1.1\" 200", e2e::text(blob, "digest"));
         fs::read_to_string(&self.log).unwrap().matches(&request).count()
-    }
-}
-
-impl Drop for Registry {
-    fn drop(&mut self) {
-        let _ = self.process.kill().and_then(|()| self.process.wait());
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command, sync::atomic::Ordering::Relaxed};
 
-use e2e::{Grid, Machine, Options, Test, processes_of, text, until, whole};
+use e2e::{CommandLine, Grid, Machine, Options, Test, processes_of, text, until, whole};
 
 use super::{limits::cgroups_of, logs, start_waiting, succeeds};
 use crate::{
@@ -119,7 +119,7 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
 
         let [restored, pulled] = [saves, pulls].map(|id| {
             assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "succeeded", "{victim:?}: {}", grid.task(id));
-            grid.millgrid(["logs", &id.to_string()]).ok().stdout
+            grid.logs(id)
         });
         assert_eq!(pulled, format!("{round}\n"));
         // A keeper that lives has the next agent repeat the save.

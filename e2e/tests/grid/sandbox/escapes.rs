@@ -11,7 +11,7 @@ use std::{
     process::Command,
 };
 
-use e2e::{Grid, Machine, Options, skip, text};
+use e2e::{CommandLine, Grid, Machine, Options, skip, text};
 use rustix::thread::{UnshareFlags, unshare_unsafe};
 
 use super::{pid_in, start_waiting, succeeds};

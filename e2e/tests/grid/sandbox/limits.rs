@@ -2,7 +2,7 @@
 
 use std::{fs, path::PathBuf, process::Command};
 
-use e2e::{Grid, Machine, Options, Test, processes_of, text, until, whole};
+use e2e::{CommandLine, Grid, Machine, Options, Test, processes_of, text, until, whole};
 use serde_json::Value;
 
 use super::{logs, start_waiting, succeeds};
@@ -19,7 +19,7 @@ fn end(grid: &Test, options: &[&str], script: &str) -> (Value, String) {
 }
 
 fn has_cgroups(grid: &Test) -> bool {
-    let worker = grid.millgrid(["worker", "show", "small", "-o", "json"]).ok().json();
+    let worker = grid.worker("small");
     let found = text(&worker["labels"], "sandbox_limits") != "watched";
     if !found {
         eprintln!("SKIPPED in part: the worker may make no cgroups here");

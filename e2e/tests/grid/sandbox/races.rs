@@ -2,7 +2,7 @@
 
 use std::{fs, process::Command};
 
-use e2e::{Grid, Options, until};
+use e2e::{CommandLine, Grid, Options, until};
 
 use super::{start_waiting, succeeds};
 use crate::EXPIRY;
