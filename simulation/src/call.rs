@@ -58,6 +58,10 @@ pub(crate) struct Calls {
 }
 
 impl Calls {
+    pub(crate) fn matching(&self, is_meant: impl Fn(&Call) -> bool) -> Vec<CallId> {
+        self.by_id.iter().filter(|(_, call)| is_meant(call)).map(|(id, _)| *id).collect()
+    }
+
     pub(crate) fn add(&mut self, call: Call) -> CallId {
         self.last += 1;
         let id = CallId(self.last);

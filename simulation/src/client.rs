@@ -112,16 +112,12 @@ impl Client {
                 Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random)), request_id: id })
             }
             4..18 => Request::GetJob(GetJobRequest { job_id: pick(random), last: false }),
-            18..20 => {
-                let ranges = Vec::new();
-                Request::CancelJob(CancelJobRequest {
-                    request_id: id,
-                    job_id: pick(random),
-                    ranges,
-                    reason: String::new(),
-                    cascade: random.chance(300),
-                })
-            }
+            18..20 => Request::CancelJob(CancelJobRequest {
+                request_id: id,
+                job_id: pick(random),
+                cascade: random.chance(300),
+                ..CancelJobRequest::default()
+            }),
             _ => Request::RetryJob(RetryJobRequest {
                 request_id: id,
                 job_id: pick(random),

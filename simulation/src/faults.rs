@@ -62,8 +62,7 @@ impl World {
             5 | 6 => {
                 self.count("partition");
                 // The leader is preferred, since cutting off a follower tests little.
-                let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
-                let leader = self.members.iter().position(leads).filter(|_| self.random.chance(700));
+                let leader = self.members.iter().position(Member::leads).filter(|_| self.random.chance(700));
                 self.partition(leader.unwrap_or(member));
                 // Long enough, as a rule, for the others to elect a leader while the old one still thinks it is one.
                 let cut_us = self.random.between(300_000, 6_000_000);
@@ -97,8 +96,7 @@ impl World {
                     self.lose_agent(worker, self.now_us + 60_000_000);
                 } else {
                     self.kill_agent(worker);
-                    let gone_until_us = &mut self.workers[worker].gone_until_us;
-                    *gone_until_us = (self.now_us + brief_us).max(*gone_until_us);
+                    prolong(&mut self.workers[worker].gone_until_us, self.now_us + brief_us);
                     self.after(brief_us, Event::RestartAgent { worker });
                 }
             }
@@ -111,7 +109,7 @@ impl World {
                 if for_long {
                     self.workers[worker].gone_until_us = self.now_us + down_us;
                 }
-                self.after(down_us, Event::RestartMachine { worker });
+                self.after(down_us, Event::RestartAgent { worker });
             }
             12 => {
                 self.count("agent paused");
@@ -140,7 +138,7 @@ impl World {
             }
             _ => {
                 self.count("state swapped");
-                if !self.members[member].process.as_ref().is_some_and(|process| process.core.leads()) {
+                if !self.members[member].leads() {
                     self.members[member].swap_state(self.plant, self.now_us);
                     self.drive_member(member);
                 }
@@ -162,13 +160,9 @@ impl World {
             }
         }
         if style == 3 {
-            for worker in 0..self.workers.len() {
-                self.network.cut(Node::Member(member), Node::Worker(worker));
-                self.network.cut(Node::Worker(worker), Node::Member(member));
-            }
-            for client in 0..self.clients.len() {
-                self.network.cut(Node::Member(member), Node::Client(client));
-                self.network.cut(Node::Client(client), Node::Member(member));
+            for other in (0..self.workers.len()).map(Node::Worker).chain((0..self.clients.len()).map(Node::Client)) {
+                self.network.cut(Node::Member(member), other);
+                self.network.cut(other, Node::Member(member));
             }
         }
     }

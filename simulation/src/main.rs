@@ -2,7 +2,7 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
+use clap::{Parser, ValueEnum};
 use simulation::{Figures, Plant};
 
 /// Runs a whole grid on one thread, from a seed, with faults.
@@ -29,10 +29,10 @@ struct Arguments {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.plant.as_deref() == Some("list") {
-        Plant::ALL.iter().for_each(|plant| println!("{}", plant.name()));
+        Plant::value_variants().iter().for_each(|plant| println!("{}", plant.name()));
         return ExitCode::SUCCESS;
     }
-    let plant = match arguments.plant.as_deref().map(|name| Plant::named(name).ok_or(name)) {
+    let plant = match arguments.plant.as_deref().map(|name| Plant::from_str(name, false).map_err(|_| name)) {
         None => None,
         Some(Ok(plant)) => Some(plant),
         Some(Err(name)) => {

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input, Settings};
 use prost::Message;
-use proto::internal::{Configuration, MemberReport, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
+use proto::internal::{Configuration, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
 use replication::{
     Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs, Proposal, Refused, Replica,
     Trailing, Write, recover,
 };
-use scheduler::{Segment, Segments, State};
+use scheduler::State;
 
 use crate::{plant::Plant, random::Random};
 
@@ -22,7 +22,7 @@ pub(crate) const CLUSTER: &str = "simulated";
 const DIFFERS: &str = "c2";
 
 /// One coordinator: a place in the grid, the disk that it has now, and its process when it runs.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Member {
     /// The id of the current disk; a replacement disk gets a new id.
     pub(crate) id: u64,
@@ -73,6 +73,9 @@ pub(crate) struct Process {
     pub(crate) leader: Option<u64>,
     /// Since when its core leads, if it does.
     pub(crate) led_since_us: Option<u64>,
+    /// What its machine's clocks show while it is driven.
+    now_ms: u64,
+    wall_ms: i64,
 }
 
 impl std::fmt::Debug for Process {
@@ -97,30 +100,6 @@ pub(crate) enum Wish {
     },
     /// The log thread begins to write and sync.
     Sync,
-    /// Encode and store a snapshot in the background.
-    Store {
-        index: u64,
-        term: u64,
-        state: Box<State>,
-    },
-    /// Write a segment of the history to the disk.
-    StoreSegment {
-        number: u32,
-        data: Bytes,
-    },
-    /// Make sure that these segments are on the disk.
-    KeepSegments(Segments),
-    ReadHistory {
-        ticket: u64,
-        segments: Vec<(u32, Segment)>,
-    },
-    /// Compute the digest in the background.
-    Digest {
-        index: u64,
-        state: Box<State>,
-    },
-    /// Send this report to every other member.
-    Report(MemberReport),
     /// The membership has changed.
     Members(Box<Configuration>),
     Role {
@@ -202,8 +181,15 @@ impl Member {
             syncing: Vec::new(),
             leader: None,
             led_since_us: None,
+            now_ms: 0,
+            wall_ms: 0,
         });
         Ok(())
+    }
+
+    /// Whether its core runs and believes that it leads.
+    pub(crate) fn leads(&self) -> bool {
+        self.process.as_ref().is_some_and(|process| process.core.leads())
     }
 
     /// Lets the core see an input.
@@ -225,16 +211,17 @@ impl Member {
     pub(crate) fn drive(&mut self, plant: Option<Plant>, now_us: u64) -> Vec<Wish> {
         let (now_ms, wall_ms) = (self.now_ms(now_us), self.wall_ms(now_us));
         let Some(process) = &mut self.process else { return Vec::new() };
+        (process.now_ms, process.wall_ms) = (now_ms, wall_ms);
         let mut wishes = Vec::new();
         loop {
             let mut quiet = true;
             while let Some(outputs) = process.replica.outputs() {
                 quiet = false;
-                process.take_outputs(outputs, now_ms, wall_ms, &mut wishes);
+                process.take_outputs(outputs, &mut wishes);
             }
             for output in process.core.flush(now_ms, wall_ms) {
                 quiet = false;
-                process.take_core_output(output, plant, now_ms, wall_ms, &mut wishes);
+                process.take_core_output(output, plant, &mut wishes);
             }
             if quiet {
                 break;
@@ -309,12 +296,16 @@ impl Member {
 }
 
 impl Process {
-    fn take_outputs(&mut self, outputs: Outputs, now_ms: u64, wall_ms: i64, wishes: &mut Vec<Wish>) {
+    fn tell_core(&mut self, input: Input) {
+        self.core.step(input, self.now_ms, self.wall_ms);
+    }
+
+    fn take_outputs(&mut self, outputs: Outputs, wishes: &mut Vec<Wish>) {
         if let Some(role) = outputs.role {
             self.leader = role.leader;
             wishes.push(Wish::Role { term: role.term, leading: role.leading, leader: role.leader });
-            self.core.step(Input::Role { term: role.term, leading: role.leading }, now_ms, wall_ms);
-            self.core.step(Input::Led(role.leader.is_some() && !role.leading), now_ms, wall_ms);
+            self.tell_core(Input::Role { term: role.term, leading: role.leading });
+            self.tell_core(Input::Led(role.leader.is_some() && !role.leading));
         }
         wishes.extend(outputs.messages.into_iter().map(Wish::Send));
         for message in outputs.send_snapshot {
@@ -331,63 +322,49 @@ impl Process {
         self.waiting.extend(outputs.compact.map(LogWork::Compact));
         if let Some(metadata) = outputs.install {
             let members = metadata.configuration.clone().unwrap_or_default();
-            self.members_changed(metadata.index, members, now_ms, wall_ms, wishes);
-            self.install(metadata, now_ms, wall_ms);
+            self.members_changed(metadata.index, members, wishes);
+            self.install(metadata);
         }
         for committed in &outputs.committed {
             if let Some(members) = &committed.members {
-                self.members_changed(committed.index, (**members).clone(), now_ms, wall_ms, wishes);
+                self.members_changed(committed.index, (**members).clone(), wishes);
             }
         }
         for entry in outputs.committed {
             let (index, term, data) = (entry.index, entry.term, entry.data);
             wishes.push(Wish::Committed { index, term, data: data.clone() });
-            self.core.step(Input::Committed { index, term, data }, now_ms, wall_ms);
+            self.tell_core(Input::Committed { index, term, data });
         }
         for read in outputs.reads {
-            self.core.step(Input::ReadReady { context: read.context, index: read.index }, now_ms, wall_ms);
+            self.tell_core(Input::ReadReady { context: read.context, index: read.index });
         }
         for context in outputs.lost_reads {
-            self.core.step(Input::ReadLost { context }, now_ms, wall_ms);
+            self.tell_core(Input::ReadLost { context });
         }
         for sequence in outputs.dropped {
-            self.core.step(Input::Dropped { sequence }, now_ms, wall_ms);
+            self.tell_core(Input::Dropped { sequence });
         }
         if outputs.want_snapshot {
-            self.core.step(Input::SnapshotWanted, now_ms, wall_ms);
+            self.tell_core(Input::SnapshotWanted);
         }
     }
 
     /// The core learns who the members are before the state gets as far.
-    fn members_changed(
-        &mut self,
-        index: u64,
-        members: Configuration,
-        now_ms: u64,
-        wall_ms: i64,
-        wishes: &mut Vec<Wish>,
-    ) {
+    fn members_changed(&mut self, index: u64, members: Configuration, wishes: &mut Vec<Wish>) {
         let (voters, leaving) = (members.voters.clone(), members.voters_outgoing.clone());
-        self.core.step(Input::Members { voters, leaving }, now_ms, wall_ms);
+        self.tell_core(Input::Members { voters, leaving });
         wishes.push(Wish::Members(Box::new(members.clone())));
         self.configurations.insert(index, members);
     }
 
-    fn install(&mut self, metadata: SnapshotMetadata, now_ms: u64, wall_ms: i64) {
+    fn install(&mut self, metadata: SnapshotMetadata) {
         let content = self.snapshots.load(&metadata).expect("what was received is sound");
         let restored = Input::Restored { index: metadata.index, state: Box::new(decode(&content)) };
-        self.core.step(restored, now_ms, wall_ms);
+        self.tell_core(restored);
         let _ = self.replica.step(replication::Input::Installed { metadata });
     }
 
-    fn take_core_output(
-        &mut self,
-        output: Effect,
-        plant: Option<Plant>,
-        now_ms: u64,
-        wall_ms: i64,
-        wishes: &mut Vec<Wish>,
-    ) {
+    fn take_core_output(&mut self, output: Effect, plant: Option<Plant>, wishes: &mut Vec<Wish>) {
         match output {
             Effect::Propose { sequence, data } => {
                 let data = crate::faults::tamper(plant, &data, self.core.state()).unwrap_or(data);
@@ -395,7 +372,7 @@ impl Process {
             }
             Effect::Read { context } if self.answers_unasked(plant) => {
                 let index = self.core.applied_index();
-                self.core.step(Input::ReadReady { context, index }, now_ms, wall_ms);
+                self.tell_core(Input::ReadReady { context, index });
             }
             Effect::Read { context } => {
                 let _ = self.replica.step(replication::Input::Read { context });
@@ -403,17 +380,9 @@ impl Process {
             Effect::Applied { index } => {
                 let _ = self.replica.step(replication::Input::Applied { index });
             }
-            Effect::Snapshot { index, term, state } => wishes.push(Wish::Store { index, term, state }),
-            Effect::Digest { index, state } => wishes.push(Wish::Digest { index, state }),
-            Effect::StoreSegment { number, data } => wishes.push(Wish::StoreSegment { number, data }),
-            Effect::KeepSegments { segments } => wishes.push(Wish::KeepSegments(segments)),
-            Effect::ReadHistory { ticket, segments } => wishes.push(Wish::ReadHistory { ticket, segments }),
-            Effect::Report(report) => wishes.push(Wish::Report(report)),
             // Audit lines and fleet orders are not simulated.
             Effect::Audit(_) | Effect::Fleet(_) => {}
-            Effect::Respond { .. } | Effect::Finish { .. } | Effect::Halt { .. } | Effect::Split { .. } => {
-                wishes.push(Wish::Core(output, self.core.applied_index()))
-            }
+            _ => wishes.push(Wish::Core(output, self.core.applied_index())),
         }
     }
 

@@ -40,13 +40,6 @@ impl fmt::Display for Violation {
     }
 }
 
-/// What really became of an attempt's process.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Truth {
-    /// The exit code; absent while it runs.
-    pub(crate) exit_code: Option<i32>,
-}
-
 /// The log's meaning, and what really happened.
 #[derive(Debug)]
 pub(crate) struct Oracle {
@@ -67,7 +60,8 @@ pub(crate) struct Oracle {
     owed: outbox::Owed,
     /// Of the saturated queues, where there are any.
     fairness: Option<Fairness>,
-    truths: BTreeMap<Key, Truth>,
+    /// The exit code that each started process really had; absent while it runs.
+    truths: BTreeMap<Key, Option<i32>>,
     /// Acknowledged submits: request id -> job.
     pub(crate) acknowledged: BTreeMap<String, u64>,
     pub(crate) violation: Option<Violation>,
@@ -280,7 +274,7 @@ impl Oracle {
             self.violated("I3", format!("attempt {key} ended as {before:?} and again as {cause:?}"));
         }
         if cause == Cause::ExitCode {
-            let truth = self.truths.get(&key).and_then(|truth| truth.exit_code);
+            let truth = self.truths.get(&key).copied().flatten();
             if truth != Some(exit_code) {
                 let detail =
                     format!("attempt {key} is recorded with exit code {exit_code}, but what ran had {truth:?}");
@@ -291,7 +285,7 @@ impl Oracle {
 
     /// A process ended by itself.
     pub(crate) fn exited(&mut self, key: Key, exit_code: i32) {
-        self.truths.insert(key, Truth { exit_code: Some(exit_code) });
+        self.truths.insert(key, Some(exit_code));
     }
 
     /// A replica's digest at an index that it has just applied.

@@ -1,8 +1,10 @@
 //! Bugs that can be planted, so that the simulator proves that it would find them. They are planted around the
 //! production code, where its driver could be wrong in the same way, never in it.
 
+use clap::ValueEnum;
+
 /// A bug.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Plant {
     /// A worker's stale report is accepted as if it came from the task's current holder.
     NoFence,
@@ -39,72 +41,21 @@ pub enum Plant {
 }
 
 impl Plant {
-    /// All of them.
-    pub const ALL: [Self; 16] = [
-        Self::NoFence,
-        Self::AckBeforeFsync,
-        Self::NoFsyncAtStart,
-        Self::RequestIdsIgnored,
-        Self::DeposedLeaderAnswers,
-        Self::FollowerAnswers,
-        Self::DifferingRecord,
-        Self::SegmentsUnstored,
-        Self::WeightsIgnored,
-        Self::GrantsLost,
-        Self::SessionsOutlive,
-        Self::KeeperHurries,
-        Self::DeadlineForgotten,
-        Self::VoteLost,
-        Self::CapacityFreedAtCancel,
-        Self::MachinesIgnored,
-    ];
-
     /// Whether it changes what a leader proposes.
     pub(crate) fn tampers(self) -> bool {
-        match self {
+        matches!(
+            self,
             Self::NoFence
-            | Self::RequestIdsIgnored
-            | Self::WeightsIgnored
-            | Self::GrantsLost
-            | Self::SessionsOutlive
-            | Self::MachinesIgnored => true,
-            Self::AckBeforeFsync
-            | Self::NoFsyncAtStart
-            | Self::DeposedLeaderAnswers
-            | Self::FollowerAnswers
-            | Self::DifferingRecord
-            | Self::SegmentsUnstored
-            | Self::KeeperHurries
-            | Self::DeadlineForgotten
-            | Self::VoteLost
-            | Self::CapacityFreedAtCancel => false,
-        }
+                | Self::RequestIdsIgnored
+                | Self::WeightsIgnored
+                | Self::GrantsLost
+                | Self::SessionsOutlive
+                | Self::MachinesIgnored
+        )
     }
 
     /// What it is called on the command line.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::NoFence => "no-fence",
-            Self::AckBeforeFsync => "ack-before-fsync",
-            Self::NoFsyncAtStart => "no-fsync-at-start",
-            Self::RequestIdsIgnored => "request-ids-ignored",
-            Self::DeposedLeaderAnswers => "deposed-leader-answers",
-            Self::FollowerAnswers => "follower-answers",
-            Self::DifferingRecord => "differing-record",
-            Self::SegmentsUnstored => "segments-unstored",
-            Self::WeightsIgnored => "weights-ignored",
-            Self::GrantsLost => "grants-lost",
-            Self::SessionsOutlive => "sessions-outlive",
-            Self::KeeperHurries => "keeper-hurries",
-            Self::DeadlineForgotten => "deadline-forgotten",
-            Self::VoteLost => "vote-lost",
-            Self::CapacityFreedAtCancel => "capacity-freed-at-cancel",
-            Self::MachinesIgnored => "machines-ignored",
-        }
-    }
-
-    /// The bug of that name.
-    pub fn named(name: &str) -> Option<Self> {
-        Self::ALL.into_iter().find(|plant| plant.name() == name)
+    pub fn name(self) -> String {
+        self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }
 }

@@ -9,6 +9,8 @@ use worker_core::{
     keeper::{self, Now, Table},
 };
 
+use crate::member::wall;
+
 /// One machine with its keeper, and the agent when it runs.
 #[derive(Debug)]
 pub(crate) struct Worker {
@@ -159,8 +161,4 @@ fn adopted(process: &keeper::Process<Arc<Task>>) -> Adopted {
         after: order.after,
         exit: process.exit().cloned(),
     }
-}
-
-fn wall(now_us: u64) -> i64 {
-    1_700_000_000_000 + (now_us / 1_000) as i64
 }

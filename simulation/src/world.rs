@@ -75,7 +75,6 @@ pub(crate) enum Event {
     Restart { member: usize },
     PowerOfAll,
     RestartAgent { worker: usize },
-    RestartMachine { worker: usize },
     TurnOn { worker: usize },
     QuickDisk { member: usize },
     RightClock { member: usize },
@@ -172,7 +171,7 @@ impl World {
         for worker in 0..self.workers.len() {
             match self.workers[worker].is_off {
                 true => self.after(30_000_000, Event::TurnOn { worker }),
-                false => self.after(0, Event::RestartMachine { worker }),
+                false => self.after(0, Event::RestartAgent { worker }),
             }
         }
         for client in 0..self.clients.len() {
@@ -292,7 +291,6 @@ impl World {
             | Event::Restart { .. }
             | Event::PowerOfAll
             | Event::RestartAgent { .. }
-            | Event::RestartMachine { .. }
             | Event::TurnOn { .. }
             | Event::QuickDisk { .. }
             | Event::RightClock { .. }
@@ -311,32 +309,32 @@ impl World {
             return self.at(paused_until_us, event);
         }
         match event {
+            // The process that these events were for has ended.
+            Event::MemberTick { member, boot }
+            | Event::Synced { member, boot }
+            | Event::Stored { member, boot, .. }
+            | Event::Digested { member, boot, .. }
+            | Event::SnapshotReport { member, boot, .. }
+            | Event::VoterDies { member, boot }
+                if !self.runs(member, boot) => {}
             Event::MemberTick { member, boot } => {
-                if self.runs(member, boot) {
-                    self.after(TICK_US, Event::MemberTick { member, boot });
-                    self.members[member].tell_replica(replication::Input::Tick);
-                    self.send_ends(member);
-                    self.members[member].tell_core(Input::Tick, self.now_us);
-                    self.drive_member(member);
-                }
+                self.after(TICK_US, Event::MemberTick { member, boot });
+                self.members[member].tell_replica(replication::Input::Tick);
+                self.send_ends(member);
+                self.members[member].tell_core(Input::Tick, self.now_us);
+                self.drive_member(member);
             }
-            Event::Synced { member, boot } => {
-                if self.runs(member, boot) {
-                    self.members[member].synced(self.plant);
-                    self.drive_member(member);
-                }
+            Event::Synced { member, .. } => {
+                self.members[member].synced(self.plant);
+                self.drive_member(member);
             }
-            Event::Stored { member, boot, index, term, state } => {
-                if self.runs(member, boot) {
-                    self.members[member].store(index, term, &state, self.now_us);
-                    self.drive_member(member);
-                }
+            Event::Stored { member, index, term, state, .. } => {
+                self.members[member].store(index, term, &state, self.now_us);
+                self.drive_member(member);
             }
-            Event::Digested { member, boot, index, digest, took_ms } => {
-                if self.runs(member, boot) {
-                    self.members[member].tell_core(Input::Digested { index, digest, took_ms }, self.now_us);
-                    self.drive_member(member);
-                }
+            Event::Digested { member, index, digest, took_ms, .. } => {
+                self.members[member].tell_core(Input::Digested { index, digest, took_ms }, self.now_us);
+                self.drive_member(member);
             }
             Event::Report { to, report } => {
                 self.members[to].tell_core(Input::Reported(report), self.now_us);
@@ -359,11 +357,9 @@ impl World {
                 self.drive_member(member);
                 self.after(1_000, Event::SnapshotReport { member: from, boot, to, delivered });
             }
-            Event::SnapshotReport { member, boot, to, delivered } => {
-                if self.runs(member, boot) {
-                    self.members[member].tell_replica(replication::Input::SnapshotReport { to, delivered });
-                    self.drive_member(member);
-                }
+            Event::SnapshotReport { member, to, delivered, .. } => {
+                self.members[member].tell_replica(replication::Input::SnapshotReport { to, delivered });
+                self.drive_member(member);
             }
             Event::Up { call, up } => self.arrives_above(call, up),
             Event::Down { call, down } => self.arrives_below(call, down),
@@ -403,8 +399,7 @@ impl World {
                     self.fault();
                 }
             }
-            Event::VoterDies { member, boot } if self.runs(member, boot) => self.voter_dies(member),
-            Event::VoterDies { .. } => {}
+            Event::VoterDies { member, .. } => self.voter_dies(member),
             Event::Restart { member } => self.restart(member),
             // A power failure that the last fault scheduled is dropped once the faults have ended.
             Event::PowerOfAll if self.peaceful => {}
@@ -418,7 +413,7 @@ impl World {
                     self.after(down_us, Event::Restart { member });
                 }
             }
-            Event::RestartAgent { worker } | Event::RestartMachine { worker } => self.start_agent(worker),
+            Event::RestartAgent { worker } => self.start_agent(worker),
             Event::TurnOn { worker } => self.turn_on(worker),
             Event::QuickDisk { member } => self.members[member].sync_us = 1_000,
             Event::RightClock { member } => self.members[member].clock_off_ms = 0,
@@ -430,8 +425,7 @@ impl World {
             }
             Event::Watch => self.watch(),
             Event::CheckLeader => {
-                let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
-                if !self.members.iter().any(leads) {
+                if !self.members.iter().any(Member::leads) {
                     let members: Vec<String> = self.members.iter().map(Member::describe).collect();
                     let detail = format!("no leader 5 s after everything was healed: {}", members.join("; "));
                     self.oracle.violated("L1", detail);

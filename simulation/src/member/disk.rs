@@ -1,7 +1,5 @@
 //! A member's disk: its creation, its loss, and its replacement from a snapshot of the leader's.
 
-use std::collections::BTreeMap;
-
 use proto::{internal::SnapshotMetadata, v1};
 use replication::{Configuration, Crash, JoinState, MemoryLog, MemorySnapshots, MemoryVolume, Owner, Unchanged};
 
@@ -29,19 +27,10 @@ impl Member {
                 name,
                 log: Some(log),
                 snapshots: Some(MemoryVolume::new()),
-                process: None,
-                boot: 0,
-                paused_until_us: 0,
                 sync_us: 1_000,
-                drift_permille: 0,
-                clock_off_ms: 0,
                 newest_rules: scheduler::NEWEST_RULES,
-                segments: BTreeMap::new(),
-                lost_segments: BTreeMap::new(),
                 known_members: (0, configuration.clone()),
-                awaits_vote: false,
-                sent_vote: (0, 0),
-                recovered_vote: (0, 0),
+                ..Self::default()
             }
         };
         disks.into_iter().map(founder).collect()

@@ -20,7 +20,7 @@ impl Oracle {
     /// A process was started.
     pub(crate) fn started(&mut self, task: &Task) {
         let key = task.key;
-        if self.truths.insert(key, super::Truth { exit_code: None }).is_some() {
+        if self.truths.insert(key, None).is_some() {
             self.violated("I4", format!("attempt {key} was started twice"));
         }
         // A retry gives a task, and whatever waits for it, a new life.
@@ -29,7 +29,7 @@ impl Oracle {
         }
         let requeue = task.job.spec.as_ref().map(|spec| spec.requeue_exit as i32).filter(|code| *code != 0);
         let earlier = self.truths.range(Key { attempt: 0, ..key }..key);
-        let requeues = earlier.filter(|(_, truth)| requeue.is_some() && truth.exit_code == requeue).count();
+        let requeues = earlier.filter(|(_, truth)| requeue.is_some() && **truth == requeue).count();
         let starts = self.starts(key.job, key.ordinal) - requeues;
         let retries = task.job.spec.as_ref().and_then(|spec| spec.retry.as_ref()).map_or(0, |retry| retry.retries);
         if starts > 1 + retries as usize + INFRASTRUCTURE_ATTEMPTS {

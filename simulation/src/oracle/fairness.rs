@@ -22,7 +22,7 @@ const ENDS: u64 = 100;
 const STUCK_US: u64 = 4_000_000;
 
 /// The usage of the saturated queues.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Fairness {
     accounts: Vec<Account>,
     queues: BTreeMap<String, usize>,
@@ -34,7 +34,7 @@ pub(crate) struct Fairness {
     over: bool,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Account {
     weight: u64,
     cpu_milli: u64,
@@ -68,17 +68,12 @@ impl Fairness {
         let account = |(_, load): (_, &crate::workload::Load)| Account {
             weight: u64::from(load.weight),
             cpu_milli: load.cpu_milli,
-            held: 0,
-            used: 0,
-            ends: 0,
+            ..Account::default()
         };
         Self {
             accounts: saturation.loads.iter().map(account).collect(),
             queues: saturation.loads.keys().cloned().zip(0..).collect(),
-            leases: BTreeMap::new(),
-            counted_ms: 0,
-            looks: VecDeque::new(),
-            over: false,
+            ..Self::default()
         }
     }
 

@@ -110,19 +110,13 @@ impl World {
         let over = matches!(down, Down::Finish(_));
         match (origin, down) {
             (Origin::Client { client, operation }, down) => self.client_hears(client, operation, id, down),
-            (
-                Origin::Worker { worker, incarnation, stream },
-                Down::Response(call_response::Response::Coordinator(message)),
-            ) => {
-                if self.workers[worker].incarnation == incarnation {
-                    self.tell_worker(worker, worker_core::Input::Received { stream, message });
-                }
+            (Origin::Worker { worker, incarnation, .. }, _) if self.workers[worker].incarnation != incarnation => {}
+            (Origin::Worker { worker, stream, .. }, Down::Response(call_response::Response::Coordinator(message))) => {
+                self.tell_worker(worker, worker_core::Input::Received { stream, message });
             }
             (Origin::Worker { .. }, Down::Response(_)) => {}
-            (Origin::Worker { worker, incarnation, stream }, Down::Finish(_)) => {
-                if self.workers[worker].incarnation == incarnation {
-                    self.tell_worker(worker, worker_core::Input::StreamClosed { stream, elsewhere: true });
-                }
+            (Origin::Worker { worker, stream, .. }, Down::Finish(_)) => {
+                self.tell_worker(worker, worker_core::Input::StreamClosed { stream, elsewhere: true });
             }
         }
         if over {

@@ -75,24 +75,16 @@ impl World {
             return;
         }
         match down {
-            Down::Response(response) => {
-                self.learn(client, &response);
-                self.clients[client].operation = None;
-                let pause_us = 20_000 + self.random.skewed(1_500_000);
-                self.after(pause_us, Event::Think { client });
-            }
+            Down::Response(response) => self.learn(client, &response),
             Down::Finish(Err(refusal)) if refusal.code == coordinator_core::refusal::Code::Unavailable as i32 => {
-                self.repeat(client, 100_000);
+                return self.repeat(client, 100_000);
             }
-            Down::Finish(result) => {
-                if let Err(refusal) = result {
-                    self.refused(client, &refusal);
-                }
-                self.clients[client].operation = None;
-                let pause_us = 20_000 + self.random.skewed(1_500_000);
-                self.after(pause_us, Event::Think { client });
-            }
+            Down::Finish(Err(refusal)) => self.refused(client, &refusal),
+            Down::Finish(Ok(())) => {}
         }
+        self.clients[client].operation = None;
+        let pause_us = 20_000 + self.random.skewed(1_500_000);
+        self.after(pause_us, Event::Think { client });
     }
 
     pub(super) fn learn(&mut self, client: usize, response: &call_response::Response) {

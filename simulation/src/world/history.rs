@@ -32,7 +32,7 @@ impl World {
     pub(super) fn store_segment(&mut self, member: usize, number: u32, data: Bytes) {
         let boot = self.members[member].boot;
         if self.plant == Some(Plant::SegmentsUnstored) {
-            self.hold(member, number, number);
+            self.hold(member, number);
         }
         // With this planted bug the disk is slow, which widens the window in which the segment can be lost.
         let slow = if self.plant == Some(Plant::SegmentsUnstored) { 20 } else { 1 };
@@ -45,7 +45,7 @@ impl World {
         let boot = self.members[member].boot;
         for (number, segment) in (1..).zip(segments) {
             if self.members[member].segments.contains_key(&number) {
-                self.hold(member, number, number);
+                self.hold(member, number);
             } else {
                 let fetch = Segmental::Fetch { member, boot, number, segment: segment.clone() };
                 let delay_us = self.random.skewed(500_000);
@@ -62,13 +62,9 @@ impl World {
 
     pub(super) fn segmental(&mut self, event: Segmental) {
         match event {
-            Segmental::Stored { member, boot, number, data } => {
-                if self.runs(member, boot) {
-                    self.members[member].segments.insert(number, data);
-                    self.hold(member, number, number);
-                    self.drive_member(member);
-                }
-            }
+            Segmental::Stored { member, boot, .. } | Segmental::Read { member, boot, .. }
+                if !self.runs(member, boot) => {}
+            Segmental::Stored { member, number, data, .. } => self.stored(member, number, data),
             Segmental::Fetch { member, boot, number, segment } => {
                 if !self.runs(member, boot) || self.members[member].segments.contains_key(&number) {
                     return;
@@ -77,9 +73,7 @@ impl World {
                     Some(data) => {
                         self.compare(member, number, &segment, &data);
                         self.figures.fetched += 1;
-                        self.members[member].segments.insert(number, data);
-                        self.hold(member, number, number);
-                        self.drive_member(member);
+                        self.stored(member, number, data);
                     }
                     None => {
                         let fetch = Segmental::Fetch { member, boot, number, segment };
@@ -87,10 +81,7 @@ impl World {
                     }
                 }
             }
-            Segmental::Read { member, boot, ticket, segments } => {
-                if !self.runs(member, boot) {
-                    return;
-                }
+            Segmental::Read { member, ticket, segments, .. } => {
                 let read = |(number, segment): &(u32, Segment)| {
                     let own = self.members[member].segments.get(number).cloned();
                     let data = own.or_else(|| self.of_another(member, *number))?;
@@ -105,8 +96,14 @@ impl World {
         }
     }
 
-    fn hold(&mut self, member: usize, first: u32, last: u32) {
-        self.members[member].tell_core(Input::SegmentsHeld { first, last }, self.now_us);
+    fn stored(&mut self, member: usize, number: u32, data: Bytes) {
+        self.members[member].segments.insert(number, data);
+        self.hold(member, number);
+        self.drive_member(member);
+    }
+
+    fn hold(&mut self, member: usize, number: u32) {
+        self.members[member].tell_core(Input::SegmentsHeld { first: number, last: number }, self.now_us);
     }
 
     /// A segment, as another member that can be reached has it.

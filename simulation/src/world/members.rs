@@ -7,7 +7,7 @@ use scheduler::NEWEST_RULES;
 
 use super::{Event, TICK_US, World};
 use crate::{
-    call::Down,
+    call::{Call, Down},
     member::{Member, Wish},
     network::Node,
     plant::Plant,
@@ -70,14 +70,7 @@ impl World {
     pub(crate) fn crash_member(&mut self, member: usize, power: bool) {
         self.members[member].crash(power, &mut self.random);
         // A process that dies closes its connections; a machine that does leaves them hanging.
-        let broken: Vec<CallId> = self
-            .calls
-            .by_id
-            .iter()
-            .filter(|(_, call)| call.front == member || call.leader == member)
-            .map(|(id, _)| *id)
-            .collect();
-        for call in broken {
+        for call in self.calls.matching(|call| call.front == member || call.leader == member) {
             self.break_call(call, !power);
         }
     }
@@ -106,20 +99,6 @@ impl World {
                     let sync_us = 20 + self.random.skewed(self.members[member].sync_us);
                     self.after(sync_us, Event::Synced { member, boot });
                 }
-                Wish::Store { index, term, state } => {
-                    let delay_us = 1_000 + self.random.skewed(500_000);
-                    self.after(delay_us, Event::Stored { member, boot, index, term, state });
-                }
-                Wish::StoreSegment { number, data } => self.store_segment(member, number, data),
-                Wish::KeepSegments(segments) => self.keep_segments(member, &segments),
-                Wish::ReadHistory { ticket, segments } => self.read_history(member, ticket, segments),
-                Wish::Digest { index, state } => {
-                    let digest = state.digest_of_all(|| {});
-                    self.oracle_compares(id, index, digest);
-                    let took_ms = 1 + self.random.skewed(200);
-                    self.after(took_ms * 1_000, Event::Digested { member, boot, index, digest, took_ms });
-                }
-                Wish::Report(report) => self.send_report(member, &report),
                 Wish::Members(members) => self.members_changed(member, &members),
                 Wish::Role { term, leading, leader } => self.role_changed(member, term, leading, leader),
                 Wish::Committed { index, term, data } => self.oracle_sees(index, term, &data),
@@ -179,15 +158,8 @@ impl World {
         // A front closes what it relays to a leader that isn't one any more.
         let leader = leader.and_then(|leader| self.member_of(leader));
         if let Some(leader) = leader {
-            let stale: Vec<CallId> = self
-                .calls
-                .by_id
-                .iter()
-                .filter(|(_, call)| call.front == member && call.leader != member && call.leader != leader)
-                .filter(|(_, call)| !call.broken)
-                .map(|(id, _)| *id)
-                .collect();
-            for call in stale {
+            let is_stale = |call: &Call| call.front == member && call.leader != member && call.leader != leader;
+            for call in self.calls.matching(|call| is_stale(call) && !call.broken) {
                 self.hang_up(call);
                 self.break_call(call, true);
             }
@@ -214,7 +186,22 @@ impl World {
     }
 
     fn core_output(&mut self, member: usize, output: Effect, applied: u64) {
+        let (id, boot) = (self.members[member].id, self.members[member].boot);
         match output {
+            Effect::Snapshot { index, term, state } => {
+                let delay_us = 1_000 + self.random.skewed(500_000);
+                self.after(delay_us, Event::Stored { member, boot, index, term, state });
+            }
+            Effect::StoreSegment { number, data } => self.store_segment(member, number, data),
+            Effect::KeepSegments { segments } => self.keep_segments(member, &segments),
+            Effect::ReadHistory { ticket, segments } => self.read_history(member, ticket, segments),
+            Effect::Digest { index, state } => {
+                let digest = state.digest_of_all(|| {});
+                self.oracle_compares(id, index, digest);
+                let took_ms = 1 + self.random.skewed(200);
+                self.after(took_ms * 1_000, Event::Digested { member, boot, index, digest, took_ms });
+            }
+            Effect::Report(report) => self.send_report(member, &report),
             Effect::Respond { call, response } => {
                 self.check_renewal(member, call, &response);
                 self.check_read(member, call, applied);

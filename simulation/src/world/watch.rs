@@ -91,8 +91,7 @@ impl World {
             return None;
         }
         let term = |member: &Member| member.process.as_ref().map_or(0, |process| process.replica.status().term);
-        let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
-        let leading = self.members.iter().enumerate().filter(|(_, member)| leads(member));
+        let leading = self.members.iter().enumerate().filter(|(_, member)| member.leads());
         let (leader, member) = leading.max_by_key(|(_, member)| term(member))?;
         Some((leader, member.boot, term(member)))
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{AttemptKey, Ended, Manifest, ManifestEntry, Report, ReportItem, Role, report_item::Item};
 use worker_core::{
-    End, Exit, KeptSession, Key, Task,
+    End, Exit, Input, KeptSession, Key, Task,
     keeper::{Deed, Now, Order, Signal, Table},
 };
 
@@ -20,6 +20,8 @@ use crate::{
 
 /// The time between asking a process to end and killing it; too short for some processes.
 const GRACE_MS: u64 = 2_000;
+/// How long a message takes from the keeper to the agent.
+const SOCKET_US: u64 = 100;
 
 impl World {
     pub(crate) fn kill_agent(&mut self, worker: usize) {
@@ -95,7 +97,7 @@ impl World {
         self.start_agent(worker);
     }
 
-    pub(super) fn tell_worker(&mut self, worker: usize, input: worker_core::Input) {
+    pub(super) fn tell_worker(&mut self, worker: usize, input: Input) {
         self.workers[worker].tell(input, self.now_us);
         for _ in 0..100 {
             let outputs = self.workers[worker].effects(self.now_us);
@@ -110,7 +112,6 @@ impl World {
 
     pub(super) fn worker_output(&mut self, worker: usize, output: worker_core::Effect) {
         use worker_core::Effect as Wanted;
-        let incarnation = self.workers[worker].incarnation;
         match output {
             Wanted::Connect { stream, elsewhere } => self.connect(worker, stream, elsewhere),
             Wanted::Disconnect { stream } => {
@@ -136,8 +137,7 @@ impl World {
                 } else {
                     Ok(())
                 };
-                let input = Box::new(worker_core::Input::Prepared { key: task.key, result });
-                self.after(delay_us, Event::Tell { worker, incarnation, input });
+                self.tell_after(delay_us, worker, Input::Prepared { key: task.key, result });
             }
             Wanted::Spawn { task, session, time_limit_ms, after } => {
                 let waits = self.workers[worker].follows > 0 && self.plant != Some(Plant::KeeperHurries);
@@ -155,7 +155,7 @@ impl World {
                 self.tell_keeper(worker, |keeper, now| keeper.end(key, End::Stopped, signal, now));
                 if self.plant == Some(Plant::CapacityFreedAtCancel) {
                     let exit = Exit { end: End::Stopped, ..Exit::default() };
-                    self.tell_later(worker, worker_core::Input::Exited { key, exit });
+                    self.tell_after(SOCKET_US, worker, Input::Exited { key, exit });
                 }
             }
             Wanted::StageOut { key } => {
@@ -167,13 +167,11 @@ impl World {
                     ..ManifestEntry::default()
                 };
                 let manifest = Manifest { entries: vec![entry], entry_count: 1, ..Manifest::default() };
-                let input = Box::new(worker_core::Input::StagedOut { key, result: Ok(manifest) });
-                self.after(delay_us, Event::Tell { worker, incarnation, input });
+                self.tell_after(delay_us, worker, Input::StagedOut { key, result: Ok(manifest) });
             }
 Wanted::SaveCheckpoint { key } => {
 let delay_us = self.random.skewed(2_000_000);
-let input = Box::new(worker_core::Input::CheckpointSaved { key, result: Ok(()) });
-self.after(delay_us, Event::Tell { worker, incarnation, input });
+self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) });
 }
             Wanted::Publish { key, manifest, .. } => {
                 let complete = |entry: &ManifestEntry| self.store.complete(&entry.key, &entry.upload_id, key);
@@ -184,8 +182,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
                     Err(worker_core::PublishFailure::Final { detail, retryable: true })
                 };
                 let delay_us = self.random.skewed(1_000_000);
-                let input = Box::new(worker_core::Input::PublishEnded { key, result });
-                self.after(delay_us, Event::Tell { worker, incarnation, input });
+                self.tell_after(delay_us, worker, Input::PublishEnded { key, result });
             }
             Wanted::Forget { keys } => self.tell_keeper(worker, |keeper, _| keeper.forget(keys)),
             // The simulation ignores these effects: its processes have no logs, input or files to clean up.
@@ -205,9 +202,9 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
         }
     }
 
-    pub(super) fn tell_later(&mut self, worker: usize, input: worker_core::Input) {
+    fn tell_after(&mut self, delay_us: u64, worker: usize, input: Input) {
         let incarnation = self.workers[worker].incarnation;
-        self.after(100, Event::Tell { worker, incarnation, input: Box::new(input) });
+        self.after(delay_us, Event::Tell { worker, incarnation, input: Box::new(input) });
     }
 
     pub(super) fn connect(&mut self, worker: usize, stream: u64, elsewhere: bool) {
@@ -224,12 +221,12 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
         let input = match call {
             Some(call) => {
                 self.workers[worker].stream = Some((stream, call));
-                worker_core::Input::StreamOpened { stream }
+                Input::StreamOpened { stream }
             }
-            None => worker_core::Input::StreamClosed { stream, elsewhere: true },
+            None => Input::StreamClosed { stream, elsewhere: true },
         };
         let delay_us = self.network.delay(&mut self.random);
-        self.after(delay_us, Event::Tell { worker, incarnation, input: Box::new(input) });
+        self.tell_after(delay_us, worker, input);
     }
 
     /// Lets a worker's keeper see something, does what it wants done, and sets its timer.
@@ -263,10 +260,10 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
                 self.after(delay_us, Event::ProcessEnds { worker, machine, key, signalled: true });
             }
             Deed::Started { key, start_time_ms, .. } => {
-                self.tell_later(worker, worker_core::Input::Started { key, start_time_ms });
+                self.tell_after(SOCKET_US, worker, Input::Started { key, start_time_ms });
             }
-            Deed::Exited(key, exit) => self.tell_later(worker, worker_core::Input::Exited { key, exit }),
-            Deed::Expired => self.tell_later(worker, worker_core::Input::Expired),
+            Deed::Exited(key, exit) => self.tell_after(SOCKET_US, worker, Input::Exited { key, exit }),
+            Deed::Expired => self.tell_after(SOCKET_US, worker, Input::Expired),
         }
     }
 
@@ -343,8 +340,7 @@ self.after(delay_us, Event::Tell { worker, incarnation, input });
 
     /// Reports the end of an attempt from a session that is over.
     pub(super) fn ghost(&mut self, session: u64, key: AttemptKey) {
-        let leads = |member: &Member| member.process.as_ref().is_some_and(|process| process.core.leads());
-        let Some(leader) = self.members.iter().position(leads) else { return };
+        let Some(leader) = self.members.iter().position(Member::leads) else { return };
         self.ghosts += 1;
         self.figures.fenced += 1;
         let ended = Ended { cause: proto::v1::Cause::ExitCode as i32, exit_code: 99, ..Ended::default() };
