@@ -212,7 +212,7 @@ impl Core {
         }
         if unknown_job {
             // A new stream begins with a comparison: what isn't held is granted again, with its spec.
-            self.reconnect(false);
+            self.reconnect(false, 0);
         }
     }
 

@@ -240,19 +240,19 @@ impl Core {
 
     fn tend_link(&mut self) {
         if self.link.overdue(self.now_ms) {
-            self.reconnect(true);
+            self.reconnect(true, 0);
         }
         if let Some((stream, elsewhere)) = self.link.connect_if_due(self.now_ms) {
             self.effects.push(Effect::Connect { stream, elsewhere });
         }
     }
 
-    /// Gives up the stream, if there is one, and plans another.
-    fn reconnect(&mut self, elsewhere: bool) {
+    /// Gives up the stream, if there is one, and plans another, `least_ms` from now or later.
+    fn reconnect(&mut self, elsewhere: bool, least_ms: u64) {
         if let Some(stream) = self.link.stream() {
             self.effects.push(Effect::Disconnect { stream });
         }
-        self.link.retire(self.now_ms, elsewhere, 0);
+        self.link.retire(self.now_ms, elsewhere, least_ms);
     }
 
     fn send_reports(&mut self) {

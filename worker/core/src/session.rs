@@ -85,10 +85,7 @@ impl Core {
         }
         self.upstream.clear();
         self.ended.clear();
-        if let Some(stream) = self.link.stream() {
-            self.effects.push(Effect::Disconnect { stream });
-        }
-        self.link.retire(self.now_ms, false, least_ms);
+        self.reconnect(false, least_ms);
         self.effects.push(Effect::SessionLost { session: session.id, reason: reason.to_owned() });
     }
 
@@ -107,13 +104,10 @@ impl Core {
             }
             // The coordinator is well: there is no better one to ask.
             None if wait_ms > 0 => {
-                if let Some(stream) = self.link.stream() {
-                    self.effects.push(Effect::Disconnect { stream });
-                }
-                self.link.retire(self.now_ms, false, wait_ms);
+                self.reconnect(false, wait_ms);
                 self.effects.push(Effect::NameTaken { reason });
             }
-            None => self.reconnect(true),
+            None => self.reconnect(true, 0),
         }
     }
 
@@ -211,7 +205,7 @@ impl Core {
     pub(crate) fn renew_if_due(&mut self) {
         let (Some(stream), Some(session)) = (self.link.open(), &mut self.session) else { return };
         if session.unanswered.front().is_some_and(|(_, sent_ms)| sent_ms + UNANSWERED_MS <= self.now_ms) {
-            self.reconnect(true);
+            self.reconnect(true, 0);
             self.tend_link();
             return;
         }

@@ -83,6 +83,8 @@ impl Player {
         let failure = |cause| Failure { cause, detail: "s3://b/k: missing".into(), retryable: has("retryable") };
         let stream = self.stream;
         let message = |message| Input::Received { stream, message: CoordinatorMessage { message: Some(message) } };
+        let instruct = |instructions| message(Message::Instructions(instructions));
+        let indexed = Instructions { index: number("index"), ..Default::default() };
         match words[0] {
             "tick" => Input::Tick,
             // With `follows` it knows how to start one process after another.
@@ -152,52 +154,37 @@ impl Player {
                     .collect(),
             })),
             "read" => message(Message::ReadLog(ReadLog { attempt: Some(keys[0].into()), ..Default::default() })),
-            "grant" => message(Message::Instructions(Instructions {
-                index: number("index"),
-                jobs: if has("without-specs") { Vec::new() } else { keys.iter().map(|key| job(key.job)).collect() },
-                grants: keys
-                    .iter()
-                    .map(|key| Grant {
-                        attempt: Some((*key).into()),
-                        task_index: u64::from(key.ordinal),
-                        row: String::new(),
-                        ahead: has("ahead"),
-                        resources: named
-                            .get("cpus")
-                            .map(|cpus| Resources { cpu_milli: cpus.parse::<u64>().unwrap() * 1000, ..resources(0) }),
-                    })
-                    .collect(),
-                ..Default::default()
-            })),
-            "kill" => message(Message::Instructions(Instructions {
-                index: number("index"),
-                kills: keys
-                    .iter()
-                    .map(|key| Kill {
-                        attempt: Some((*key).into()),
-                        cause: if has("time-limit") { Cause::TimeLimit } else { Cause::Cancelled }.into(),
-                    })
-                    .collect(),
-                ..Default::default()
-            })),
-            "time-limit" => message(Message::Instructions(Instructions {
-                index: number("index"),
-                time_limits: vec![TimeLimit { job_id: number("job"), time_limit_ms: number("limit") }],
-                ..Default::default()
-            })),
-            "publish" => message(Message::Instructions(Instructions {
-                index: number("index"),
-                publications: keys
-                    .iter()
-                    .map(|key| Publish {
-                        attempt: Some((*key).into()),
-                        manifest: Some(manifest()),
-                        task_index: 0,
-                        has_checkpoint: has_checkpoint(key.job),
-                    })
-                    .collect(),
-                ..Default::default()
-            })),
+            "grant" => {
+                let cpus =
+                    named.contains_key("cpus").then(|| Resources { cpu_milli: number("cpus") * 1000, ..resources(0) });
+                let grant = |key: &Key| Grant {
+                    attempt: Some((*key).into()),
+                    task_index: u64::from(key.ordinal),
+                    row: String::new(),
+                    ahead: has("ahead"),
+                    resources: cpus,
+                };
+                let jobs = keys.iter().filter(|_| !has("without-specs")).map(|key| job(key.job)).collect();
+                instruct(Instructions { jobs, grants: keys.iter().map(grant).collect(), ..indexed })
+            }
+            "kill" => {
+                let cause = if has("time-limit") { Cause::TimeLimit } else { Cause::Cancelled };
+                let kills = keys.iter().map(|key| Kill { attempt: Some((*key).into()), cause: cause.into() }).collect();
+                instruct(Instructions { kills, ..indexed })
+            }
+            "time-limit" => {
+                let time_limits = vec![TimeLimit { job_id: number("job"), time_limit_ms: number("limit") }];
+                instruct(Instructions { time_limits, ..indexed })
+            }
+            "publish" => {
+                let publish = |key: &Key| Publish {
+                    attempt: Some((*key).into()),
+                    manifest: Some(manifest()),
+                    task_index: 0,
+                    has_checkpoint: has_checkpoint(key.job),
+                };
+                instruct(Instructions { publications: keys.iter().map(publish).collect(), ..indexed })
+            }
             other => panic!("no such input: {other}"),
         }
     }
