@@ -19,6 +19,7 @@ use walkdir::WalkDir;
 use self::{grid::Grid, words::Counts};
 use crate::{
     process::Interrupt,
+    test::seconds,
     workspace::{BINARIES, Workspace},
 };
 
@@ -173,8 +174,4 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
 
 fn say(step: &str, what: &str) {
     println!("{step:>7}  {what}");
-}
-
-fn seconds(time: Duration) -> String {
-    format!("{:.1} s", time.as_secs_f64())
 }

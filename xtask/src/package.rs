@@ -114,7 +114,7 @@ fn lay_out(workspace: &Workspace, interrupt: &Interrupt, prefix: &Path) -> anyho
 }
 
 /// The path of a file below `root`; its folder is made.
-fn place(root: &Path, file: &str) -> anyhow::Result<PathBuf> {
+pub fn place(root: &Path, file: &str) -> anyhow::Result<PathBuf> {
     let path = root.join(file);
     let folder = path.parent().unwrap_or(root);
     fs::create_dir_all(folder).with_context(|| format!("can't make {}", folder.display()))?;

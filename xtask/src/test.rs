@@ -99,6 +99,7 @@ fn logs(workspace: &Workspace) -> anyhow::Result<PathBuf> {
     Ok(logs)
 }
 
-fn seconds(time: Duration) -> String {
+/// A span of time for people, to a tenth of a second.
+pub fn seconds(time: Duration) -> String {
     format!("{:.1} s", time.as_secs_f64())
 }

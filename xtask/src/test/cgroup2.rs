@@ -107,11 +107,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 /// Makes the machine's files.
 fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Result<()> {
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
-    let place = |path: &str| -> anyhow::Result<PathBuf> {
-        let path = root.join(path.trim_start_matches('/'));
-        fs::create_dir_all(path.parent().unwrap_or(root))?;
-        Ok(path)
-    };
+    let place = |path: &str| crate::package::place(root, path.trim_start_matches('/'));
     let copy =
         |from: &Path, to: &str| fs::copy(from, place(to)?).with_context(|| format!("can't copy {}", from.display()));
     let mut programs = vec![

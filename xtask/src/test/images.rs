@@ -3,24 +3,16 @@
 use std::{fs, os::unix::fs::MetadataExt};
 
 use super::{
-    infrastructure::{DEBIAN_ROOT, made},
+    infrastructure::{DEBIAN_ROOT, made, unpacking},
     steps::Surroundings,
 };
 use crate::python::on_path;
-
-/// Unpacks the tools. It fetches its own package lists, because the machine's may be empty.
-const TOOLS: &str = r#"mkdir -p lists/partial
-lists="-o Dir::State::Lists=$PWD/lists"
-apt-get -qq $lists update
-apt-get -qq $lists download debootstrap docker-registry
-for package in *.deb; do dpkg-deb --extract "$package" .; done
-rm -r lists *.deb"#;
 
 /// Puts both below the target folder. Without root or apt it does nothing, and the test says that it is skipped.
 pub fn prepare(surroundings: &Surroundings) -> anyhow::Result<()> {
     if fs::metadata("/proc/self")?.uid() == 0 && on_path("apt-get").is_some() {
         let cache = surroundings.workspace.target.join("xtask");
-        let tools = made(surroundings, &cache.join("image-tools"), TOOLS, &[])?;
+        let tools = made(surroundings, &cache.join("image-tools"), &unpacking("debootstrap docker-registry"), &[])?;
         made(surroundings, &cache.join("debian-root"), DEBIAN_ROOT, &[&tools])?;
     }
     Ok(())

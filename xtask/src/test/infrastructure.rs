@@ -27,14 +27,6 @@ const BINDINGS: &str = "npm pack --silent @cdktn/provider-aws@25.7.0
 tar -xzf *.tgz --wildcards 'package/lib/*/index.js'
 rm *.tgz";
 
-/// Packer and debootstrap, unpacked and not installed. The machine's own lists of packages may be empty.
-const TOOLS: &str = r#"mkdir -p lists/partial
-lists="-o Dir::State::Lists=$PWD/lists"
-apt-get -qq $lists update
-apt-get -qq $lists download packer debootstrap
-for package in *.deb; do dpkg-deb --extract "$package" .; done
-rm -r lists *.deb"#;
-
 /// A minimal Debian, by the tools in `$1`. Other tests share it, so it is copied and never changed.
 pub const DEBIAN_ROOT: &str = r#"export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
 unshare --mount --pid --kill-child "$1/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;
@@ -97,7 +89,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 /// Gets packer and the root that it bakes; the variables that name as much of the two as can be had.
 fn packer(surroundings: &Surroundings, home: &Path) -> Vec<(&'static str, PathBuf)> {
     let (workspace, mut variables) = (surroundings.workspace, Vec::new());
-    let builder = made(surroundings, &home.join("tools"), TOOLS, &[]).and_then(|tools| {
+    let builder = made(surroundings, &home.join("tools"), &unpacking("packer debootstrap"), &[]).and_then(|tools| {
         variables.push(("MILLGRID_PACKER", tools.join("usr/bin/packer")));
         let debian = made(surroundings, &workspace.target.join("xtask/debian-root"), DEBIAN_ROOT, &[&tools])?;
         made(surroundings, &home.join("builder"), BUILDER, &[&workspace.root.join("packer/tests/builder.sh"), &debian])
@@ -156,6 +148,18 @@ fn counted(surroundings: &Surroundings, mut tests: Command) -> anyhow::Result<Ta
         show(surroundings, "infrastructure", ended, &output);
     }
     Ok(tally)
+}
+
+/// A script that unpacks Debian's packages without installing them. The machine's own lists of packages may be empty.
+pub fn unpacking(packages: &str) -> String {
+    format!(
+        r#"mkdir -p lists/partial
+lists="-o Dir::State::Lists=$PWD/lists"
+apt-get -qq $lists update
+apt-get -qq $lists download {packages}
+for package in *.deb; do dpkg-deb --extract "$package" .; done
+rm -r lists *.deb"#
+    )
 }
 
 /// A folder that a script fills, once; whole, or not there.
