@@ -24,7 +24,7 @@ fn attempt((job_id, ordinal, attempt): Key) -> AttemptKey {
 }
 
 /// A machine from its start to its end.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct Machine {
     /// The machine's name in the grid.
     pub name: String,
@@ -51,20 +51,7 @@ pub(crate) struct Machine {
 
 impl Machine {
     pub fn new(name: String, worker: String, since_ms: u64) -> Self {
-        Self {
-            name,
-            worker,
-            since_ms,
-            ended_ms: 0,
-            call: None,
-            session: None,
-            is_attached: false,
-            reclaimed: false,
-            running: BTreeSet::new(),
-            connection: 0,
-            reported: 0,
-            unsaid: Vec::new(),
-        }
+        Self { name, worker, since_ms, ..Self::default() }
     }
 
     /// What its worker says when it joins, or comes back after its stream was lost.

@@ -4,14 +4,8 @@ use bytes::Bytes;
 use coordinator_core::{CallId, Core, Effect, Input, Settings, allows};
 use prost::Message;
 use proto::{
-    internal::{
-        AdmitRequest, CallRequest, Caller, WorkerConnect, admit_request::Proof, call_request::Request,
-        call_response::Response,
-    },
-    v1::{
-        self, Capacity, IndexRange, JobSpec, Role, SubmitJobRequest, TaskArray, WorkerMessage, coordinator_message,
-        worker_message,
-    },
+    internal::{AdmitRequest, CallRequest, Caller, WorkerConnect, admit_request::Proof, call_request::Request},
+    v1::{self, Capacity, IndexRange, JobSpec, Role, SubmitJobRequest, TaskArray, WorkerMessage, worker_message},
 };
 use scheduler::State;
 
@@ -23,8 +17,6 @@ struct Grid {
     index: u64,
     now_ms: u64,
     calls: u64,
-    /// The session that the last answer opened.
-    session: u64,
 }
 
 impl Grid {
@@ -33,7 +25,7 @@ impl Grid {
         let mut settings = Settings::new("grid".to_owned(), 1);
         (settings.member, settings.members) = (1, vec![1]);
         let core = Core::new(settings, 0, State::new());
-        let mut grid = Self { core, index: 0, now_ms: 1, calls: 0, session: 0 };
+        let mut grid = Self { core, index: 0, now_ms: 1, calls: 0 };
         grid.tell(Input::Role { term: TERM, leading: true });
         grid.commit(Bytes::new());
         grid.go_on();
@@ -84,11 +76,6 @@ impl Grid {
                     }
                     Effect::Read { context } => self.tell(Input::ReadReady { context, index: self.index }),
                     Effect::Halt { reason } => panic!("the core halts: {reason}"),
-                    Effect::Respond { response: Response::Coordinator(message), .. } => {
-                        if let Some(coordinator_message::Message::Opened(opened)) = message.message {
-                            self.session = opened.session;
-                        }
-                    }
                     _ => {}
                 }
             }
