@@ -51,6 +51,24 @@ impl v1::Image {
     }
 }
 
+impl v1::JobSpec {
+    /// Whether the submitter of a stored or granted spec has asked for `reuse`.
+    pub fn wants_reuse(&self) -> bool {
+        self.reuse || self.reuse_by_tag
+    }
+
+    /// Hides `reuse` from workers of older releases if the image has a tag: they would go on reusing after it has moved.
+    pub fn hide_reuse_by_tag(&mut self) {
+        self.reuse_by_tag = self.reuse && self.image.as_ref().is_some_and(|image| !image.is_pinned());
+        self.reuse &= !self.reuse_by_tag;
+    }
+
+    /// Undoes [`Self::hide_reuse_by_tag`].
+    pub fn reveal_reuse(&mut self) {
+        (self.reuse, self.reuse_by_tag) = (self.wants_reuse(), false);
+    }
+}
+
 impl Reference {
     /// Reads a reference, or says what is wrong with it. Names without a registry are Docker Hub's.
     pub fn parse(text: &str) -> Result<Self, &'static str> {

@@ -161,6 +161,7 @@ pub fn assemble(
         licenses: needs::licenses(options.needs.license)?,
         constraints: needs::constraints(options.needs.constraint, options.needs.prefer)?,
         reuse: options.reuse,
+        reuse_by_tag: false,
         at_most_once: options.at_most_once,
         checkpoint: options.checkpoint,
         requeue_exit: options.requeue_exit.unwrap_or_default(),

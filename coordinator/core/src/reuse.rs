@@ -20,14 +20,6 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
         let message = "only outputs are reused, and the job has none";
         return Err(invalid("reuse", message, "name its results with `--out GLOB=s3://bucket/prefix/`"));
     }
-    if spec.image.as_ref().is_some_and(|image| !image.is_pinned()) {
-        let message = "a tag can move to another image, whose results would differ";
-        return Err(invalid(
-            "reuse",
-            message,
-            "name the image as `NAME@sha256:...`; `millgrid show` has an attempt's digest",
-        ));
-    }
     if spec.takes_input || spec.answers {
         let message = "a task that is reused neither reads standard input nor answers on standard output";
         return Err(invalid("reuse", message, "pass files with `--in` and `--out`"));
@@ -39,7 +31,7 @@ pub(crate) fn check(spec: &JobSpec) -> Result<(), Refusal> {
 /// without a key, as on a worker of an older release, its end gets a detail that says so.
 pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
     let mut asked = BTreeMap::new();
-    let asks = |job| state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).is_some_and(|spec| spec.reuse);
+    let asks = |job| state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).is_some_and(|spec| spec.wants_reuse());
     for item in &mut report.items {
         let Some(Item::Ended(Ended { manifest: Some(manifest), detail, .. })) = &mut item.item else { continue };
         if !state.knows_reuse() {

@@ -103,6 +103,7 @@ pub(crate) fn read(
     if spec.reuse {
         reuse::check(&spec)?;
     }
+    spec.hide_reuse_by_tag();
     if let Some(missing) = missing_of_server(&spec) {
         let message = format!("it names `{missing}`, which isn't among the job's files");
         return Err(invalid("fork_server.files", message, "name files that travel along, 1 to 16 of them"));
@@ -185,6 +186,7 @@ pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option
         spec.array.get_or_insert_default().ranges = view.ranges.clone();
     }
     spec.grant = Bytes::new();
+    spec.reveal_reuse();
     spec.resources = terms.resources;
     spec.alternatives.clone_from(&terms.alternatives);
     let limit = |limit_ms: u64| (limit_ms > 0).then(|| span(limit_ms));
@@ -464,6 +466,25 @@ mod tests {
         let field =
             read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).err().map(|refusal| refusal.field);
         assert_eq!(field.as_deref(), refused, "{source} {prefix}");
+    }
+
+    #[test]
+    fn older_workers_never_see_reuse_beside_a_tag() {
+        let pinned = format!("tool@sha256:{}", "0".repeat(64));
+        for (reference, reuse, expected) in
+            [("tool:1", true, (false, true)), (pinned.as_str(), true, (true, false)), ("tool:1", false, (false, false))]
+        {
+            let spec = JobSpec {
+                image: Some(proto::v1::Image { reference: reference.into(), ..Default::default() }),
+                outputs: vec![Output { glob: "*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }],
+                reuse,
+                reuse_by_tag: true,
+                ..JobSpec::default()
+            };
+            let taken = read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).expect("the job is valid");
+            let stored = JobSpec::decode(taken.spec).expect("the spec was encoded");
+            assert_eq!((stored.reuse, stored.reuse_by_tag), expected, "{reference}");
+        }
     }
 
     #[test]

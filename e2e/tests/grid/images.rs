@@ -76,6 +76,33 @@ fn check_starts(grid: &Test) {
 }
 
 #[test]
+fn a_tag_is_reused_without_its_layers_until_it_moves() {
+    let Some(grid) = Grid::start_sandboxed(one_worker()) else { return };
+    let (layout, tag) = (Layout::new(grid.object("tool")), "s3://dev/tool:v1");
+    let [programs, one, two] = [PROGRAMS, "echo one > mark", "echo two > mark"].map(|script| layout.layer(script));
+    let check = |image: &str, mark: &str, reused: Option<u64>| {
+        let id = grid.submit_shell(&["--image", image, "--reuse", "--out", "out=s3://dev/o/{job}/"], "cat /mark > out");
+        grid.wait_for_state(id, "succeeded", SOON);
+        let job = grid.job(id);
+        assert_eq!((job["reused"]["job_id"].as_u64(), job["spec"]["reuse"].as_bool()), (reused, Some(true)), "{job}");
+        assert_eq!(grid.get(&format!("o/{id}/out")).unwrap().trim(), mark);
+        id
+    };
+    let manifest = layout.image(&[&programs, &one], json!({}));
+    let first = check(tag, "one", None);
+    layout.image(&[&programs, &two], json!({}));
+    let second = check(tag, "two", None);
+    check(&format!("{tag}@{}", text(&manifest, "digest")), "one", Some(first));
+
+    // The top layer is neither at the source nor on the worker any more, so a pull would fail.
+    grid.dev("kill", &["worker-1", "--agent-only"]).ok();
+    fs::remove_dir_all(grid.state().join("worker-1/images")).unwrap();
+    fs::remove_file(layout.blob(&two)).unwrap();
+    grid.dev("restart", &["worker-1"]).ok();
+    check(tag, "two", Some(second));
+}
+
+#[test]
 fn a_hostile_image_gains_nothing() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
     let (machine, layout) = worker_with_layout(&grid, "");

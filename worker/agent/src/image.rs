@@ -15,6 +15,7 @@ mod root;
 mod source;
 mod store;
 mod unpacker;
+mod wanted;
 mod zstd;
 
 use std::{
@@ -25,26 +26,17 @@ use std::{
 };
 
 use fetch::download::Origin;
-use proto::{
-    image::{Digest, LABEL, Location, Reference},
-    v1::{Cause, JobSpec},
-};
+use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
-use worker_core::Task;
 use worker_keeper::protocol;
 
-use crate::{
-    config::Config, connection::Coordinators, launch::Launch, prepare::Site, room::Room, sandbox, stage::Stage,
-    sweeper::WORK,
-};
+use crate::{config::Config, sandbox};
 use failure::Failure;
 use manifest::Resolved;
-use pull::Pull;
-use registry::Registry;
-use source::Source;
 pub use store::Entry;
 use store::Store;
 pub use unpacker::serve as unpack;
+pub use wanted::Wanted;
 
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;
@@ -108,53 +100,6 @@ impl Images {
     /// The root of a task that an earlier agent has started.
     pub fn adopt(&self, name: &str) -> Option<Arc<Entry>> {
         self.store.find(name)
-    }
-
-    /// Pulls the image of a task, if its job has one, and adapts the launch to it. `credentials` are `USER:PASSWORD`.
-    pub async fn prepare(
-        &self,
-        task: &Task,
-        places: &Site,
-        stage: &Stage,
-        grid: &Arc<Coordinators>,
-        credentials: Option<String>,
-        launch: &mut Launch,
-    ) -> Result<Option<Box<Pulled>>, worker_core::Failure> {
-        let Some(spec @ JobSpec { image: Some(wanted), .. }) = &task.job.spec else { return Ok(None) };
-        let prepared = Box::pin(async {
-            let mut sandbox = self.sandbox.clone().ok_or(Failure::Unable)?;
-            let reference = Reference::parse(&wanted.reference).map_err(|why| Failure::Invalid { why })?;
-            let user = places.room.as_ref().map_or(0, Room::user);
-            let source = match &reference.location {
-                Location::Registry { host, name } => {
-                    Source::Registry(Registry::new(host, name, credentials.as_deref(), &self.registries)?)
-                }
-                Location::S3(folder) => {
-                    let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
-                    Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix }
-                }
-                Location::Disk(folder) => Source::Disk { folder, user, sandbox: self.plain.as_ref() },
-            };
-            let pull = Pull::new(self, source, &reference, &task.job.owner, user, credentials.as_deref());
-            let image = pull.resolve(task.key.job).await?;
-            let root = pull.root(&image).await?;
-            let tree = root.folder.join(root::TREE);
-            let account =
-                process::account(&tree, if wanted.user.is_empty() { image.config.user() } else { &wanted.user })?;
-            process::adapt(launch, spec, &image, account.as_ref(), &places.directory.join(WORK), user != 0)?;
-            sandbox.root = tree.to_string_lossy().into_owned();
-            let room = protocol::Room { user, sandbox: Some(sandbox), alias: account.map(|account| account.alias) };
-            if let Some(server) = &mut launch.fork_server {
-                server.move_into(&room);
-            }
-            Ok(Some(Box::new(Pulled { digest: image.digest, root, room })))
-        });
-        prepared.await.map_err(|failure: Failure| worker_core::Failure {
-            cause: Cause::StageIn,
-            detail: format!("the image `{}`: {failure}", failure::brief(&wanted.reference))
-                .replace(char::is_control, " "),
-            retryable: failure.may_pass(),
-        })
     }
 
     /// Waits until no other task does the work of this name.

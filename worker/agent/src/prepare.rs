@@ -61,7 +61,7 @@ impl From<Malformed> for Failure {
 /// Whether a task needs nothing but [`make`], which is quick enough to be done at once.
 pub fn is_plain(plan: &Plan) -> bool {
     plan.spec().inputs.is_empty()
-        && !plan.spec().reuse
+        && !plan.spec().wants_reuse()
         && plan.spec().files.is_empty()
         && plan.spec().image.is_none()
         && plan.spec().secrets.is_empty()

@@ -4,12 +4,16 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use prost::Message;
-use proto::v1::{Cause, JobSpec, Manifest};
+use proto::{
+    image::Digest,
+    v1::{Cause, JobSpec, Manifest},
+};
 use worker_core::{Failure, Input, Task};
 
 use crate::{
     connection::Coordinators,
     core_loop::Event,
+    image::Wanted,
     job_outputs,
     launch::{Malformed, Plan, Values},
     prepare::staging,
@@ -24,6 +28,8 @@ pub struct Lookup {
     pub task: Arc<Task>,
     /// Of its job.
     pub plan: Arc<Plan>,
+    /// The job's image, shared with the preparation.
+    pub image: Option<Arc<Wanted>>,
     /// Access to S3; the look-up narrows it to the owner's rights.
     pub stage: Stage,
     /// Knows the outputs of other jobs, and who may have which secret.
@@ -41,6 +47,8 @@ pub struct Lookup {
 struct Versions {
     inputs: Vec<InputVersion>,
     secrets: Vec<Bytes>,
+    /// The digest of an image that is named by a tag.
+    image: Option<Digest>,
 }
 
 impl Lookup {
@@ -85,7 +93,12 @@ impl Lookup {
         let Self { task, plan, stage, grid, vault, grounds: Grounds { grid_prefix, .. }, .. } = self;
         let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
         let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
-        Ok(Versions { inputs, secrets: vault.open(grid, task.key, plan.spec()).await?.variables })
+        let opened = vault.open(grid, task.key, plan.spec()).await?;
+        let image = match &self.image {
+            Some(image) => image.behind_tag(opened.registry.as_deref()).await?,
+            None => None,
+        };
+        Ok(Versions { inputs, secrets: opened.variables, image })
     }
 
     async fn recall(&self, key: &[u8]) -> Result<Manifest, Failure> {
@@ -101,8 +114,12 @@ fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malform
     for text in [cluster, &task.job.owner, std::env::consts::ARCH, &task.index.to_string(), &task.row] {
         add(text.as_bytes());
     }
+    let mut spec = significant_spec(task)?;
+    if let (Some(image), Some(digest)) = (&mut spec.image, versions.image) {
+        image.reference = format!("{}@{digest}", image.reference);
+    }
     // The spec says how many secrets follow.
-    add(&significant_spec(task)?.encode_to_vec());
+    add(&spec.encode_to_vec());
     versions.secrets.iter().for_each(|secret| add(secret));
     for InputVersion { path, source, etag, .. } in &versions.inputs {
         [path, source, etag].iter().for_each(|text| add(text.as_bytes()));
@@ -118,6 +135,7 @@ fn significant_spec(task: &Task) -> Result<JobSpec, Malformed> {
     (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();
     (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
     (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();
+    spec.reveal_reuse();
     // Inputs count by their versions, and outputs are copied to whatever prefix.
     spec.inputs.iter_mut().for_each(|input| input.source.clear());
     spec.outputs.iter_mut().for_each(|output| output.prefix.clear());
@@ -143,7 +161,7 @@ mod tests {
         let mut spec = JobSpec { command: vec!["x".into()], outputs: vec![Output::default()], ..JobSpec::default() };
         let (attempt, resources) = (Key { job, ordinal: 0, attempt: 1 }, Resources::default());
         let mut task = Task { key: attempt, index: 0, row: String::new(), resources, job: Arc::default() };
-        let mut versions = Versions { inputs: vec![InputVersion::default()], secrets: vec!["A=1".into()] };
+        let mut versions = Versions { inputs: vec![InputVersion::default()], secrets: vec!["A=1".into()], image: None };
         change(&mut spec, &mut task, &mut versions);
         task.job = Arc::new(GrantedJob { spec: Some(spec), owner: owner.into(), ..GrantedJob::default() });
         key("grid", &task, &versions).unwrap()

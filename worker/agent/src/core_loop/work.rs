@@ -12,6 +12,7 @@ use worker_keeper::protocol::{self, from_agent};
 
 use super::{Agent, Event};
 use crate::{
+    image::Wanted,
     keeper,
     prepare::{self, Ready, Site},
     record::{Logs, Memo, Record},
@@ -54,9 +55,11 @@ impl Agent {
         }
         let (stage, blobs, grid) = (self.stage.clone(), self.blobs.clone(), Arc::clone(&self.grid));
         let (state_dir, vault) = (self.config.state_dir.clone(), Vault::new(&self.config));
-        let (images, has_image) = (Arc::clone(&self.images), plan.spec().image.is_some());
+        let image = Wanted::of(&self.images, &task, &places, &stage, &grid).map(Arc::new);
+        let has_image = image.is_some();
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
-        let (lookup, events) = (plan.spec().reuse.then(|| self.lookup(&task)), self.events.clone());
+        let lookup = plan.spec().wants_reuse().then(|| self.lookup(&task, image.clone()));
+        let events = self.events.clone();
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -68,7 +71,10 @@ impl Agent {
             let ready = async {
                 let (opened, mut ready) = (opened?, made?);
                 ready.launch.add(opened.variables);
-                ready.image = images.prepare(&task, &places, &stage, &grid, opened.registry, &mut ready.launch).await?;
+                if let Some(image) = &image {
+                    let credentials = opened.registry.as_deref();
+                    ready.image = Some(image.prepare(plan.spec(), credentials, &mut ready.launch).await?);
+                }
                 Ok(ready)
             };
             let ready = ready.await;
@@ -86,8 +92,9 @@ impl Agent {
         }
     }
 
-    fn lookup(&mut self, task: &Arc<Task>) -> Lookup {
+    fn lookup(&mut self, task: &Arc<Task>, image: Option<Arc<Wanted>>) -> Lookup {
         Lookup {
+            image,
             task: Arc::clone(task),
             plan: self.launcher.plan(&task.job),
             stage: self.stage.clone(),

@@ -11,7 +11,7 @@ use std::{
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{EntryType, Header};
 
-use super::*;
+use super::{registry::Registry, *};
 
 /// Entries are `FOLDER/`, `FILE=CONTENT`, `SYMBOLIC>TARGET`, `HARD~TARGET` and `DEVICE!`, all setuid and open to all.
 fn archive(entries: &str) -> Vec<u8> {

@@ -1,0 +1,127 @@
+//! The image of one attempt. Its reference is resolved once, so the attempt runs the digest that its key for reuse names.
+
+use std::sync::Arc;
+
+use proto::{
+    image::{Digest, Location, Reference},
+    v1::{Cause, Image, JobSpec},
+};
+use tokio::sync::OnceCell;
+use worker_core::Task;
+use worker_keeper::protocol;
+
+use super::{
+    Failure, Images, Pulled, failure::brief, manifest::Resolved, process, pull::Pull, registry::Registry, root,
+    source::Source,
+};
+use crate::{connection::Coordinators, launch::Launch, prepare::Site, room::Room, stage::Stage, sweeper::WORK};
+
+/// The image that an attempt's job names. All `credentials` are `USER:PASSWORD`.
+pub struct Wanted {
+    images: Arc<Images>,
+    image: Image,
+    task: Arc<Task>,
+    places: Site,
+    stage: Stage,
+    grid: Arc<Coordinators>,
+    resolved: OnceCell<Arc<Resolved>>,
+}
+
+impl Wanted {
+    /// `None` if the job has no image.
+    pub fn of(
+        images: &Arc<Images>,
+        task: &Arc<Task>,
+        places: &Site,
+        stage: &Stage,
+        grid: &Arc<Coordinators>,
+    ) -> Option<Self> {
+        Some(Self {
+            image: task.job.spec.as_ref()?.image.clone()?,
+            images: Arc::clone(images),
+            task: Arc::clone(task),
+            places: places.clone(),
+            stage: stage.clone(),
+            grid: Arc::clone(grid),
+            resolved: OnceCell::new(),
+        })
+    }
+
+    /// The digest that the tag stands for in this attempt; `None` if the reference has one itself. No layer is pulled.
+    pub async fn behind_tag(&self, credentials: Option<&str>) -> Result<Option<Digest>, worker_core::Failure> {
+        if self.image.is_pinned() {
+            return Ok(None);
+        }
+        let found = Box::pin(async {
+            let reference = self.reference()?;
+            let (_, image) = self.resolve(&reference, credentials).await?;
+            Ok(Some(image.digest))
+        });
+        found.await.map_err(|failure: Failure| self.failed(&failure))
+    }
+
+    /// Pulls the image, and adapts the launch to it.
+    pub async fn prepare(
+        &self,
+        spec: &JobSpec,
+        credentials: Option<&str>,
+        launch: &mut Launch,
+    ) -> Result<Box<Pulled>, worker_core::Failure> {
+        let prepared = Box::pin(async {
+            let mut sandbox = self.images.sandbox.clone().ok_or(Failure::Unable)?;
+            let (reference, user) = (self.reference()?, self.user());
+            let (pull, image) = self.resolve(&reference, credentials).await?;
+            let root = pull.root(&image).await?;
+            let tree = root.folder.join(root::TREE);
+            let account = process::account(
+                &tree,
+                if self.image.user.is_empty() { image.config.user() } else { &self.image.user },
+            )?;
+            process::adapt(launch, spec, &image, account.as_ref(), &self.places.directory.join(WORK), user != 0)?;
+            sandbox.root = tree.to_string_lossy().into_owned();
+            let room = protocol::Room { user, sandbox: Some(sandbox), alias: account.map(|account| account.alias) };
+            if let Some(server) = &mut launch.fork_server {
+                server.move_into(&room);
+            }
+            Ok(Box::new(Pulled { digest: image.digest, root, room }))
+        });
+        prepared.await.map_err(|failure: Failure| self.failed(&failure))
+    }
+
+    async fn resolve<'a>(
+        &'a self,
+        reference: &'a Reference,
+        credentials: Option<&'a str>,
+    ) -> Result<(Pull<'a>, Arc<Resolved>), Failure> {
+        let Self { images, task, places, stage, grid, .. } = self;
+        let source = match &reference.location {
+            Location::Registry { host, name } => {
+                Source::Registry(Registry::new(host, name, credentials, &images.registries)?)
+            }
+            Location::S3(folder) => {
+                let stage = stage.for_owner(grid, &places.grounds, task.key).await?;
+                Source::S3 { folder, stage, grid_prefix: &places.grounds.grid_prefix }
+            }
+            Location::Disk(folder) => Source::Disk { folder, user: self.user(), sandbox: images.plain.as_ref() },
+        };
+        let pull = Pull::new(images, source, reference, &task.job.owner, self.user(), credentials);
+        let image = Arc::clone(self.resolved.get_or_try_init(|| pull.resolve(task.key.job)).await?);
+        Ok((pull, image))
+    }
+
+    fn reference(&self) -> Result<Reference, Failure> {
+        Reference::parse(&self.image.reference).map_err(|why| Failure::Invalid { why })
+    }
+
+    fn user(&self) -> u32 {
+        self.places.room.as_ref().map_or(0, Room::user)
+    }
+
+    fn failed(&self, failure: &Failure) -> worker_core::Failure {
+        worker_core::Failure {
+            cause: Cause::StageIn,
+            detail: format!("the image `{}`: {failure}", brief(&self.image.reference)).replace(char::is_control, " "),
+            retryable: failure.may_pass(),
+        }
+    }
+}
