@@ -10,7 +10,7 @@ mod archive;
 mod cache;
 pub mod checkpoint;
 mod checksum;
-mod connections;
+pub mod connections;
 mod copies;
 mod direct;
 mod download;
@@ -189,6 +189,11 @@ impl Stage {
             }),
             owner: None,
         })
+    }
+
+    /// One attempt's share of the connections to servers that users name.
+    pub fn allowance(&self, owner: &str) -> connections::Allowance {
+        self.inner.web.allowance(owner)
     }
 
     /// Stores a small object of the grid's own.

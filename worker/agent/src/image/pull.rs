@@ -10,7 +10,7 @@ use std::{
     sync::{Arc, atomic::AtomicU64},
 };
 
-use futures::{StreamExt, TryStreamExt, stream};
+use futures::{FutureExt, StreamExt, TryStreamExt, stream};
 use proto::image::{Digest, Location, Reference};
 use sha2::{Digest as _, Sha256};
 
@@ -22,7 +22,7 @@ use super::{
     store::Draft,
     unpacker,
 };
-use crate::{files, staging};
+use crate::{files, stage::connections::Allowance, staging};
 
 /// Layers of one image that are downloaded at a time.
 const DOWNLOADS: usize = 3;
@@ -36,6 +36,8 @@ const PUBLIC: &str = "public";
 pub struct Pull<'a> {
     images: &'a Images,
     source: Source<'a>,
+    /// The source is read only while one of these is held.
+    connections: Allowance,
     reference: &'a Reference,
     owner: &'a str,
     /// The task's user, who unpacks the layers.
@@ -49,12 +51,13 @@ impl<'a> Pull<'a> {
     pub fn new(
         images: &'a Images,
         source: Source<'a>,
+        connections: Allowance,
         reference: &'a Reference,
         owner: &'a str,
         user: u32,
         credentials: Option<&'a str>,
     ) -> Self {
-        Self { images, source, reference, owner, user, credentials, bytes: Arc::default() }
+        Self { images, source, connections, reference, owner, user, credentials, bytes: Arc::default() }
     }
 
     /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
@@ -67,6 +70,7 @@ impl<'a> Pull<'a> {
         if let Some(image) = known(&of_job) {
             return Ok(image);
         }
+        let _connection = self.connections.acquire().await;
         let image = match manifest::resolve(&self.source, self.reference).await {
             Ok(image) => Arc::new(image),
             Err(failure) if failure.may_pass() => known(&of_owner).ok_or(failure)?,
@@ -108,15 +112,26 @@ impl<'a> Pull<'a> {
         let (store, name, location) = (&self.images.store, layer_name(digest), &self.reference.location);
         // A slow registry holds up only the tasks that pull from it.
         let host = if let Location::Registry { host, .. } = location { host.as_str() } else { "" };
-        let _flight = self.images.single_flight(format!("{name}-{host}")).await;
+        let flight_name = format!("{name}-{host}");
         let marks = [PUBLIC.to_owned(), format!("owner-{}", hashed(&self.owner)), format!("from-{}", hashed(location))];
-        if let Some(layer) = store.find(&name)
-            && marks.iter().any(|mark| layer.folder.join(mark).exists())
-        {
-            layer.count_towards(&self.bytes);
-            return Ok(layer);
-        }
+        let mut awaited = None;
+        let (_flight, connection) = loop {
+            let flight = self.images.single_flight(flight_name.clone()).await;
+            if let Some(layer) = store.find(&name)
+                && marks.iter().any(|mark| layer.folder.join(mark).exists())
+            {
+                layer.count_towards(&self.bytes);
+                return Ok(layer);
+            }
+            if let Some(connection) = awaited.or_else(|| self.connections.acquire().now_or_never()) {
+                break (flight, connection);
+            }
+            // The flight is given up meanwhile: another owner may want the same layer, and have a connection free.
+            drop(flight);
+            awaited = Some(self.connections.acquire().await);
+        };
         let mut draft = self.download(store.begin(name, &self.bytes)?, digest, size).await?;
+        drop(connection);
         let permit = Arc::clone(&self.images.unpacking).acquire_owned().await;
         let (archive, user) = (draft.folder.join(ARCHIVE), self.user);
         let layer = blocking(move || {
@@ -164,4 +179,50 @@ fn layer_name(digest: Digest) -> String {
 /// A name for a value. Should another release print the value differently, the cost is one more pull.
 fn hashed(value: &impl Debug) -> String {
     blake3::hash(format!("{value:?}").as_bytes()).to_hex().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use std::{pin::pin, sync::Mutex};
+
+    use tokio::sync::Semaphore;
+
+    use super::*;
+    use crate::{
+        image::{registry::Registry, store::Store},
+        stage::connections::Connections,
+    };
+
+    #[test]
+    fn a_pull_waits_for_a_connection_of_the_worker_and_holds_up_no_other_owner() {
+        let folder = tempfile::tempdir().unwrap();
+        let images = Images {
+            sandbox: None,
+            plain: None,
+            mount_points: Vec::new(),
+            registries: Vec::new(),
+            store: Store::open(folder.path().join("images"), Some(1)).unwrap(),
+            resolved: Mutex::default(),
+            flights: Mutex::default(),
+            unpacking: Arc::new(Semaphore::new(1)),
+        };
+        let (connections, reference) = (Connections::default(), Reference::parse("tool").unwrap());
+        let [ann, eve] = ["ann", "eve"].map(|owner| {
+            // A request to this host fails without waiting, so a pull that waits has made none.
+            let source = Source::Registry(Registry::new("no host", "tool", None, &[]).unwrap());
+            Pull::new(&images, source, connections.allowance(owner), &reference, owner, 0, None)
+        });
+        let other_attempts = ["eve"; 100].map(|owner| connections.allowance(owner));
+        let held: Vec<_> = other_attempts.iter().filter_map(|attempt| attempt.acquire().now_or_never()).collect();
+
+        let digest = Digest([1; 32]);
+        let mut manifest = pin!(eve.resolve(1));
+        let mut layer = pin!(eve.layer(digest, 1));
+        assert!(manifest.as_mut().now_or_never().is_none() && layer.as_mut().now_or_never().is_none());
+        assert!(ann.layer(digest, 1).now_or_never().is_some());
+        drop(held);
+        assert!(manifest.now_or_never().is_some() && layer.now_or_never().is_some());
+    }
 }

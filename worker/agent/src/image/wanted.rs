@@ -104,7 +104,8 @@ impl Wanted {
             }
             Location::Disk(folder) => Source::Disk { folder, user: self.user(), sandbox: images.plain.as_ref() },
         };
-        let pull = Pull::new(images, source, reference, &task.job.owner, self.user(), credentials);
+        let owner = &task.job.owner;
+        let pull = Pull::new(images, source, stage.allowance(owner), reference, owner, self.user(), credentials);
         let image = Arc::clone(self.resolved.get_or_try_init(|| pull.resolve(task.key.job)).await?);
         Ok((pull, image))
     }

@@ -1,4 +1,4 @@
-//! The worker's bound on connections to web servers.
+//! The worker's bound on connections to web servers and to the sources of images.
 //!
 //! Users name these servers, so a connection may be slow on purpose. Each owner therefore has one connection beside the shared
 //! ones: the total is at most [`SHARED`] plus the number of owners whose tasks download, and nobody can be locked out.
@@ -18,7 +18,7 @@ const PER_OWNER: usize = 16;
 const PER_ATTEMPT: usize = 4;
 
 /// The connections of a worker.
-pub(super) struct Connections {
+pub struct Connections {
     shared: Arc<Semaphore>,
     owners: Mutex<HashMap<String, Weak<Share>>>,
 }
@@ -30,7 +30,7 @@ struct Share {
 }
 
 /// The connections of one attempt.
-pub(super) struct Allowance {
+pub struct Allowance {
     most: Semaphore,
     owner: Arc<Share>,
     shared: Arc<Semaphore>,

@@ -27,7 +27,7 @@ impl Stage {
             .buffered(MAX_REQUESTS)
             .try_collect()
             .await?;
-        let downloads = self.inner.web.allowance(owner);
+        let downloads = self.allowance(owner);
         stream::iter(objects.into_iter().flatten())
             .map(|wanted| self.bring(directory, wanted, &downloads))
             .buffer_unordered(MAX_REQUESTS)
