@@ -225,6 +225,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     spot::watch(&agent.config.state_dir, agent.events.clone()).context("can't watch the state directory")?;
     agent.look_at_disks();
     agent.step(agent.stage.noted_large_inputs());
+    agent.staging.spawn(agent.stage.clone().sync_cache());
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISKS_PERIOD);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);

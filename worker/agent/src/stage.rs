@@ -191,6 +191,11 @@ impl Stage {
         })
     }
 
+    /// Makes cached objects outlast a reboot, until the future is dropped.
+    pub async fn sync_cache(self) {
+        self.inner.cache.keep_synced().await;
+    }
+
     /// One attempt's share of the connections to servers that users name.
     pub fn allowance(&self, owner: &str) -> connections::Allowance {
         self.inner.web.allowance(owner)

@@ -1,9 +1,12 @@
 //! Fetched objects on the worker's disk, by bucket, key and ETag; bounded, the longest unused go first.
+//!
+//! No task waits for an fsync. Objects are synced in the background and then renamed, and only these outlast a reboot.
 
 use std::{
-    collections::{BTreeSet, HashMap},
+    collections::{BTreeSet, HashMap, HashSet},
     fs::{self, File, FileTimes},
     io,
+    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, MutexGuard, PoisonError},
     time::{Duration, SystemTime},
@@ -21,6 +24,10 @@ const STAMP: Duration = Duration::from_secs(1_000_000_000);
 /// Drawn by the kernel at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PARTIAL: &str = ".partial";
+/// The suffix of a file whose content is on the disk.
+const SYNCED: &str = ".synced";
+/// The age at which objects are synced. Linux writes them back at this age anyway, so short-lived ones cost no writes.
+const SYNC_AGE: Duration = Duration::from_secs(30);
 /// Beside the objects: the list of large inputs among them, for placement.
 pub(super) const LARGE_INPUTS: &str = "large-inputs.json";
 
@@ -38,6 +45,8 @@ struct Ledger {
     locks: HashMap<String, Arc<AsyncMutex<()>>>,
     /// Size and last use of each file, those that are being fetched included.
     files: HashMap<String, (u64, SystemTime)>,
+    /// The objects whose files have the suffix [`SYNCED`].
+    synced: HashSet<String>,
     by_use: BTreeSet<(SystemTime, String)>,
     bytes: u64,
 }
@@ -68,8 +77,8 @@ pub(super) struct Claim<'a> {
 }
 
 impl Cache {
-    /// Takes over what earlier processes left in `directory/objects` since the machine's start. Files aren't synced, so
-    /// those from before may have lost their content with the power.
+    /// Takes over what earlier processes left in `directory/objects`. Unsynced files from before the machine's start are
+    /// deleted: they may have lost their content with the power.
     pub fn open(directory: &Path) -> io::Result<Cache> {
         let (mark, boot) = (directory.join("boot"), fs::read(BOOT_ID).unwrap_or_default());
         let same_boot = files::read(&mark).is_ok_and(|marked| marked == boot);
@@ -83,12 +92,16 @@ impl Cache {
                 // Only a task can have made a folder here, and it does no harm.
                 continue;
             }
-            match file.file_name().into_string() {
-                Ok(name) if same_boot && metadata.is_file() && !name.ends_with(PARTIAL) => {
-                    ledger.insert(&name, metadata.len(), metadata.accessed()?);
-                }
-                _ => fs::remove_file(file.path())?,
+            let found = file.file_name().into_string().unwrap_or_default();
+            let (name, is_synced) = found.strip_suffix(SYNCED).map_or((found.as_str(), false), |name| (name, true));
+            let is_whole = (same_boot || is_synced) && metadata.is_file() && !name.ends_with(PARTIAL);
+            // An agent of an older release may have fetched a synced object again.
+            if !is_whole || name.is_empty() || ledger.files.contains_key(name) {
+                fs::remove_file(file.path())?;
+                continue;
             }
+            ledger.insert(name, metadata.len(), metadata.accessed()?);
+            ledger.synced.extend(is_synced.then(|| name.to_owned()));
         }
         if ledger.files.is_empty() {
             let _ = fs::remove_file(list);
@@ -104,10 +117,50 @@ impl Cache {
     /// Claims an object, waiting until no other task is fetching or placing it.
     pub async fn claim(&self, bucket: &str, key: &str, etag: &str) -> Claim<'_> {
         let name = blake3::hash([bucket, "\0", key, "\0", etag].concat().as_bytes()).to_hex().to_string();
+        self.claim_by_name(name).await
+    }
+
+    async fn claim_by_name(&self, name: String) -> Claim<'_> {
         let lock = self.ledger().locks.entry(name.clone()).or_default().clone();
         let mut claim = Claim { cache: self, name, fetching: false, held: None };
         claim.held = Some(lock.lock_owned().await);
         claim
+    }
+
+    /// Syncs new objects, one at a time, until the future is dropped.
+    pub async fn keep_synced(&self) {
+        loop {
+            let names = self.unsynced();
+            tokio::time::sleep(SYNC_AGE).await;
+            self.sync(names).await;
+        }
+    }
+
+    fn unsynced(&self) -> Vec<String> {
+        let ledger = self.ledger();
+        ledger.files.keys().filter(|name| !ledger.synced.contains(*name)).cloned().collect()
+    }
+
+    async fn sync(&self, names: Vec<String>) {
+        for name in names {
+            // The object may have been evicted, or still be on its way.
+            let Ok(file) = files::open(&self.path(&name, false)) else { continue };
+            let Ok(synced) = tokio::task::spawn_blocking(move || file.sync_all().map(|()| file)).await else { return };
+            let claim = self.claim_by_name(name).await;
+            if let Err(error) = synced.and_then(|file| claim.mark_synced(&file)) {
+                tracing::warn!(%error, "cannot sync a cached object, and drops it");
+                claim.discard();
+            }
+        }
+    }
+
+    fn discard(&self, ledger: &mut Ledger, name: &str) -> io::Result<()> {
+        ledger.remove(name);
+        fs::remove_file(self.path(name, ledger.synced.remove(name)))
+    }
+
+    fn path(&self, name: &str, is_synced: bool) -> PathBuf {
+        self.directory.join([name, if is_synced { SYNCED } else { "" }].concat())
     }
 
     fn ledger(&self) -> MutexGuard<'_, Ledger> {
@@ -138,8 +191,7 @@ impl Claim<'_> {
             file.metadata().is_ok_and(|found| found.len() == size && found.modified().is_ok_and(|time| time == stamp()))
         };
         let Some(file) = files::open(&path).ok().filter(intact) else {
-            let _ = fs::remove_file(&path);
-            self.cache.ledger().remove(&self.name);
+            self.discard();
             return None;
         };
         // The access time gives the next agent the order of use; it is set explicitly, whatever the mount options.
@@ -151,6 +203,10 @@ impl Claim<'_> {
 
     /// An empty file to fetch `size` bytes into.
     pub fn create(&mut self, size: u64) -> io::Result<File> {
+        // New content must not inherit the suffix of a synced file.
+        if self.is_synced() {
+            self.discard();
+        }
         self.fetching = true;
         let file = files::create(&self.partial(), 0o600)?;
         // Nothing is evicted for what wouldn't fit beside an empty cache.
@@ -167,8 +223,7 @@ impl Claim<'_> {
         while ledger.bytes > self.cache.limit {
             let oldest = ledger.by_use.iter().find(|(_, name)| !ledger.locks.contains_key(name));
             let Some((_, name)) = oldest.cloned() else { return };
-            ledger.remove(&name);
-            if let Err(error) = fs::remove_file(self.cache.directory.join(&name)) {
+            if let Err(error) = self.cache.discard(&mut ledger, &name) {
                 tracing::warn!(%error, name, "cannot remove a cached object");
             }
         }
@@ -184,8 +239,26 @@ impl Claim<'_> {
         Ok(self.path())
     }
 
+    /// Renames the object's file if it still is `synced`: it may have been evicted and fetched anew during the fsync.
+    fn mark_synced(&self, synced: &File) -> io::Result<()> {
+        let (path, inode) = (self.path(), synced.metadata()?.ino());
+        if fs::symlink_metadata(&path).is_ok_and(|found| found.ino() == inode) {
+            fs::rename(path, self.cache.path(&self.name, true))?;
+            self.cache.ledger().synced.insert(self.name.clone());
+        }
+        Ok(())
+    }
+
+    fn is_synced(&self) -> bool {
+        self.cache.ledger().synced.contains(&self.name)
+    }
+
+    fn discard(&self) {
+        let _ = self.cache.discard(&mut self.cache.ledger(), &self.name);
+    }
+
     fn path(&self) -> PathBuf {
-        self.cache.directory.join(&self.name)
+        self.cache.path(&self.name, self.is_synced())
     }
 
     fn partial(&self) -> PathBuf {
@@ -277,7 +350,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_order_of_use_survives_the_agent_and_nothing_survives_the_machine() {
+    async fn the_order_of_use_survives_the_agent_and_nothing_unsynced_survives_the_machine() {
         let directory = tempfile::tempdir().unwrap();
         let cache = Cache::open(directory.path()).unwrap();
         let (first, second) = (fill(&cache, "1", b"1234").await, fill(&cache, "2", b"1234").await);
@@ -289,5 +362,38 @@ mod tests {
         fs::write(directory.path().join(LARGE_INPUTS), "[[1,16]]").unwrap();
         assert_eq!(Cache::open(directory.path()).unwrap().claim("b", "1", "e").await.file(), None);
         assert!(!directory.path().join(LARGE_INPUTS).exists());
+    }
+
+    fn rebooted(directory: &Path) -> Cache {
+        fs::write(directory.join("boot"), "another").unwrap();
+        Cache::open(directory).unwrap()
+    }
+
+    #[tokio::test]
+    async fn a_synced_object_survives_the_machine_and_is_evicted_like_any_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::open(directory.path()).unwrap();
+        fill(&cache, "1", b"1234").await;
+        cache.sync(cache.unsynced()).await;
+        let synced = cache.claim("b", "1", "e").await.file().unwrap();
+        let unsynced = fill(&cache, "2", b"1234").await;
+        let cache = Cache { limit: 4, ..rebooted(directory.path()) };
+        assert_eq!(fs::read(cache.claim("b", "1", "e").await.file().unwrap()).unwrap(), b"1234");
+        assert!(!unsynced.exists() && cache.unsynced().is_empty());
+        fill(&cache, "3", b"1234").await;
+        assert!(!synced.exists());
+    }
+
+    #[tokio::test]
+    async fn an_object_that_was_fetched_anew_does_not_pass_for_synced() {
+        let directory = tempfile::tempdir().unwrap();
+        let cache = Cache::open(directory.path()).unwrap();
+        fill(&cache, "after", b"1234").await;
+        cache.sync(cache.unsynced()).await;
+        fill(&cache, "after", b"1234").await;
+        let former = File::open(fill(&cache, "during", b"1234").await).unwrap();
+        fill(&cache, "during", b"1234").await;
+        cache.claim("b", "during", "e").await.mark_synced(&former).unwrap();
+        assert_eq!(fs::read_dir(rebooted(directory.path()).directory).unwrap().count(), 0);
     }
 }
