@@ -1,11 +1,11 @@
 //! What running tasks report of their own progress. It is for people: the leader keeps it in memory, outside the log, until
-//! the attempt ends.
+//! the attempt ends. A job's newest message outlasts the task that gave it.
 
 use std::collections::BTreeMap;
 
 use proto::internal::{Refusal, call_response::Response};
 use proto::v1::{self, ListProgressRequest, ListProgressResponse, ReportProgressRequest, ReportProgressResponse};
-use scheduler::{Event, State};
+use scheduler::{End, Event, State};
 
 use crate::{
     calls::Asker,
@@ -16,7 +16,7 @@ use crate::{
     staging,
 };
 
-/// By job. An attempt has one report of bounded size, so the leases of the grid bound it all.
+/// By job. An attempt has one report of bounded size, and a job one message, so the leases and jobs of the grid bound it all.
 #[derive(Debug, Default)]
 pub(crate) struct Progress(BTreeMap<u64, Reports>);
 
@@ -28,6 +28,8 @@ struct Reports {
     total: u128,
     /// Index of the task that gave a message last.
     speaker: u64,
+    /// The message of `speaker`; empty if there is none.
+    newest: String,
 }
 
 #[derive(Debug, Default)]
@@ -64,6 +66,7 @@ impl Progress {
         }
         if !request.message.is_empty() {
             (report.message, reports.speaker) = (staging::line(&request.message), task.index);
+            reports.newest.clone_from(&report.message);
         }
         reports.done += u128::from(report.done);
         reports.total += u128::from(report.total);
@@ -94,8 +97,11 @@ impl Progress {
                 None => (fitted(reports.done), fitted(reports.total)),
             };
             let message_index = request.index.unwrap_or(reports.speaker);
-            let said = reports.by_index.get(&message_index).filter(|_| rights.may(Deed::Read, whose));
-            let message = said.map(|report| report.message.clone()).unwrap_or_default();
+            let said = match request.index {
+                Some(index) => reports.by_index.get(&index).map(|report| &report.message),
+                None => Some(&reports.newest),
+            };
+            let message = said.filter(|_| rights.may(Deed::Read, whose)).cloned().unwrap_or_default();
             // Each job costs a look at every session.
             let staging = match request.staging && request.job_ids.len() == 1 {
                 true => staging::sentences(state, sessions.staging_of(*job_id), request.index),
@@ -115,18 +121,27 @@ impl Progress {
         }))
     }
 
-    /// Forgets the reports of attempts whose leases are over.
+    /// Forgets the reports of attempts whose leases are over, and the messages of jobs that have ended.
     pub(crate) fn forget(&mut self, state: &State, events: &[Event]) {
         if self.0.is_empty() {
             return;
         }
         for event in events {
-            let (Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. }) = event else { continue };
-            let Some(reports) = self.0.get_mut(&key.job_id) else { continue };
-            let taken = state.index_of(key.job_id, key.ordinal).map(|index| reports.take(index));
-            // Without an index the job has left the state, in the same entry.
-            if taken.is_none() || reports.by_index.is_empty() {
-                self.0.remove(&key.job_id);
+            let (job, ordinal) = match event {
+                Event::AttemptEnded { key, .. } | Event::AttemptReturned { key, .. } => (key.job_id, Some(key.ordinal)),
+                Event::JobChanged { job } => (*job, None),
+                _ => continue,
+            };
+            let Some(reports) = self.0.get_mut(&job) else { continue };
+            if let Some(index) = ordinal.and_then(|ordinal| state.index_of(job, ordinal)) {
+                reports.take(index);
+                // The message would pass for one of the next attempt.
+                if index == reports.speaker && matches!(event, Event::AttemptEnded { end: End::Retried { .. }, .. }) {
+                    reports.newest.clear();
+                }
+            }
+            if state.job_has_ended(job) || (reports.by_index.is_empty() && reports.newest.is_empty()) {
+                self.0.remove(&job);
             }
         }
     }

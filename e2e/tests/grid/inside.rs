@@ -125,3 +125,24 @@ fn progress_is_shown_while_its_tasks_run() {
     waiting.output().exits(125);
     grid.millgrid(["progress", "1/2"]).exits(2).complains(&["only a task"]);
 }
+
+#[test]
+fn the_message_of_an_array_outlasts_its_sender() {
+    let grid = Grid::shared();
+    let gate = grid.file("message-seen");
+    let script = format!(
+        "[ {{index}} = 3 ] || exec sleep 600; until [ -e {} ]; do $mg notify found it; sleep 0.1; done",
+        gate.display()
+    );
+    let id = submit(&grid, &["--array", "3-4", "--max-running", "1", "--cpus", "0.1"], &script);
+    let is_shown = || {
+        let job = grid.job(id);
+        job["progress"]["message"] == "found it" && job["progress"]["message_index"] == 3
+    };
+    until("the message is shown", SOON, is_shown);
+    fs::write(gate, "").unwrap();
+    until("its sender has ended", SOON, || grid.tasks(id)[0]["state"] == "succeeded");
+    until("the message is still shown", SOON, is_shown);
+    grid.millgrid(["cancel", &id.to_string()]).ok();
+    grid.wait_for_end(id, SOON);
+}
