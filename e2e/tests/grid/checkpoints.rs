@@ -80,6 +80,19 @@ fn a_lost_worker_takes_neither_checkpoint_nor_log_along() {
 }
 
 #[test]
+fn a_restarted_agent_deletes_the_copies_of_logs_that_the_former_made() {
+    let grid = Grid::start(Options { workers: 1, cpus: 1, ..Options::default() });
+    let gate = grid.file("gate");
+    let id = grid.submit_shell(&[], &format!("echo words; until [ -e {} ]; do sleep 0.05; done", gate.display()));
+    until("the log is copied", SOON, || is_stored(&grid, "logs/running", "words"));
+    grid.dev("kill", &["worker-1", "--agent-only"]).ok();
+    fs::write(gate, "").unwrap();
+    grid.dev("restart", &["worker-1"]).ok();
+    assert_eq!(succeeds(&grid, id), "words\n");
+    until("the copy is deleted", SOON, || !is_stored(&grid, "logs/running", "words"));
+}
+
+#[test]
 fn a_checkpoint_is_read_with_the_rights_of_its_task_and_restored_as_its_own() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 1, ..Options::default() }) else { return };
     let script = "set -e; mkdir -p ckpt/a; echo {attempt} >> ckpt/a/steps; cat ckpt/a/steps

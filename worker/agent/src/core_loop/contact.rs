@@ -108,6 +108,9 @@ impl Agent {
         if standing.is_some_and(|standing| standing.session == self.grounds.session) {
             // Ends that our predecessor didn't report are to be reported with their logs.
             self.begin_uploads();
+            let kept = welcome.processes.iter().filter_map(|process| keeper::core_key(process.key));
+            let new = kept.chain(self.left.keys().copied()).filter(|key| !self.records.contains_key(key)).collect();
+            self.inherit_copies(new);
         }
         // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();

@@ -16,6 +16,8 @@ use crate::{
 pub(super) enum Copying {
     /// The attempt was there at the last look. Tasks that are shorter than two looks apart cost no request.
     Seen,
+    /// An earlier agent may have left copies below this URL.
+    Inherited { folder: String },
     /// The copies go below this URL, until the process ends.
     Begun { folder: String, work: AbortHandle },
 }
@@ -30,17 +32,28 @@ impl Agent {
             let has_written = |name| files::length(&record.directory.join(name)).is_some_and(|length| length > 0);
             let next = match self.copying.get(key) {
                 None => Copying::Seen,
-                Some(Copying::Seen) if has_written(STDOUT) || has_written(STDERR) => {
-                    let folder =
-                        self.grounds.grid_prefix.clone() + &copies::folder(self.grounds.session, &(*key).into());
+                Some(Copying::Seen | Copying::Inherited { .. }) if has_written(STDOUT) || has_written(STDERR) => {
+                    let folder = self.folder_of_copies(*key);
                     let work =
                         self.staging.spawn(self.stage.clone().copy_logs(record.directory.clone(), folder.clone()));
                     Copying::Begun { folder, work: work.abort_handle() }
                 }
-                Some(Copying::Seen | Copying::Begun { .. }) => continue,
+                Some(_) => continue,
             };
             self.copying.insert(*key, next);
         }
+    }
+
+    /// Takes over the copies that an earlier agent of this session may have made: the attempts may end before the next look.
+    pub(super) fn inherit_copies(&mut self, keys: Vec<Key>) {
+        for key in keys {
+            let folder = self.folder_of_copies(key);
+            self.copying.entry(key).or_insert(Copying::Inherited { folder });
+        }
+    }
+
+    fn folder_of_copies(&self, key: Key) -> String {
+        self.grounds.grid_prefix.clone() + &copies::folder(self.grounds.session, &key.into())
     }
 
     /// Copies no more of an attempt; what is there stays.
@@ -58,7 +71,7 @@ impl Agent {
 
     /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
     pub(super) fn delete_copies(&mut self, key: Key) {
-        if let Some(Copying::Begun { folder, .. }) = self.copying.remove(&key) {
+        if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) = self.copying.remove(&key) {
             self.staging.spawn(self.stage.clone().delete_copies(folder));
         }
     }
