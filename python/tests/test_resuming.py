@@ -16,6 +16,25 @@ import pytest
 import millgrid
 
 EXAMPLES = Path(__file__).resolve().parent.parent / "examples" / "checkpoints"
+#: A Python that has PyTorch, which is too large for the extra `test`; `cargo xtask test` installs one.
+TORCH_PYTHON = os.environ.get("MILLGRID_TEST_TORCH_PYTHON", sys.executable if find_spec("torch") else "")
+#: Runs a script. The 50th step of a first attempt lasts until the script has handled SIGTERM, however late that comes.
+PAUSING = """
+import itertools, os, runpy, signal, sys
+from torch.optim.optimizer import register_optimizer_step_post_hook
+
+def pause(*_, steps=itertools.count(1)):
+    if next(steps) == 50 and os.environ["MILLGRID_ATTEMPT"] == "1":
+        woken, wake = os.pipe()
+        os.set_blocking(wake, False)
+        signal.set_wakeup_fd(wake)
+        print("pauses", flush=True)
+        os.read(woken, 1)
+
+register_optimizer_step_post_hook(pause)
+del sys.argv[0]
+runpy.run_path(sys.argv[0], run_name="__main__")
+"""
 
 
 def test_a_requeued_task_finds_its_checkpoint(client: millgrid.DevClient) -> None:
@@ -32,14 +51,14 @@ def test_the_submitit_example_goes_on_after_its_time_limit(client: millgrid.DevC
     assert total == sum(number**2 for number in range(45)) and starts > 1
 
 
-@pytest.mark.skipif(find_spec("torch") is None, reason="PyTorch is too large for the extra `test`: `pip install torch`")
+@pytest.mark.skipif(not TORCH_PYTHON, reason="`pip install torch`, or set MILLGRID_TEST_TORCH_PYTHON")
 def test_the_pytorch_example_ends_the_same_after_a_spot_reclaim(own_grid: millgrid.DevClient) -> None:
-    def train() -> millgrid.Job:
-        command = [sys.executable, str(EXAMPLES / "train.py"), "10000"]
+    def train(*options: str) -> millgrid.Job:
+        command = [TORCH_PYTHON, *options, str(EXAMPLES / "train.py"), "200"]
         return own_grid.submit(command, checkpoint="ckpt:1s", requeue_exit=85)
 
-    job = train()
-    while "begins" not in "".join(job.logs()):
+    job = train("-c", PAUSING)
+    while "pauses" not in "".join(job.logs()):
         job.raise_for_status()
         time.sleep(0.05)
     own_grid.grid.command("spot", str(job.tasks()[0].worker), "--notice", "30s")

@@ -1,21 +1,28 @@
 //! The Python package: installed into an environment of its own, with its types checked and its tests run.
 
 use std::{
-    fs,
+    env, fs,
     path::{Path, PathBuf},
     process::Command,
 };
 
-use anyhow::Context;
+use anyhow::{Context, ensure};
 
 use super::{
-    Tally, leftovers,
+    Tally,
+    infrastructure::made,
+    leftovers,
     steps::{Surroundings, logged, plain, show},
 };
 use crate::{
     process::{self, Ended},
-    python::{Environment, INTERPRETERS},
+    python::{Environment, INTERPRETERS, on_path},
 };
+
+/// The version of PyTorch for the checkpoint example. PyPI's build would bring gigabytes of CUDA along.
+const TORCH: &str = "2.13.0";
+/// Names a Python that has PyTorch.
+const TORCH_PYTHON: &str = "MILLGRID_TEST_TORCH_PYTHON";
 
 /// Installs, checks and tests.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
@@ -50,7 +57,7 @@ fn pytest(surroundings: &Surroundings, environment: &Environment, package: &Path
     if let Some(filter) = surroundings.filter {
         tests.args(["-k", filter]);
     }
-    tests.current_dir(package);
+    tests.current_dir(package).envs(torch(surroundings)?.map(|python| (TORCH_PYTHON, python)));
     let (ended, output, mut tally) = watched(surroundings, "python-pytest", tests)?;
     tally.add(&count(&output));
     // A run without any passed test counts as a failure.
@@ -59,6 +66,25 @@ fn pytest(surroundings: &Surroundings, environment: &Environment, package: &Path
         show(surroundings, "python-pytest", ended, &output);
     }
     Ok(tally)
+}
+
+/// A Python with PyTorch, apart from the environment whose packages the other tests send to workers.
+fn torch(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
+    if let Some(python) = env::var_os(TORCH_PYTHON) {
+        return Ok(Some(python.into()));
+    }
+    if on_path("micromamba").is_none() {
+        let missing = format!("the PyTorch example is NOT tested: install `micromamba`, or set {TORCH_PYTHON}");
+        ensure!(env::var_os("CI").is_none(), "{missing}");
+        println!("   {missing}");
+        return Ok(None);
+    }
+    let folder = surroundings.workspace.target.join("xtask/torch").join(TORCH);
+    let install = format!(
+        "micromamba create --quiet --yes --no-pyc --prefix \"$PWD/env\" --channel conda-forge \
+        python=3.12 'pytorch={TORCH}=cpu_generic*'"
+    );
+    Ok(Some(made(surroundings, &folder, &install, &[])?.join("env/bin/python")))
 }
 
 /// One call and one job with each other Python that is here: the package as a wheel, and nothing but what it needs.
