@@ -277,10 +277,11 @@ fn tasks_get_the_device_nodes_of_gpus_and_not_those_of_disks() {
         for name in null nvidia0 nvidiactl nvidia-uvm kfd dri/renderD128 sda; do mknod -m 666 /dev/$name c 1 3; done";
     let layout = Layout::new(grid.folder().join("layout"));
     layout.image(&[&layout.layer(PROGRAMS)], json!({ "User": "0" }));
-    let extra = format!("sandbox_readable = [{:?}]", layout.0);
+    let extra = format!("gpus = 1\nsandbox_readable = [{:?}]", layout.0);
     let _machine = Machine::start_sandboxed_after(prelude, &grid, "gpu", &extra, None).unwrap();
     let script = "cd /dev; test ! -e sda
         for name in nvidia0 nvidiactl nvidia-uvm kfd dri/renderD128; do test -c $name; echo > $name; cat $name; done";
-    run(&grid, &layout.reference(), &[], script).ok();
-    grid.millgrid(["run", "--", "sh", "-ec", script]).ok();
+    run(&grid, &layout.reference(), &["--gpus", "1"], script).ok();
+    grid.millgrid(["run", "--gpus", "1", "--", "sh", "-ec", script]).ok();
+    run(&grid, &layout.reference(), &[], "for name in nvidia0 nvidiactl kfd dri; do test ! -e /dev/$name; done").ok();
 }

@@ -2,6 +2,7 @@
 
 mod crashes;
 mod escapes;
+mod gpus;
 mod limits;
 mod races;
 

@@ -27,9 +27,9 @@ const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
 /// A server that a task could use.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ForkServer {
-    /// A hash of the command, environment, files, user and image.
+    /// A hash of the command, environment, files, user, image and GPUs.
     pub id: Bytes,
-    /// The same without the image, which is not known yet when the files are placed.
+    /// The same without image and GPUs, which are not known yet when the files are placed.
     folder_id: Bytes,
     /// Tasks of the same group may reuse one process; empty: no reuse.
     pub group: Bytes,
@@ -82,8 +82,8 @@ impl ForkServer {
         self.env = last_of_each(self.env.drain(..).filter(stays).chain(variables.iter().cloned()).collect());
     }
 
-    /// Makes it the server of the tasks in this room of an image, once its environment is adapted. The path of a root is
-    /// never used twice, so a server whose image was evicted gets no further task.
+    /// Makes it the server of the tasks in this room, which has an image or GPUs, once its environment is adapted. The path
+    /// of a root is never used twice, so a server whose image was evicted gets no further task.
     pub fn move_into(&mut self, room: &Room) {
         let parts = SetForkServer {
             id: self.id.clone(),

@@ -135,6 +135,9 @@ pub struct Memo {
     /// Whether the standard output is a function's result: reported with the attempt's end, and kept from CloudWatch.
     #[prost(bool, tag = "6")]
     pub answers: bool,
+    /// The positions of its GPUs among the worker's; they are free again when its process has ended.
+    #[prost(uint32, repeated, tag = "360")]
+    pub gpus: Vec<u32>,
 }
 
 impl Memo {

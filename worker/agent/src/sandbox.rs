@@ -171,6 +171,7 @@ fn describe(config: &Config, users: Range) -> protocol::Sandbox {
         last_user: users.last,
         max_processes: wanted.processes,
         root: String::new(),
+        gpus: Vec::new(),
     }
 }
 

@@ -199,6 +199,11 @@ impl Core {
         self.attempts.contains(key)
     }
 
+    /// The attempts whose processes were ordered and have not ended, abandoned ones included.
+    pub fn with_process(&self) -> impl Iterator<Item = Key> {
+        self.attempts.with_process().chain(self.dying.keys().copied())
+    }
+
     /// Publications still to be completed or to be acknowledged.
     pub fn publishing(&self) -> Vec<Key> {
         self.publications.keys().collect()

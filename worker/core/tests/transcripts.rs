@@ -316,8 +316,13 @@ fn has_checkpoint(job: u64) -> bool {
     job % 100 == 8
 }
 
+/// Job 77 needs a GPU.
 fn resources(job: u64) -> Resources {
-    Resources { cpu_milli: if (10..100).contains(&job) { 2000 } else { 1000 }, ..Default::default() }
+    Resources {
+        cpu_milli: if (10..100).contains(&job) { 2000 } else { 1000 },
+        gpus: u32::from(job == 77),
+        ..Default::default()
+    }
 }
 
 /// The state `after:1.0.1` means a process that waits for attempt 1.0.1.

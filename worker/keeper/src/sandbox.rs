@@ -4,6 +4,7 @@
 //! and holds one task after the other for as long as none leaves anything in it.
 
 mod cell;
+mod devices;
 mod firewall;
 mod init;
 mod landlock;

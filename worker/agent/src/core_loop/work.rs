@@ -153,14 +153,25 @@ impl Agent {
     }
 
     pub(super) fn spawn(&mut self, task: &Task, session: u64, time_limit_ms: u64, after: Option<Key>) {
+        let gpus = self.free_gpus(task.resources.gpus);
         let Some(record) = self.records.get_mut(&task.key) else { return };
         let Some(mut launch) = record.launch.take() else { return };
+        let mut room =
+            record.room.take().map(|room| *room).or_else(|| room::around(record.memo.user, self.sandbox.as_ref()));
+        if !gpus.is_empty()
+            && let Some(room) = &mut room
+            && let Some(sandbox) = &mut room.sandbox
+        {
+            sandbox.gpus.clone_from(&gpus);
+            record.memo.gpus = gpus;
+            if let Some(server) = &mut launch.fork_server {
+                server.move_into(room);
+            }
+        }
         let fork_server = launch.fork_server.as_ref().map(|server| server.id.clone()).unwrap_or_default();
         let group = launch.fork_server.as_ref().map(|server| server.group.clone()).unwrap_or_default();
         let known = launch.fork_server.as_ref().is_none_or(|server| !self.servers_told.insert(server.id.clone()));
         let definition = launch.fork_server.as_ref().filter(|_| !known);
-        let room =
-            record.room.take().map(|room| *room).or_else(|| room::around(record.memo.user, self.sandbox.as_ref()));
         let definition = definition.map(|server| server.definition(&self.config.state_dir, room.clone()));
         let path = |name| record.directory.join(name).to_string_lossy().into_owned();
         let spawn = protocol::Spawn {
@@ -190,6 +201,13 @@ impl Agent {
             self.tell_keeper(from_agent::Message::SetForkServer(definition));
         }
         self.tell_keeper(from_agent::Message::Spawn(spawn));
+    }
+
+    /// The first `count` GPUs that no process has. The core starts a task only when there are enough.
+    fn free_gpus(&self, count: u32) -> Vec<u32> {
+        let holders = || self.core.with_process().filter_map(|key| self.records.get(&key));
+        let is_free = |gpu: &u32| !holders().any(|record| record.memo.gpus.contains(gpu));
+        (0..self.config.capacity.gpus).filter(is_free).take(count as usize).collect()
     }
 
     /// Adds the digests of their images to the starts in a report; the core doesn't keep them.

@@ -74,6 +74,8 @@ impl Attempt {
     fn is_plain(&self, task: &Task) -> bool {
         // A time limit puts a deadline into the task's environment, which needs the start time.
         self.limit.milliseconds == 0
+            // An order names the task's GPUs, which must be free by then.
+            && self.resources.gpus == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
                 // Whether it was started must never be in doubt.
                 spec.inputs.is_empty()

@@ -18,7 +18,7 @@ use std::{
 
 use rustix::fs::Mode;
 
-use super::{checked, during};
+use super::{checked, devices, during};
 use crate::protocol::Sandbox;
 
 /// The folders that are empty and private in each sandbox. They share one tmpfs.
@@ -28,10 +28,6 @@ pub(super) const QUEUES: &str = "/dev/mqueue";
 
 /// What an image gets of the machine in any case. The sandbox's init mounts its own `/proc` on top.
 const KERNEL: [&str; 2] = ["/proc", "/sys"];
-/// The entries of the machine's `/dev` that a sandbox has too, with the permissions that they have there.
-const DEVICES: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
-/// Likewise, by the beginning of their names: GPUs, other accelerators and RDMA.
-const ACCELERATORS: [&str; 8] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg", "accel", "neuron", "infiniband"];
 const LINKS: [(&str, &str); 5] = [
     ("/dev/fd", "/proc/self/fd"),
     ("/dev/stdin", "/proc/self/fd/0"),
@@ -93,13 +89,12 @@ fn layers(sandbox: &Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
     if !sandbox.root.is_empty() {
         shown.extend(KERNEL.map(|path| (path.into(), READ_ONLY)));
     }
-    for entry in fs::read_dir("/dev")?.flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        if DEVICES.contains(&&*name) || ACCELERATORS.iter().any(|start| name.starts_with(start)) {
-            // A device can be written to on a read-only mount, but its node can't be changed.
-            shown.push((entry.path(), READ_ONLY));
-        }
-    }
+    let names: Vec<String> =
+        fs::read_dir("/dev")?.flatten().flat_map(|entry| entry.file_name().into_string()).collect();
+    // A device can be written to on a read-only mount, but its node can't be changed.
+    shown.extend(
+        devices::shown(&names, &sandbox.gpus).into_iter().map(|name| (Path::new("/dev").join(name), READ_ONLY)),
+    );
     let mut layers: Vec<_> = sandbox.hidden.iter().map(|path| (PathBuf::from(path), Layer::Cover)).collect();
     for (path, access) in shown {
         match copy(&path, access | NO_SETUID | if path.starts_with("/dev") { 0 } else { NO_DEVICES }) {

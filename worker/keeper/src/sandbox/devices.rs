@@ -1,0 +1,41 @@
+//! The entries of the machine's `/dev` that a sandbox has too, with the permissions that they have there.
+
+const BASIC: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
+/// The beginnings of the names of accelerators and RDMA devices, which the grid doesn't count.
+const UNCOUNTED: [&str; 3] = ["accel", "neuron", "infiniband"];
+/// The beginnings of the names that all tasks with a GPU share.
+const OF_GPUS: [&str; 5] = ["nvidia", "gdrdrv", "dri", "kfd", "dxg"];
+
+/// The names that a sandbox with these GPUs gets. A GPU is a position among the nodes `nvidiaN`, whose numbers have gaps in a
+/// container. Positions wrap around, so that a worker which offers more GPUs than it has shares them evenly.
+pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
+    let mut cards: Vec<u32> = names.iter().map(String::as_str).filter_map(card).collect();
+    cards.sort_unstable();
+    let is_shown = |name: &&str| {
+        let begins = |starts: &[&str]| starts.iter().any(|start| name.starts_with(start));
+        match card(name) {
+            Some(number) => gpus.iter().any(|gpu| cards[*gpu as usize % cards.len()] == number),
+            None => BASIC.contains(name) || begins(&UNCOUNTED) || (!gpus.is_empty() && begins(&OF_GPUS)),
+        }
+    };
+    names.iter().map(String::as_str).filter(is_shown).collect()
+}
+
+fn card(name: &str) -> Option<u32> {
+    name.strip_prefix("nvidia")?.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_sandbox_has_the_nodes_of_its_own_gpus() {
+        let names = ["null", "sda", "infiniband", "kfd", "nvidiactl", "nvidia10", "nvidia2"].map(String::from);
+        let check = |gpus: &[u32], expected: &str| assert_eq!(shown(&names, gpus).join(" "), expected);
+        check(&[], "null infiniband");
+        check(&[0], "null infiniband kfd nvidiactl nvidia2");
+        check(&[0, 1], "null infiniband kfd nvidiactl nvidia10 nvidia2");
+        check(&[3], "null infiniband kfd nvidiactl nvidia10");
+    }
+}
