@@ -58,7 +58,7 @@ use crate::{
     state_dir,
     stream::Stream,
     sweeper::Sweeper,
-    users::Users,
+    users::{Users, homes},
 };
 
 /// How often the free memory is looked at.
@@ -85,6 +85,8 @@ pub enum Event {
     LogsSafe(Vec<Key>),
     /// A task makes a call to the grid.
     TaskCalls(Key, inside::Admission),
+    /// The home of this user has to give way on a nearly full disk.
+    LargeHome(u32),
     /// The machine is taken back.
     SpotNotice {
         /// When it is gone: milliseconds since the Unix epoch.
@@ -223,6 +225,10 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
         config,
     };
     spot::watch(&agent.config.state_dir, agent.events.clone()).context("can't watch the state directory")?;
+    if agent.users.is_some() {
+        let events = agent.events.clone();
+        homes::watch(&agent.config.state_dir, move |user| drop(events.send(Event::LargeHome(user))))?;
+    }
     agent.look_at_disks();
     agent.step(agent.stage.noted_large_inputs());
     agent.staging.spawn(agent.stage.clone().sync_cache());
@@ -243,6 +249,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
             _ = disks.tick() => {
                 agent.look_at_disks();
+                agent.sweep_homes();
                 agent.step(Input::Staging { staging: agent.works.lasting() });
             }
             _ = machine.tick() => {
@@ -319,6 +326,7 @@ impl Agent {
                     record.admit_call(answer);
                 }
             }
+            Event::LargeHome(user) => self.users.iter_mut().for_each(|users| users.retire(user)),
             Event::SpotNotice { gone_ms } => self.spot_notice(gone_ms),
         }
     }

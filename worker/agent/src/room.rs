@@ -34,7 +34,7 @@ use crate::{
     config::Config,
     inside, removal,
     sweeper::{HOME, SCRIPT, WORK},
-    users::HOMES,
+    users::{HOMES, homes},
 };
 
 /// The folders of the state directory, with their modes. Everything else is closed to other users.
@@ -81,7 +81,7 @@ impl Room {
 
     /// The room of tasks that share their owner's user. The home persists from task to task.
     pub fn of_owner(user: u32, state_dir: &Path) -> Self {
-        Self { user, home: state_dir.join(HOMES).join(user.to_string()), is_own: false }
+        Self { user, home: homes::of(state_dir, user), is_own: false }
     }
 
     /// The number of its user.

@@ -7,13 +7,14 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use worker_core::Key;
 use worker_keeper::{Support, TEMPORARY, protocol};
 
 use crate::{
     config::Config,
     fork_server, inside, room,
     sweeper::{STDERR, STDOUT},
-    users::{HOMES, Range, TaskUsers},
+    users::{HOMES, Range, TaskUsers, homes},
 };
 
 /// Sockets there lead to services that act for any user, and a read-only mount doesn't close a socket.
@@ -68,16 +69,17 @@ impl Wanted {
     pub fn is_required(&self) -> bool {
         self.mode == Mode::Required || self.network.is_some_and(|network| network != Network::Shared)
     }
+}
 
-    /// The limits on the disk for the task with these directories.
-    pub fn disk(&self, directory: &Path, scratch: &Path, scratch_gib: u64) -> protocol::Disk {
-        protocol::Disk {
-            directory: text(directory),
-            scratch: text(scratch),
-            scratch_mib: scratch_gib.saturating_mul(1024),
-            logs: [STDOUT, STDERR].map(|name| text(directory.join(name))).into(),
-            log_mib: self.log_mib,
-        }
+/// Where an attempt writes, and how much it may.
+pub fn disk(config: &Config, key: Key, directory: &Path, user: u32, scratch_gib: u64) -> protocol::Disk {
+    protocol::Disk {
+        directory: text(directory),
+        scratch: text(config.scratch.join(key.to_string())),
+        scratch_mib: scratch_gib.saturating_mul(1024),
+        logs: [STDOUT, STDERR].map(|name| text(directory.join(name))).into(),
+        log_mib: config.sandbox.log_mib,
+        shared_home: text(homes::of(&config.state_dir, user)),
     }
 }
 

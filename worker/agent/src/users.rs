@@ -3,9 +3,11 @@
 //! No list of free ids is stored: an id is in use while it has a process, or a file in a place to which tasks can
 //! write. So ids need no release, and a restarted agent needs no record of running tasks. Ids are assigned round-robin.
 //!
-//! Tasks that use fork servers share processes with their owner's other tasks, so each owner has a permanent id.
+//! Tasks that use fork servers share processes with their owner's other tasks, so each owner has an id that lasts
+//! as long as its [home](homes).
 
 mod claims;
+pub mod homes;
 mod range;
 
 use std::{
@@ -44,6 +46,8 @@ pub struct Users {
     /// Those of [`OPEN_PLACES`] that tasks can write to.
     open_places: Vec<PathBuf>,
     owners: Owners,
+    /// False while [`FILE`] may name a user that was retired.
+    is_saved: bool,
     /// The next candidate id.
     next: u32,
     /// How many candidates were tried since `taken` was computed.
@@ -96,7 +100,16 @@ impl Users {
         let next = range.first + u32::from_le_bytes(random) % range.count();
         let (state_dir, scratch) = (state_dir.to_owned(), scratch.to_owned());
         let open_places = OPEN_PLACES.map(PathBuf::from).into();
-        Ok(Self { state_dir, scratch, open_places, owners, next, looked_at: range.count(), taken: BTreeSet::new() })
+        Ok(Self {
+            state_dir,
+            scratch,
+            open_places,
+            owners,
+            is_saved: true,
+            next,
+            looked_at: range.count(),
+            taken: BTreeSet::new(),
+        })
     }
 
     /// Finds the users that own files, ahead of the first task. `writable` are the paths that a sandbox shares with the
@@ -122,7 +135,7 @@ impl Users {
                 let user = self.free()?;
                 self.owners.users.insert(owner.to_owned(), user);
                 // The assignment is saved before anything runs as that user.
-                if let Err(error) = files::replace(&self.state_dir.join(FILE), &serde_json::to_vec(&self.owners)?) {
+                if let Err(error) = self.save() {
                     self.owners.users.remove(owner);
                     return Err(error);
                 }
@@ -130,6 +143,10 @@ impl Users {
             }
         };
         Ok(Room::of_owner(user, &self.state_dir))
+    }
+
+    fn save(&self) -> io::Result<()> {
+        files::replace(&self.state_dir.join(FILE), &serde_json::to_vec(&self.owners)?)
     }
 
     fn free(&mut self) -> io::Result<u32> {
@@ -160,8 +177,9 @@ impl Users {
                 self.taken.insert(id);
             }
         };
-        // An attempt's directory itself carries its task's id, so depth 1 is enough.
-        let own = [self.state_dir.join("tasks"), self.scratch.clone()].map(|place| (place, 1));
+        // The folder of an attempt, a home or a fork server itself carries the id, so depth 1 is enough.
+        let state = |name: &str| self.state_dir.join(name);
+        let own = [state("tasks"), state(HOMES), state("servers"), self.scratch.clone()].map(|place| (place, 1));
         for (place, depth) in own.into_iter().chain(self.open_places.iter().map(|place| (place.clone(), usize::MAX))) {
             let entries = WalkDir::new(place).max_depth(depth).same_file_system(true);
             // An entry that root can't read was deleted, or is on a user's private mount.
@@ -254,6 +272,20 @@ mod tests {
         process.kill().unwrap();
         process.wait().unwrap();
         assert_eq!(user(&mut all, "ada", false).unwrap(), FIRST + 2);
+    }
+
+    #[test]
+    fn the_home_of_a_retired_user_goes_after_its_last_task_also_under_the_next_agent() {
+        let state = tempfile::tempdir().unwrap();
+        let mut all = users(state.path(), OTHERS);
+        let ada = user(&mut all, "ada", true).unwrap();
+        let home = homes::of(state.path(), ada);
+        fs::create_dir_all(&home).unwrap();
+        assert!(all.abandoned_homes(|_| false).is_empty());
+        all.retire(ada);
+        assert!(all.abandoned_homes(|user| user == ada).is_empty());
+        assert_eq!(users(state.path(), OTHERS).abandoned_homes(|_| false), [home]);
+        assert_ne!(user(&mut all, "ada", true).unwrap(), ada);
     }
 
     #[test]

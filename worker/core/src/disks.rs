@@ -6,6 +6,8 @@ use crate::{Core, attempts::clip, timing::FULL_DISK_RETURN_MS};
 
 /// How the detail of an exit begins when the keeper has killed the task for what it wrote.
 pub const OVER_LIMIT: &str = "killed: ";
+/// How the detail begins when a task has failed by itself on a disk that it had filled.
+pub const FILLED_DISK: &str = "out of space: ";
 
 /// The bytes that are to stay free on a disk of this size: a twentieth, 1 GiB at most. Below that the keeper kills a task.
 pub fn disk_reserve(disk_bytes: u64) -> u64 {
@@ -30,12 +32,12 @@ impl Disks {
     pub(crate) fn blamed(&self, ended: Ended) -> Ended {
         let how = match ended.cause() {
             Cause::ExitCode if ended.exit_code != 0 => format!("exit code {}", ended.exit_code),
-            // A task that has filled the disk itself gets no free attempt to fill the next one.
-            Cause::Signal if !ended.detail.starts_with(OVER_LIMIT) => format!("signal {}", ended.signal),
+            Cause::Signal => format!("signal {}", ended.signal),
             Cause::StageIn if ended.retryable => ended.detail.clone(),
             _ => return ended,
         };
-        if self.full.is_empty() {
+        // A task that has filled the disk itself gets no free attempt to fill the next one.
+        if self.full.is_empty() || ended.detail.starts_with(OVER_LIMIT) || ended.detail.starts_with(FILLED_DISK) {
             return ended;
         }
         let detail = clip(format!("its worker's disk was full ({}), it ended with {how}", self.full));
@@ -79,5 +81,7 @@ mod tests {
         let killed = |detail: String| Ended { cause: Cause::Signal.into(), signal: 9, detail, ..Ended::default() };
         assert_eq!(disks.blamed(killed(String::new())).cause(), Cause::WorkerLost);
         assert_eq!(disks.blamed(killed(format!("{OVER_LIMIT}its log"))).cause(), Cause::Signal);
+        let failed = Ended { cause: Cause::ExitCode.into(), exit_code: 1, ..killed(FILLED_DISK.to_owned()) };
+        assert_eq!(disks.blamed(failed).cause(), Cause::ExitCode);
     }
 }

@@ -40,7 +40,7 @@ use slots::Slots;
 use upstream::Upstream;
 
 pub use attempts::Checkpointing;
-pub use disks::{OVER_LIMIT, disk_reserve};
+pub use disks::{FILLED_DISK, OVER_LIMIT, disk_reserve};
 pub use effect::{Effect, Task};
 pub use input::{Adopted, End, Exit, Failure, Input, KeptSession, PublishFailure, Settings};
 pub use key::Key;

@@ -1,21 +1,22 @@
 //! Limits on what sandboxed tasks write to disks: a thread that measures, and kills with an explanation.
 //!
-//! A task is killed when its log or its scratch directory has outgrown its limit, or when a disk is nearly full and this task
-//! holds more of it beyond its reservation than any other. What a task writes between two looks, it may have above a limit.
+//! A task is killed when its log or its scratch directory has outgrown its limit, or when a disk is nearly out of bytes or of
+//! inodes and this task holds more of it beyond its reservation than any other. What a task writes between two looks, it may
+//! have above a limit.
+
+mod usage;
 
 use std::{
-    collections::HashMap,
+    collections::BTreeMap,
     fs,
-    os::{fd::AsFd, unix::fs::MetadataExt},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
     thread,
     time::{Duration, Instant},
 };
 
-use rustix::{
-    fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat, statvfs},
-    path::Arg,
-};
-use worker_core::{OVER_LIMIT, disk_reserve};
+use usage::{Shortage, Unit, Walk, device_of, measure};
+use worker_core::{FILLED_DISK, OVER_LIMIT};
 
 use crate::{
     clock::now,
@@ -35,10 +36,6 @@ const PACE: u32 = 20;
 const RESPITE: Duration = Duration::from_secs(10);
 /// The log of a fork server begins anew at this length.
 const SERVER_LOG_BYTES: u64 = 16 << 20;
-/// Folders that are nested deeper than this count as larger than any limit; else they could hide files.
-const MAX_DEPTH: usize = 512;
-/// Folders with more entries than this also count as larger than any limit, which bounds a walk.
-const MAX_ENTRIES: usize = 20_000_000;
 
 /// Watches for as long as the keeper lives, and removes unused sandboxes and cgroups on the way.
 pub(crate) fn run(shared: &Shared) -> ! {
@@ -58,8 +55,11 @@ pub(crate) fn run(shared: &Shared) -> ! {
         tasks.iter().filter_map(|(task, disk)| Some((*task, long_log(disk)?))).for_each(kill);
         let start = Instant::now();
         if blame_due <= start {
-            let blamed = blame(&tasks).map(kill).is_some();
-            blame_due = Instant::now() + if blamed { RESPITE } else { start.elapsed() * PACE };
+            let blamed = blame(&tasks);
+            blame_due = Instant::now() + if blamed.is_some() { RESPITE } else { start.elapsed() * PACE };
+            if let Some((guilty, reason)) = blamed {
+                guilty.into_iter().map(|task| (task, reason.clone())).for_each(kill);
+            }
         }
         let start = Instant::now();
         if scratch_due <= start {
@@ -89,8 +89,9 @@ fn long_log(disk: &Disk) -> Option<String> {
 fn large_scratch(task: &Watched, disk: &Disk) -> Option<String> {
     let device = device_of(&disk.scratch).filter(|_| disk.scratch_mib > 0)?;
     // On the disk of the task's directory a file without a name may have been anywhere; `blame` counts it there.
-    let deleted = if device_of(&disk.directory) == Some(device) { 0 } else { deleted_bytes(task, device) };
-    (used_bytes(&disk.scratch).saturating_add(deleted) >> 20 > disk.scratch_mib).then(|| {
+    let deleted = if device_of(&disk.directory) == Some(device) { 0 } else { deleted(task, device, Unit::Bytes) };
+    let named = measure(Path::new(&disk.scratch), Unit::Bytes, Walk::Whole);
+    (named.saturating_add(deleted) >> 20 > disk.scratch_mib).then(|| {
         format!(
             "{OVER_LIMIT}its scratch directory holds more than the {} MiB that it asked for; raise --scratch",
             disk.scratch_mib
@@ -98,90 +99,55 @@ fn large_scratch(task: &Watched, disk: &Disk) -> Option<String> {
     })
 }
 
-/// The task that fills a disk which is nearly full. A task that holds less than the reserve is never the cause.
-fn blame<'a>(tasks: &[(&'a Watched, &Disk)]) -> Option<(&'a Watched, String)> {
-    let unreserved = |(task, disk): &(&'a Watched, &Disk)| {
-        let space = statvfs(&disk.directory).ok()?;
-        let reserve = disk_reserve(space.f_blocks.saturating_mul(space.f_frsize));
-        if space.f_bavail.saturating_mul(space.f_frsize) >= reserve {
-            return None;
+/// The tasks that fill a disk which is nearly full: one by itself, or all that share a home. Holding less than the reserve is
+/// never the cause.
+fn blame<'a>(tasks: &[(&'a Watched, &Disk)]) -> Option<(Vec<&'a Watched>, String)> {
+    let shortages: BTreeMap<_, _> = tasks
+        .iter()
+        .flat_map(|(_, disk)| Shortage::around(disk))
+        .map(|shortage| ((shortage.device, shortage.unit), shortage))
+        .collect();
+    shortages.values().find_map(|shortage| {
+        let mut holders = Vec::new();
+        let mut homes: BTreeMap<&str, Vec<&'a Watched>> = BTreeMap::new();
+        for &(task, disk) in tasks {
+            let deleted = deleted(task, shortage.device, shortage.unit);
+            holders.push((shortage.unreserved(disk, deleted, Walk::Whole), vec![task], "this task"));
+            homes.entry(disk.shared_home.as_str()).or_default().push(task);
         }
-        let device = device_of(&disk.directory)?;
-        let bytes = used_bytes(&disk.directory).saturating_add(deleted_bytes(task, device));
-        let (scratch, reserved) = match device_of(&disk.scratch) == Some(device) {
-            true => (used_bytes(&disk.scratch), disk.scratch_mib.saturating_mul(1 << 20)),
-            false => (0, 0),
-        };
-        Some((*task, bytes.saturating_add(scratch).saturating_sub(reserved))).filter(|(_, bytes)| *bytes > reserve)
+        for (home, sharers) in homes {
+            holders.push((shortage.held(home, Walk::Whole), sharers, "the home that this task shares"));
+        }
+        let (held, guilty, holder) = holders.into_iter().max_by_key(|(held, ..)| *held)?;
+        (held > shortage.reserve).then(|| (guilty, format!("{OVER_LIMIT}{}", shortage.explain(holder))))
+    })
+}
+
+/// The detail for a task that has failed on a nearly full disk, if most of the disk's content is its own. Such a task can end
+/// between two looks of the keeper.
+pub fn filled_by(disk: &Disk) -> Option<String> {
+    let is_cause = |shortage: &Shortage| {
+        let home = shortage.held(&disk.shared_home, Walk::Brief);
+        shortage.unreserved(disk, 0, Walk::Brief).saturating_add(home) > shortage.used / 2
     };
-    let (task, _) = tasks.iter().filter_map(unreserved).max_by_key(|(_, bytes)| *bytes)?;
-    let reason = "the worker's disk is nearly full, and this task holds the most of it without a reservation; \
-                  ask for space with --scratch";
-    Some((task, format!("{OVER_LIMIT}{reason}")))
+    let shortage = Shortage::around(disk).into_iter().find(is_cause)?;
+    Some(format!("{FILLED_DISK}{}", shortage.explain("this task")))
 }
 
-fn device_of(path: &str) -> Option<u64> {
-    Some(fs::metadata(path).ok()?.dev())
+/// The largest folder in `parent`, if their disk is nearly full and the folder holds more than the reserve.
+pub fn folder_to_evict(parent: &Path) -> Option<PathBuf> {
+    Shortage::at(parent).into_iter().find_map(|shortage| {
+        let folders = fs::read_dir(parent).ok()?.flatten().map(|entry| entry.path());
+        let (held, folder) = folders.map(|folder| (shortage.held(&folder, Walk::Whole), folder)).max()?;
+        (held > shortage.reserve).then_some(folder)
+    })
 }
 
-/// The size of the files on this device that a task has open and that have no name any more.
-fn deleted_bytes(task: &Watched, device: u64) -> u64 {
+/// The files on this device that a task has open and that have no name any more.
+fn deleted(task: &Watched, device: u64, unit: Unit) -> u64 {
     let processes = family::with_descendants([vec![task.main], task.orphans()].concat());
     let open = processes.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().flatten();
     let deleted =
         open.flat_map(|entry| fs::metadata(entry.path())).filter(|file| file.nlink() == 0 && file.dev() == device);
-    deleted.map(|file| (file.ino(), file.blocks() * 512)).collect::<HashMap<_, _>>().values().sum()
-}
-
-/// The space that a folder takes. No link is followed, whatever the task renames meanwhile.
-fn used_bytes(folder: &str) -> u64 {
-    let mut path: Vec<Dir> = open(CWD, folder).into_iter().collect();
-    let mut bytes = 0u64;
-    for _ in 0..MAX_ENTRIES {
-        let Some(current) = path.last_mut() else { return bytes };
-        let (Some(Ok(entry)), Ok(parent)) = (current.read(), current.fd()) else {
-            path.pop();
-            continue;
-        };
-        let name = entry.file_name();
-        if name == c"." || name == c".." {
-            continue;
-        }
-        let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
-        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-        // A file's size is divided among its hard links.
-        let names = if is_folder { 1 } else { found.st_nlink.max(1) as i64 };
-        bytes = bytes.saturating_add((found.st_blocks * 512 / names) as u64);
-        if is_folder && let Some(inner) = open(parent, name) {
-            path.push(inner);
-        }
-        if path.len() > MAX_DEPTH {
-            break;
-        }
-    }
-    u64::MAX
-}
-
-fn open(parent: impl AsFd, name: impl Arg) -> Option<Dir> {
-    Dir::new(openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?).ok()
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-
-    use super::*;
-
-    #[test]
-    fn a_file_counts_once_and_a_link_leads_nowhere() {
-        let root = tempfile::tempdir().unwrap();
-        let (at, used) = (|name: &str| root.path().join(name), || used_bytes(root.path().to_str().unwrap()));
-        fs::create_dir_all(at("a/b")).unwrap();
-        fs::write(at("a/b/file"), vec![1; 2 << 20]).unwrap();
-        fs::hard_link(at("a/b/file"), at("again")).unwrap();
-        std::os::unix::fs::symlink("/usr", at("link")).unwrap();
-        assert_eq!(used() >> 20, 2);
-        fs::create_dir_all(at(&"d/".repeat(MAX_DEPTH))).unwrap();
-        assert_eq!(used(), u64::MAX);
-    }
+    deleted.map(|file| (file.ino(), unit.of_file(file.blocks() * 512))).collect::<BTreeMap<_, _>>().values().sum()
 }

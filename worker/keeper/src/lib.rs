@@ -58,6 +58,7 @@ pub mod protocol {
 pub use cgroup::delegated_service;
 pub use client::Client;
 pub use clock::boottime_ms;
+pub use disk::{filled_by, folder_to_evict};
 pub use failure::Failure;
 pub use keeper::run;
 pub use sandbox::{Support, TEMPORARY, mount_points, probe, seal};

@@ -129,3 +129,23 @@ fn a_task_survives_its_agent_and_nothing_survives_its_keeper() {
         until("its cgroups are gone", SOON, || cgroups_of(keeper).is_empty());
     }
 }
+
+#[test]
+fn a_task_that_takes_all_inodes_or_fails_at_once_on_the_disk_it_filled_is_to_blame() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let Some(machine) = Machine::start_sandboxed(&grid, "small", "", Some(64)) else { return };
+    let remount = Command::new("mount").args(["-o", "remount,nr_inodes=5000"]).arg(machine.state()).status();
+    assert!(remount.unwrap().success());
+    let (neighbour, directory) = start_waiting(&grid, &HERE, ":", &machine.state());
+    for (script, explanation) in [
+        ("seq 5000 | xargs touch 2> /dev/null; sleep 100", "out of inodes"),
+        ("head -c 100M /dev/zero > f 2> /dev/null", "disk is nearly full"),
+    ] {
+        let (task, said) = end(&grid, &[], script);
+        assert!(text(&task, "cause") != "worker_lost" && said.contains(explanation), "{script}: {task} {said:.500}");
+        let work = machine.state().join(format!("tasks/{}.0.{}/work", task["job_id"], task["attempt"]));
+        until("its files are gone", SOON, || fs::read_dir(&work).into_iter().flatten().next().is_none());
+    }
+    fs::write(directory.join("work/go"), "").unwrap();
+    succeeds(&grid, neighbour);
+}

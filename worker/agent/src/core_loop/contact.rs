@@ -2,13 +2,14 @@
 
 use std::io;
 
-use worker_core::{Adopted, Checkpointing, End, Input, KeptSession};
+use worker_core::{Adopted, Checkpointing, End, Exit, Input, KeptSession, Key, OVER_LIMIT};
 use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event};
 use crate::{
     keeper::{self, Keeper},
     record::{Memo, Record},
+    sandbox,
 };
 
 impl Agent {
@@ -79,9 +80,10 @@ impl Agent {
                     }
                     let exit = exited.into();
                     // Only the logs of attempts that the core holds are ever needed.
-                    let exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
+                    let mut exit = if self.core.holds(&key) { self.measured(key, exit, None) } else { exit };
                     if exit.end != End::ExitCode || exit.exit_code != 0 {
                         self.look_at_disks();
+                        self.blame_for_disk(key, &mut exit);
                     }
                     self.step(Input::Exited { key, exit });
                 }
@@ -90,6 +92,17 @@ impl Agent {
             from_keeper::Message::Fed(fed) => self.fed(&fed),
             // An upgrade has a connection of its own.
             from_keeper::Message::NotUpgraded(_) => {}
+        }
+    }
+
+    /// Says so in the exit of a sandboxed task that has failed on a disk which it had filled.
+    fn blame_for_disk(&self, key: Key, exit: &mut Exit) {
+        let is_unexplained = matches!(exit.end, End::ExitCode | End::Signal) && !exit.detail.starts_with(OVER_LIMIT);
+        let Some(record) = self.records.get(&key).filter(|_| is_unexplained && self.sandbox.is_some()) else { return };
+        let scratch_gib = record.memo.resources.unwrap_or_default().scratch_gib;
+        let disk = sandbox::disk(&self.config, key, &record.directory, record.memo.user, scratch_gib);
+        if let Some(detail) = worker_keeper::filled_by(&disk) {
+            exit.detail = detail;
         }
     }
 

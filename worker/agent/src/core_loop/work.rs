@@ -18,6 +18,7 @@ use crate::{
     record::{Logs, Memo, Record},
     reuse::Lookup,
     room::{self, Room},
+    sandbox,
     stage::{Earlier, ResolvedOutput, UploadLabels},
     sweeper::{STDERR, STDOUT, WORK},
     vault::Vault,
@@ -192,8 +193,7 @@ impl Agent {
             after: after.map(keeper::key),
             room,
             disk: self.sandbox.is_some().then(|| {
-                let scratch = self.config.scratch.join(task.key.to_string());
-                self.config.sandbox.disk(&record.directory, &scratch, launch.resources.scratch_gib)
+                sandbox::disk(&self.config, task.key, &record.directory, record.memo.user, task.resources.scratch_gib)
             }),
             takes_input: task.job.spec.as_ref().is_some_and(|spec| spec.takes_input),
         };
@@ -301,6 +301,15 @@ impl Agent {
         } else {
             self.spools.forget(key);
             self.sweeper.sweep(record.directory);
+        }
+    }
+
+    /// Deletes the homes that were given up, once their tasks have ended.
+    pub(super) fn sweep_homes(&mut self) {
+        // Without its keeper the agent doesn't know what runs.
+        let (Some(users), Some(_)) = (&mut self.users, &self.keeper) else { return };
+        for home in users.abandoned_homes(|user| self.records.values().any(|record| record.memo.user == user)) {
+            self.sweeper.sweep(home);
         }
     }
 

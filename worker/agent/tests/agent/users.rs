@@ -3,6 +3,8 @@
 use std::{
     fs::{self, Permissions},
     os::unix::fs::{MetadataExt, PermissionsExt},
+    path::PathBuf,
+    process::Command,
 };
 
 use crate::grid::{Agent, Grid, await_true, command, key, read, summary};
@@ -156,4 +158,39 @@ async fn tasks_that_share_processes_share_their_owners_user() {
         session.acknowledge(sequence);
     }
     assert_ne!(users["ada"], users["bob"]);
+}
+
+/// A file system of 64 MiB, mounted for as long as this lives.
+struct SmallDisk(PathBuf);
+
+impl SmallDisk {
+    fn mount(path: PathBuf) -> Option<Self> {
+        fs::create_dir_all(&path).unwrap();
+        let status = Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(&path).status();
+        status.unwrap().success().then(|| Self(path))
+    }
+}
+
+impl Drop for SmallDisk {
+    fn drop(&mut self) {
+        // The grid finds its keeper by this file, and ends it afterwards.
+        let path = self.0.join("keeper.pid");
+        let pid = fs::read(&path);
+        let _ = Command::new("umount").arg("--lazy").arg(&self.0).status();
+        let _ = pid.and_then(|pid| fs::write(&path, pid));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_shared_home_that_fills_the_disk_ends_its_task_and_is_deleted() {
+    let Some((mut grid, start_worker)) = start().await else { return };
+    let Some(_disk) = SmallDisk::mount(grid.state_dir()) else { return eprintln!("SKIPPED: mounting is refused") };
+    let _agent = start_worker(&grid);
+    let mut session = grid.session().await;
+    let script = "[ -z \"$MILLGRID_FORK_SERVER\" ] || exit; head -c 62M /dev/zero > $HOME/large; sleep 100";
+    let spec = JobSpec { fork_server: Some(ForkServer::default()), ..command(&["sh", "-c", script]) };
+    session.grant(1, spec, &[key(1, 0)]);
+    let (_, ended) = session.ended().await;
+    assert!(ended.cause() == Cause::Signal && ended.detail.contains("the home that this task shares"), "{ended:?}");
+    await_true(|| fs::read_dir(grid.state_dir().join("homes")).unwrap().next().is_none());
 }

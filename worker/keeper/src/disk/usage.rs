@@ -1,0 +1,166 @@
+//! What a disk lacks, and how much of it a folder holds.
+
+use std::{
+    fs,
+    os::{fd::AsFd, unix::fs::MetadataExt},
+    path::Path,
+};
+
+use rustix::{
+    fs::{AtFlags, CWD, Dir, FileType, Mode, OFlags, openat, statat, statvfs},
+    path::Arg,
+};
+use worker_core::disk_reserve;
+
+use crate::protocol::Disk;
+
+/// Folders that are nested deeper than this count as larger than any limit; else they could hide files.
+const MAX_DEPTH: usize = 512;
+/// Folders with more entries than this also count as larger than any limit, which bounds a walk.
+const MAX_ENTRIES: usize = 20_000_000;
+/// The entries of a [`Walk::Brief`].
+const BRIEF_ENTRIES: usize = 10_000;
+/// A twentieth of a disk's inodes is to stay free, and at most so many.
+const RESERVED_FILES: u64 = 100_000;
+
+/// What a disk can run out of.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Unit {
+    Bytes,
+    Files,
+}
+
+impl Unit {
+    /// What a file of this size counts.
+    pub fn of_file(self, bytes: u64) -> u64 {
+        match self {
+            Self::Bytes => bytes,
+            Self::Files => 1,
+        }
+    }
+}
+
+/// How far a folder is measured.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Walk {
+    Whole,
+    /// Only the first entries count, for a caller that must not be held up.
+    Brief,
+}
+
+/// A disk that has less free than its reserve. All amounts are in its unit.
+#[derive(Debug)]
+pub(super) struct Shortage {
+    pub device: u64,
+    pub unit: Unit,
+    pub reserve: u64,
+    pub used: u64,
+}
+
+impl Shortage {
+    /// The shortages of the disk that holds a path.
+    pub fn at(path: &Path) -> Vec<Self> {
+        let (Ok(disk), Some(device)) = (statvfs(path), device_of(path)) else { return Vec::new() };
+        let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
+        // A file system without a limit on inodes reports a total of 0, and so has no reserve.
+        let amounts = [
+            (Unit::Bytes, bytes(disk.f_blocks), bytes(disk.f_bavail), disk_reserve(bytes(disk.f_blocks))),
+            (Unit::Files, disk.f_files, disk.f_favail, RESERVED_FILES.min(disk.f_files / 20)),
+        ];
+        let short = amounts.into_iter().filter(|(_, _, free, reserve)| free < reserve);
+        short.map(|(unit, total, free, reserve)| Self { device, unit, reserve, used: total - free }).collect()
+    }
+
+    /// The shortages of the disks that a task writes to.
+    pub fn around(disk: &Disk) -> Vec<Self> {
+        [&disk.directory, &disk.scratch].into_iter().flat_map(|path| Self::at(Path::new(path))).collect()
+    }
+
+    /// What a folder holds of this disk; 0 if it is missing or on another.
+    pub fn held(&self, folder: impl AsRef<Path>, walk: Walk) -> u64 {
+        let folder = folder.as_ref();
+        if device_of(folder) == Some(self.device) { measure(folder, self.unit, walk) } else { 0 }
+    }
+
+    /// What a task's own folders and its `deleted` files hold beyond its reservation.
+    pub fn unreserved(&self, disk: &Disk, deleted: u64, walk: Walk) -> u64 {
+        let has_reserved = self.unit == Unit::Bytes && device_of(&disk.scratch) == Some(self.device);
+        let reserved = if has_reserved { disk.scratch_mib.saturating_mul(1 << 20) } else { 0 };
+        let named = self.held(&disk.directory, walk).saturating_add(self.held(&disk.scratch, walk));
+        named.saturating_add(deleted).saturating_sub(reserved)
+    }
+
+    /// The reason and the way out, for the owner of the task that is blamed.
+    pub fn explain(&self, holder: &str) -> String {
+        match self.unit {
+            Unit::Bytes => format!(
+                "the worker's disk is nearly full, and {holder} holds the most of it without a reservation; \
+                 ask for space with --scratch"
+            ),
+            Unit::Files => {
+                format!("the worker's disk is nearly out of inodes, and {holder} has the most; write fewer files")
+            }
+        }
+    }
+}
+
+pub(super) fn device_of(path: impl AsRef<Path>) -> Option<u64> {
+    Some(fs::metadata(path).ok()?.dev())
+}
+
+/// What a folder holds. No link is followed, whatever the task renames meanwhile.
+pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
+    let mut path: Vec<Dir> = open(CWD, folder).into_iter().collect();
+    let mut sum = 0u64;
+    for step in 0..MAX_ENTRIES {
+        if walk == Walk::Brief && step == BRIEF_ENTRIES {
+            return sum;
+        }
+        let Some(current) = path.last_mut() else { return sum };
+        let (Some(Ok(entry)), Ok(parent)) = (current.read(), current.fd()) else {
+            path.pop();
+            continue;
+        };
+        let name = entry.file_name();
+        if name == c"." || name == c".." {
+            continue;
+        }
+        let Ok(found) = statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) else { continue };
+        let is_folder = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
+        // A file's size is divided among its hard links.
+        let names = if is_folder { 1 } else { found.st_nlink.max(1) as i64 };
+        sum = sum.saturating_add(unit.of_file((found.st_blocks * 512 / names) as u64));
+        if is_folder && let Some(inner) = open(parent, name) {
+            path.push(inner);
+        }
+        if path.len() > MAX_DEPTH {
+            break;
+        }
+    }
+    u64::MAX
+}
+
+fn open(parent: impl AsFd, name: impl Arg) -> Option<Dir> {
+    Dir::new(openat(parent, name, OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC, Mode::empty()).ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    #[test]
+    fn a_file_counts_once_and_a_link_leads_nowhere() {
+        let root = tempfile::tempdir().unwrap();
+        let (at, used) = (|name: &str| root.path().join(name), || measure(root.path(), Unit::Bytes, Walk::Whole));
+        fs::create_dir_all(at("a/b")).unwrap();
+        fs::write(at("a/b/file"), vec![1; 2 << 20]).unwrap();
+        fs::hard_link(at("a/b/file"), at("again")).unwrap();
+        std::os::unix::fs::symlink("/usr", at("link")).unwrap();
+        assert_eq!(used() >> 20, 2);
+        assert_eq!(measure(root.path(), Unit::Files, Walk::Brief), 5);
+        fs::create_dir_all(at(&"d/".repeat(MAX_DEPTH))).unwrap();
+        assert_eq!(used(), u64::MAX);
+    }
+}
