@@ -164,3 +164,30 @@ fn a_worker_is_upgraded_in_place_and_its_task_goes_on() {
     fs::write(directory.join("work/go"), "").unwrap();
     assert_eq!(succeeds(&grid, id), user + "end\n");
 }
+
+#[test]
+fn a_kill_leaves_neither_a_scratch_directory_nor_the_daemon_of_a_guest() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let state = grid.state().join("worker-1");
+    for victim in VICTIMS {
+        let options = ["--scratch", "1G", "--mem", "64M", "--at-most-once"];
+        let (id, directory) = start_waiting(&grid, &options, "echo x > $MILLGRID_SCRATCH/f; echo x > $HOME/f", &state);
+        until("its start is known", SOON, || text(&grid.task(id), "state") == "running");
+        let daemon = "setsid -w sh -c 'sleep 100 &' < /dev/null > /dev/null 2>&1";
+        grid.millgrid(["task", "exec", &id.to_string(), "--", "sh", "-c", daemon]).ok();
+        let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
+        grid.dev("kill", victim).ok();
+        let keeper_lives = victim.contains(&"--agent-only");
+        if keeper_lives {
+            fs::write(directory.join("work/go"), "").unwrap();
+            until("it ends without an agent", SOON, || processes_of(&directory).is_empty());
+        }
+        if victim[0] == "worker-1" {
+            grid.dev("restart", &["worker-1"]).ok();
+        }
+        let job = grid.wait_for_end(id, SOON);
+        assert_eq!(text(&job, "state"), if keeper_lives { "succeeded" } else { "failed" }, "{victim:?}");
+        until("its scratch directory is gone", SOON, || fs::read_dir(state.join("scratch")).unwrap().next().is_none());
+        check_nothing_is_left(&grid, keeper, victim);
+    }
+}
