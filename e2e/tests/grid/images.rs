@@ -281,7 +281,15 @@ fn tasks_get_the_device_nodes_of_gpus_and_not_those_of_disks() {
     let _machine = Machine::start_sandboxed_after(prelude, &grid, "gpu", &extra, None).unwrap();
     let script = "cd /dev; test ! -e sda
         for name in nvidia0 nvidiactl nvidia-uvm kfd dri/renderD128; do test -c $name; echo > $name; cat $name; done";
-    run(&grid, &layout.reference(), &["--gpus", "1"], script).ok();
-    grid.millgrid(["run", "--gpus", "1", "--", "sh", "-ec", script]).ok();
-    run(&grid, &layout.reference(), &[], "for name in nvidia0 nvidiactl kfd dri; do test ! -e /dev/$name; done").ok();
+    // The pool makes jobs with GPUs feasible; their constraint keeps it from starting a machine.
+    grid.shell("millgrid pool create big --max 1 --cpus 2 --mem 1G --gpus 3").ok();
+    run(&grid, &layout.reference(), &["--constraint=machine=gpu", "--gpus=1"], script).ok();
+    grid.millgrid(["run", "--constraint=machine=gpu", "--gpus=1", "--", "sh", "-ec", script]).ok();
+    run(
+        &grid,
+        &layout.reference(),
+        &["--constraint=machine=gpu"],
+        "for name in nvidia0 nvidiactl kfd dri; do test ! -e /dev/$name; done",
+    )
+    .ok();
 }
