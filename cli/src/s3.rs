@@ -203,7 +203,7 @@ fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &E, what: &str, at:
 
 /// An error and all its causes, in one line for people.
 fn with_causes(error: &(dyn Error + 'static)) -> String {
-    let chain = std::iter::successors(Some(error), |error| error.source());
+    let chain = std::iter::successors(Some(error), |&error| error.source());
     chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 

@@ -98,11 +98,7 @@ impl Grid {
                 let index = self.log.len() as u64;
                 self.tell(member, Input::ReadReady { context, index });
             }
-            Effect::StoreSegment { number, data } => {
-                if self.storing.contains(&member) {
-                    self.store(member, number, data);
-                }
-            }
+            Effect::StoreSegment { number, data } if self.storing.contains(&member) => self.store(member, number, data),
             Effect::Report(report) => {
                 for other in (0..self.cores.len()).filter(|other| *other != member) {
                     self.tell(other, Input::Reported(Box::new(report.clone())));

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{Grid, Machine, Options};
+use e2e::{CommandLine, Grid, Machine, Options};
 
 use super::{start_waiting, succeeds};
 
