@@ -283,6 +283,12 @@ impl<T> Table<T> {
         self.waiting.len()
     }
 
+    /// The order that [`Table::next_order`] would return, unless the session has expired.
+    pub fn peek_order(&self) -> Option<&T> {
+        let mut waiting = self.waiting.iter().filter_map(|key| self.processes.get(key));
+        waiting.find(|process| matches!(process.phase, Phase::Waiting)).map(|process| &process.order.what)
+    }
+
     /// The next process to make, answered by [`Table::made`] or [`Table::not_made`].
     pub fn next_order(&mut self, now: Now) -> Option<(Key, &mut T)> {
         let key = loop {

@@ -74,7 +74,8 @@ impl Limits {
         Limits { memory_mib: spawn.memory_mib, cpu_milli: spawn.cpu_milli, processes }
     }
 
-    fn need_new_group(&self) -> bool {
+    /// Whether the task needs a cgroup that no other has used.
+    pub fn need_new_group(&self) -> bool {
         self.processes > 0 && self.memory_mib > 0
     }
 }

@@ -255,7 +255,7 @@ impl Keeper<'_> {
         let mut table = self.shared.lock();
         let over: Vec<Leaving> = heard.into_iter().filter_map(|pid| table.hear(pid, now)).collect();
         drop(table);
-        self.shared.tell(over);
+        self.shared.tell(over, |orders| self.shared.wake_spawners(orders));
     }
 
     /// The newest connection is the agent; what an older one sent but was not read is lost, as it would be had

@@ -28,12 +28,24 @@ impl Quarters {
         control: Option<RawFd>,
         stack: &mut Stack,
     ) -> io::Result<Spawned> {
-        let cgroups = self.slot.as_deref().map(Slot::entrances).unwrap_or_default();
-        let make = move |stack: &mut Stack| spawn(&prepared, inlet, outlets, mark, &cgroups, control, stack);
+        let make = self.spawning(prepared, inlet, outlets, mark, control);
         match &self.cell {
             Some(cell) => cell.run(make),
             None => make(stack),
         }
+    }
+
+    /// The function that makes the process. If there is a cell, the cell's thread must run it.
+    pub fn spawning(
+        &self,
+        prepared: Prepared,
+        inlet: Option<RawFd>,
+        outlets: [RawFd; 2],
+        mark: Option<Mark>,
+        control: Option<RawFd>,
+    ) -> impl FnOnce(&mut Stack) -> io::Result<Spawned> + use<> {
+        let cgroups = self.slot.as_deref().map(Slot::entrances).unwrap_or_default();
+        move |stack| spawn(&prepared, inlet, outlets, mark, &cgroups, control, stack)
     }
 
     /// See [`Cell::orphans`]; none without a sandbox.

@@ -8,6 +8,7 @@
 
 use std::{
     collections::HashMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -18,7 +19,7 @@ use crate::{
     process,
     sandbox::Tenant,
     shared::Shared,
-    signals,
+    signals, spawner,
     table::Leaving,
 };
 
@@ -33,7 +34,7 @@ const STRAYS: Duration = Duration::from_secs(1);
 
 /// Reaps every child as it ends, for as long as the keeper lives.
 /// `adopted` are the tasks and inits from before an upgrade; all else from that time is killed.
-pub(crate) fn run(shared: &Shared, adopted: Vec<i32>) -> ! {
+pub(crate) fn run(shared: &Arc<Shared>, adopted: Vec<i32>) -> ! {
     signals::block_all();
     let mut reaper = Reaper::new(shared);
     reaper.orphans = reaper.orphans.except(adopted);
@@ -56,7 +57,7 @@ pub(crate) fn run(shared: &Shared, adopted: Vec<i32>) -> ! {
 }
 
 struct Reaper<'a> {
-    shared: &'a Shared,
+    shared: &'a Arc<Shared>,
     orphans: Orphans,
     /// The orphans that were seen and not reaped yet.
     known: HashMap<i32, Orphan>,
@@ -79,7 +80,7 @@ struct Orphan {
 }
 
 impl<'a> Reaper<'a> {
-    fn new(shared: &'a Shared) -> Reaper<'a> {
+    fn new(shared: &'a Arc<Shared>) -> Reaper<'a> {
         Reaper {
             shared,
             orphans: Orphans::new(),
@@ -170,7 +171,7 @@ impl<'a> Reaper<'a> {
             }
         }
         if !left.is_empty() {
-            self.shared.tell(left);
+            self.shared.tell(left, |_| spawner::dispatch(self.shared));
         }
     }
 
@@ -263,7 +264,7 @@ mod tests {
 
     #[test]
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
-        let shared = Shared::new(Table::new(), None).unwrap();
+        let shared = Arc::new(Shared::new(Table::new(), None).unwrap());
         let (mut child, pid, mark) = marked(&shared);
         let newest = shared.lock().begin_making();
         let mut reaper = Reaper::new(&shared);
@@ -280,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
-        let shared = Shared::new(Table::new(), None).unwrap();
+        let shared = Arc::new(Shared::new(Table::new(), None).unwrap());
         let mut making = shared.lock().begin_making();
         let (mut child, pid, _) = marked(&shared);
         let mut reaper = Reaper::new(&shared);

@@ -74,6 +74,11 @@ impl Cells {
         Cell::build(sandbox, tenant, self.firewall(sandbox)?).map(Arc::new)
     }
 
+    /// Whether a task could get this sandbox now, without a new cell.
+    pub fn has_idle(&self, sandbox: &Sandbox) -> bool {
+        self.idle().iter().any(|(cell, _)| cell.sandbox() == sandbox)
+    }
+
     /// Cells of other images stay for their own tasks.
     fn take_idle(&self, sandbox: &Sandbox) -> Option<Arc<Cell>> {
         let mut idle = self.idle();

@@ -123,8 +123,8 @@ impl Shared {
         slot.map_err(|error| io::Error::new(error.kind(), format!("can't set its limits: {error}")))
     }
 
-    /// Reports the ends of tasks whose processes are gone, and has their successors spawned.
-    pub fn tell(&self, tasks: Vec<Leaving>) {
+    /// Reports the ends of tasks whose processes are gone, and calls `spawn` with the number of orders that wait then.
+    pub fn tell(&self, tasks: Vec<Leaving>, spawn: impl FnOnce(usize)) {
         let left: Vec<Left> = tasks.into_iter().map(|task| task.settle(&self.streams, &self.cells)).collect();
         let mut table = self.lock();
         let now = now();
@@ -133,7 +133,7 @@ impl Shared {
         let orders = table.core.orders();
         drop(table);
         // First: a processor without a task is worse than an end that is told a little later.
-        self.wake_spawners(orders);
+        spawn(orders);
         if can_wait { self.wake_soon() } else { self.wake() }
     }
 

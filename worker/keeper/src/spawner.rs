@@ -1,8 +1,15 @@
-//! A spawning thread: takes orders, makes processes. A few of them, since each sleeps while a program is loaded.
+//! Makes the processes of tasks. A thread sleeps while its new process loads a program, so there are a few spawning threads.
+//!
+//! A sandboxed process is made by the thread of its cell, and no other thread waits for that: each wake-up of a thread costs
+//! a few percent of a tiny task.
 
-use std::{io, sync::Arc};
+use std::{
+    fmt::Display,
+    io,
+    sync::{Arc, MutexGuard},
+};
 
-use worker_core::End;
+use worker_core::{End, Key};
 
 use crate::{
     cgroup::Limits,
@@ -17,84 +24,144 @@ use crate::{
     signals,
     spawn::{Spawned, Stack},
     streams::Written,
-    table::{Made, Order},
+    table::{Made, Order, Table, Tried},
 };
 
 /// Works for as long as the keeper lives: the processes made here die with this very thread.
-pub(crate) fn run(shared: &Shared, mut stack: Stack) -> ! {
+pub(crate) fn run(shared: &Arc<Shared>, mut stack: Stack) -> ! {
     signals::block_all();
-    loop {
-        let order = next(shared);
-        let number = order.number;
-        make(shared, &mut stack, order);
-        shared.lock().end_making(number);
-        shared.entered.notify_all();
-        shared.wake_soon();
-    }
-}
-
-fn next(shared: &Shared) -> Order {
     let mut table = shared.lock();
     loop {
-        if let Some(order) = table.next_order(now()) {
-            return order;
+        if let Some(tried) = table.handed_back.pop() {
+            enter(shared, table, tried, None);
+        } else if let Some(order) = table.next_order(now()) {
+            drop(table);
+            make(shared, Some(&mut stack), order);
+        } else {
+            if table.has_unsent() {
+                shared.wake_soon();
+            }
+            table = shared.ordered.wait(table).expect("a panic ends the process");
+            continue;
         }
-        if table.has_unsent() {
-            shared.wake_soon();
-        }
-        table = shared.ordered.wait(table).expect("a panic ends the process");
+        table = shared.lock();
     }
 }
 
-fn make(shared: &Shared, stack: &mut Stack, order: Order) {
-    let Order { key, spawn: mut wanted, .. } = order;
-    let not_made = |end, detail| shared.lock().decide(|core| core.not_made(key, end, detail, now()));
-    let prepared = match Prepared::new(&wanted) {
-        Ok(prepared) => prepared,
-        Err((end, detail)) => return not_made(end, detail),
+/// Has the waiting orders made. The caller, who must block all signals, passes the first to an idle cell itself where that
+/// involves no waiting.
+pub(crate) fn dispatch(shared: &Arc<Shared>) {
+    let is_quick = |spawn: &Spawn| {
+        spawn.fork_server.is_empty()
+            && !Limits::of(spawn).need_new_group()
+            && spawn.room.as_ref().is_some_and(|room| room.alias.is_none())
+            && spawn.sandbox().is_some_and(|sandbox| shared.cells.has_idle(sandbox))
     };
-    let written = match shared.streams.open(&wanted, &prepared.room) {
-        Ok(written) => written,
-        Err(failure) => return not_made(End::NotStarted, format!("cannot make a pipe: {failure}")),
+    let mut table = shared.lock();
+    let quick = if table.core.peek_order().is_some_and(is_quick) { table.next_order(now()) } else { None };
+    let others = table.core.orders();
+    drop(table);
+    if let Some(order) = quick {
+        make(shared, None, order);
+    }
+    shared.wake_spawners(others);
+}
+
+/// `stack` is needed for an order without a sandbox.
+fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, Order { key, spawn, number }: Order) {
+    let (prepared, made, forked) = match prepare(shared, spawn) {
+        Ok(ready) => ready,
+        Err(failure) => return give_up(shared, key, number, failure),
     };
-    let input = wanted.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room)).transpose();
-    let mut input = match input {
-        Ok(input) => input,
-        Err(failure) => {
-            shared.streams.close(written);
-            return not_made(End::NotStarted, format!("cannot make a pipe: {failure}"));
+    if let Some(lent) = &forked {
+        let spawned = Ok(Spawned { pid: lent.pid(), failure: None });
+        return enter(shared, shared.lock(), Tried { key, number, spawned, made }, forked);
+    }
+    let inlet = made.input.as_ref().and_then(Input::descriptor);
+    let spawn = made.quarters.spawning(prepared, inlet, made.written.descriptors(), made.mark, None);
+    let Some(cell) = made.quarters.cell.clone() else {
+        let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
+        return enter(shared, shared.lock(), Tried { key, number, spawned, made }, None);
+    };
+    let shared = Arc::clone(shared);
+    cell.begin(move |stack| {
+        let tried = Tried { key, number, spawned: spawn(stack), made };
+        let mut table = shared.lock();
+        // This thread sees the sandbox's files and `/proc`. Cleaning up and signalling need the machine's.
+        if tried.spawned.is_err() || table.core.signal(&key).is_some() {
+            table.handed_back.push(tried);
+            shared.wake_spawners(1);
+        } else {
+            enter(&shared, table, tried, None);
         }
+    });
+}
+
+/// All that a task needs besides its process; that too, if a fork server has made it.
+fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, Made, Option<Lent>), (End, String)> {
+    let prepared = Prepared::new(&spawn)?;
+    let input = spawn.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
+    let input = input.transpose().map_err(|error| cannot_make("pipe", error))?;
+    let written = shared.streams.open(&spawn, &prepared.room).map_err(|error| cannot_make("pipe", error))?;
+    let forked = fork(shared, &spawn, &written);
+    let (mark, quarters) = match &forked {
+        Some(lent) => (lent.mark(), Ok(lent.quarters().clone())),
+        None => (shared.next_mark(), shared.quarters(&spawn, Tenant::Task)),
     };
-    let forked = fork(shared, &wanted, &written);
-    let mark = forked.as_ref().map_or_else(|| shared.next_mark(), Lent::mark);
-    let spawned = match &forked {
-        Some(lent) => Ok((Spawned { pid: lent.pid(), failure: None }, lent.quarters().clone())),
-        None => shared.quarters(&wanted, Tenant::Task).and_then(|quarters| {
-            let inlet = input.as_ref().and_then(Input::descriptor);
-            Ok((quarters.spawn(prepared, inlet, written.descriptors(), mark, None, stack)?, quarters))
-        }),
-    };
+    match quarters {
+        Ok(quarters) => {
+            let (disk, memory_mib) = (spawn.disk.take().map(Arc::new), spawn.memory_mib);
+            let made = Made { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn, visits: None };
+            Ok((prepared, made, forked))
+        }
+        Err(error) => {
+            shared.streams.close(written);
+            Err(cannot_make("process", error))
+        }
+    }
+}
+
+/// Enters the outcome of a spawn in the table.
+fn enter(shared: &Shared, mut table: MutexGuard<'_, Table>, tried: Tried, forked: Option<Lent>) {
+    let Tried { key, number, spawned, mut made } = tried;
     match spawned {
-        Err(failure) => {
-            shared.streams.close(written);
-            not_made(End::NotStarted, format!("cannot make a process: {failure}"));
-        }
-        Ok((spawned, quarters)) => {
-            input.iter_mut().for_each(Input::hand_over);
-            let mut table = shared.lock();
-            let disk = wanted.disk.take().map(Arc::new);
-            let memory_mib = wanted.memory_mib;
-            let made =
-                Made { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn: wanted, visits: None };
+        Ok(spawned) => {
+            made.input.iter_mut().for_each(Input::hand_over);
+            if made.memory_mib > 0 {
+                shared.to_watch.notify_one();
+            }
             table.made(key, spawned, made, now());
             if let Some(lent) = forked.filter(|lent| shared.listen_to(lent).is_ok()) {
                 table.servers.lend(lent);
             }
-            if memory_mib > 0 {
-                shared.to_watch.notify_one();
-            }
+            finish(shared, table, number);
+        }
+        Err(error) => {
+            drop(table);
+            shared.streams.close(made.written);
+            give_up(shared, key, number, cannot_make("process", error));
         }
     }
+}
+
+/// Ends a task that got no process.
+fn give_up(shared: &Shared, key: Key, number: u64, (end, detail): (End, String)) {
+    let mut table = shared.lock();
+    table.decide(|core| core.not_made(key, end, detail, now()));
+    // The task that was ordered behind this one may start now.
+    shared.wake_spawners(table.core.orders());
+    finish(shared, table, number);
+}
+
+fn finish(shared: &Shared, mut table: MutexGuard<'_, Table>, number: u64) {
+    table.end_making(number);
+    drop(table);
+    shared.entered.notify_all();
+    shared.wake_soon();
+}
+
+fn cannot_make(what: &str, error: impl Display) -> (End, String) {
+    (End::NotStarted, format!("cannot make a {what}: {error}"))
 }
 
 /// The process from the fork server that the order names, if it has one.

@@ -11,6 +11,7 @@ mod handover;
 
 use std::{
     collections::{BTreeSet, HashMap, HashSet},
+    io,
     sync::Arc,
 };
 
@@ -53,6 +54,14 @@ pub(crate) struct Order {
     pub spawn: Spawn,
     /// The number of this spawn, for [`Table::end_making`].
     pub number: u64,
+}
+
+/// The outcome of an [`Order`], before it is entered in the table.
+pub(crate) struct Tried {
+    pub key: Key,
+    pub number: u64,
+    pub spawned: io::Result<Spawned>,
+    pub made: Made,
 }
 
 /// The main process of a task.
@@ -119,6 +128,8 @@ pub(crate) struct Table {
     pub servers: Servers,
     /// The numbers of the spawns under way, whose children may not be in the table yet.
     making: BTreeSet<u64>,
+    /// Outcomes that the thread of a cell has left to a spawning thread.
+    pub handed_back: Vec<Tried>,
     /// The number of the latest spawn.
     newest: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
@@ -141,6 +152,7 @@ impl Table {
             marks: HashSet::new(),
             servers: Servers::default(),
             making: BTreeSet::new(),
+            handed_back: Vec::new(),
             newest: 0,
             suspects: HashMap::new(),
             reading: BTreeSet::new(),

@@ -87,8 +87,13 @@ impl Cell {
     /// Runs a function on the cell's thread, so that the process which it makes is born inside.
     pub fn run<T: Send + 'static>(&self, work: impl FnOnce(&mut Stack) -> T + Send + 'static) -> T {
         let (tell, done) = mpsc::sync_channel(1);
-        let _ = self.work.send(Box::new(move |stack| drop(tell.send(work(stack)))));
+        self.begin(move |stack| drop(tell.send(work(stack))));
         done.recv().expect("the thread lives as long as its cell")
+    }
+
+    /// The same, without waiting for the function.
+    pub fn begin(&self, work: impl FnOnce(&mut Stack) + Send + 'static) {
+        self.work.send(Box::new(work)).expect("the thread lives as long as its cell");
     }
 
     /// Must succeed before anything is run for a guest.

@@ -128,3 +128,32 @@ fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
     log.set_len(17 << 20).unwrap();
     until("the server's long log is emptied", || log.metadata().unwrap().len() == 0);
 }
+
+/// Some of the stops arrive while the sandbox's own thread makes the process.
+#[test]
+fn a_stop_reaches_a_process_at_any_moment_of_its_start() {
+    let Some(mut keeper) = start() else { return };
+    for job in 1..200 {
+        let order =
+            Spawn { room: room(&keeper, USER + 40), grace_ms: 60_000, ..spawn(&keeper, job, &["sleep", "100"]) };
+        keeper.send([Message::Spawn(order)]);
+        std::thread::sleep(std::time::Duration::from_micros(job * 5));
+        keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: false })]);
+        let exited = keeper.exited(key(job));
+        assert!(exited.end() == End::Stopped && exited.signal != libc::SIGKILL, "{exited:?}");
+    }
+    assert_eq!(sleepers(USER + 40), 0);
+}
+
+#[test]
+fn a_chain_goes_on_in_one_sandbox_behind_tasks_that_get_no_process() {
+    let Some(mut keeper) = start() else { return };
+    let scripts = ["echo $$", "zero\0byte", "echo $$", "echo $$"];
+    let order =
+        |(job, script)| Spawn { after: (job > 1).then(|| key(job - 1)), ..shell(&keeper, job, USER + 41, script) };
+    let orders: Vec<Message> = (1..).zip(scripts).map(order).map(Message::Spawn).collect();
+    keeper.send(orders);
+    let ends = [1, 2, 3, 4].map(|job| keeper.exited(key(job)).end());
+    assert_eq!(ends, [End::ExitCode, End::CommandNotExecutable, End::ExitCode, End::ExitCode]);
+    assert_eq!([1, 3, 4].map(|job| stdout(&keeper, job)), ["2\n", "3\n", "4\n"]);
+}
