@@ -23,6 +23,7 @@ pub mod issuing;
 pub mod member;
 pub mod permissions;
 pub mod private;
+pub mod program;
 pub mod serve;
 pub mod status;
 pub mod tls;
