@@ -45,6 +45,8 @@ const SPARE: &str = "spare-";
 const SOME: usize = 16;
 /// The idle time after which spare directories are made.
 const IDLE: Duration = Duration::from_millis(100);
+/// The idle time after which spare directories lose the names and users of their last attempts.
+const REST: Duration = Duration::from_millis(1_500);
 /// A working directory with at most this many files is emptied and reused.
 const FILES: usize = 16;
 /// The thread wakes no more often than this while there is a lot to do.
@@ -68,12 +70,19 @@ struct Spare {
     is_handed_over: bool,
 }
 
+impl Spare {
+    /// Whether it still has the name of an attempt.
+    fn is_used(&self) -> bool {
+        !self.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(SPARE.as_bytes()))
+    }
+}
+
 /// What is to be deleted.
 #[derive(Debug)]
 enum Dirt {
     /// A directory with all that is in it.
     Directory(PathBuf),
-    /// What is in a working directory whose spools are still needed.
+    /// What is in a folder of an attempt whose spools are still needed.
     Files(PathBuf),
 }
 
@@ -100,8 +109,19 @@ impl Sweeper {
             let _ = rustix::process::nice(BACKGROUND);
             let mut maker = Some(Maker::new(tasks.clone()));
             loop {
-                let first = match received.recv_timeout(if maker.is_some() { IDLE } else { Duration::MAX }) {
+                let patience = match (&maker, lock(&kept).iter().any(Spare::is_used)) {
+                    (Some(_), _) => IDLE,
+                    (None, true) => REST,
+                    (None, false) => Duration::MAX,
+                };
+                let first = match received.recv_timeout(patience) {
                     Ok(first) => first,
+                    Err(RecvTimeoutError::Timeout) if maker.is_none() => {
+                        if let Err(error) = refresh(&kept) {
+                            tracing::warn!("can't delete a spare directory in {}: {error}", tasks.display());
+                        }
+                        continue;
+                    }
                     Err(RecvTimeoutError::Timeout) => {
                         maker = maker.and_then(|maker| maker.make_some(&kept));
                         continue;
@@ -136,9 +156,11 @@ impl Sweeper {
         self.sweep(aside.unwrap_or(directory));
     }
 
-    /// Deletes what is in an attempt's working directory, likewise; the spools beside it stay.
+    /// Deletes what is in an attempt's working directory and home, likewise; the spools beside them stay.
     pub fn sweep_work(&self, directory: &Path) {
-        let _ = self.dirt.send(Dirt::Files(directory.join(WORK)));
+        for name in [WORK, HOME] {
+            let _ = self.dirt.send(Dirt::Files(directory.join(name)));
+        }
     }
 
     /// Gives an attempt the empty directory that a task of the same job has left, still owned by that task's user; whether
@@ -215,6 +237,21 @@ impl Maker {
         }
         Ok(directory)
     }
+}
+
+/// Makes used spares look like fresh ones, so that an idle worker shows no directory of an attempt that has ended.
+fn refresh(spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
+    let mut numbers = 0..SPARES;
+    let next_used = || lock(spares).extract_if(.., |spare| spare.is_used()).next();
+    for Spare { path: used, is_handed_over } in std::iter::from_fn(next_used) {
+        let mut names = numbers.by_ref().map(|number| used.with_file_name(format!("{SPARE}{number}")));
+        let is_ours = !is_handed_over || room::take_back(&used).is_ok();
+        match names.find(|name| !name.exists()).filter(|name| is_ours && fs::rename(&used, name).is_ok()) {
+            Some(path) => lock(spares).push(Spare { path, is_handed_over: false }),
+            None => remove(&used)?,
+        }
+    }
+    Ok(())
 }
 
 fn sweep(directory: &Path, spares: &Mutex<Vec<Spare>>) -> io::Result<()> {
@@ -342,6 +379,30 @@ mod tests {
         fs::write(&left, "").unwrap();
         sweeper.make(&folder.path().join("next")).unwrap();
         assert!(!left.exists(), "what a dead agent left isn't found by a task");
+    }
+
+    #[test]
+    fn a_home_is_emptied_before_the_logs_leave_and_an_idle_worker_keeps_no_name_of_an_attempt() {
+        let tasks = tempfile::tempdir().unwrap();
+        let [first, second] = ["1.0.1", "1.1.1"].map(|name| tasks.path().join(name));
+        let sweeper = Sweeper::start(tasks.path().into()).unwrap();
+        let await_gone = |path: &Path| {
+            let start = std::time::Instant::now();
+            while path.exists() {
+                assert!(start.elapsed() < Duration::from_secs(60), "{path:?} stays");
+                thread::sleep(PAUSE);
+            }
+        };
+        for directory in [&first, &second] {
+            sweeper.make(directory).unwrap();
+        }
+        fs::create_dir(first.join(HOME)).unwrap();
+        fs::write(first.join("home/large"), "x").unwrap();
+        sweeper.sweep_work(&first);
+        sweeper.sweep(second.clone());
+        await_gone(&first.join("home/large"));
+        await_gone(&second);
+        assert!(first.exists() && lock(&sweeper.spares).iter().all(|spare| spare.path.join(WORK).is_dir()));
     }
 
     #[test]
