@@ -88,6 +88,8 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
         "key": file("key")?,
         "state_dir": text(state.disk(name))?,
         "cpus": record.worker_cpus,
+        // Each worker would otherwise offer all GPUs of the one machine.
+        "gpus": 0,
         "memory": format!("{}M", share.memory_mib),
         // At least 1 MiB, since zero is not a valid size.
         "scratch_size": format!("{}M", share.free_disk_mib.max(1)),

@@ -92,7 +92,7 @@ pub struct Keys {
     /// Memory for tasks, e.g. 8G; the machine's by default.
     #[arg(long)]
     memory: Option<String>,
-    /// Gpus for tasks; none by default.
+    /// Gpus for tasks; by default one for each node `/dev/nvidiaN` at the worker's start.
     #[arg(long)]
     gpus: Option<u32>,
     /// Directory for the tasks' scratch space; below the state directory by default.
@@ -400,7 +400,7 @@ impl Config {
             capacity: Capacity {
                 cpu_milli: (cpus * 1000.0).round() as u64,
                 memory_mib,
-                gpus: written.gpus.unwrap_or(0),
+                gpus: written.gpus.unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
                 scratch_gib,
             },
             labels: with_known(written.labels),

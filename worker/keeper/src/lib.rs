@@ -61,6 +61,6 @@ pub use clock::boottime_ms;
 pub use disk::{filled_by, folder_to_evict};
 pub use failure::Failure;
 pub use keeper::run;
-pub use sandbox::{Support, TEMPORARY, mount_points, probe, seal};
+pub use sandbox::{Support, TEMPORARY, count_gpus, mount_points, probe, seal};
 pub use socket::connect;
 pub use upgrade::{HANDOVER_VERSION, own_program};

@@ -20,6 +20,7 @@ use std::{
 };
 
 pub(crate) use cell::{Cell, Tenant, bound_capabilities};
+pub use devices::count_gpus;
 use firewall::Firewall;
 pub use mounts::{TEMPORARY, mount_points};
 pub use seccomp::seal;

@@ -1,5 +1,7 @@
 //! The entries of the machine's `/dev` that a sandbox has too, with the permissions that they have there.
 
+use std::{fs, path::Path};
+
 const BASIC: [&str; 6] = ["null", "zero", "full", "random", "urandom", "tty"];
 /// The beginnings of the names of accelerators and RDMA devices, which the grid doesn't count.
 const UNCOUNTED: [&str; 3] = ["accel", "neuron", "infiniband"];
@@ -21,6 +23,12 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
     names.iter().map(String::as_str).filter(is_shown).collect()
 }
 
+/// How many GPUs have a node `nvidiaN` in this folder of devices.
+pub fn count_gpus(devices: &Path) -> u32 {
+    let entries = fs::read_dir(devices).into_iter().flatten().flatten();
+    entries.filter_map(|entry| card(entry.file_name().to_str()?)).count() as u32
+}
+
 fn card(name: &str) -> Option<u32> {
     name.strip_prefix("nvidia")?.parse().ok()
 }
@@ -28,6 +36,16 @@ fn card(name: &str) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_nodes_of_cards_count_as_gpus() -> std::io::Result<()> {
+        let devices = tempfile::tempdir()?;
+        for name in ["null", "nvidiactl", "nvidia-uvm", "nvidia0", "nvidia3"] {
+            fs::write(devices.path().join(name), "")?;
+        }
+        assert_eq!(count_gpus(devices.path()), 2);
+        Ok(())
+    }
 
     #[test]
     fn a_sandbox_has_the_nodes_of_its_own_gpus() {
