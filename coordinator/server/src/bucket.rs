@@ -88,7 +88,7 @@ impl Bucket {
             Patience::Background => (4, 60),
         };
         let access = Access {
-            endpoint: config.s3_endpoint.clone(),
+            endpoint: config.s3_endpoint.clone().map(|url| url.0),
             attempts,
             attempt_timeout: Some(Duration::from_secs(seconds)),
             ..Access::default()

@@ -2,6 +2,7 @@
 
 mod check;
 mod keys;
+mod secret;
 mod sources;
 
 use std::{
@@ -17,12 +18,13 @@ use scheduler::Pool;
 use crate::issuing::{aws, oidc};
 
 pub use replication::Election;
+pub use secret::{Secret, SecretUrl};
 pub use sources::{Task, command, load};
 
 /// Where health is served to load balancers when nothing is said.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);
 
-/// The configuration of one coordinator, checked. Only [`Config::redacted`] may be logged.
+/// The configuration of one coordinator, checked. It is logged at start, so a secret field is a [`Secret`].
 #[derive(Debug, Clone)]
 pub struct Config {
     /// The member's name; the common name of its certificate is the same.
@@ -58,11 +60,11 @@ pub struct Config {
     /// PEM file of this member's renewer, or of its certificate.
     pub cert: PathBuf,
     /// PEM file of its private key.
-    pub key: PathBuf,
+    pub key: Secret<PathBuf>,
     /// PEM file of the authority by which this member issues certificates; absent: it issues none.
     pub issuer_cert: Option<PathBuf>,
     /// PEM file of its private key.
-    pub issuer_key: Option<PathBuf>,
+    pub issuer_key: Option<Secret<PathBuf>>,
     /// The provider whose people the grid lets in; absent: nobody's.
     pub oidc: Option<oidc::Settings>,
     /// Whom the grid lets in by AWS; absent: nobody.
@@ -81,7 +83,7 @@ pub struct Config {
     /// Between two backups; absent: none are made.
     pub backup_interval: Option<Duration>,
     /// Where S3 is; absent: AWS.
-    pub s3_endpoint: Option<String>,
+    pub s3_endpoint: Option<SecretUrl>,
     /// The largest workers that could ever be launched; a job that fits none is refused. Empty: nothing is refused.
     pub pools: Vec<Pool>,
     /// Connections served at one time on each port.
@@ -113,13 +115,6 @@ pub struct Config {
 }
 
 impl Config {
-    /// A copy for the log, without the paths of private keys and without a password in the address of S3.
-    pub fn redacted(&self) -> Self {
-        let key = PathBuf::from("(redacted)");
-        let s3_endpoint = self.s3_endpoint.as_deref().map(redacted);
-        Self { issuer_key: Some(key.clone()), key, s3_endpoint, ..self.clone() }
-    }
-
     /// Whether ends of jobs and tasks are sent anywhere.
     pub fn sends_ends(&self) -> bool {
         self.event_bus.is_some() || self.trace_endpoint.is_some()
@@ -162,13 +157,6 @@ pub enum Invalid {
         /// The way out.
         hint: &'static str,
     },
-}
-
-fn redacted(url: &str) -> String {
-    match (url.find("://"), url.rfind('@')) {
-        (Some(scheme), Some(at)) if at > scheme => format!("{}://(redacted)@{}", &url[..scheme], &url[at + 1..]),
-        _ => url.to_owned(),
-    }
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 
 use super::{
-    Config, Election, EventBus, Invalid, LogFormat,
+    Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
     keys::{Keys, LargestWorker},
     sources::missing,
 };
@@ -58,11 +58,11 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         zone: keys.zone.unwrap_or_default(),
         ca: given("ca", keys.ca)?,
         cert: given("cert", keys.cert)?,
-        key: given("key", keys.key)?,
+        key: Secret(given("key", keys.key)?),
         issuer_key: match (&keys.issuer_cert, keys.issuer_key) {
             (Some(_), None) => return Err(word("issuer_cert", "", "set `issuer_key`, too")),
             (None, Some(_)) => return Err(word("issuer_key", "", "set `issuer_cert`, too")),
-            (_, key) => key,
+            (_, key) => key.map(Secret),
         },
         issuer_cert: keys.issuer_cert,
         oidc: match keys.oidc_issuer.filter(|issuer| !issuer.is_empty()) {
@@ -103,7 +103,7 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
             },
         },
         s3_endpoint: match keys.s3_endpoint {
-            Some(text) if !text.is_empty() => Some(url("s3_endpoint", text, "http")?),
+            Some(text) if !text.is_empty() => Some(SecretUrl(url("s3_endpoint", text, "http")?)),
             _ => None,
         },
         pools: pools(keys.pool)?,

@@ -56,7 +56,7 @@ fn process(config: &Config, folder: &Path) -> Child {
         config.peer_address,
         config.ca,
         config.cert,
-        config.key,
+        config.key.as_path(),
     );
     fs::write(&file, text).unwrap();
     let log = fs::File::create(folder.join(format!("{}.log", config.name))).unwrap();
