@@ -11,7 +11,7 @@ use super::{
 use crate::{grammar::words::Word, outcome};
 
 /// How far a task has come: the number of an attempt, and a step of it. Later events of a task compare greater.
-pub type Stage = (u32, u8);
+pub type Position = (u32, u8);
 
 /// An event as JSON has it.
 #[derive(Debug, Clone, Default, Serialize)]
@@ -30,7 +30,7 @@ pub struct Event {
     detail: Option<String>,
     /// Its place among the events of its task.
     #[serde(skip)]
-    pub stage: Stage,
+    pub position: Position,
     /// What to sort by: its time, but never before an earlier event of its task, which another clock may have timed.
     #[serde(skip)]
     pub order: Moment,
@@ -67,7 +67,7 @@ impl Event {
                 attempt: Some(attempt.number),
                 event: event.to_owned(),
                 worker: text(&attempt.worker),
-                stage: (attempt.number, step),
+                position: (attempt.number, step),
                 ..of_task.clone()
             };
             let end = Self {
@@ -83,7 +83,7 @@ impl Event {
         // A task may end outside any attempt, as when it is cancelled in the queue.
         if outcome::task_ended(task) && task.attempts.last().is_none_or(|last| last.state != task.state) {
             let (event, cause) = (or_dash(task.state().word()), task.cause().word());
-            events.push(Self { time: moment(task.end_time), event, cause, stage: (task.attempt, 4), ..of_task });
+            events.push(Self { time: moment(task.end_time), event, cause, position: (task.attempt, 4), ..of_task });
         }
         let mut latest = None;
         for event in &mut events {

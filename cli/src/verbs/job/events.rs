@@ -10,7 +10,7 @@ use crate::{
     grammar::selector::Selector,
     output::Part,
     scope::{self, Scope},
-    view::event::{Event, Stage},
+    view::event::{Event, Position},
 };
 
 /// Most tasks whose events are listed: all have to be in memory to be sorted.
@@ -72,7 +72,7 @@ struct Reader<'g> {
     grid: &'g client::Grid,
     job_id: u64,
     /// The last event that was returned of each task.
-    told: BTreeMap<u64, Stage>,
+    told: BTreeMap<u64, Position>,
 }
 
 impl Reader<'_> {
@@ -84,8 +84,8 @@ impl Reader<'_> {
             for task in &tasks {
                 let told = self.told.entry(task.index).or_default();
                 for event in Event::of_task(task) {
-                    if event.stage > *told {
-                        *told = event.stage;
+                    if event.position > *told {
+                        *told = event.position;
                         events.push(event);
                     }
                 }
