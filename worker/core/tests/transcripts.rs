@@ -1,5 +1,36 @@
 //! Transcripts of a core: each line that begins with a time is an input, the indented lines below it are what the
 //! core wanted done. `UPDATE_GOLDEN=1` writes them anew.
+//!
+//! ` & ` joins the inputs of one batch. `1.0.2` is attempt 2 of the first task of job 1; a job's number decides its spec
+//! (see `job`). Times are in milliseconds.
+//!
+//! | example | what happened |
+//! |---|---|
+//! | `tick` | time has passed |
+//! | `keeper session=3 connection=2 deadline=25000 1.0.1 1.1.1=0` | the keeper connects; one process runs, one exited |
+//! | `keeper-lost` | the connection to the keeper broke |
+//! | `expired` | the keeper's deadline has passed, and it has killed everything |
+//! | `started 1.0.1` | a process has started |
+//! | `exited 1.0.1 signal:9` | a process has ended (see `exit`); `long-log`: its logs need a proof |
+//! | `prepared 1.0.1` | the inputs are staged; or `fails`, perhaps `retryable` |
+//! | `staged-out 100.0.1` | the outputs are uploaded; or `fails` |
+//! | `saved 8.0.1` | the checkpoint is stored; or `fails` |
+//! | `proven 1.0.1` | the proof of the logs is ready |
+//! | `publish-ended 100.0.1` | the outputs are published; or a failure that is `passing` or `final` |
+//! | `spot-notice ends=1100` | the machine is taken back at this time |
+//! | `full-disk /s has 1 MiB left` | a disk is full; without words, none is any more |
+//! | `up` | the stream to a coordinator is open |
+//! | `down` | the stream broke; `stay`: another coordinator would do no better |
+//! | `opened session=3 connection=3 applied=17 1.2.1` | the session stands; the grid doesn't know these attempts |
+//! | `renewed 1` | the renewal of this number is answered |
+//! | `ended expired` | the grid ends the session for this reason |
+//! | `name-taken wait=3000` | another machine has the worker's name |
+//! | `ack 19` | the reports up to this number are applied; also `gap`, `fenced=18` |
+//! | `grant index=4 1.0.1 1.1.1` | the grid grants attempts; also `ahead`, `cpus=2`, `without-specs` |
+//! | `kill index=5 1.0.1` | the grid cancels attempts, or ends them for their `time-limit` |
+//! | `time-limit index=15 job=1 limit=4000` | the time limit of a job has changed |
+//! | `publish index=40 100.0.1` | the grid asks for outputs to be published |
+//! | `read 1.0.1` | the grid asks for a log |
 
 #![allow(clippy::unwrap_used)]
 
