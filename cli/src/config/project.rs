@@ -1,7 +1,7 @@
 //! The project's own file, `.millgrid.toml` in the current directory: whether it is followed.
 //!
 //! It comes with the folder, from whoever made that. A file of one's own may set a queue, a format, or which of one's
-//! contexts is meant. One that names a grid would have scripts and data sent there, and one of another user may say
+//! contexts is meant. A file that names a grid would have scripts and data sent there, and another user's file may say
 //! anything: both are followed only once their reader has said so, as ssh does with hosts and git with directories. The
 //! Python client reads the same answers.
 
@@ -97,7 +97,7 @@ pub fn doubt(path: &Path, claims: &Claims) -> Option<Doubt> {
 }
 
 impl Doubt {
-    /// Who said no to what.
+    /// The message that says why the file is not followed.
     pub fn remark(self, path: &Path) -> String {
         match self {
             Self::Foreign => format!("`{}` is not followed: it belongs to another user", path.display()),

@@ -62,7 +62,7 @@ impl Members {
         futures::future::join_all(answers).await.into_iter().collect()
     }
 
-    /// Tells each member who the members are. One that knows already keeps what it knows.
+    /// Tells each member who the members are. A member that was told before keeps its list.
     pub async fn bootstrap(&mut self, members: Vec<Member>) -> Result<(), Failure> {
         if members.iter().all(|member| !member.cluster_id.is_empty()) {
             return Ok(());

@@ -40,7 +40,7 @@ pub enum FleetTask {
 pub struct PoolMetrics {
     /// Machines that the pool should have, within its bounds.
     pub needed: u32,
-    /// Machines that it has. Those that boot are included, so that a policy doesn't start them twice.
+    /// Machines that it has. Booting machines are included, so that a policy doesn't start them twice.
     pub present: u32,
     /// Queued tasks that its machines could run.
     pub queued: u64,

@@ -45,7 +45,7 @@ fn what_failed_is_told_attempt_by_attempt_with_its_last_words() {
     for words in ["attempt 1", "attempt 2", "exit_code 2", "no such reference"] {
         assert!(screen.contains(words), "no `{words}`:\n{screen}");
     }
-    // One that succeeded has nothing to explain.
+    // A job that succeeded has nothing to explain.
     let fine = grid.submit(&["--", "true"]);
     grid.wait_for_end(fine, SOON);
     let explanation = grid.json(&["explain", &fine.to_string()]);

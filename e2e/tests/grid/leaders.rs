@@ -71,7 +71,7 @@ fn all_workers_are_back_soon_after_a_change_of_leader() {
     until("all workers work", SOON, || started(&grid).iter().all(|count| *count > 0));
     for _ in 0..3 {
         let killed = kill_leader(&grid);
-        // Those that are told to start something by the next leader; what they had ahead is a handful.
+        // A worker holds only a handful of tasks ahead, so 40 more starts need grants of the next leader.
         grid.millgrid(["submit", "--", "true"]).ok();
         let before = started(&grid);
         let more = |grid: &Test| started(grid).iter().zip(&before).all(|(now, before)| *now > before + 40);

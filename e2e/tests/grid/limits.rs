@@ -70,7 +70,7 @@ fn a_job_that_never_starts_fails_when_its_time_in_the_queue_is_over() {
     let id = grid.submit(&["--queue-time", "2s", "--constraint", "zone=nowhere", "--array", "0-2", "--", "true"]);
     let job = grid.fails(id, "queue_time_limit", SOON);
     assert_eq!(whole(&job["tasks"], "failed"), 3, "{job}");
-    // One that started in time has as long as it wants.
+    // A job that started in time has as long as it wants.
     let id = grid.submit(&["--queue-time", "20s", "--", "sleep", "1"]);
     grid.succeeds(id, SOON);
 }

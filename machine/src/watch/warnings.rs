@@ -31,7 +31,8 @@ pub async fn read(metadata: &Metadata, heeds_rebalance: bool) -> anyhow::Result<
     Ok(stop.or(is_at_risk.then_some(now + OPEN_END_SECONDS)))
 }
 
-/// The first active event that begins within the lead time. One that has begun may be the reboot that started this program.
+/// The first active event that begins within the lead time. An event that has begun may be the reboot that
+/// started this program.
 fn planned_stop(events: &str, now: i64) -> anyhow::Result<Option<i64>> {
     let events: Vec<ScheduledEvent> = serde_json::from_str(events)?;
     // EC2 writes an HTTP date without the weekday, which the parser skips, and without the day's leading zero.

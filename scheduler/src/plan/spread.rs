@@ -153,7 +153,8 @@ impl Spread {
         if self.heap.peek().is_some_and(is_before) { None } else { self.machines.pop(tasks as u64) }
     }
 
-    /// Gives a machine up to `wanted` tasks, and returns how many. One whose room other shapes have changed is only sorted anew.
+    /// Gives a machine up to `wanted` tasks, and returns how many. A machine whose room other shapes have changed
+    /// is only sorted anew.
     fn fill(&mut self, room: Room, worker: &mut Worker, (ask, shape): (&Ask, &Shape), wanted: usize) -> usize {
         let is_current = room == Room::new(room.worker, worker, shape, room.liking);
         let mut taken = 0;

@@ -55,7 +55,7 @@ pub(crate) enum Obstacle {
 #[derive(Default)]
 pub(crate) struct Passed(Vec<RawFd>);
 
-/// The descriptors that this program has inherited. Those that nobody takes are closed with it.
+/// The descriptors that this program has inherited. Dropping this closes the descriptors that nobody took.
 pub(crate) struct Inherited(RefCell<HashMap<RawFd, OwnedFd>>);
 
 impl Passed {

@@ -326,7 +326,7 @@ fn to_json(value: &impl Serialize) -> io::Result<Vec<u8>> {
     Ok(serde_json::to_vec(value)?)
 }
 
-/// `None` when there is no such file. One that a power failure tore is an error: it isn't passed over.
+/// `None` when there is no such file. A file that a power failure tore is an error: it isn't passed over.
 fn read_json<T: for<'de> Deserialize<'de>>(path: &Path) -> io::Result<Option<T>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(serde_json::from_slice(&bytes)?)),

@@ -54,7 +54,7 @@ impl Bridge {
         json!({"EventBusName": self.bus.arn, "Source": "millgrid", "DetailType": kind, "Detail": detail}).to_string()
     }
 
-    /// Sends each entry once. Those that were not taken stay in `entries`, and the error says why for one of them.
+    /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.
     pub async fn put(&self, entries: &mut Vec<String>) -> Result<(), NotSent> {
         let requests = stream::iter(batches(std::mem::take(entries)));
         let mut answers = requests.map(|batch| async move { (self.request(&batch).await, batch) }).buffered(AT_ONCE);

@@ -1,4 +1,4 @@
-//! Tokens of our own making, against a provider on this machine. One that others have made and certified is in
+//! Tokens of our own making, against a provider on this machine. A provider that others have made and certified is in
 //! `coordinator/server/tests/coordinator/oidc.rs`.
 #![allow(clippy::unwrap_used)]
 
