@@ -243,16 +243,22 @@ impl Plan {
         }
         let former = Task { key: Key { attempt: task.key.attempt - 1, ..task.key }, ..task.clone() };
         let values = Values::new(&former)?;
-        let names_task = |prefix: &str| {
-            let names = template::placeholders(prefix);
-            // Row values may repeat; only the index identifies a task.
-            names.contains(&"job") && (self.spec().array.is_none() || names.contains(&"index"))
-        };
-        let former = |Output { prefix, .. }: &Output| match names_task(prefix) {
+        let former = |Output { prefix, .. }: &Output| match self.names_task(prefix) {
             true => values.expand(prefix),
             false => Ok(String::new()),
         };
         self.spec().outputs.iter().map(former).collect()
+    }
+
+    /// For each output, whether it is streamed to a prefix that is unique to the task.
+    pub fn streams_alone(&self) -> Vec<bool> {
+        self.spec().outputs.iter().map(|output| output.stream && self.names_task(&output.prefix)).collect()
+    }
+
+    fn names_task(&self, prefix: &str) -> bool {
+        let names = template::placeholders(prefix);
+        // Row values may repeat; only the index identifies a task.
+        names.contains(&"job") && (self.spec().array.is_none() || names.contains(&"index"))
     }
 
     /// The job's inputs with this task's values.

@@ -120,6 +120,9 @@ pub struct Memo {
     /// See [`crate::launch::Plan::former_prefixes`].
     #[prost(string, repeated, tag = "4")]
     pub former: Vec<String>,
+    /// See [`crate::launch::Plan::streams_alone`].
+    #[prost(bool, repeated, tag = "7")]
+    pub streams_alone: Vec<bool>,
     /// See [`crate::prepare::Ready::reuse_key`].
     #[prost(bytes = "bytes", tag = "320")]
     pub reuse_key: Bytes,
@@ -145,5 +148,44 @@ impl Memo {
     /// without outputs.
     pub fn read(bytes: &Bytes) -> Self {
         Self::decode(bytes.clone()).unwrap_or_default()
+    }
+
+    /// Adapts `former` to the uploads that an earlier agent has begun for this very attempt. Those of a process that still
+    /// runs are useless. Those of a process that has exited must stay, since the grid may have accepted their manifest.
+    pub fn taken_over(mut self, has_exited: bool) -> Self {
+        self.former.resize(self.outputs.len(), String::new());
+        for (position, (former, output)) in self.former.iter_mut().zip(&self.outputs).enumerate() {
+            if has_exited && *former == output.prefix {
+                former.clear();
+            } else if !has_exited && former.is_empty() && self.streams_alone.get(position) == Some(&true) {
+                former.clone_from(&output.prefix);
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_aborts_only_uploads_that_cannot_have_been_accepted() {
+        for (former, streams_alone, has_exited, aborted) in [
+            (None, true, false, "own/"),
+            (None, true, true, ""),
+            (None, false, false, ""),
+            (Some("own/"), false, false, "own/"),
+            (Some("own/"), false, true, ""),
+            (Some("earlier/"), true, true, "earlier/"),
+        ] {
+            let memo = Memo {
+                outputs: vec![v1::Output { prefix: "own/".into(), ..v1::Output::default() }],
+                former: former.into_iter().map(str::to_owned).collect(),
+                streams_alone: vec![streams_alone],
+                ..Memo::default()
+            };
+            assert_eq!(memo.taken_over(has_exited).former, [aborted], "{former:?} {streams_alone} {has_exited}");
+        }
     }
 }

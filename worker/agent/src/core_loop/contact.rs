@@ -131,7 +131,7 @@ impl Agent {
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
             let Some(key) = keeper::core_key(process.key) else { continue };
-            let memo = Memo::read(&process.memo);
+            let memo = Memo::read(&process.memo).taken_over(process.exited.is_some());
             let adopted = Adopted {
                 key,
                 resources: memo.resources.unwrap_or_default(),

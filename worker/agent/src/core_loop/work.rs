@@ -37,7 +37,7 @@ impl Agent {
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, Room::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
-        let memo = Memo { answers: plan.spec().answers, ..memo };
+        let memo = Memo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
         self.records.insert(key, Record::new(directory.clone(), memo));
         self.spools.open(key);
         let room = match room {

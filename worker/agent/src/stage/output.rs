@@ -15,7 +15,7 @@ use crate::{room::Rights, staging};
 #[derive(Default)]
 pub struct Earlier {
     /// The prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
-    /// left half done is aborted. None for a first attempt.
+    /// left half done is aborted. None for a first attempt, but see [`crate::record::Memo::taken_over`].
     pub former: Vec<String>,
     /// What this attempt has sent while it ran.
     pub streamed: Streamed,
