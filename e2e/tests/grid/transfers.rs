@@ -26,8 +26,8 @@ pub struct Wire {
     slow_after: AtomicUsize,
     /// Requests that complete an upload wait while this is set, and are then lost with their connections.
     pub holds_completions: AtomicBool,
-    /// The same for requests that contain this word.
-    pub holds_word: Mutex<Option<String>>,
+    /// The same for requests that contain one of these words.
+    pub holds_words: Mutex<Vec<String>>,
     /// How many requests have been held.
     pub held: AtomicUsize,
 }
@@ -54,8 +54,8 @@ impl Wire {
     }
 
     fn holds(&self, request: &[u8]) -> bool {
-        let has = |word: &str| String::from_utf8_lossy(request).contains(word);
-        let has_word = self.holds_word.lock().unwrap().as_deref().is_some_and(has);
+        let has = |word: &String| String::from_utf8_lossy(request).contains(word.as_str());
+        let has_word = self.holds_words.lock().unwrap().iter().any(has);
         has_word || (self.holds_completions.load(Relaxed) && is_completion(request))
     }
 
@@ -90,7 +90,8 @@ pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
     wires
 }
 
-fn open_uploads(grid: &Test) -> usize {
+/// How many multipart uploads are neither completed nor aborted.
+pub fn open_uploads(grid: &Test) -> usize {
     fs::read_dir(grid.state().join("s3/.millgrid-s3/uploads")).unwrap().count()
 }
 

@@ -2,13 +2,15 @@
 
 use std::{fs, process::Command, sync::atomic::Ordering::Relaxed};
 
-use e2e::{CommandLine, Grid, Machine, Options, Test, processes_of, text, until, whole};
+use e2e::{CommandLine, Grid, Machine, Options, Test, eventually, processes_of, text, until, whole};
+use proto::v1::{ForkServer, GetJobRequest, JobSpec, SubmitJobRequest};
 
 use super::{limits::cgroups_of, logs, start_waiting, succeeds};
 use crate::{
     SOON,
+    access::User,
     images::making::{Layout, PROGRAMS},
-    transfers::relay,
+    transfers::{open_uploads, relay},
 };
 
 /// The arguments of `dev kill` for the agent, the keeper, and the whole worker.
@@ -104,7 +106,7 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         until("the first checkpoint is stored", SOON, || has_checkpoint(saves));
         let (keeper, held) = (whole(&grid.process("worker-1-keeper"), "pid") as u32, up.held.load(Relaxed));
 
-        *up.holds_word.lock().unwrap() = Some(text(&layer, "digest").replace("sha256:", ""));
+        up.holds_words.lock().unwrap().push(text(&layer, "digest").replace("sha256:", ""));
         let pulls = submit(&["--image", &format!("s3://dev/tool{round}:v1")], "cat /round");
         until("the layer is being pulled", SOON, || up.held.load(Relaxed) > held && has_draft());
         up.holds_completions.store(true, Relaxed);
@@ -112,7 +114,7 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
         until("the second checkpoint is being saved", SOON, || up.held.load(Relaxed) > held + 1);
         grid.dev("kill", victim).ok();
         up.holds_completions.store(false, Relaxed);
-        *up.holds_word.lock().unwrap() = None;
+        up.holds_words.lock().unwrap().clear();
         if victim[0] == "worker-1" {
             grid.dev("restart", &["worker-1"]).ok();
         }
@@ -130,11 +132,99 @@ fn a_kill_during_a_save_or_a_pull_leaves_half_of_neither() {
     }
 }
 
+#[test]
+fn a_kill_during_a_restore_or_a_streamed_upload_loses_no_byte_and_leaves_no_upload() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let [up, _] = relay(&grid);
+    let submit_until = |request: &str, options: &[&str], script: &str| {
+        let held = up.held.load(Relaxed);
+        up.holds_words.lock().unwrap().push(request.to_owned());
+        let id = grid.submit_shell(&[&["--cpus", "0.5", "--mem", "64M"], options].concat(), script);
+        until(&format!("`{request}` is held"), SOON, || up.held.load(Relaxed) > held);
+        id
+    };
+    for victim in VICTIMS {
+        let script = "truncate -s 8M big; echo $MILLGRID_ATTEMPT >> big
+            until [ -e go -o $MILLGRID_ATTEMPT != 1 ]; do sleep 0.1; done";
+        let streams = submit_until("partNumber=2", &["--out-stream", "big=s3://dev/out/{job}/"], script);
+        let script = "if [ $MILLGRID_ATTEMPT = 1 ]; then echo saved > ckpt/f; exit 85; fi; cat ckpt/f";
+        let options = ["--checkpoint", "ckpt", "--requeue-exit", "85"];
+        let restores = submit_until("GET /dev/.millgrid/checkpoints/", &options, script);
+        let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
+        grid.dev("kill", victim).ok();
+        up.holds_words.lock().unwrap().clear();
+        if victim[0] == "worker-1" {
+            grid.dev("restart", &["worker-1"]).ok();
+        }
+        let keeper_lives = victim.contains(&"--agent-only");
+        if keeper_lives {
+            until("the next agent streams too", SOON, || open_uploads(&grid) >= 2);
+            fs::write(grid.state().join(format!("worker-1/tasks/{streams}.0.1/work/go")), "").unwrap();
+        }
+
+        grid.succeeds(restores, SOON);
+        assert_eq!(grid.logs(restores), "saved\n", "{victim:?}");
+        grid.succeeds(streams, SOON);
+        let attempt = whole(&grid.task(streams), "attempt");
+        assert_eq!(attempt == 1, keeper_lives, "{victim:?}");
+        let written = format!("{}{attempt}\n", "\0".repeat(8 << 20));
+        assert!(grid.get(&format!("out/{streams}/big")) == Some(written), "{victim:?}");
+        until("no upload is left", SOON, || open_uploads(&grid) == 0);
+        check_nothing_is_left(&grid, keeper, victim);
+    }
+}
+
+#[test]
+fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 2, ..Options::default() }) else { return };
+    let directory = |id: u64| grid.state().join(format!("worker-1/tasks/{id}.0.1"));
+    let (ann, runtime) = (User::new(&grid, "ann", "submitter"), tokio::runtime::Runtime::new().unwrap());
+    let client = runtime.block_on(async { ann.connect(grid.variable("MILLGRID_ENDPOINT").split(',').next().unwrap()) });
+
+    // The command line has no option for fork servers, so a held job lends its spec.
+    fs::write(grid.file("serve.py"), include_str!("fork_server.py")).unwrap();
+    let submit = ["submit", "--hold", "--at-most-once", "--mem", "128M", "--in", "serve.py", "--"];
+    let script = "(setsid sleep 100 &); echo > forked; until [ -e go ]; do sleep 0.1; done";
+    let job_id = ann.millgrid(&[&submit[..], &["python3", "serve.py", "sh", "-c", script]].concat()).ok().id();
+    let held = runtime.block_on(client.jobs().get(GetJobRequest { job_id, last: false })).unwrap();
+    let fork_server = Some(ForkServer { files: vec!["serve.py".to_owned()], group: String::new() });
+    let spec = Some(JobSpec { fork_server, hold: false, ..held.spec.unwrap() });
+
+    for victim in VICTIMS {
+        let id = eventually("a task comes from the server", SOON, || {
+            let request = SubmitJobRequest { spec: spec.clone(), ..SubmitJobRequest::default() };
+            let id = runtime.block_on(client.jobs().submit(request)).unwrap().id;
+            let is_forked = || directory(id).join("work/forked").exists();
+            until("it waits or has succeeded", SOON, || is_forked() || grid.job(id)["state"] == "succeeded");
+            is_forked().then_some(id)
+        });
+        until("its start is known", SOON, || text(&grid.task(id), "state") == "running");
+        let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
+        grid.dev("kill", victim).ok();
+        if victim[0] == "worker-1" {
+            grid.dev("restart", &["worker-1"]).ok();
+        }
+        if victim.contains(&"--agent-only") {
+            // The server stays for the next round, whose check covers this one.
+            fs::write(directory(id).join("work/go"), "").unwrap();
+            grid.succeeds(id, SOON);
+            until("its daemon is gone", SOON, || processes_of(&grid.state().join("worker-1/tasks")).is_empty());
+        } else {
+            assert_eq!(text(&grid.wait_for_end(id, SOON), "state"), "failed", "{victim:?}");
+            check_nothing_is_left(&grid, keeper, victim);
+        }
+    }
+}
+
 #[track_caller]
 fn check_nothing_is_left(grid: &Test, keeper: u32, victim: &[&str]) {
     let state = grid.state().join("worker-1");
     until(&format!("nothing is left after {victim:?}"), SOON, || {
-        // Empty folders and logs wait for later tasks.
+        // Empty folders and logs wait for later tasks, under no attempt's name.
+        let mut folders = fs::read_dir(state.join("tasks")).unwrap().flatten();
+        if !folders.all(|folder| folder.file_name().to_string_lossy().starts_with("spare-")) {
+            return false;
+        }
         let files = Command::new("find").arg(state.join("tasks")).args(["-type", "f", "-size", "+0"]).output();
         // Namespaces and mounts go with the inits of sandboxes, which have the command line of keeper and guardian.
         let of_keeper = processes_of(&state).iter().filter(|line| line.contains(" keeper --dir ")).count();
