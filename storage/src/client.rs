@@ -1,6 +1,6 @@
 //! Builds S3 clients: endpoint, region and credentials.
 
-use std::{env, time::Duration};
+use std::{env, pin::Pin, time::Duration};
 
 use aws_config::{
     BehaviorVersion, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
@@ -62,7 +62,12 @@ pub fn network() -> SharedHttpClient {
 }
 
 /// The shared configuration of AWS SDK clients: region, credentials and HTTP client.
-pub async fn load(access: Access) -> SdkConfig {
+pub fn load(access: Access) -> Pin<Box<dyn Future<Output = SdkConfig> + Send>> {
+    // Without the box, each program would compile the SDK's large loader anew.
+    Box::pin(load_in_place(access))
+}
+
+async fn load_in_place(access: Access) -> SdkConfig {
     // The loader gives this HTTP client to every provider of its chains. A provider built separately would have none,
     // and could not reach the metadata service.
     let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12()).http_client(network());
