@@ -9,13 +9,13 @@ use crate::{colour, failure::Failure, globals::Format, table::Table, terminal, v
 
 /// Where results go, and how.
 #[derive(Debug, Clone, Copy)]
-pub struct Output {
+pub struct Formatter {
     format: Option<Format>,
     /// Whether the wide column `COST` comes second in every table.
     pub cost: bool,
 }
 
-impl Output {
+impl Formatter {
     /// With the format that was asked for; none: a table.
     pub fn new(format: Option<Format>) -> Self {
         Self { format, cost: false }
@@ -100,7 +100,7 @@ impl Output {
 
 /// A list that comes page by page. In JSON it is an array, which [`Part::end`] closes.
 pub struct Part {
-    output: Output,
+    output: Formatter,
     begun: bool,
     /// The widths of the table's columns so far.
     widths: Vec<usize>,
@@ -108,7 +108,7 @@ pub struct Part {
 
 impl Part {
     /// Nothing is written yet.
-    pub fn new(output: Output) -> Self {
+    pub fn new(output: Formatter) -> Self {
         Self { output, begun: false, widths: Vec::new() }
     }
 
@@ -161,7 +161,7 @@ impl Part {
     }
 
     /// A list for `--watch`, which must be readable before its end.
-    pub fn endless(output: Output) -> Result<Self, Failure> {
+    pub fn endless(output: Formatter) -> Result<Self, Failure> {
         if output.format() == Format::Json {
             return Err(Failure::usage("watch", "`-o json` is one document, and can't be read while it grows")
                 .hint("use `-o jsonl`"));

@@ -16,7 +16,7 @@ use crate::{
     globals::Globals,
     grammar::selector::JobRef,
     memory,
-    output::Output,
+    output::Formatter,
     view::times,
 };
 
@@ -30,7 +30,7 @@ pub struct Scope {
     /// Joined from all sources.
     pub config: Config,
     /// Where results go.
-    pub output: Output,
+    pub output: Formatter,
     started: Instant,
 }
 
@@ -38,7 +38,7 @@ impl Scope {
     /// Reads the configuration; talks to nobody yet.
     pub fn new(globals: Globals) -> Result<Self, Failure> {
         let config = config::load(&globals)?;
-        let output = Output::new(config.output);
+        let output = Formatter::new(config.output);
         Ok(Self { globals, config, output, started: Instant::now() })
     }
 
@@ -102,7 +102,7 @@ impl Scope {
         crate::terminal::note(self.globals.quiet, text);
     }
 
-    /// Tells people what was done. A caller that asked for a format gets [`Output::changed`] instead.
+    /// Tells people what was done. A caller that asked for a format gets [`Formatter::changed`] instead.
     pub fn done(&self, text: &str) {
         if self.output.asked().is_none() {
             self.note(text);

@@ -23,7 +23,7 @@ use crate::{
     command_line::{COORDINATORS, CommandLine, ELECTED},
     disk::Disk,
     network::Network,
-    output::{Output, Running, show_end},
+    output::{Finished, Running, show_end},
     processes::{kill_processes_of, processes_of},
     programs::bare,
     wait::{eventually, until},
@@ -185,7 +185,7 @@ impl Cluster {
 
     /// Runs a one-off subcommand of `millgrid-coordinator` with a coordinator's configuration.
     #[track_caller]
-    pub fn coordinator(&self, name: &str, arguments: &[&str]) -> Output {
+    pub fn coordinator(&self, name: &str, arguments: &[&str]) -> Finished {
         let mut command = self.program("millgrid-coordinator", name, arguments);
         command.stdout(Stdio::piped()).stderr(Stdio::piped());
         self.place.on(name, || Running::start(&mut command)).output()
@@ -340,7 +340,7 @@ cpu_milli = 2000
 
 impl CommandLine for Cluster {
     /// Runs `millgrid` to its end, on the host `client`, with all coordinators as endpoints.
-    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
+    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Finished {
         self.start_millgrid_on("client", arguments).output()
     }
 

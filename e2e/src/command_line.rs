@@ -11,7 +11,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::{Output, bare_millgrid, eventually, text, until};
+use crate::{Finished, bare_millgrid, eventually, text, until};
 
 /// The coordinators that every grid begins with.
 pub const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
@@ -25,7 +25,7 @@ const AGREE: Duration = Duration::from_secs(15);
 /// A grid as its user sees it: the command line, and the folder that it works in.
 pub trait CommandLine {
     /// Runs `millgrid` to its end.
-    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output;
+    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Finished;
 
     /// `show ID -o json`.
     fn job(&self, id: u64) -> Value;

@@ -17,7 +17,7 @@ use tempfile::TempDir;
 
 use crate::{
     command_line::{COORDINATORS, CommandLine},
-    output::{Output, Running, show_end},
+    output::{Finished, Running, show_end},
     permission::skip,
     ports, processes,
     programs::Environment,
@@ -146,7 +146,7 @@ impl Grid {
     }
 
     /// `millgrid dev VERB` on this grid's folder.
-    pub fn dev(&self, verb: &str, arguments: &[&str]) -> Output {
+    pub fn dev(&self, verb: &str, arguments: &[&str]) -> Finished {
         let mut command = self.bare_command();
         command.arg("dev").args((!verb.is_empty()).then_some(verb)).args(arguments);
         if !self.options.default_state {
@@ -163,7 +163,7 @@ impl Grid {
     }
 
     /// Runs a script in bash, with the environment of [`Grid::command`], and `millgrid` and `~/bin` on its PATH.
-    pub fn shell(&self, script: &str) -> Output {
+    pub fn shell(&self, script: &str) -> Finished {
         let (millgrid, mut shell) = (self.command::<&str>([]), Command::new("bash"));
         for (name, value) in millgrid.get_envs() {
             match value {
@@ -182,7 +182,7 @@ impl Grid {
     }
 
     /// Runs `millgrid` with this on its stdin.
-    pub fn millgrid_with_stdin<S: AsRef<OsStr>>(&self, text: &str, arguments: impl IntoIterator<Item = S>) -> Output {
+    pub fn millgrid_with_stdin<S: AsRef<OsStr>>(&self, text: &str, arguments: impl IntoIterator<Item = S>) -> Finished {
         let file = self.folder().join(format!("stdin-{:?}", thread::current().id()));
         fs::write(&file, text).unwrap();
         let mut command = self.command(arguments);
@@ -286,7 +286,7 @@ impl Grid {
 }
 
 impl CommandLine for Grid {
-    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Output {
+    fn millgrid<S: AsRef<OsStr>>(&self, arguments: impl IntoIterator<Item = S>) -> Finished {
         Running::start(&mut self.command(arguments)).output()
     }
 

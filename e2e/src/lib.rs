@@ -33,7 +33,7 @@ pub use grid::{Grid, Options, Test};
 pub use http::serve;
 pub use machine::Machine;
 pub use network::Network;
-pub use output::{Output, Running};
+pub use output::{Finished, Running};
 pub use permission::skip;
 pub use processes::processes_of;
 pub use programs::{Environment, bare, bare_millgrid};

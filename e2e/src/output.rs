@@ -19,7 +19,7 @@ const LIMIT: Duration = Duration::from_secs(180);
 
 /// A command that ended.
 #[derive(Debug, Clone)]
-pub struct Output {
+pub struct Finished {
     /// As a shell says it: the exit code, or 128 and the signal.
     pub code: i32,
     /// The whole standard output.
@@ -31,7 +31,7 @@ pub struct Output {
     command: String,
 }
 
-impl Output {
+impl Finished {
     /// Panics unless the command ended with this code.
     #[track_caller]
     pub fn exits(self, code: i32) -> Self {
@@ -135,7 +135,7 @@ impl Running {
 
     /// Waits for its end.
     #[track_caller]
-    pub fn output(mut self) -> Output {
+    pub fn output(mut self) -> Finished {
         let (child, command) = (&mut self.child, &self.command);
         let (start, waiting) = (self.start, Instant::now());
         let mut status: Option<ExitStatus> = None;
@@ -155,7 +155,7 @@ impl Running {
         let (stdout, stderr) = (text(self.stdout.take()), text(self.stderr.take()));
         let Some(status) = status else { panic!("it runs longer than {LIMIT:?}: {command}\n{stdout}\n{stderr}") };
         let code = status.code().or(status.signal().map(|signal| 128 + signal)).unwrap();
-        Output { code, stdout, stderr, elapsed, command: self.command.clone() }
+        Finished { code, stdout, stderr, elapsed, command: self.command.clone() }
     }
 }
 

@@ -13,7 +13,7 @@ use crate::{
     failure::Failure,
     globals::{Globals, given},
     grammar::words::nearest,
-    output::Output,
+    output::Formatter,
     terminal,
 };
 
@@ -55,7 +55,7 @@ pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
     match verb {
         Verb::Ls => {
             let listed = origins::contexts(globals)?;
-            Output::new(globals.output).rows(&listed)?;
+            Formatter::new(globals.output).rows(&listed)?;
             if listed.is_empty() {
                 note("no contexts; `millgrid login`, `millgrid context add` and `millgrid dev` make one");
             }

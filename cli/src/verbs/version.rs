@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::{failure::Failure, output::Output};
+use crate::{failure::Failure, output::Formatter};
 
 #[derive(Serialize)]
 struct Version {
@@ -11,7 +11,7 @@ struct Version {
 }
 
 /// Says which release this is.
-pub fn run(output: Output) -> Result<(), Failure> {
+pub fn run(output: Formatter) -> Result<(), Failure> {
     let version = Version { name: "millgrid", version: env!("CARGO_PKG_VERSION") };
     output.one(&version, version.version, || format!("millgrid {}", version.version))
 }

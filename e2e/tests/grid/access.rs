@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
-use e2e::{CommandLine, Environment, Grid, Machine, Options, Output, Running, Test, bare, eventually, text, until};
+use e2e::{CommandLine, Environment, Finished, Grid, Machine, Options, Running, Test, bare, eventually, text, until};
 use serde_json::Value;
 
 use crate::SOON;
@@ -19,7 +19,7 @@ impl<'g> User<'g> {
         Self { grid, environment: Environment::parse(&printed) }
     }
 
-    pub fn millgrid(&self, arguments: &[&str]) -> Output {
+    pub fn millgrid(&self, arguments: &[&str]) -> Finished {
         let mut command = self.grid.bare_command();
         Running::start(command.envs(self.environment.variables()).args(arguments)).output()
     }

@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command, time::Duration};
 
-use e2e::{COORDINATORS, Cluster, CommandLine, Hosting, Output, until};
+use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Hosting, until};
 
 use crate::SOON;
 
@@ -200,7 +200,7 @@ fn lead(grid: &Cluster, name: &str) {
 }
 
 /// What became of a job that was submitted now.
-fn submitted(grid: &Cluster) -> Output {
+fn submitted(grid: &Cluster) -> Finished {
     grid.millgrid(["submit", "--", "true"])
 }
 

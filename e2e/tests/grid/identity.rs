@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use e2e::{CommandLine, Grid, Output, Running, Test};
+use e2e::{CommandLine, Finished, Grid, Running, Test};
 
 use crate::certificates::sign_expired;
 
@@ -14,7 +14,7 @@ fn issue(grid: &Test, authority: &Path, role: &str, name: &str) -> PathBuf {
     grid.work().join("issued").join(format!("{name}.pem"))
 }
 
-fn list_as(grid: &Test, cert: &Path) -> Output {
+fn list_as(grid: &Test, cert: &Path) -> Finished {
     let mut command = grid.command(["ls", "--timeout", "10s"]);
     command.env("MILLGRID_CERT", cert).env("MILLGRID_KEY", cert.with_extension("key"));
     Running::start(&mut command).output()

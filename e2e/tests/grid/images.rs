@@ -4,7 +4,7 @@ pub mod making;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
-use e2e::{CommandLine, Grid, Machine, Options, Output, Test, text, until};
+use e2e::{CommandLine, Finished, Grid, Machine, Options, Test, text, until};
 use serde_json::json;
 
 use crate::{SOON, access::User};
@@ -22,7 +22,7 @@ fn fetched(name: &str) -> Option<PathBuf> {
     Some(path)
 }
 
-fn run(grid: &Test, image: &str, options: &[&str], script: &str) -> Output {
+fn run(grid: &Test, image: &str, options: &[&str], script: &str) -> Finished {
     grid.millgrid([&["run", "--image", image], options, &["--", "sh", "-ec", script]].concat())
 }
 

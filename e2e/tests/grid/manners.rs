@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use e2e::{CommandLine, Grid, Options, Output, Running, Test, until};
+use e2e::{CommandLine, Finished, Grid, Options, Running, Test, until};
 
 use crate::SOON;
 
@@ -90,7 +90,7 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
     let endpoint = format!("https://{}", grid.process(follower)["address"].as_str().unwrap());
     let at_follower =
         |words: &Vec<String>| Running::start(grid.command(words).env("MILLGRID_ENDPOINT", &endpoint)).output().ok();
-    let calm: Vec<Output> = uses(&grid, 0).iter().map(at_follower).collect();
+    let calm: Vec<Finished> = uses(&grid, 0).iter().map(at_follower).collect();
 
     // Without a majority the outage lasts until the first commands have given notice.
     let all = uses(&grid, 1);

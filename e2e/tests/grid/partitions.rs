@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use e2e::{Cluster, CommandLine, Hosting, Network, Output, Running, text, until, whole};
+use e2e::{Cluster, CommandLine, Finished, Hosting, Network, Running, text, until, whole};
 
 use crate::SOON;
 
@@ -27,7 +27,7 @@ fn ask(grid: &Cluster, leader: &str, arguments: &[&str]) -> Running {
 /// Nobody there could be asked, and nothing was said that might be out of date.
 #[track_caller]
 fn says_nothing(output: Running) {
-    let output: Output = output.output().exits(5);
+    let output: Finished = output.output().exits(5);
     assert_eq!(output.stdout, "");
 }
 

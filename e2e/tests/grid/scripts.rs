@@ -8,7 +8,7 @@ use crate::SOON;
 
 /// Writes a script into the test's folder, and runs it.
 #[track_caller]
-fn run(grid: &Test, name: &str, content: &str, options: &[&str]) -> e2e::Output {
+fn run(grid: &Test, name: &str, content: &str, options: &[&str]) -> e2e::Finished {
     fs::write(grid.file(name), content).unwrap();
     grid.millgrid([&["run"], options, &[grid.file(name).to_str().unwrap()]].concat())
 }
@@ -59,7 +59,7 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
 #[test]
 fn submit_says_that_no_task_reads_its_stdin() {
     let grid = Grid::shared();
-    let told = |output: &e2e::Output| output.stderr.contains("stdin");
+    let told = |output: &e2e::Finished| output.stderr.contains("stdin");
     assert!(told(&grid.millgrid_with_stdin("hello\n", ["submit", "--", "cat"]).ok()));
     assert!(!told(&grid.millgrid_with_stdin("echo\n", ["submit", "-"]).ok()));
     assert!(!told(&grid.millgrid_with_stdin("", ["submit", "--", "true"]).ok()));

@@ -5,7 +5,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use e2e::{CommandLine, Grid, Machine, Options, Output, Running, Test, bare, eventually, text};
+use e2e::{CommandLine, Finished, Grid, Machine, Options, Running, Test, bare, eventually, text};
 use proto::{
     inside,
     v1::{AttemptKey, GetJobRequest, JobSpec, ParentTask, SubmitJobsRequest, job_service_client::JobServiceClient},
@@ -48,7 +48,7 @@ impl<'g> Tenant<'g> {
         tenant
     }
 
-    fn millgrid(&self, arguments: &[&str]) -> Output {
+    fn millgrid(&self, arguments: &[&str]) -> Finished {
         Running::start(self.grid.bare_command().env("HOME", &self.home).args(arguments)).output()
     }
 

@@ -18,7 +18,7 @@ use crate::{
     failure::Failure,
     globals::Format,
     outcome,
-    output::{Output, Part},
+    output::{Formatter, Part},
     terminal, view,
 };
 
@@ -30,7 +30,7 @@ const PROBE: Duration = Duration::from_secs(3);
 const REMEMBERED: usize = 1_000_000;
 
 /// Lists jobs and follows their changes; only a failure or a signal ends it.
-pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, output: Output) -> Result<(), Failure> {
+pub async fn run(grid: &client::Grid, filter: ListJobsRequest, limit: usize, output: Formatter) -> Result<(), Failure> {
     let part = Part::endless(output)?;
     // A grid that is missing at the start is an error; later it is waited for.
     probe(grid).await?;
@@ -58,7 +58,7 @@ async fn probe(grid: &client::Grid) -> Result<(), client::Error> {
 }
 
 /// Draws the table over itself. No mode of the terminal is changed, so any signal may end the process.
-async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Output) -> Result<(), Failure> {
+async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Formatter) -> Result<(), Failure> {
     let mut drawn = String::new();
     loop {
         sleep(FRAME).await;
