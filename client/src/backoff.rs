@@ -1,4 +1,4 @@
-//! How long to wait between tries.
+//! The backoff between retries.
 
 use std::time::Duration;
 
@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until};
 /// First pause once every endpoint has failed; a change of leader takes about a second, so that the first few
 /// pauses are well below it.
 const MIN_PAUSE: Duration = Duration::from_millis(50);
-/// Longest pause: what a caller may lose after the grid is back.
+/// The longest pause, which bounds a caller's extra wait once the grid is back.
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
 /// Jittered, doubling pauses without an end. The first tries go round the endpoints at once: where one
@@ -19,7 +19,7 @@ pub(crate) struct Pauses {
 }
 
 impl Pauses {
-    /// For a grid of so many endpoints.
+    /// Creates the backoff for a grid with this number of endpoints.
     pub(crate) fn new(endpoints: usize) -> Self {
         let endless = ExponentialBuilder::new()
             .with_min_delay(MIN_PAUSE)

@@ -1,4 +1,4 @@
-//! One connection for each endpoint, made when it is needed, and which of them was good last.
+//! One lazily opened connection for each endpoint, and the endpoint that last worked.
 
 use std::{
     fs::File,
@@ -77,7 +77,7 @@ struct Slot {
 /// A connection that was alive when it was given out.
 #[derive(Clone)]
 pub struct Connection {
-    /// Ready for any generated client.
+    /// The channel, usable by any generated client.
     pub channel: Channel,
     /// URL of the coordinator behind it.
     pub endpoint: String,
@@ -146,7 +146,7 @@ impl Connections {
         Ok(Connection { channel, endpoint: slot.url.clone(), slot: index, generation })
     }
 
-    /// The next caller goes elsewhere, if this endpoint is still the one that is tried first.
+    /// Sends the next caller to another endpoint, if this endpoint is still the one that is tried first.
     pub(crate) fn rotate(&self, slot: usize) {
         let next = (slot + 1) % self.slots.len();
         // Another caller may have moved on already; its choice holds.

@@ -25,11 +25,11 @@ pub struct CertificateFiles {
     pub ca: PathBuf,
     /// The certificate, and the issuer's behind it.
     pub cert: PathBuf,
-    /// Its key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
-/// The content of those files.
+/// The content of the certificate files.
 #[derive(PartialEq, Eq)]
 pub(crate) struct Pems {
     ca: Vec<u8>,
@@ -40,7 +40,7 @@ pub(crate) struct Pems {
 /// The newest content that could be used.
 pub(crate) struct Credentials {
     files: Option<CertificateFiles>,
-    /// When the files were last read, and their last valid content.
+    /// The time at which the files were last read, and their last valid content.
     known: Mutex<(Instant, Arc<Pems>)>,
 }
 
@@ -50,7 +50,7 @@ impl Credentials {
         Self { files: settings.files.clone(), known: Mutex::new((Instant::now(), Arc::new(pems))) }
     }
 
-    /// What a connection is made with now. Files that are gone or half written change nothing.
+    /// The certificates for a new connection. Files that are gone or half written change nothing.
     pub fn current(&self) -> Arc<Pems> {
         let (looked, known) = &mut *self.known.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(files) = self.files.as_ref().filter(|_| looked.elapsed() >= LOOK) {

@@ -1,4 +1,4 @@
-//! Everything that can go wrong on the way to a grid, and what the grid says when it refuses.
+//! The client's errors: failures to reach a grid, and the grid's refusals.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use rustls::{AlertDescription as Alert, CertificateError, Error as Tls};
 use tonic::{Code, Status};
 use tonic_types::StatusExt;
 
-/// Why a call brought no result.
+/// The error of a failed call.
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
     /// The grid answered, and said no.
@@ -15,9 +15,9 @@ pub enum Error {
     /// No coordinator could be reached in the time given.
     #[error("no coordinator could be reached within {}: {last}", seconds(.waited))]
     Unreachable {
-        /// How long it was tried.
+        /// The time spent on all tries.
         waited: Duration,
-        /// What went wrong last, with the endpoint's name.
+        /// The last failure, with the endpoint's name.
         last: String,
         /// The id under which a write was sent, so that its caller may go on with it.
         request_id: String,
@@ -25,15 +25,15 @@ pub enum Error {
     /// Coordinators were reached, but none had a leader, or none would take the call.
     #[error("the grid is unavailable: {} (tried for {})", .answer.message, seconds(.waited))]
     Unavailable {
-        /// How long it was tried.
+        /// The time spent on all tries.
         waited: Duration,
-        /// What the last of them said.
+        /// The last coordinator's refusal.
         answer: Box<Answer>,
     },
     /// A coordinator was reached, but had no answer in the time given.
     #[error("no answer within {}", seconds(.waited))]
     TimedOut {
-        /// How long it was tried.
+        /// The time spent on all tries.
         waited: Duration,
         /// The id under which a write was sent, so that its caller may go on with it.
         request_id: String,
@@ -43,7 +43,7 @@ pub enum Error {
     Identity {
         /// The coordinator's URL.
         endpoint: String,
-        /// Whose certificate was refused, and why.
+        /// A description of which certificate was refused, and why.
         problem: String,
     },
     /// A coordinator is of another cluster than the one that this client talked to before.
@@ -61,12 +61,12 @@ pub enum Error {
     Settings {
         /// `endpoints`, `ca`, `cert` or `key`.
         field: &'static str,
-        /// What is wrong with it.
+        /// The problem with the setting.
         problem: String,
     },
 }
 
-/// What a coordinator answered instead of a result.
+/// A coordinator's refusal of a call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Answer {
     /// The canonical code.
@@ -81,7 +81,7 @@ pub struct Answer {
     pub field: String,
     /// The id of the request, for writes.
     pub request_id: String,
-    /// When it may be tried again, if the grid said so.
+    /// The delay before a retry, if the grid named one.
     pub retry_after: Option<Duration>,
 }
 
@@ -166,16 +166,16 @@ impl Error {
     }
 }
 
-/// A duration as people say it.
+/// Formats a duration for messages.
 fn seconds(duration: &Duration) -> String {
     let seconds = duration.as_secs_f64();
     if seconds < 10.0 && duration.subsec_millis() != 0 { format!("{seconds:.1} s") } else { format!("{seconds:.0} s") }
 }
 
-/// Why one try of a call failed.
+/// The failure of one try of a call.
 #[derive(Debug)]
 pub(crate) enum Trouble {
-    /// The connection failed: nobody said anything.
+    /// The connection failed before any answer arrived.
     Transport(String),
     /// The certificates don't go together.
     Identity(String),
@@ -251,7 +251,7 @@ fn alert_in(text: &str) -> Option<Alert> {
     .find(|alert| format!("{alert:?}") == name)
 }
 
-/// What a TLS failure says about the certificates, if it is about them.
+/// The certificate problem behind a TLS failure, if there is one.
 fn identity_problem(error: &Tls) -> Option<String> {
     match error {
         Tls::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {

@@ -40,7 +40,7 @@ pub struct Grid {
 
 /// The most informative failure so far, reported when a call times out. Later variants take precedence.
 enum Best {
-    /// Nobody was reached.
+    /// No coordinator was reached.
     Nobody(String),
     /// A coordinator was reached that refuses this certificate, or has one that is not accepted.
     Stranger { endpoint: String, problem: String },
@@ -48,7 +48,7 @@ enum Best {
     Elsewhere(Error),
     /// A coordinator had the request and said nothing.
     Silence,
-    /// A coordinator answered that it can't at present.
+    /// A coordinator answered with a transient refusal.
     Said(Box<Answer>),
 }
 
@@ -117,7 +117,7 @@ impl Grid {
         Self { deadline: Some(deadline), ..self.clone() }
     }
 
-    /// When everything has to be over, if [`Grid::until`] said so.
+    /// The deadline of all calls and streams, if [`Grid::until`] set one.
     pub fn deadline(&self) -> Option<Instant> {
         self.deadline
     }
@@ -150,7 +150,7 @@ impl Grid {
         connected.map(|(connection, ())| connection)
     }
 
-    /// Says that a connection is of no use any more: the next call makes a new one, elsewhere if it can.
+    /// Discards a broken connection: the next call makes a new one, elsewhere if it can.
     pub async fn discard(&self, connection: &Connection) {
         self.connections.discard(connection).await;
     }
@@ -266,7 +266,7 @@ impl Grid {
             Err(_) => Trouble::Silence,
         };
         match trouble {
-            // An answer came over a sound connection; only its sender can't help.
+            // The connection is sound, since it delivered the refusal.
             Trouble::Final(_) => {}
             Trouble::Passing(_) => self.connections.rotate(slot),
             _ => self.connections.discard(&connection).await,

@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::{Error, Grid, Settings};
 
-/// What the text of a token begins with.
+/// The prefix of a token's text.
 const PREFIX: &str = "mg1.";
 /// Longest text that is read.
 const TOKEN_BYTES: usize = 64 << 10;
@@ -24,7 +24,7 @@ const TOKEN_BYTES: usize = 64 << 10;
 #[derive(Clone, PartialEq)]
 pub struct JoinToken(v1::JoinToken);
 
-/// A text that is no token.
+/// The error for a text that is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("it is no token, or not all of one; a token begins with `{PREFIX}`")]
 pub struct NoToken;
@@ -42,7 +42,7 @@ impl JoinToken {
     /// Reads a text, whatever blanks are around it.
     ///
     /// # Errors
-    /// When it is no whole token.
+    /// The text is not a complete token.
     pub fn read(text: &str) -> Result<Self, NoToken> {
         let text = text.trim();
         let coded = text.strip_prefix(PREFIX).filter(|_| text.len() <= TOKEN_BYTES).ok_or(NoToken)?;
@@ -96,7 +96,7 @@ pub fn new_key() -> String {
 /// Asks a coordinator for the parameters that a proof other than a token must name.
 ///
 /// # Errors
-/// As every call.
+/// The errors of any call.
 pub async fn door(settings: Settings) -> Result<v1::Door, Error> {
     let issued = Grid::connect(settings)?.identities().issue(IssueCertificateRequest::default()).await?;
     Ok(issued.door.unwrap_or_default())
@@ -120,7 +120,7 @@ fn public_key(key_pem: &str) -> Result<Vec<u8>, Error> {
 /// proof. Repeating the request is safe: the same key counts as one use of a token.
 ///
 /// # Errors
-/// As every call; [`Error::Settings`] when the key can't be read.
+/// The errors of any call; [`Error::Settings`] when the key can't be read.
 pub async fn obtain(settings: Settings, key_pem: &str, proof: Option<Proof>) -> Result<v1::IssuedCertificate, Error> {
     let request = IssueCertificateRequest { public_key: public_key(key_pem)?.into(), proof };
     Grid::connect(settings)?.identities().issue(request).await

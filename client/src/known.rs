@@ -1,5 +1,5 @@
-//! Which cluster is behind an endpoint, remembered from one process to the next in a file of the user's. The Python
-//! client reads and writes the same one.
+//! The user's file that records the cluster behind each endpoint, so that later processes know it. The Python client
+//! reads and writes the same file.
 //!
 //! A line is a cluster's id, a fingerprint of the grid's authority and an endpoint's URL, with tabs between them. So two
 //! grids under one authority are told apart, and a grid that was made anew with an authority of its own is another one.
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 
 use crate::settings::Settings;
 
-/// Says that a cluster is the right one behind these endpoints, whatever was remembered.
+/// Records this cluster for the endpoints, replacing any cluster that was remembered.
 ///
 /// # Errors
 /// When the file cannot be read or written.
@@ -27,7 +27,7 @@ const LINES: usize = 1_000;
 /// The most bytes that are read of the file; more than `LINES` lines need.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// The file, and what to look for in it.
+/// The file of known clusters, and this client's keys in it.
 #[derive(Debug, Clone)]
 pub(crate) struct Known {
     path: PathBuf,
@@ -121,7 +121,7 @@ mod tests {
         assert_eq!(found(&["https://a:1"], "another"), (None, false));
         all.remember("y").unwrap();
         assert_eq!(all.cluster(), (Some("y".to_owned()), true));
-        // The Python client reads and writes the same.
+        // The Python client uses the same format.
         let text = fs::read_to_string(folder.path().join("state/clusters")).unwrap();
         assert!(text.starts_with("y\t6959097001d10501ac7d54c0bdb8db61\thttps://a:1\n"), "{text}");
         assert_eq!(fs::read_to_string(folder.path().join("state/clusters")).unwrap().lines().count(), 2);

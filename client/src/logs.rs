@@ -1,4 +1,4 @@
-//! What a task wrote, read through any number of broken connections, each byte once.
+//! A reader of a task's log that resumes after broken connections and delivers each byte once.
 
 use bytes::Bytes;
 use proto::v1::{LogStream, ReadLogsRequest, ReadLogsResponse, job_service_client::JobServiceClient};
@@ -19,11 +19,11 @@ pub struct Piece {
     pub attempt: u32,
     /// Offset of the first byte in the stream.
     pub offset: u64,
-    /// May be empty, at an end or where bytes were lost.
+    /// The bytes; possibly none, at an end or where bytes were lost.
     pub data: Bytes,
     /// Number of bytes after `data` that were lost with their worker.
     pub lost_bytes: u64,
-    /// No more will come of this stream of this attempt.
+    /// Whether this is the last piece of the attempt's stream.
     pub end: bool,
 }
 
@@ -43,7 +43,7 @@ pub struct Logs {
     stderr: Position,
 }
 
-/// How far a stream of the present attempt was read.
+/// The read position in one stream of the current attempt.
 #[derive(Clone, Copy, Default)]
 struct Position {
     /// Offset of the next byte; `None` until the first message.
@@ -155,7 +155,7 @@ impl Logs {
         }
         let expected = position.next.or(begin).unwrap_or(message.offset);
         if message.offset > expected && !self.narrowed {
-            // The offsets were those of an earlier attempt. Asked for by its number, this one comes whole.
+            // The offsets were those of an earlier attempt. A request by number gets this attempt from its start.
             return Taken::Skipped;
         }
         let known = usize::try_from(expected.saturating_sub(message.offset)).unwrap_or(usize::MAX);

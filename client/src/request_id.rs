@@ -1,4 +1,4 @@
-//! Names of requests.
+//! Request ids, which make writes idempotent.
 
 /// A fresh request id: 128 random bits in hexadecimal.
 pub fn request_id() -> String {

@@ -141,12 +141,12 @@ impl Jobs<'_> {
         Watch::new(self.grid.clone(), request)
     }
 
-    /// Many jobs, each for itself, without waiting for each.
+    /// Opens a stream that submits independent jobs without waiting for each answer.
     pub fn stream(self) -> JobStream {
         JobStream::new(self.grid.clone())
     }
 
-    /// What a task wrote.
+    /// Reads a task's log.
     pub fn logs(self, request: v1::ReadLogsRequest) -> Logs {
         Logs::new(self.grid.clone(), request)
     }

@@ -1,13 +1,13 @@
-//! How to reach a grid, and as whom.
+//! A client's settings: the grid's endpoints and the caller's identity.
 
 use std::{path::PathBuf, time::Duration};
 
 use crate::CertificateFiles;
 
-/// How long a call is tried, unless its caller says otherwise.
+/// The default timeout of a call, retries included.
 pub const DEFAULT_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Where the coordinators are, and the certificate to show them.
+/// The coordinators' endpoints, and the certificate to show them.
 #[derive(Clone)]
 pub struct Settings {
     /// URLs of coordinators, `https://host:port`; any of them will do. At least one.
@@ -17,14 +17,14 @@ pub struct Settings {
     /// The caller's certificate, PEM; its common name is the owner of the jobs it submits. Empty: the caller is
     /// anonymous, and can only ask for one.
     pub cert_pem: Vec<u8>,
-    /// The private key to it, PEM.
+    /// The certificate's private key, PEM.
     pub key_pem: Vec<u8>,
     /// The files of the three PEM fields, none by default. When they change, later calls use the new content.
     pub files: Option<CertificateFiles>,
     /// The secret of the task that calls, for which its worker is the only endpoint, `unix:PATH`; then there are no
     /// certificates. Empty for everyone else.
     pub task_token: String,
-    /// How long one call is tried, retries included; [`DEFAULT_TIMEOUT`] by default.
+    /// The timeout of one call, retries included; [`DEFAULT_TIMEOUT`] by default.
     pub timeout: Duration,
     /// The file in which it is remembered which cluster is behind an endpoint, so that another one is refused also in
     /// the next process; none by default: within one client all endpoints are of one cluster anyway.

@@ -13,14 +13,14 @@ use crate::{Answer, Connection, Error, Grid, backoff::Pauses, error::Trouble, re
 
 /// Jobs that may be unanswered: as many as the grid keeps answers for, less what is on its way.
 const UNANSWERED: usize = proto::limits::STREAM_UNANSWERED as usize / 2;
-/// Jobs of one message, when there are so many.
+/// The most jobs in one message.
 const BATCH: usize = 256;
 
-/// Submits jobs one after the other, each for itself, much faster than a call each: nobody waits for an answer before
-/// the next one goes. Where a connection or a leader is lost, what has no answer is sent again under its number, and
-/// nothing becomes two jobs.
+/// Submits independent jobs in a pipeline, which is much faster than a call each: a job is sent without waiting for
+/// earlier answers. After the loss of a connection or a leader, unanswered jobs are sent again under their sequence
+/// numbers, so no job is created twice.
 ///
-/// Nothing goes on by itself: jobs are sent and answers taken while one of the methods is waited for.
+/// The stream has no background task: it sends and receives only while one of its methods is awaited.
 ///
 /// ```no_run
 /// # async fn example(grid: client::Grid, specs: Vec<proto::v1::JobSpec>) -> Result<(), client::Error> {
@@ -40,17 +40,17 @@ pub struct JobStream {
     /// Jobs without an answer; the first has the number `answered` + 1.
     unanswered: VecDeque<JobSpec>,
     answered: u64,
-    /// How many of the unanswered jobs were sent on the current connection.
+    /// The number of unanswered jobs that were sent on the current connection.
     sent: usize,
     decided: VecDeque<Decided>,
     open: Option<Open>,
     pauses: Pauses,
 }
 
-/// What became of one job of a stream.
+/// The outcome of one job of a stream.
 #[derive(Debug)]
 pub struct Decided {
-    /// Its number: 1 for the first that was submitted.
+    /// The job's sequence number in the stream, counted from 1.
     pub sequence: u64,
     /// The job's number in the grid, or why it was refused.
     pub job: Result<u64, Box<Answer>>,
@@ -77,11 +77,11 @@ impl JobStream {
         }
     }
 
-    /// Adds a job; its number. Waits for answers while too many have none.
+    /// Adds a job and returns its sequence number. Waits while too many jobs are unanswered.
     ///
     /// # Errors
-    /// What ends the stream: the grid's deadline ([`Grid::until`]), or a refusal of all of it. A job that is refused
-    /// is an answer, see [`Self::next`]; but a job with a field that the grid doesn't know is an error, and gets no number.
+    /// The grid's deadline ([`Grid::until`]) has passed, or the whole stream was refused. A refused job is an answer,
+    /// see [`Self::next`]; but a job with a field that the grid doesn't know is an error, and gets no number.
     pub async fn submit(&mut self, spec: JobSpec) -> Result<u64, Error> {
         self.grid.jobs().check_fields(std::slice::from_ref(&spec)).await?;
         while self.unanswered.len() >= UNANSWERED {
@@ -97,7 +97,7 @@ impl JobStream {
     /// The next answer, in the order of the submits; `None` when every job has been answered.
     ///
     /// # Errors
-    /// As [`Self::submit`].
+    /// The errors of [`Self::submit`].
     pub async fn next(&mut self) -> Result<Option<Decided>, Error> {
         while self.decided.is_empty() && !self.unanswered.is_empty() {
             self.exchange().await?;
@@ -113,7 +113,7 @@ impl JobStream {
     /// Waits for all answers, and has the grid forget the stream. Answers that were not taken are lost.
     ///
     /// # Errors
-    /// As [`Self::submit`].
+    /// The errors of [`Self::submit`].
     pub async fn close(mut self) -> Result<(), Error> {
         while !self.unanswered.is_empty() {
             self.exchange().await?;
@@ -137,7 +137,7 @@ impl JobStream {
         }
     }
 
-    /// Sends what waits, and takes the next message of answers.
+    /// Sends the unsent jobs, and takes the next message of answers.
     async fn exchange(&mut self) -> Result<(), Error> {
         self.connected().await?;
         self.send();

@@ -185,7 +185,7 @@ async fn a_coordinator_of_another_cluster_gets_nothing() {
     };
     Grid::connect(with(&[&mine])).unwrap().jobs().submit(submit()).await.unwrap();
 
-    // Whichever is asked first, the job comes to the grid that was known before.
+    // The job goes to the remembered grid, whichever endpoint is tried first.
     for _ in 0..8 {
         Grid::connect(with(&[&mine, &other])).unwrap().jobs().submit(submit()).await.unwrap();
     }
@@ -213,7 +213,7 @@ async fn a_job_is_not_sent_to_a_grid_that_would_drop_one_of_its_fields() {
         let one = Coordinator::start(&authority).await;
         let grid =
             Grid::connect(Settings { timeout: client::DEFAULT_TIMEOUT, ..settings(&authority, &[&one]) }).unwrap();
-        // A plain job costs no question.
+        // A plain job needs no request for the rules version.
         grid.jobs().submit(submit()).await.unwrap();
 
         one.follow(Some(rules - 1));

@@ -33,7 +33,7 @@ use crate::innermost;
 pub use origin::Origin;
 
 const REDIRECTS: usize = 5;
-/// How often a body that breaks off is asked for again while no byte arrives.
+/// The most consecutive tries to resume a broken body without receiving a byte.
 const RESUMES: u32 = 4;
 /// The pause before the first of these tries; each further one is four times as long.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
@@ -44,7 +44,7 @@ const SILENCE: Duration = Duration::from_secs(60);
 /// Bytes a second below which, on average, a server is given up.
 const SLOWEST: u64 = 32 << 10;
 
-/// Why a file can't be had.
+/// The failure of a download.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The URL, or a redirect's target, is not a valid HTTPS URL.
@@ -108,7 +108,7 @@ pub struct Download {
     began: Instant,
 }
 
-/// What a request has besides its address.
+/// The options of a download.
 #[derive(Default)]
 pub struct Options {
     /// The value of `Accept`.
@@ -122,7 +122,7 @@ pub struct Options {
 struct Way {
     url: String,
     options: Options,
-    /// Absent: this machine's certificate authorities are trusted.
+    /// The TLS connector; without one, this machine's certificate authorities are trusted.
     tls: Option<TlsConnector>,
     admits: fn(IpAddr) -> bool,
 }
@@ -172,7 +172,7 @@ impl Download {
         }
     }
 
-    /// When the slowest acceptable server would have sent what has arrived.
+    /// The time at which the slowest acceptable server would have sent the bytes received so far.
     fn earned(&self) -> Instant {
         self.began + Duration::from_secs(self.received / SLOWEST)
     }
@@ -297,7 +297,7 @@ fn authority(uri: &Uri) -> &str {
     uri.authority().map_or("", |authority| authority.as_str())
 }
 
-/// Where a redirect from `base` leads.
+/// The target URL of a redirect from `base`.
 fn joined(base: &Uri, location: &str) -> String {
     let scheme = base.scheme_str().unwrap_or("https");
     if location.split(['/', '?']).next().is_some_and(|first| first.contains(':')) {
@@ -311,8 +311,8 @@ fn joined(base: &Uri, location: &str) -> String {
     }
 }
 
-/// Leaves out what IANA's registries of special-purpose addresses give to one machine or network (RFC 6890), and all forms
-/// of IPv6 that carry an IPv4 address.
+/// Whether an address is public. This excludes IANA's special-purpose addresses for one machine or network (RFC 6890),
+/// and all forms of IPv6 that carry an IPv4 address.
 fn is_public(address: IpAddr) -> bool {
     match address {
         IpAddr::V4(address) => !matches!(

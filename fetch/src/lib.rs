@@ -42,7 +42,7 @@ pub struct Service {
     near: bool,
 }
 
-/// What came back, whatever its status.
+/// A response of any status.
 #[derive(Debug, Clone)]
 pub struct Answer {
     /// The response's status.
@@ -52,7 +52,7 @@ pub struct Answer {
     host: String,
 }
 
-/// Why there is no answer, or none that can be used.
+/// The failure of a request.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The URL is malformed, or not allowed without TLS.
@@ -191,7 +191,7 @@ impl Service {
 }
 
 impl Answer {
-    /// Reads it as JSON, whatever its status.
+    /// Parses the body as JSON, whatever the status.
     pub fn json<T: DeserializeOwned>(&self) -> Result<T, Failure> {
         serde_json::from_slice(&self.body).map_err(|why| Failure::Content { host: self.host.clone(), why })
     }

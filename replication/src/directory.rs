@@ -25,10 +25,10 @@ const BOOTSTRAP: &str = "bootstrap";
 const LOG: &str = "log";
 const SNAPSHOTS: &str = "snapshots";
 
-/// Who a disk belongs to: drawn once, never used again for another disk.
+/// The identity of a disk: drawn once, never used again for another disk.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Random, not 0.
+    /// A random id, never 0.
     pub member_id: u64,
     /// The member's configured name.
     pub name: String,
@@ -91,7 +91,7 @@ impl DataDirectory {
     /// process that had it open calls this before it exits.
     ///
     /// # Errors
-    /// What the disk says; the mark may be there nevertheless.
+    /// A disk failure; the mark may have been written nevertheless.
     pub fn condemn(path: &Path) -> Result<(), Failure> {
         condemned::condemn(path).map_err(failed("mark", path.to_owned()))
     }
@@ -142,7 +142,7 @@ impl DataDirectory {
     /// The snapshots alone, to receive the one with which this disk joins a cluster that it isn't part of yet.
     ///
     /// # Errors
-    /// What the disk says.
+    /// A disk failure.
     pub fn snapshots(&self) -> Result<SnapshotFiles, Failure> {
         Snapshots::open(FileVolume::open(&self.volume.path(SNAPSHOTS))?.sparing(self.reserve.clone()))
     }

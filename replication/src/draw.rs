@@ -17,7 +17,7 @@ impl Draw {
         z ^ (z >> 31)
     }
 
-    /// From 0 to just under `bound`, which is at least 1.
+    /// A number from 0 to just under `bound`, which is at least 1.
     pub(crate) fn below(&mut self, bound: u64) -> u64 {
         self.next() % bound
     }

@@ -1,22 +1,22 @@
-//! What breaks a replica: its disk, mostly.
+//! The failures that stop a replica, most of them of its disk.
 
 use std::{io, path::PathBuf};
 
-/// Why a replica can't start or go on. [`Failure::exit_code`] says how the process ends.
+/// The reason why a replica can't start or go on. [`Failure::exit_code`] says how the process ends.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// A file can't be read or written.
     #[error("can't {doing} {}: {source}", path.display())]
     Io {
-        /// What was tried, as a verb.
+        /// The failed operation, as a verb.
         doing: &'static str,
         /// The file or directory.
         path: PathBuf,
         /// The operating system's error.
         source: io::Error,
     },
-    /// An fsync failed. What was written before may be lost though later reads show it, so nothing may be
-    /// built on this disk again under the same identity.
+    /// An fsync failed. Data written before may be lost though later reads show it, so nothing may be built on this
+    /// disk again under the same identity.
     #[error("can't sync {}: {source}; this disk must not be used again as this member", path.display())]
     Sync {
         /// The file or directory.
@@ -48,7 +48,7 @@ pub enum Failure {
         path: PathBuf,
         /// The position in the file, in bytes.
         offset: u64,
-        /// What is wrong there.
+        /// A description of the damage.
         reason: &'static str,
     },
     /// Files that are intact contradict each other.
@@ -83,12 +83,12 @@ pub enum Failure {
     IdentityDiffers {
         /// The file.
         path: PathBuf,
-        /// The name in it.
+        /// The name in the identity file.
         found: String,
         /// The name that was configured.
         wanted: String,
     },
-    /// Nobody told this member yet who the first members are.
+    /// The member has not been bootstrapped yet.
     #[error("{} isn't bootstrapped", path.display())]
     NotBootstrapped {
         /// The data directory.
@@ -99,7 +99,7 @@ pub enum Failure {
     BootstrapDiffers {
         /// The data directory.
         path: PathBuf,
-        /// The cluster it belongs to.
+        /// The cluster that the directory belongs to.
         cluster_id: String,
     },
     /// A bootstrap request is invalid.
@@ -107,7 +107,7 @@ pub enum Failure {
     BootstrapInvalid {
         /// The field of the request.
         field: &'static str,
-        /// What is wrong with it.
+        /// The problem with the field.
         reason: &'static str,
     },
     /// Another process has the directory open.
@@ -119,15 +119,15 @@ pub enum Failure {
     /// A snapshot that was received isn't the one that was announced.
     #[error("received snapshot {index} is damaged: {reason}")]
     SnapshotDamaged {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
-        /// What is wrong.
+        /// A description of the damage.
         reason: &'static str,
     },
     /// A snapshot that is asked for isn't there.
     #[error("there is no snapshot at index {index}")]
     SnapshotMissing {
-        /// Its index.
+        /// The snapshot's index.
         index: u64,
     },
     /// The consensus library refused what the disk holds.

@@ -21,13 +21,13 @@ mod tests;
 /// The cluster and member that a log belongs to, written in the header of every segment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Owner {
-    /// At most 64 bytes.
+    /// The cluster's id, at most 64 bytes.
     pub cluster_id: String,
     /// The member's id.
     pub member_id: u64,
 }
 
-/// How a log is cut into files.
+/// The settings for splitting a log into segment files.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSettings {
     /// A segment that would grow beyond this ends; one record may be larger.
@@ -40,16 +40,16 @@ impl Default for LogSettings {
     }
 }
 
-/// What a log held when it was opened.
+/// The contents of a log when it was opened.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogContents {
     /// Term, vote and commit.
     pub hard_state: HardState,
-    /// Who is a member, as of the base.
+    /// The membership, as of the base.
     pub configuration: Configuration,
     /// The last entry that is no longer in the log; 0 if it is complete.
     pub base_index: u64,
-    /// Its term.
+    /// The term of the entry at `base_index`.
     pub base_term: u64,
     /// The newest snapshot that the log relies on.
     pub snapshot: Option<SnapshotMetadata>,
@@ -64,7 +64,7 @@ pub struct Log<V> {
     owner: Owner,
     settings: LogSettings,
     state: LogState,
-    /// Oldest first; the last one is being written.
+    /// The segments, oldest first; the last one is being written.
     segments: Vec<Segment>,
     next_sequence: u64,
     synced_sequence: u64,
@@ -136,7 +136,7 @@ impl<V: Volume> Log<V> {
         recovery::open(volume, owner, settings)
     }
 
-    /// Writes what one step wants on the disk; durable after the next [`Log::sync`].
+    /// Appends one step's write; durable after the next [`Log::sync`].
     pub fn append(&mut self, write: &Write) -> Result<(), Failure> {
         self.check()?;
         let content =
@@ -179,8 +179,8 @@ impl<V: Volume> Log<V> {
         Ok(())
     }
 
-    /// To be called when nothing was written for a moment (100 ms will do): leaves a mark which says that all before
-    /// it was synced, so that damage to the last record can't pass for a torn tail. Not synced itself.
+    /// Appends a mark which says that all earlier records were synced, so that damage to the last record can't pass for
+    /// a torn tail. The mark itself is not synced. Call this after about 100 ms without a write.
     pub fn idle(&mut self) -> Result<(), Failure> {
         self.check()?;
         if self.marked_sequence < self.content_sequence && self.content_sequence <= self.synced_sequence {

@@ -1,22 +1,22 @@
-//! What a replica starts from: the log and the snapshots, checked against each other.
+//! Recovery at start: the log and the snapshots, checked against each other.
 
 use bytes::Bytes;
 use proto::internal::{Configuration, HardState, LogEntry, SnapshotMetadata};
 
 use crate::{Failure, LogContents, Snapshots, Volume};
 
-/// What a replica starts from.
+/// The recovered state that a replica starts from.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Recovered {
     /// Term, vote and commit.
     pub hard_state: HardState,
-    /// Who is a member.
+    /// The group's membership.
     pub configuration: Configuration,
     /// The snapshot to load into the state machine before the first step; `None` means an empty state.
     pub snapshot: Option<SnapshotMetadata>,
     /// The last entry that is no longer in the log; at most the snapshot's index.
     pub base_index: u64,
-    /// Its term.
+    /// The term of the entry at `base_index`.
     pub base_term: u64,
     /// All entries after the base.
     pub entries: Vec<LogEntry>,

@@ -31,7 +31,7 @@ pub use self::{
     members::{JoinState, Unchanged},
 };
 
-/// In ticks; the heartbeat carries commit indexes and reads.
+/// The heartbeat interval, in ticks; the heartbeat carries commit indexes and reads.
 const HEARTBEAT_TICKS: usize = 2;
 const MESSAGE_BYTES: u64 = 1 << 20;
 const INFLIGHT_MESSAGES: usize = 256;
@@ -57,7 +57,7 @@ pub struct Replica {
     /// The hard state last handed to the log, and the tick since which it is out of date.
     written: HardState,
     unwritten_since: Option<u64>,
-    /// How far the state machine got.
+    /// The last index that the state machine has applied.
     applied_index: u64,
     /// The applied index to report to raft-rs, once the entries up to it are persisted.
     applied_goal: u64,
@@ -166,13 +166,13 @@ impl Replica {
     /// Whether [`Replica::step`] would take this message now; to be asked before a snapshot's file is received.
     ///
     /// # Errors
-    /// What `step` would say.
+    /// The refusal that `step` would return.
     pub fn check(&self, message: &PeerMessage) -> Result<(), Refused> {
         self.examine(message).map(|_| ())
     }
 
-    /// What is to be done now; `None` when there is nothing more until the next step. All proposals that wait become
-    /// one message, all reads one round.
+    /// The outputs to carry out now; `None` when there is nothing more until the next step. All proposals that wait
+    /// become one message, all reads one round.
     pub fn outputs(&mut self) -> Option<Outputs> {
         self.propose();
         self.ask_reads();

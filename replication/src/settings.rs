@@ -1,11 +1,11 @@
-//! How one replica is set up.
+//! The settings of one replica.
 
 use std::{fmt, sync::Arc};
 
 /// Milliseconds between two ticks.
 pub const TICK_MS: u64 = 50;
 
-/// How long a follower waits for its leader, in ticks.
+/// The election timeout: the time that a follower waits for its leader, in ticks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Election {
     /// 20 to 39 ticks: 1 to 2 s. etcd's default.
@@ -24,7 +24,7 @@ impl Election {
         }
     }
 
-    /// After so many ticks without a word from a member, another disk may take its place: 30 s, or 2 s.
+    /// Ticks of a member's silence after which another disk may take its place: 30 s, or 2 s.
     pub fn replace_ticks(self) -> u64 {
         match self {
             Election::Default => 600,
@@ -33,13 +33,13 @@ impl Election {
     }
 }
 
-/// How much of the log is kept behind a snapshot, so that a follower that was away for a minute catches up from
-/// the log. Whichever bound is reached first counts.
+/// The amount of log that is kept behind a snapshot, so that a follower that was away for a minute catches up from the
+/// log. Whichever bound is reached first counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Trailing {
-    /// In entries.
+    /// The limit in entries.
     pub entries: u64,
-    /// In bytes of their data.
+    /// The limit in bytes of the entries' data.
     pub bytes: u64,
 }
 
@@ -63,23 +63,23 @@ pub enum LogLevel {
 /// Takes the lines that the consensus library logs.
 pub type LogSink = Arc<dyn Fn(LogLevel, &str) + Send + Sync>;
 
-/// How one replica is set up. Everything random is drawn by the caller.
+/// The settings of one replica. Everything random is drawn by the caller.
 #[derive(Clone)]
 pub struct Settings {
     /// This member's id; not 0.
     pub id: u64,
     /// The election profile; the same on all members.
     pub election: Election,
-    /// After so many ticks without a word from a member, another disk may take its place.
+    /// Ticks of a member's silence after which another disk may take its place.
     pub replace_after: u64,
     /// The seed for election timeouts.
     pub seed: u64,
     /// A fresh random number each time the process starts: with the member's id and a counter it makes the
     /// context of a read unique.
     pub boot: u64,
-    /// How much of the log a compaction keeps.
+    /// The amount of log that a compaction keeps.
     pub trailing: Trailing,
-    /// Where the consensus library logs to; nowhere when absent.
+    /// The sink for the consensus library's log lines; `None` discards them.
     pub log: Option<LogSink>,
 }
 

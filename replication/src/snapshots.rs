@@ -24,14 +24,14 @@ const MAGIC: &[u8; 8] = b"MILLGSNP";
 const FOOTER_BYTES: u64 = 16;
 const PIECE_BYTES: usize = 1 << 20;
 const UNFINISHED: &str = ".new";
-/// How many snapshots are kept: one may still be in transfer to a follower while the next is made.
+/// The number of snapshots kept: one may still be in transfer to a follower while the next is made.
 const KEPT: usize = 2;
 
 /// The snapshots on a volume of their own.
 #[derive(Debug)]
 pub struct Snapshots<V> {
     volume: V,
-    /// Sorted by index.
+    /// The stored snapshots, sorted by index.
     stored: Vec<SnapshotMetadata>,
     begun: u64,
 }

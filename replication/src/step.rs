@@ -1,20 +1,20 @@
-//! What goes into a replica and what comes out of it.
+//! The inputs and outputs of a replica.
 
 use bytes::Bytes;
 use proto::internal::{Configuration, HardState, LogEntry, PeerMessage, SnapshotMetadata};
 
-/// Something that happened to a replica.
+/// An input to a replica.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Input {
     /// 50 ms went by. Ticks missed while the thread was stalled are not made up for.
     Tick,
-    /// A peer said something. The caller has checked that the sender's certificate belongs to `from` and that the
+    /// A message from a peer. The caller has checked that the sender's certificate belongs to `from` and that the
     /// cluster is the same; a snapshot's file is already stored, whole and synced.
     Message(PeerMessage),
     /// A proposal to replicate. Only a leader accepts it.
     Propose(Proposal),
-    /// From which index on may a linearizable read be answered here? A follower asks the leader that it knows.
-    /// Answered by [`Outputs::reads`] or [`Outputs::lost_reads`].
+    /// A request for the index from which a linearizable read may be answered here. A follower asks the leader that it
+    /// knows. Answered by [`Outputs::reads`] or [`Outputs::lost_reads`].
     Read {
         /// The caller's number for the read, unique among pending reads.
         context: u64,
@@ -65,28 +65,28 @@ pub enum Input {
 pub struct Proposal {
     /// The caller's number for the proposal, unique among pending proposals.
     pub id: u64,
-    /// What to replicate; not empty, at most 1 MiB.
+    /// The bytes to replicate; not empty, at most 1 MiB.
     pub data: Bytes,
 }
 
-/// What is to be done, in the order of the fields.
+/// The work for the replica's driver, in the order of the fields.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Outputs {
-    /// Who leads, when that or the term changed. Everything that waited for the earlier term (proposals, reads) has
-    /// an unknown outcome.
+    /// The new role, if the leader or the term changed. All proposals and reads that waited in the earlier term have an
+    /// unknown outcome.
     pub role: Option<Role>,
-    /// To send now, in this order per receiver; all are safe to send.
+    /// Messages to send now, in this order per receiver; all are safe to send.
     pub messages: Vec<PeerMessage>,
     /// Snapshots to send: stream the file that `snapshot` names, then the message; step [`Input::SnapshotReport`].
     pub send_snapshot: Vec<PeerMessage>,
-    /// For the log, in order; then step [`Input::Persisted`] with its number.
+    /// A write for the log, in order; then step [`Input::Persisted`] with its number.
     pub write: Option<Write>,
     /// A compaction for the log, to be done after the write.
     pub compact: Option<Compaction>,
     /// A snapshot of the leader's replaces the state: load it, then step [`Input::Installed`]. It comes before
     /// the committed entries behind it.
     pub install: Option<SnapshotMetadata>,
-    /// To apply, in order, without gap.
+    /// Entries to apply, in order, without gap.
     pub committed: Vec<Committed>,
     /// Reads that may be answered once the state machine has applied up to their index.
     pub reads: Vec<ReadReady>,
@@ -114,14 +114,14 @@ pub struct Write {
     pub must_sync: bool,
 }
 
-/// What the log may forget.
+/// A request to drop the log entries that a snapshot covers.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Compaction {
     /// The durable snapshot that covers the dropped entries.
     pub snapshot: SnapshotMetadata,
     /// The last entry that is no longer needed; at most the snapshot's index.
     pub base_index: u64,
-    /// Its term.
+    /// The term of the entry at `base_index`.
     pub base_term: u64,
 }
 
@@ -132,7 +132,7 @@ pub struct Committed {
     pub index: u64,
     /// The term of the leader that proposed it.
     pub term: u64,
-    /// Empty for the first entry of a leader's term, and for a change of members.
+    /// The proposal's bytes; empty for the first entry of a leader's term, and for a change of members.
     pub data: Bytes,
     /// The new configuration, if the entry changed it. Snapshots from this index on must carry it.
     pub members: Option<Box<Configuration>>,
@@ -143,13 +143,13 @@ pub struct Committed {
 /// A read that may be answered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReadReady {
-    /// As in [`Input::Read`].
+    /// The caller's number from [`Input::Read`].
     pub context: u64,
     /// The state must have been applied at least this far.
     pub index: u64,
 }
 
-/// Who leads.
+/// A term and its leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Role {
     /// The current term.
@@ -176,7 +176,7 @@ pub enum RaftRole {
 /// A replica at one moment, for `cluster status` and metrics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// This member.
+    /// This member's id.
     pub id: u64,
     /// The current term.
     pub term: u64,
@@ -186,7 +186,7 @@ pub struct Status {
     pub leader: Option<u64>,
     /// The highest index known to be committed.
     pub commit_index: u64,
-    /// How far the state machine got.
+    /// The last index that the state machine has applied.
     pub applied_index: u64,
     /// The last entry in the log.
     pub last_index: u64,
@@ -206,25 +206,25 @@ pub struct Status {
     pub followers: Vec<Follower>,
 }
 
-/// What a replica knows of another one.
+/// A replica's view of another member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Follower {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// The last entry it is known to have on its disk; 0 unless this replica leads.
+    /// The last entry that the member is known to have on its disk; 0 unless this replica leads.
     pub matched_index: u64,
-    /// Whether anything was heard from it within an election timeout.
+    /// Whether the member was heard within an election timeout.
     pub active: bool,
-    /// How entries are replicated to the member; `Probe` unless this replica leads.
+    /// The mode of replication to the member; `Probe` unless this replica leads.
     pub state: FollowerState,
 }
 
-/// How a leader replicates to a follower.
+/// The mode in which a leader replicates to a follower.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FollowerState {
-    /// One message at a time until it is known where its log ends.
+    /// The leader sends one message at a time, until it knows where the follower's log ends.
     Probe,
-    /// Streaming.
+    /// The leader streams entries without waiting for each acknowledgement.
     Replicate,
     /// The follower is being sent a snapshot.
     Snapshot,

@@ -1,4 +1,4 @@
-//! Where a replica's files are: one flat directory, or its twin in memory.
+//! The storage for a replica's files: one flat directory, or its twin in memory.
 
 use std::{io, path::PathBuf};
 

@@ -1,5 +1,5 @@
-//! A signed request to AWS STS that asks who signed it. Whoever is handed one can have AWS answer it, and do nothing
-//! else.
+//! A signed request to AWS STS that asks who signed it. The holder of such a request can have AWS answer it, and do
+//! nothing else.
 
 use std::time::SystemTime;
 
@@ -40,7 +40,7 @@ pub struct CallerProof {
     pub session_token: String,
 }
 
-/// Why there is no proof.
+/// The failure to make a proof.
 #[derive(Debug, thiserror::Error)]
 pub enum NotProven {
     /// The region's name can't be part of a host name.
@@ -55,7 +55,7 @@ pub enum NotProven {
          take over those of a login with `eval \"$(aws configure export-credentials --format env)\"`"
     )]
     Credentials {
-        /// What the last source said.
+        /// The last source's error.
         problem: String,
     },
     /// A header can't hold the session's token or the binding.

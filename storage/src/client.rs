@@ -19,7 +19,7 @@ const REGION: &str = "us-east-1";
 /// Variables that name a service other than AWS's.
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 
-/// What a program knows of its S3 by its own configuration; all else is found as the AWS SDK does.
+/// A program's own S3 settings; all else is found as the AWS SDK does.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
     /// URL of a service other than AWS's; buckets are then in the path.
@@ -28,17 +28,17 @@ pub struct Access {
     pub region: Option<String>,
     /// Key and secret.
     pub credentials: Option<(String, String)>,
-    /// How often a request is tried in all; 0: as often as the SDK does.
+    /// The most tries of a request; 0 selects the SDK's default.
     pub attempts: u32,
     /// Timeout of each try, until the response's headers arrive; `None` waits for ever.
     pub attempt_timeout: Option<Duration>,
-    /// Called after each try with its transient error, or `None` on success. It runs in the task that awaits the
+    /// A callback after each try with its transient error, or `None` on success. It runs in the task that awaits the
     /// request.
     pub on_try: Option<fn(Option<String>)>,
 }
 
-/// A client. Region and credentials come from the first of these that has them: `access`, the environment, the profile
-/// (`~/.aws/config`), the instance's metadata.
+/// Builds an S3 client. Region and credentials come from the first of these that has them: `access`, the environment,
+/// the profile (`~/.aws/config`), the instance's metadata.
 pub async fn connect(access: Access) -> Client {
     let (endpoint, foreign) = (access.endpoint.clone(), access.endpoint.is_some() || named().is_some());
     let on_try = access.on_try;

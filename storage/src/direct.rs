@@ -57,15 +57,15 @@ pub struct Direct {
 /// A request about one object.
 #[derive(Default)]
 pub struct Request<'a> {
-    /// `GET`, `PUT` and so on.
+    /// The HTTP method, such as `GET` or `PUT`.
     pub method: &'a str,
     /// Name of the bucket.
     pub bucket: &'a str,
-    /// Not encoded.
+    /// The object's key, not URL-encoded.
     pub key: &'a str,
-    /// Names and values, not encoded.
+    /// The query's names and values, not URL-encoded.
     pub query: &'a [(&'a str, &'a str)],
-    /// Names in lower case. All are signed.
+    /// The headers, with names in lower case. All are signed.
     pub headers: &'a [(&'a str, &'a str)],
     /// The body of a `PUT` isn't signed, and needs a checksum among the headers.
     pub body: Bytes,
@@ -73,12 +73,12 @@ pub struct Request<'a> {
 
 struct Known {
     until: Instant,
-    /// Absent: the bucket is left to the SDK.
+    /// The bucket's route; `None` leaves the bucket to the SDK.
     route: Option<Arc<Route>>,
 }
 
 struct Route {
-    /// What stands in front of a key.
+    /// The URL prefix to which a key is appended.
     url: String,
     region: String,
     identity: Identity,

@@ -7,7 +7,7 @@ use aws_sdk_s3::config::{Credentials, ProvideCredentials};
 
 use crate::client::{Access, load};
 
-/// The most that AWS allows where one role assumes another.
+/// The credentials' lifetime: the most that AWS allows where one role assumes another.
 const LIFE: Duration = Duration::from_secs(3_600);
 
 /// A role that this program may assume.
@@ -17,7 +17,7 @@ pub struct Role {
     arn: String,
 }
 
-/// Why there are no credentials, as AWS or the network says it.
+/// The failure to assume a role, with the message of AWS or the network.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct NotAssumed(String);

@@ -25,7 +25,7 @@ pub struct Service {
     fetched: Arc<Mutex<Option<(Instant, Credentials)>>>,
 }
 
-/// What is to be sent, as a `POST`.
+/// A signed request, to be sent as a `POST`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedRequest {
     /// The request's URL.

@@ -7,7 +7,7 @@ use aws_sdk_s3::{
     error::BoxError,
 };
 
-/// Tells a function how each try of each request went: what was wrong, or nothing.
+/// Passes the result of each try to a callback: its transient error, or `None` on success.
 #[derive(Debug)]
 pub(crate) struct Tell(pub fn(Option<String>));
 

@@ -1,4 +1,4 @@
-//! Who a coordinator says that it is.
+//! The fake coordinator's cluster service.
 
 use proto::v1::{cluster_service_server::ClusterService, *};
 use tonic::{Request, Response, Status};

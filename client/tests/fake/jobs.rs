@@ -19,7 +19,7 @@ fn messages<T: Send + 'static>(items: Vec<Result<T, Status>>) -> Response<Messag
     Response::new(Box::pin(tokio_stream::iter(items)))
 }
 
-/// What the fake's task writes: each attempt 21 bytes a stream.
+/// The log of the fake's task: 21 bytes for each attempt and stream.
 pub fn log(stream: &str, attempt: u32) -> String {
     format!("{stream} of attempt {attempt:>5}\n")
 }

@@ -81,7 +81,7 @@ impl Authority {
     }
 }
 
-/// What a coordinator of a test is told, and remembers.
+/// A fake coordinator's scripted answers and recorded requests.
 #[derive(Default)]
 pub struct Mind {
     next: VecDeque<Next>,
@@ -151,7 +151,7 @@ impl Coordinator {
 }
 
 impl Mind {
-    /// What to answer to a submit.
+    /// The scripted answer to a submit.
     async fn answer(mind: &Mutex<Self>, request_id: &str) -> Result<Job, Status> {
         let next = {
             let mut mind = mind.lock().unwrap();

@@ -1,4 +1,4 @@
-//! Who comes in, and who may do what: from requests to commands and answers.
+//! Admission and access control: turns requests into commands and answers.
 
 use bytes::Bytes;
 use proto::internal::{
@@ -20,7 +20,7 @@ use crate::{
     submission::duration_ms,
 };
 
-/// How long a token lives when nothing is said: 30 days.
+/// The default lifetime of a token: 30 days.
 const TOKEN_MS: u64 = 30 * 24 * 3_600_000;
 
 pub(crate) fn get_caller(desk: &Desk, asker: &Asker) -> Response {
@@ -67,7 +67,7 @@ pub(crate) fn allowed() -> Response {
     Response::Allowed(AllowedResponse {})
 }
 
-/// Whether somebody may have a certificate.
+/// Decides whether a caller may have a certificate.
 pub(crate) fn admit(desk: &mut Desk, asker: &Asker, asked: AdmitRequest) -> Result<(), Refusal> {
     if desk.state().rules_version() < scheduler::ACCESS_RULES {
         // An older coordinator would take every such certificate for an admin's.
@@ -100,7 +100,7 @@ fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
     check_believed(state, caller)
 }
 
-/// Refuses whoever was put out, whatever they still show.
+/// Refuses a revoked caller, even one with a valid certificate.
 pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refusal> {
     let revoked = state.revocations();
     let source = caller.grant.as_ref().map_or("", |grant| &grant.source);

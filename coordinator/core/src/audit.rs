@@ -40,7 +40,7 @@ pub(crate) fn read(index: u64, entry: &Entry, outcomes: &[Result<Outcome, Reject
     audited.collect()
 }
 
-/// The name of a command; one that gives as well as takes away has two.
+/// The audit name of a command; a command that both grants and revokes has two names.
 fn action(command: &Kind) -> &'static str {
     match command {
         Kind::SetRole(set) if set.revoked => "RevokeRole",
@@ -106,7 +106,7 @@ pub(crate) fn note_refusal(
     }
 }
 
-/// Puts a login by AWS or OIDC into the log, likewise. A worker that is let in would only use the budget up.
+/// Logs a login by AWS or OIDC within the caller's budget. Admitted workers are skipped: they would exhaust it.
 pub(crate) fn note_login(desk: &mut Desk, caller: &Caller, refused: Option<&Refusal>) {
     if (caller.role() == Role::Client || refused.is_some()) && desk.may_note(&caller.name) {
         note(desk, caller, "", "IssueCertificate", "", refused.map_or("", |refused| &refused.reason));

@@ -1,4 +1,4 @@
-//! Calls that are open, whatever they wait for, and whose they are.
+//! The open calls and their callers.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,12 +12,12 @@ use proto::{
 
 use crate::{limits, messages::CallId, refusal};
 
-/// Who makes a call, and where its answer goes.
+/// The origin of a call: its caller, and the id that its answer is sent to.
 #[derive(Debug)]
 pub(crate) struct Asker {
     pub call: CallId,
     pub caller: Caller,
-    /// The task that makes it, in its owner's name.
+    /// The task that makes the call, in its owner's name.
     pub parent: Option<ParentTask>,
 }
 

@@ -16,7 +16,7 @@ pub(crate) fn impose(grant: &Grant, open: &mut OpenSession) {
     open.labels.extend(queue(grant).map(|queue| (QUEUE_LABEL.to_owned(), queue.clone())));
 }
 
-/// What a new session records of its worker's certificate. The session's labels can't stand in for it: they include the
+/// The record of a worker's certificate in a new session. The session's labels can't stand in for it: they include the
 /// machine's facts and the labels that the pool had then.
 pub(crate) fn record(state: &State, grant: Option<&Grant>) -> Bytes {
     let grant = grant.filter(|_| state.rules_version() >= CERTIFIED_RULES);

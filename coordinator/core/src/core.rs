@@ -1,4 +1,4 @@
-//! The core itself: what each input does, and in which order a batch of them is answered.
+//! The core's handling of each input, and the order of its steps at the end of a batch.
 
 pub(crate) mod desk;
 mod outcomes;
@@ -166,12 +166,12 @@ impl Core {
         }
     }
 
-    /// Calls that wait for one answer; not streams, which wait for whatever comes.
+    /// The number of open calls, not counting watches and the streams of workers and submits.
     pub fn waiting_callers(&self) -> usize {
         self.desk.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
     }
 
-    /// Takes one input in. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock, for people alone.
+    /// Handles one input. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock, for people alone.
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
         self.desk.set_time(now_ms, wall_ms);
         self.desk.begin(Work::Upkeep);
@@ -220,7 +220,7 @@ impl Core {
         self.forget_ended();
     }
 
-    /// Ends a batch of inputs: everything that waits together goes out together.
+    /// Ends a batch of inputs, and returns all effects that it caused.
     pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
         self.desk.set_time(now_ms, wall_ms);
         let turns: &[fn(&mut Self)] = if self.leads() { LEADERS_TURNS } else { FOLLOWERS_TURNS };
@@ -232,17 +232,17 @@ impl Core {
         self.desk.take_effects()
     }
 
-    /// The newest digest of the whole state: of which index, and what it is.
+    /// The newest digest of the whole state, with its log index.
     pub fn newest_whole_digest(&self) -> Option<(u64, [u8; 32])> {
         self.marks.newest_whole()
     }
 
-    /// Whether replicas differ and nobody knows which of them is right.
+    /// Whether the replicas have diverged and no digest has a majority.
     pub fn is_split(&self) -> bool {
         self.marks.is_split()
     }
 
-    /// By how many milliseconds this machine's wall clock is ahead of the one that entries are stamped with.
+    /// The lead of this machine's wall clock over the clock that stamps entries, in milliseconds.
     pub fn clock_off_ms(&self) -> i64 {
         self.desk.clock_off_ms()
     }
@@ -312,13 +312,13 @@ impl Core {
             self.marks.landed();
             self.settle(entry.sequence, applied);
         }
-        // This comes after `settle`, so that the caller who changed the rights still gets an answer.
+        // The check comes after `settle`, so that the caller who changed the rights still gets an answer.
         if rights_changed {
             self.ask_rights_again();
         }
     }
 
-    /// Sends what an entry asks of workers, and tells those whose session it ended.
+    /// Sends an entry's instructions to workers, and notifies the workers whose sessions it ended.
     fn tell_workers(&mut self, index: u64, events: &[Event]) {
         for event in events {
             match event {
@@ -359,7 +359,7 @@ impl Core {
         }
     }
 
-    /// An applied command's outcome goes to whoever waits for it.
+    /// Passes an applied command's outcome to its waiter.
     fn decided(&mut self, waiter: Waiter, outcome: Result<Outcome, Rejection>) {
         match waiter {
             Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
@@ -395,7 +395,7 @@ impl Core {
         }
     }
 
-    /// A command that won't be applied here, or whose fate is not known here any more: its caller is told why.
+    /// Fails the waiter of a command that was dropped, or whose outcome is unknown here.
     fn abandon(&mut self, waiter: Waiter, why: Refusal) {
         match waiter {
             Waiter::Nobody | Waiter::Renewal { .. } => {}
@@ -409,7 +409,7 @@ impl Core {
             | Waiter::Resume(call)
             // The worker comes back and is told from where to send again.
             | Waiter::Report { call, .. }
-            // Likewise the client, with everything that it has no answer to.
+            // The client reconnects too, and resends its unanswered jobs.
             | Waiter::Stream { call, .. } => self.desk.finish(call, Err(why)),
         }
     }
@@ -446,7 +446,7 @@ impl Core {
         }
     }
 
-    /// The first entry of the term is applied: from here on log time goes on, and everyone is served.
+    /// Starts to lead once the term's first entry is applied: log time advances again, and calls are served.
     fn take_office(&mut self, term: u64) {
         self.desk.take_office(term);
         self.sessions = Sessions::of_new_leader(self.desk.state(), self.desk.now_ms(), self.desk.settings());
@@ -461,7 +461,7 @@ impl Core {
         }
     }
 
-    /// Leadership is gone. What was proposed may still be committed; nobody here will learn of it.
+    /// Ends leadership. Pending proposals may still be committed, but their waiters won't learn the outcome.
     fn resign(&mut self) {
         for waiter in self.desk.resign() {
             self.abandon(waiter, refusal::leader_changed());
@@ -584,7 +584,7 @@ impl Core {
         self.desk.propose_entries();
     }
 
-    /// What every member does, whoever leads.
+    /// Runs the upkeep that leaders and followers share.
     fn tend_member(&mut self) {
         self.marks.tend(&mut self.desk, self.history.held_through());
         self.history.keep_segments(&mut self.desk);

@@ -27,12 +27,12 @@ use crate::{
 /// Steps that may wait for all workers, and for one. The second bound keeps a worker's stream free for its renewals.
 const STEPS: usize = 2_048;
 const STEPS_OF_WORKER: usize = 128;
-/// Longer than a worker holds a step, and shorter than a client waits for an answer.
+/// The timeout of a step: longer than a worker holds it, and shorter than a client waits for an answer.
 const PATIENCE_MS: u64 = 8_000;
-/// Between two looks for steps that will get no answer.
+/// Interval between checks for steps that will get no answer.
 const LOOK_MS: u64 = 100;
 const ID_BYTES: usize = 64;
-/// Both outputs, and the rest of the message.
+/// The largest answer: a piece of each output stream, and the rest of the message.
 const ANSWER_BYTES: usize = 2 * EXEC_PIECE_BYTES + 1_024;
 
 /// The steps that wait. A step stays when its caller hangs up, since its bytes are still on their way.
@@ -48,7 +48,7 @@ struct Waiting {
     session: u64,
     stream: CallId,
     until_ms: u64,
-    /// Present until it is sent.
+    /// The order for the worker; `None` once it is sent.
     order: Option<ExecOrder>,
 }
 

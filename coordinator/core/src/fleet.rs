@@ -1,14 +1,14 @@
-//! What a fleet, which starts and stops the machines of pools, is told, and what it answers.
+//! The orders and answers of a fleet, which starts and stops the machines of pools.
 
 use proto::v1::Capacity;
 
 /// A fleet begins an order within so many milliseconds or not at all, and ends it within as many again.
 pub const FLEET_CALL_MS: u64 = 60_000;
 
-/// What a fleet is asked to do.
+/// An order to a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FleetOrder {
-    /// What is to be done.
+    /// The operation to carry out.
     pub task: FleetTask,
     /// The pool's name.
     pub pool: String,
@@ -16,7 +16,7 @@ pub struct FleetOrder {
     pub group: String,
     /// The machine's name, which no other machine ever gets. Empty for a list and for metrics.
     pub machine: String,
-    /// Under which name its worker joins, if the fleet has said so; else empty.
+    /// The name of the machine's worker, if the fleet has reported it; else empty.
     pub worker: String,
     /// The machine's capacity, as far as it is known.
     pub capacity: Capacity,
@@ -35,18 +35,18 @@ pub enum FleetTask {
     Publish(PoolMetrics),
 }
 
-/// What is published of a pool.
+/// The published metrics of a pool.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PoolMetrics {
     /// Machines that the pool should have, within its bounds.
     pub needed: u32,
-    /// Machines that it has. Booting machines are included, so that a policy doesn't start them twice.
+    /// Machines that the pool has. Booting machines are included, so that a policy doesn't start them twice.
     pub present: u32,
     /// Queued tasks that its machines could run.
     pub queued: u64,
 }
 
-/// What became of an order.
+/// The result of an order.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FleetDone {
     /// The order that this result answers.

@@ -1,4 +1,4 @@
-//! Which folders of S3 belong to which owner: the configuration's patterns, filled in for a caller.
+//! The S3 folders of each owner: the configuration's patterns, filled in for a caller.
 //!
 //! *Invariant*: two names never give one folder, and no name gives a folder inside that of another.
 
@@ -21,9 +21,9 @@ const QUEUE: &str = "{queue}";
 /// Folders such as `s3://lab/home/{owner}/`. Without any, jobs use whatever their worker can reach.
 #[derive(Debug, Clone, Default)]
 pub struct Patterns {
-    /// To be read only.
+    /// Patterns of read-only folders.
     pub read: Vec<String>,
-    /// To be read and written.
+    /// Patterns of folders that jobs may read and write.
     pub write: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ impl Patterns {
         !self.read.is_empty() || !self.write.is_empty()
     }
 
-    /// The way out, if a text can't be one of the patterns.
+    /// Validates a pattern; the error is a hint on how to correct it.
     pub fn check(pattern: &str, grid_prefix: &str) -> Result<(), &'static str> {
         let is_name = |part: &str| {
             !matches!(part, "" | "." | "..")

@@ -1,4 +1,4 @@
-//! What a worker is told: events of an entry, rendered as instructions to the sessions they concern.
+//! Instructions to workers: the events of an entry, rendered for the sessions that they concern.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
@@ -116,7 +116,7 @@ pub(crate) struct Sheet {
     time_limits: BTreeMap<u64, u64>,
 }
 
-/// What an entry asks of each session.
+/// The instructions that an entry causes, by session.
 pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, Sheet> {
     let mut sheets: BTreeMap<u64, Sheet> = BTreeMap::new();
     for event in events {

@@ -1,4 +1,4 @@
-//! The history: who has which segment, when the next is cut and settled, and reads of what has left the state.
+//! The history: tracks each member's segments, cuts and settles new ones, and reads jobs that have left the state.
 //!
 //! Every member has its surroundings store the segments that its state cuts, fetches those that it missed, and tells the
 //! others how far it has them. The leader lets the jobs in a segment go once a majority has it. A read of a job that
@@ -28,7 +28,7 @@ use crate::{
 /// A job id that is never assigned. It is the key in `moved` of the state that a page of jobs is read from.
 const PAGE: u64 = 0;
 
-/// What a member knows of segments, and the reads that wait for some.
+/// A member's records of segments, and the reads that wait for segments.
 #[derive(Debug, Default)]
 pub(crate) struct History {
     /// The segments on this member's disk.
@@ -44,9 +44,9 @@ pub(crate) struct History {
     /// Leader only: an upkeep command is in flight.
     flying: bool,
     not_before_ms: u64,
-    /// Since when a cut has been due, local time. The cut is delayed to batch more jobs.
+    /// The local time at which a cut became due. The cut is delayed to batch more jobs.
     due_since_ms: Option<u64>,
-    /// What the others said: how far they have segments, and which rules they follow.
+    /// The other members' reported segments and rules versions.
     others: BTreeMap<u64, Peer>,
 }
 
@@ -59,7 +59,7 @@ struct Peer {
 #[derive(Debug)]
 struct Read {
     call: CallId,
-    /// Empty for a page of jobs, which needs all that is in the segments.
+    /// The jobs to load; empty for a page of jobs, which needs the whole segments.
     jobs: Vec<u64>,
     detail: Detail,
     purpose: Purpose,
@@ -70,12 +70,12 @@ struct Read {
 pub(crate) enum Purpose {
     Query(Asker, Asked),
     Write(Waiter, Outcome),
-    /// A watch or a log that is open: it is fed anew.
+    /// An open watch or log read is fed again.
     Feed,
 }
 
 impl Purpose {
-    /// The jobs that its answer shows, and how much of them.
+    /// The jobs that the call's answer shows, and in what detail.
     fn shows(&self) -> (Vec<u64>, Detail) {
         match self {
             Self::Query(_, Asked::GetJob(v1::GetJobRequest { job_id, last: false, .. }))
@@ -99,7 +99,7 @@ impl Purpose {
 }
 
 impl History {
-    /// The state was replaced: what this member has on its disk stays true.
+    /// Handles a replaced state. The record of the segments on this disk stays valid.
     pub(crate) fn restored(&mut self) {
         self.kept = false;
         self.unstored = Held::default();
@@ -137,7 +137,7 @@ impl History {
         self.reads.values().any(|read| read.call == call)
     }
 
-    /// An entry was applied: what it cut is stored here.
+    /// Stores the segments that an applied entry has cut.
     pub(crate) fn store_segments(&mut self, desk: &mut Desk, events: &[Event]) {
         for event in events {
             if let Event::SegmentCut { number, data, .. } = event {
@@ -198,7 +198,7 @@ impl History {
             .then_some(Command::CutSegment(CutSegment {}))
     }
 
-    /// What the upkeep proposed was applied, or never will be.
+    /// Notes that the upkeep command was applied or dropped.
     pub(crate) fn upkeep_ended(&mut self, now_ms: u64, dropped: bool) {
         self.flying = false;
         if dropped {
@@ -208,7 +208,7 @@ impl History {
         }
     }
 
-    /// What is known of these members, but for this one.
+    /// The reports of these members, except this member itself.
     fn others<'a>(&'a self, desk: &'a Desk, members: &'a [u64]) -> impl Iterator<Item = Option<&'a Peer>> {
         let mine = desk.settings().member;
         members.iter().filter(move |member| **member != mine).map(|member| self.others.get(member))
@@ -241,7 +241,7 @@ impl History {
         self.moved(call, job).unwrap_or(desk.state())
     }
 
-    /// Those of these jobs that are in the history and not fetched for the call yet.
+    /// The given jobs that are in the history and not yet fetched for the call.
     fn away(&self, desk: &Desk, call: CallId, jobs: impl IntoIterator<Item = u64>) -> Vec<u64> {
         let is_away = |job: &u64| desk.state().gone(*job).is_some() && self.moved(call, *job).is_none();
         jobs.into_iter().filter(is_away).collect()
@@ -343,7 +343,7 @@ impl History {
         Ok(())
     }
 
-    /// The state that a page of jobs is read from: this one, or one with those in it that were fetched for the call.
+    /// The state that a page of jobs is read from, including any jobs that were fetched for the call.
     pub(crate) fn state_for_page<'a>(&'a self, desk: &'a Desk, call: CallId) -> &'a State {
         self.state_for(desk, call, PAGE)
     }
@@ -369,7 +369,7 @@ impl History {
     }
 }
 
-/// How the history stands, as the API has it.
+/// The history's status, as an API response.
 pub(crate) fn view(state: &State) -> Response {
     let (keep_ms, keep_jobs) = state.kept_jobs();
     let (seconds, nanos) = ((keep_ms / 1_000) as i64, (keep_ms % 1_000) as i32 * 1_000_000);

@@ -1,4 +1,4 @@
-//! What a worker may ask for beside its session's stream: what the tasks that it holds need, and nothing else.
+//! A worker's calls outside its session's stream. They are limited to the needs of the tasks that it holds.
 
 use prost::Message;
 use proto::{

@@ -1,9 +1,9 @@
-//! What running tasks read from their standard input: pieces that a submitter sends and a worker asks for.
+//! The standard input of running tasks: pieces that a submitter sends and a worker asks for.
 //!
 //! Both sides say an offset, and a piece is passed on when they agree. So nothing is lost or doubled by a broken stream, a
 //! change of leader or an attempt that begins anew: whoever is behind is told where to go on. Nothing of it is recorded.
 //!
-//! A task whose submitter is gone would wait for ever, and must not take what it had for all there is: its job is cancelled.
+//! A job whose submitter is gone is cancelled: its task would wait for ever, and must not take partial input as whole.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -44,7 +44,7 @@ pub(crate) struct Inputs {
 #[derive(Debug)]
 struct Writer {
     call: CallId,
-    /// Who writes, and which of its calls this is.
+    /// The writer's id, and the number of its call.
     writer: u64,
     number: u64,
     owner: String,
@@ -58,7 +58,7 @@ struct Wanted {
     session: u64,
     attempt: AttemptKey,
     offset: u64,
-    /// When a call that writes to it was last open, or the job was cancelled because there is none.
+    /// The last time that a writer's call was open, or that the job was cancelled for lack of one.
     heard_ms: u64,
 }
 
@@ -78,7 +78,7 @@ impl Inputs {
         self.writers.insert(job, writer);
     }
 
-    /// Bytes that wait of what this owner has sent.
+    /// The buffered bytes of this owner's input.
     fn bytes_of(&self, owner: &str) -> usize {
         self.writers.values().filter(|writer| writer.owner == owner).map(|writer| writer.data.len()).sum()
     }
@@ -111,7 +111,7 @@ impl Inputs {
         None
     }
 
-    /// Answers a call that writes, which is over with that.
+    /// Answers a writer's call, and ends it.
     fn answer(&mut self, desk: &mut Desk, call: CallId, offset: u64, over: bool) {
         self.remove(call);
         desk.reply(call, Response::WriteInput(WriteInputResponse { offset, over }));
@@ -206,7 +206,7 @@ impl Inputs {
         self.answer(desk, call, behind, false);
     }
 
-    /// Jobs have changed: those that have ended want nothing more.
+    /// Drops the input state of jobs that have ended.
     pub(crate) fn end(&mut self, desk: &mut Desk, events: &[Event]) {
         if self.writers.is_empty() && self.wanted.is_empty() {
             return;

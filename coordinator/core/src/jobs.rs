@@ -1,4 +1,4 @@
-//! What submitters ask to be done: their requests become commands.
+//! Turns submitters' requests into commands.
 
 use bytes::Bytes;
 use prost::Message;
@@ -199,7 +199,7 @@ pub(crate) fn retry(
 
 /// The ordinals of a selection. A job that isn't in the state yet may be in an entry on its way: the rules say then.
 fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto::internal::OrdinalRange>, Refusal> {
-    // Nothing can be done to a job in the history, whichever of its tasks are meant: the rules say what is answered.
+    // A job in the history can't be changed, so the selection doesn't matter: the rules give the answer.
     if ranges.is_empty() || state.gone(job).is_some() {
         return Ok(Vec::new());
     }
@@ -232,7 +232,7 @@ pub(crate) fn remove(desk: &mut Desk, asker: &Asker, asked: v1::RemoveJobRequest
     desk.propose(Command::RemoveJob(RemoveJob { request, job_id }), Waiter::Removal(asker.call))
 }
 
-/// Those tasks of an array that a selection names.
+/// The tasks of an array that a selection names.
 pub(crate) fn select(
     job: u64,
     array: &[IndexRange],

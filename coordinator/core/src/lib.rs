@@ -1,8 +1,8 @@
-//! What a coordinator decides, without I/O.
+//! A coordinator's decision logic, without I/O.
 //!
 //! A [`Core`] owns the replicated [`scheduler::State`] of one coordinator. It is fed with committed entries, calls of
 //! clients and workers, and the passing of time ([`Input`]); it answers with what its surroundings must do
-//! ([`Effect`]). Whatever decides anything in a fault is in here, so that the simulator runs it and not a copy.
+//! ([`Effect`]). All decisions during a fault are made here, so that the simulator runs it and not a copy.
 //!
 //! *Invariant*: no clock, no thread, no socket, no randomness: the same inputs at the same times give the same outputs.
 //!

@@ -1,11 +1,11 @@
-//! Every bound of a coordinator's soft state, in one place. What bounds the replicated state is in
-//! `proto::limits`, as is every bound that clients must know.
+//! Every bound of a coordinator's soft state, in one place. The bounds of the replicated state are in `proto::limits`,
+//! as is every bound that clients must know.
 
 pub use proto::limits::{
     ANSWER_BYTES, BLOB_BYTES, INPUT_PIECE_BYTES, JOBS_IN_A_MESSAGE, JOBS_IN_A_SUBMIT, SPEC_BYTES, WATCHED_JOBS,
 };
 
-/// Entries proposed and not yet applied. More would only make each smaller: what waits joins the next one.
+/// Entries proposed and not yet applied. More would only make each smaller: waiting commands join the next.
 pub const FLYING_ENTRIES: usize = 8;
 
 /// Entries in flight while the next entry would be small. However small, an entry costs three fsyncs and a dozen
@@ -22,8 +22,8 @@ pub const ENTRY_BYTES: usize = proto::entry::MAX_BYTES - 64;
 /// Bytes of commands that wait for an entry. Above it submits are refused; reports of workers never are.
 pub const WAITING_BYTES: usize = 64 << 20;
 
-/// Bytes of one encoded command, whatever it is of: a larger one would not reach the other members, and hold up all
-/// behind it. What a client could send that is larger is refused with the field's name.
+/// Bytes of one encoded command of any kind: a larger command would not reach the other members, and would block all
+/// later ones. A client's oversized request is refused with the field's name.
 pub const COMMAND_BYTES: usize = ENTRY_BYTES;
 
 /// Owners whose usage is listed with a queue.
@@ -50,7 +50,7 @@ pub const PART_BYTES: usize = 240 << 10;
 /// Labels of one watch.
 pub const WATCHED_LABELS: usize = 16;
 
-/// How long a watch may delay changes to batch them, in milliseconds.
+/// The longest time that a watch may delay changes to batch them, in milliseconds.
 pub const WATCH_PATIENCE_MS: u64 = 10_000;
 
 /// Changed tasks that are checked one by one for an end; a larger change is assumed to include an end.
@@ -74,13 +74,13 @@ pub const TOLD_JOBS_BYTES: usize = 1 << 20;
 pub const NOTES_OF_A_WATCH: usize = 100_000;
 pub const NOTES: usize = 1_000_000;
 
-/// Jobs that all watches name, each counted as often as it is named. Of them each caller has a share.
+/// Jobs named by all watches together, counting repeats. Each caller has a share of this limit.
 pub const WATCHED_IN_ALL: usize = 1_000_000;
 
 /// Bytes of all answers that the leader holds.
 pub const ANSWERS_BYTES: usize = 64 << 20;
 
-/// Bytes of answers in one message of a watch; the ends of the others are told without.
+/// Bytes of answers in one message of a watch; further ends are sent without their answers.
 pub const TOLD_ANSWERS_BYTES: usize = 2 << 20;
 
 /// Calls that are open at one time, relayed ones included.
@@ -97,10 +97,10 @@ pub const RECENT_CHANGES: usize = 200_000;
 pub const SPECS_PER_CONNECTION: usize = 256;
 pub const SPEC_BYTES_PER_CONNECTION: usize = 8 << 20;
 
-/// Bytes of decoded specs and split blobs that are kept for rendering grants...
+/// Bytes of decoded specs and split blobs that are kept for rendering grants.
 pub const CACHED_SPEC_BYTES: usize = 16 << 20;
-/// ...of which a job counts so many beside its spec, and one with rows so many more: a chunk of them, and where in it
-/// each begins.
+/// Bytes that a cached job is charged beyond its spec, and further bytes for a job with rows: one chunk of rows and the
+/// offsets of its lines.
 pub const CACHED_JOB_BYTES: usize = 1 << 10;
 pub const CACHED_ROWS_BYTES: usize = 768 << 10;
 
@@ -119,11 +119,11 @@ pub const IDLE_PLAN_STEPS: usize = 2_000;
 /// Bytes of all pieces of standard input that wait for their workers.
 pub const INPUTS_BYTES: usize = 32 << 20;
 
-/// How long a piece of input waits before its sender must call again, in milliseconds. It is below the timeout after
-/// which clients give up on a silent coordinator.
+/// The time that a piece of input waits before its sender must call again, in milliseconds. It is below the timeout
+/// after which clients give up on a silent coordinator.
 pub const INPUT_WAIT_MS: u64 = 5_000;
 
-/// A task that waits for input to which nobody wrote for so long is cancelled, milliseconds: submitters call all the time.
+/// Milliseconds without a writer's call until a task that waits for input is cancelled. Live submitters keep calling.
 pub const INPUT_PATIENCE_MS: u64 = 60_000;
 
 /// Bytes of one piece of a log.
@@ -181,11 +181,11 @@ pub const READ_ROUND_MS: u64 = 1_000;
 
 /// Slow stagings that a worker may report at once, and bytes of each text in such a report.
 pub const STAGING_TOLD: usize = 16;
-/// See [`STAGING_TOLD`].
+/// Bytes of each text in a report of slow stagings.
 pub const STAGING_BYTES: usize = 256;
 /// Slow stagings that one explanation mentions.
 pub const STAGING_EXPLAINED: usize = 3;
 /// Refusals and logins that are put into the log in one period.
 pub const AUDIT_NOTES: usize = 600;
-/// That period.
+/// The period of the budget for audit notes, in milliseconds.
 pub const AUDIT_PERIOD_MS: u64 = 60_000;

@@ -1,5 +1,5 @@
-//! Which workers hold which large inputs. This is a hint in the leader's memory: workers repeat it with each renewal, so a new
-//! leader has it again within seconds.
+//! The index of the large inputs that workers have cached. This is a hint in the leader's memory: workers repeat it
+//! with each renewal, so a new leader has it again within seconds.
 
 use std::collections::{BTreeMap, BTreeSet, btree_map::Entry};
 
@@ -15,10 +15,10 @@ use crate::rows::RowReader;
 
 /// The work that one plan spends on inputs, in bytes read: a few milliseconds. Further tasks are placed as usual.
 const PLAN_EFFORT: usize = 4 << 20;
-/// What a look at one input, or at one of its holders, counts as.
+/// The effort charged for examining one input, or one of its holders.
 const LOOK_EFFORT: usize = 128;
 
-/// What sessions have said of their caches.
+/// The cached inputs that sessions have reported.
 #[derive(Debug, Default)]
 pub(crate) struct Caches {
     by_session: BTreeMap<u64, Vec<CachedInput>>,
@@ -27,7 +27,7 @@ pub(crate) struct Caches {
 }
 
 impl Caches {
-    /// Replaces what a session holds.
+    /// Replaces a session's list of cached inputs.
     pub(crate) fn set(&mut self, session: u64, inputs: &[CachedInput]) {
         let inputs = &inputs[..inputs.len().min(CACHED_INPUTS)];
         if self.by_session.get(&session).map_or(&[][..], Vec::as_slice) == inputs {
@@ -59,7 +59,7 @@ struct SpecInputs {
     inputs: Vec<Input>,
 }
 
-/// Likewise its array.
+/// The array of an encoded `JobSpec`, decoded without the other fields.
 #[derive(Message)]
 struct SpecArray {
     #[prost(message, optional, tag = "13")]

@@ -50,7 +50,7 @@ struct Read {
 #[derive(Debug)]
 struct StreamRead {
     stream: LogStream,
-    /// Where to go on; negative: so many bytes before the end.
+    /// The offset of the next byte; a negative offset counts from the end.
     offset: i64,
     /// Lines from before this time are skipped; 0 once the first byte was sent.
     since_ms: u64,
@@ -88,7 +88,7 @@ impl Logs {
         }
     }
 
-    /// Something happened to tasks that may be read.
+    /// Wakes the reads of the tasks that these events concern.
     pub(crate) fn wake(&mut self, events: &[Event]) {
         if self.reads.is_empty() {
             return;
@@ -100,7 +100,7 @@ impl Logs {
         }
     }
 
-    /// A worker is back on a new stream, or gone for good: what it was asked on the old one has to be asked again.
+    /// Repeats the pending requests to a session whose worker has reconnected, or is gone for good.
     pub(crate) fn ask_again(&mut self, session: u64) {
         for (call, read) in &mut self.reads {
             for stream in &mut read.streams {
@@ -113,24 +113,24 @@ impl Logs {
     }
 }
 
-/// What a read does next.
+/// The next step of a read.
 enum Step {
     Wait,
     Ask {
-        /// Its session's stream.
+        /// The stream of the worker's session.
         worker: CallId,
         session: u64,
         ended: bool,
     },
     Stored(LogLocation),
-    /// Nothing of this attempt can be read any more.
+    /// The attempt's log can no longer be read.
     Lost,
     NextAttempt(u32),
     Done,
 }
 
 impl Read {
-    /// `state` has the job, wherever that is by now.
+    /// Decides a read's next step. `state` must hold the job, which may have been loaded from the history.
     fn next_step(&self, desk: &Desk, sessions: &Sessions, state: &State) -> Step {
         if self.streams.iter().all(|stream| stream.ended) || self.attempt == 0 {
             return self.behind_attempt(state);
@@ -148,7 +148,7 @@ impl Read {
         }
     }
 
-    /// What comes when an attempt was read to its end, or there is none yet.
+    /// The step after an attempt was read to its end, or while there is no attempt yet.
     fn behind_attempt(&self, state: &State) -> Step {
         let task = state.task(self.job, self.ordinal, false);
         let Some(task) = task.filter(|_| self.follow && self.only.is_none()) else {
@@ -215,7 +215,7 @@ impl Logs {
         Ok(())
     }
 
-    /// Lets every read go on that may.
+    /// Advances every read that is ready.
     pub(crate) fn tend(&mut self, desk: &mut Desk, sessions: &Sessions, history: &mut History) {
         let now_ms = desk.now_ms();
         if now_ms >= self.looked_ms + LOOK_MS {
@@ -314,7 +314,7 @@ impl Logs {
             return;
         }
         one.offset = i64::try_from(data.offset.saturating_add(data.data.len() as u64)).unwrap_or(i64::MAX);
-        // Without `follow`, nothing new means that this is all there is so far.
+        // Without `follow`, an empty answer ends the stream.
         one.ended = data.end || (!read.follow && data.data.is_empty());
         if data.data.is_empty() && !data.end {
             return;

@@ -23,14 +23,14 @@ struct Digests {
     whole: Option<[u8; 32]>,
 }
 
-/// What another member said last.
+/// Another member's last report.
 #[derive(Debug, Default)]
 struct Other {
     boot: u64,
     marks: BTreeMap<u64, Digests>,
 }
 
-/// What this member computed, and what the others said.
+/// This member's digests, and the digests that the other members reported.
 #[derive(Debug, Default)]
 pub(crate) struct Marks {
     own: BTreeMap<u64, Digests>,
@@ -39,7 +39,7 @@ pub(crate) struct Marks {
     computing: Option<u64>,
     /// The next state to digest, with its index; a newer mark replaces it.
     waiting: Option<(u64, Box<State>)>,
-    /// Index at which nobody had a majority: of the events, of whole states.
+    /// The indexes at which no digest had a majority: one for events, one for whole states.
     split: [Option<u64>; 2],
     /// This member has news for the others.
     untold: bool,
@@ -52,7 +52,7 @@ pub(crate) struct Marks {
     whole_proposed_ms: u64,
     /// A member restarted, or this member became leader, since the last whole-state mark.
     whole_wanted: bool,
-    /// How long the last computation took here.
+    /// The duration of this member's last digest computation.
     took_ms: u64,
 }
 
@@ -68,7 +68,7 @@ impl Marks {
         }
     }
 
-    /// Something that the others should know has changed.
+    /// Schedules a report to the other members.
     pub(crate) fn tell(&mut self) {
         self.untold = true;
     }
@@ -78,7 +78,7 @@ impl Marks {
         self.waiting = None;
     }
 
-    /// An own entry was applied, or will never be.
+    /// Notes that this leader's mark was applied or dropped.
     pub(crate) fn landed(&mut self) {
         self.flying = false;
     }
@@ -89,12 +89,12 @@ impl Marks {
         self.whole_wanted = true;
     }
 
-    /// The newest digest of the whole state: of which index, and what it is.
+    /// The newest digest of the whole state, with its log index.
     pub(crate) fn newest_whole(&self) -> Option<(u64, [u8; 32])> {
         self.own.iter().rev().find_map(|(index, digests)| Some((*index, digests.whole?)))
     }
 
-    /// Whether replicas differ and nobody knows which of them is right.
+    /// Whether the replicas have diverged and no digest has a majority.
     pub(crate) fn is_split(&self) -> bool {
         self.split.iter().any(Option::is_some)
     }
@@ -108,7 +108,7 @@ impl Marks {
         Err(refusal::refusal(refusal::Code::FailedPrecondition, refusal::DIVERGED, message, hint))
     }
 
-    /// The background has computed what [`Effect::Digest`] asked for.
+    /// Records the result of [`Effect::Digest`].
     pub(crate) fn digested(&mut self, index: u64, digest: [u8; 32], took_ms: u64) {
         self.computing = None;
         self.took_ms = took_ms;
@@ -173,7 +173,7 @@ impl Marks {
             marks: self.own.iter().map(said).collect(),
             held_segments,
             newest_rules: settings.newest_rules,
-            // The server fills these in.
+            // The server fills these fields in.
             culprits: Vec::new(),
             wall_ms: desk.own_wall_ms(),
         }
@@ -236,7 +236,7 @@ impl Marks {
 
 fn keep_newest(marks: &mut BTreeMap<u64, Digests>) {
     while marks.len() > limits::COMPARED_MARKS {
-        // Whole digests come seldom, and late: they outlive the others.
+        // Whole-state digests are rare and arrive late, so marks without one are dropped first.
         let stale = marks.iter().find(|(_, digests)| digests.whole.is_none()).or(marks.first_key_value());
         let Some(index) = stale.map(|(index, _)| *index) else { return };
         marks.remove(&index);

@@ -1,4 +1,4 @@
-//! What passes between a core and its surroundings.
+//! The inputs and effects of a core.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::fleet::{FleetDone, FleetOrder};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
 
-/// What a core is told.
+/// An input to a core.
 #[derive(Debug)]
 pub enum Input {
     /// The log's next entry is committed. Empty data: a leader's first entry in its term.
@@ -22,16 +22,16 @@ pub enum Input {
     /// The state was replaced: at start from disk, later by a snapshot of the leader's. Everything up to `index` is in
     /// it.
     Restored { index: u64, state: Box<State> },
-    /// Who leads, as this coordinator's replica knows it.
+    /// The replica's term, and whether it leads.
     Role { term: u64, leading: bool },
-    /// Who has a vote from here on; while one set of voters takes over from another, both count.
+    /// The voters from here on; while one set of voters takes over from another, both count.
     Members { voters: Vec<u64>, leaving: Vec<u64> },
     /// Whether the replica knows of another leader. While it does, this follower also serves reads of the replicated
     /// state.
     Led(bool),
     /// All entries up to `index` were committed when the round of [`Effect::Read`] with this context was confirmed.
     ReadReady { context: u64, index: u64 },
-    /// That round will not be confirmed.
+    /// The read round with this context will not be confirmed.
     ReadLost { context: u64 },
     /// The proposal of [`Effect::Propose`] with this sequence will never be committed.
     Dropped { sequence: u64 },
@@ -57,9 +57,9 @@ pub enum Input {
     Digested { index: u64, digest: [u8; 32], took_ms: u64 },
     /// These segments of the history are on this coordinator's disk.
     SegmentsHeld { first: u32, last: u32 },
-    /// What [`Effect::ReadHistory`] asked for, in its order; nothing when a segment can't be had now, from any member.
+    /// The segments for [`Effect::ReadHistory`], in order; `None` if no member can supply one of them now.
     HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
-    /// What [`Effect::Fleet`] asked for was done, or couldn't be.
+    /// The result of [`Effect::Fleet`].
     Fleet(FleetDone),
     /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
@@ -67,7 +67,7 @@ pub enum Input {
     Tick,
 }
 
-/// What a core asks for.
+/// An action that a core asks its surroundings to carry out.
 #[derive(Debug)]
 pub enum Effect {
     /// Propose this entry. Sequences rise by one.
@@ -95,7 +95,7 @@ pub enum Effect {
     Report(MemberReport),
     /// Start or stop a machine of a pool. Orders may be repeated and must be idempotent.
     Fleet(FleetOrder),
-    /// Write down who did what.
+    /// Append these records to the audit trail.
     Audit(Vec<Audited>),
     /// The replicas differ after this index and nobody has a majority: a human must look. Absent: they agree again.
     Split { index: Option<u64> },
@@ -117,9 +117,9 @@ pub struct Audited {
     pub from: String,
     /// The request id; empty if there was none.
     pub request_id: String,
-    /// E.g. `CancelTasks`.
+    /// The action's name, e.g. `CancelTasks`.
     pub action: String,
-    /// What it was done to, e.g. `job 41`; may be empty.
+    /// The action's target, e.g. `job 41`; may be empty.
     pub target: String,
     /// The stable reason code of the refusal; empty if the request was accepted.
     pub refused: String,
@@ -144,11 +144,11 @@ pub struct Figures {
     pub waiting_bytes: u64,
     /// 1 while this coordinator leads.
     pub leading: u64,
-    /// 1 while replicas differ and nobody knows which of them is right.
+    /// 1 while the replicas have diverged and no digest has a majority.
     pub split: u64,
-    /// By how many milliseconds this machine's wall clock differs from the one that is believed.
+    /// The difference between this machine's wall clock and the clock that stamps entries, in milliseconds.
     pub clock_off_ms: u64,
-    /// How often this machine's wall clock was set to another time.
+    /// The number of jumps of this machine's wall clock.
     pub clock_jumps: u64,
     /// At a leader: the longest time for which a pool has been unable to grow or to shrink.
     pub pool_stuck_ms: u64,

@@ -1,4 +1,4 @@
-//! How many refusals and logins the audit log takes. Callers share them, so that a flood of one hides nothing of another.
+//! The audit log's budget for refusals and logins. Each caller has a share, so one caller's flood hides no other.
 
 use std::collections::BTreeMap;
 

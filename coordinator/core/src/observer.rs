@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::messages::CallId;
 
-/// What a core is working on.
+/// A piece of a core's work.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Work {
     /// A call, or a message of one.

@@ -1,4 +1,4 @@
-//! What operators set, and what submitters change of a job: from requests to commands.
+//! Turns operators' settings and submitters' changes of jobs into commands.
 
 use proto::internal::{
     CreateQueue, DeleteQueue, DrainWorker, Refusal, RevokeToken, SetCordon, SetFairShare, SetHistory, SetJob,

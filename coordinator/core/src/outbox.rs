@@ -8,7 +8,7 @@ use crate::{core::desk::Desk, proposals::Waiter};
 /// Interval between proposals. A lost proposal is repeated after it; a repeat changes nothing.
 const PAUSE_MS: u64 = 250;
 
-/// How far this coordinator has sent the outbox.
+/// The position up to which this coordinator has sent the outbox.
 #[derive(Debug, Default)]
 pub(crate) struct Sent {
     position: u64,
@@ -21,7 +21,7 @@ impl Sent {
         self.position = self.position.max(position);
     }
 
-    /// Proposes what the replicated outbox doesn't know yet.
+    /// Proposes to open, close or advance the replicated outbox, if it is out of date.
     pub(crate) fn tend(&mut self, desk: &mut Desk) {
         let (outbox, open) = (desk.state().outbox(), desk.settings().sends_ends);
         let differs = outbox.is_open() != open || self.position > outbox.first();

@@ -1,4 +1,4 @@
-//! How often owners submit, where a quota bounds that.
+//! Rate limits on the submits of owners, as quotas set them.
 
 use std::collections::{BTreeMap, BTreeSet};
 

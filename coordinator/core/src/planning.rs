@@ -1,4 +1,4 @@
-//! When the leader plans: one plan in flight, and again as soon as something changed.
+//! The timing of the leader's plans: one plan is in flight, and the next follows any change.
 
 use std::collections::BTreeSet;
 
@@ -7,17 +7,17 @@ use scheduler::Cursor;
 
 use crate::{core::desk::Desk, limits, locality::Caches, proposals::Waiter};
 
-/// What is known of the last plan. All but the count of granted tasks dies with leadership.
+/// The state of the last plan. It is reset when leadership ends, except for the count of granted tasks.
 #[derive(Debug, Default)]
 pub(crate) struct Planning {
     cursor: Cursor,
     /// Commands of the plan that is on its way into the log.
     flying: u32,
-    /// Nothing changed since the last full pass that changed nothing.
+    /// Whether the state is unchanged since the last full pass that proposed nothing.
     clean: bool,
     /// The cursor is in the middle of a pass.
     in_pass: bool,
-    /// Something changed since that pass began: what lies before the cursor may be of interest again.
+    /// Whether the state changed during this pass, so that the jobs before the cursor need another pass.
     changed_in_pass: bool,
     /// After a dropped proposal, no plan is made before this local time.
     not_before_ms: u64,
@@ -64,18 +64,18 @@ impl Planning {
         }
     }
 
-    /// A plan was made: where the next one goes on, whether this one came to the end of its pass, and whether it proposes
-    /// anything.
+    /// Records a plan's result: the cursor for the next plan, whether the pass is finished, and whether the plan
+    /// proposes anything.
     fn planned(&mut self, cursor: Cursor, finished: bool, proposes: bool) {
         self.cursor = cursor;
         self.in_pass = !finished;
         self.clean = finished && !proposes && !self.changed_in_pass;
     }
 
-    /// On an idle grid a job and its start go into one entry: what waits is applied to a clone of the state, and what
-    /// could be granted then is proposed behind it. The entry is the next one after this very state, or will never be
-    /// committed; so what it meets is what was planned for, and `apply` looks again all the same. It saves the start of
-    /// a job a whole round of three disks. `heard`: the sessions that may get grants.
+    /// Puts a job and its grant into one entry on an idle grid: the waiting commands are applied to a clone of the
+    /// state, and the clone's plan is proposed behind them. The entry directly follows this state or is never
+    /// committed, so the plan is current; `apply` checks it all the same. This saves the start of a job one round of
+    /// replication. `heard` holds the sessions that may get grants.
     pub(crate) fn plan_with_submits(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, caches: &Caches) {
         let backlog = desk.state().backlog();
         let idle = self.flying == 0

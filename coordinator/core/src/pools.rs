@@ -1,4 +1,4 @@
-//! Pools that follow the queues: which machines the leader asks for, and which it lets go.
+//! Autoscaling of pools: the leader starts and retires machines as the queues require.
 //!
 //! The desired machines are in the replicated state (`scheduler`). A *fleet*, outside the core, starts and stops
 //! machines by unique names, and its orders are idempotent. So the next leader can continue where this one stopped.
@@ -22,14 +22,14 @@ pub(crate) use self::{need::Needs, words::explain};
 
 /// Interval between evaluations of all pools.
 const LOOK_MS: u64 = 500;
-/// Between two looks when work has come to an idle grid, or machines were asked for.
+/// Interval between evaluations after work has come to an idle grid, or machines were asked for.
 const PROMPT_LOOK_MS: u64 = 40;
-/// While a machine waits for a time, the log gets an entry at least so often.
+/// The longest interval between log entries while a machine's timeout is running.
 const TICK_MS: u64 = 15_000;
 /// A new leader waits this long for existing workers to reconnect before it starts more machines.
 const HEARING_MS: u64 = 10_000;
 
-/// What only a leader knows of pools.
+/// The leader's unreplicated state of pools.
 #[derive(Debug, Default)]
 pub(crate) struct Pools {
     orders: Orders,
@@ -75,7 +75,7 @@ impl Pools {
         self.needs.keep(desk, &there);
     }
 
-    /// A look would delay the grants of its batch, so it waits for a batch without any, unless there is none for a whole period.
+    /// Whether an evaluation is due. It would delay grants, so it waits up to one period for a batch without any.
     fn is_due(&self, desk: &Desk, has_granted: bool) -> bool {
         let passed_ms = desk.now_ms().saturating_sub(self.looked_ms);
         if has_granted {
@@ -100,12 +100,12 @@ impl Pools {
         }
     }
 
-    /// The fleet has done what it was asked to, or couldn't.
+    /// Handles the result of a fleet order.
     pub(crate) fn done(&mut self, desk: &mut Desk, done: FleetDone) {
         self.orders.done(desk, &mut self.needs, done);
     }
 
-    /// What the leader can tell callers about pools.
+    /// The pools' needs and decisions, for answers to callers.
     pub(crate) fn needs(&self) -> &Needs {
         &self.needs
     }

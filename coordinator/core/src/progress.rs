@@ -1,5 +1,5 @@
-//! What running tasks report of their own progress. It is for people: the leader keeps it in memory, outside the log, until
-//! the attempt ends. A job's newest message outlasts the task that gave it.
+//! The progress reports of running tasks. They are for display only: the leader keeps them in memory, outside the log,
+//! until the attempt ends. A job's newest message outlasts the task that gave it.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ use crate::{
     staging,
 };
 
-/// By job. An attempt has one report of bounded size, and a job one message, so the leases and jobs of the grid bound it all.
+/// The reports, by job. Memory is bounded: an attempt has one report of limited size, and a job has one message.
 #[derive(Debug, Default)]
 pub(crate) struct Progress(BTreeMap<u64, Reports>);
 
@@ -74,7 +74,7 @@ impl Progress {
         Ok(Response::ReportProgress(ReportProgressResponse {}))
     }
 
-    /// Whoever may see a job gets its numbers; a message is the task's output, and needs the right to read its logs.
+    /// Lists progress. Numbers need the right to see a job; a message is output, and needs the right to read logs.
     pub(crate) fn list(
         &self,
         state: &State,

@@ -1,7 +1,7 @@
 //! Commands on their way into the log: waiting commands are batched into entries, and outcomes matched to waiters.
 //!
-//! What workers report and what keeps sessions alive goes before submits. An entry is found again by its proposer and
-//! sequence; the log keeps the order of one leader's entries, so that a sequence which is passed over was lost.
+//! Workers' reports and the upkeep of sessions go before submits. An entry is found again by its proposer and sequence;
+//! the log keeps the order of one leader's entries, so that a sequence which is passed over was lost.
 //!
 //! *Invariant*: no command is larger than [`limits::COMMAND_BYTES`], whoever proposes it. This module enforces that.
 
@@ -14,17 +14,17 @@ use proto::internal::{Command, Entry, Refusal, command};
 
 use crate::{answers::Answer, limits, messages::CallId};
 
-/// Who wants to know what became of a command.
+/// The receiver of a command's outcome.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Waiter {
     Nobody,
-    /// Answered with what the command was about: a job, a blob, a queue.
+    /// A call that is answered with the command's subject: a job, a blob, a queue.
     Write(CallId),
-    /// Answered with all jobs of a submit, as a list.
+    /// A call that is answered with all jobs of a submit, as a list.
     Jobs(CallId),
-    /// Answered without the job, which is gone by then.
+    /// A call that is answered without the job, which is gone by then.
     Removal(CallId),
-    /// Answered with the index of the mark.
+    /// A call that is answered with the index of the mark.
     Mark(CallId),
     /// The start of a command beside a task waits for its audit record.
     Exec(CallId),
@@ -34,10 +34,10 @@ pub(crate) enum Waiter {
     Resume(CallId),
     Report {
         call: CallId,
-        /// Kept once the ends that brought them are accepted.
+        /// The tasks' answers, which are stored once their ends are accepted.
         answers: Vec<Answer>,
     },
-    /// Answered with what became of the jobs of one message; the last one ends the stream.
+    /// A stream that is answered with the outcomes of one message's jobs; the last message ends it.
     Stream {
         call: CallId,
         closing: bool,
@@ -90,7 +90,7 @@ impl Proposals {
         self.urgent.extend(waiting);
     }
 
-    /// Puts a command behind those that wait; `Err` when too much waits already.
+    /// Queues a command at the back; `Err` when the queue is full.
     pub(crate) fn push(&mut self, command: command::Command, waiter: Waiter) -> Result<(), ()> {
         if self.bytes > limits::WAITING_BYTES {
             return Err(());
@@ -102,7 +102,7 @@ impl Proposals {
     /// A command with its size, or nothing when it is too large: then its waiter is among the refused.
     fn waiting(&mut self, command: command::Command, waiter: Waiter) -> Option<Waiting> {
         let command = Command { command: Some(command) };
-        // Its tag and length in the entry need at most six bytes more.
+        // The command's tag and length in the entry need at most six bytes more.
         let size = command.encoded_len() + 6;
         if let Some(refused) = size::too_large(&command, size) {
             self.refused.push((waiter, refused));

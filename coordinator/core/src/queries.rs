@@ -145,7 +145,7 @@ fn page_size(asked: u32, default: usize) -> usize {
     if asked == 0 { default } else { (asked as usize).min(limits::PAGE_SIZE) }
 }
 
-/// Each state once, however often it is named: every job or task is compared with all of them.
+/// Removes repeated states, since every job or task is compared with the whole list.
 fn distinct<T: PartialEq>(states: impl Iterator<Item = T>) -> Vec<T> {
     let mut distinct = Vec::new();
     for state in states {
@@ -168,7 +168,7 @@ fn token<T: ToString>(next: Option<T>) -> String {
     next.map(|next| next.to_string()).unwrap_or_default()
 }
 
-/// The owners who have most, those with the most unended tasks first.
+/// Lists the largest owners, ordered by their number of unended tasks.
 pub(crate) fn list_owners(desk: &Desk) -> Response {
     let mut owners: Vec<v1::Owner> = desk
         .state()
@@ -276,7 +276,7 @@ pub(crate) fn list_outputs(
     Ok(Response::ListOutputs(v1::ListOutputsResponse { objects, next_page_token: token(next), stored }))
 }
 
-/// Where the manifest of a task is, and the ETags of what it names.
+/// The location of a task's manifest, and the ETags of the objects in it.
 fn stored_manifest(
     index: u64,
     attempt: u32,

@@ -5,7 +5,7 @@ use proto::internal::call_request;
 
 use crate::{calls::Asker, messages::CallId};
 
-/// What is answered once leadership is confirmed.
+/// A read that is answered once leadership is confirmed.
 #[derive(Debug)]
 pub(crate) enum Reader {
     Query { asker: Asker, request: call_request::Request },

@@ -1,4 +1,4 @@
-//! How a call is refused: a canonical code, a stable reason, and a way out.
+//! Refusals of calls: a canonical code, a stable reason, and a way out.
 
 use proto::internal::Refusal;
 pub use scheduler::Code;
@@ -11,15 +11,15 @@ pub const NOT_LEADER: &str = "NOT_LEADER";
 pub const LEADER_CHANGED: &str = "LEADER_CHANGED";
 /// The leader's disk is almost full: new jobs are refused, what runs goes on.
 pub const DISK_LOW: &str = "DISK_LOW";
-/// The replicas differ, and nobody knows which of them is right.
+/// The replicas have diverged, and no digest has a majority.
 pub const DIVERGED: &str = "DIVERGED";
 /// The caller has used up its share of a resource.
 pub const OWNER_SHARE: &str = "OWNER_SHARE";
 /// The caller submits more often than a quota allows: in a moment they may again.
 pub const TOO_OFTEN: &str = "TOO_OFTEN";
-/// A stream was left unread, and ended: whoever still wants it opens it again.
+/// A stream was ended because it was left unread; its caller may reopen it.
 pub const NOT_READ: &str = "NOT_READ";
-/// Nothing that any pool could launch holds one task.
+/// No machine that a pool could launch is large enough for one task.
 pub const INFEASIBLE: &str = "INFEASIBLE";
 
 /// A refusal without a field.
@@ -73,12 +73,12 @@ pub(crate) fn leader_changed() -> Refusal {
     refusal(Code::Unavailable, LEADER_CHANGED, message, hint)
 }
 
-/// What the caller may do has changed while the call was under way.
+/// The refusal for a call whose caller's rights changed while it was open.
 pub(crate) fn rights_changed() -> Refusal {
     refusal(Code::Unavailable, "RIGHTS_CHANGED", "somebody's rights have changed", "call again")
 }
 
-/// A stream whose messages nobody takes.
+/// The refusal for a stream whose messages are left unread.
 pub fn not_read() -> Refusal {
     let message = "nothing was read from this stream for too long, and no more can be kept for it";
     let hint = "open it again from where you were: with the last resume token or offset";

@@ -6,7 +6,7 @@ use scheduler::{Event, State};
 /// Applies one entry. The segments of the history that it cut are to be stored: they are in no later snapshot.
 ///
 /// # Errors
-/// Why the entry can't be read; the state is unchanged.
+/// The entry can't be read; the state is unchanged.
 pub fn replay(state: &mut State, index: u64, data: &Bytes) -> Result<Vec<(u32, Bytes)>, String> {
     let entry = proto::entry::decode(data).map_err(|error| format!("entry {index}: {error}"))?;
     let cut = |event| match event {

@@ -1,7 +1,7 @@
 //! Authorization: checked for every call before it is handled, whichever coordinator received it.
 //!
-//! Whoever shows a certificate that the grid's own authority signed by hand is an admin. Everyone else may do what their name,
-//! their groups or their token allow, and nothing without any of these.
+//! A caller with a certificate that the grid's own authority signed by hand is an admin. Everyone else may do what
+//! their name, their groups or their token allow, and nothing without any of these.
 //!
 //! *Invariant*: a call that reads or changes a job names that job in its [`Need`]; a list shows what [`Rights::sight`] has.
 
@@ -13,7 +13,7 @@ use scheduler::{Sight, State};
 
 use crate::refusal::{self, Code};
 
-/// What is done to a job.
+/// An action on a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Deed {
     /// Viewing the job's state.
@@ -28,16 +28,16 @@ pub(crate) enum Deed {
     Enter,
 }
 
-/// What a call needs of its caller.
+/// The rights that a call requires of its caller.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Need {
-    /// Nothing but a certificate.
+    /// A valid certificate, with or without a role.
     Nothing,
     /// Any role, in any queue.
     AnyRole,
     /// The right to submit to at least one queue, e.g. to upload a blob ahead of its job.
     SubmitSomewhere,
-    /// Something is done to these jobs.
+    /// The right to this action on these jobs.
     Jobs(Deed, Vec<u64>),
     /// The rights to submit to `queues`, to see the `awaited` jobs, and to read the outputs of the `read` jobs.
     Submit { queues: Vec<String>, awaited: Vec<u64>, read: Vec<u64> },
@@ -83,7 +83,7 @@ impl Need {
         Self::Submit { queues, awaited, read }
     }
 
-    /// The jobs that it names, which may be in the history.
+    /// The jobs that the call names, which may be in the history.
     pub fn jobs(&self) -> Vec<u64> {
         match self {
             Self::Jobs(_, jobs) => jobs.clone(),
@@ -98,13 +98,13 @@ fn output_of(source: &str) -> Option<u64> {
     source.strip_prefix("job:")?.split(['.', '/']).next()?.parse().ok()
 }
 
-/// What one caller may do.
+/// The rights of one caller.
 #[derive(Debug)]
 pub(crate) struct Rights<'c> {
     name: &'c str,
     /// The caller's roles; `None` allows everything.
     roles: Option<Vec<RoleBinding>>,
-    /// A task calls, for its owner.
+    /// Whether the caller is a task that acts for its owner.
     task: bool,
 }
 
@@ -123,7 +123,7 @@ impl<'c> Rights<'c> {
         Self { name: &caller.name, roles, task: caller.grant.as_ref().is_some_and(|grant| grant.task) }
     }
 
-    /// Every role that counts, for people.
+    /// The caller's effective roles, for display.
     pub fn roles(&self) -> Vec<RoleBinding> {
         let admin = || RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
         self.roles.clone().unwrap_or_else(|| vec![admin()])
@@ -146,7 +146,7 @@ impl<'c> Rights<'c> {
             Deed::See => is_own || self.has(UserRole::Viewer, queue),
             Deed::Read | Deed::Stop => is_own || self.has(UserRole::Operator, queue),
             Deed::Change => self.has(if is_own { UserRole::Submitter } else { UserRole::Operator }, queue),
-            // A task may not: one worker could then enter the owner's tasks on all others.
+            // A task may not run commands in tasks: one worker could then enter the owner's tasks on all others.
             Deed::Enter => {
                 self.has(UserRole::Admin, "") || (is_own && !self.task && self.has(UserRole::Submitter, queue))
             }

@@ -20,7 +20,7 @@ struct SplitChunk {
 }
 
 impl RowReader {
-    /// The bytes of all chunks that it has split so far: a measure of its work.
+    /// The bytes of all chunks split so far: a measure of the reader's work.
     pub(crate) fn split_bytes(&self) -> usize {
         self.split_bytes
     }
@@ -41,7 +41,7 @@ impl RowReader {
     }
 }
 
-/// Which chunk an ordinal's row is in, and its line there.
+/// The chunk that holds an ordinal's row, and the row's line in it.
 fn locate(rows_in_chunk: &[u32], ordinal: u32) -> Option<(usize, usize)> {
     let mut rest = ordinal;
     for (number, rows) in rows_in_chunk.iter().enumerate() {

@@ -1,4 +1,4 @@
-//! Sessions of workers, as their leader sees them: who is connected, who renewed, who is to be given up.
+//! The leader's view of workers' sessions: their connections, renewals and expiry.
 //!
 //! A renewal is answered only after a round of leadership that began after it arrived, from a state in which the
 //! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
@@ -35,18 +35,18 @@ use crate::{
     staging,
 };
 
-/// Shown with a worker whose machine is taken back.
+/// The drain reason shown for a worker whose machine is being reclaimed.
 const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
-/// Told to a worker that asks for a session which its certificate doesn't cover.
+/// The reason given to a worker that asks for a session which its certificate doesn't cover.
 const FOREIGN_REASON: &str = "the session was opened with another name, pool, queue or labels than the certificate has";
 
-/// What this leader knows of all sessions. It dies with leadership.
+/// The leader's unreplicated state of all sessions, which is dropped when leadership ends.
 #[derive(Debug, Default)]
 pub(crate) struct Sessions {
     standings: BTreeMap<u64, Liveness>,
     /// Streams of workers, attached to a session or about to be.
     streams: BTreeMap<CallId, Stream>,
-    /// When the certificate of each stream's worker ends, in seconds since the Unix epoch; for people.
+    /// The expiry of the certificate of each stream's worker, for display.
     certificates: BTreeMap<CallId, Shown>,
     renewals: Vec<(CallId, u64, u64)>,
     last_round_ms: u64,
@@ -60,9 +60,9 @@ pub(crate) struct Sessions {
 
 #[derive(Debug, Default)]
 struct Liveness {
-    /// When the session is given up unless it renews: local time.
+    /// The local time at which the session expires unless it is renewed.
     expires_ms: u64,
-    /// When it last renewed in this term, if it did.
+    /// The time of the session's last renewal in this term, if any.
     renewed_ms: Option<u64>,
     silent_ms: u64,
     expiring: bool,
@@ -88,22 +88,22 @@ struct Attached {
     sent: SentSpecs,
 }
 
-/// What is known of the certificate that a worker shows.
+/// The details of a worker's certificate.
 #[derive(Debug, Clone, Copy)]
 struct Shown {
-    /// Seconds since the Unix epoch.
+    /// The certificate's expiry, in seconds since the Unix epoch.
     expires_s: i64,
-    /// A coordinator issued it, and issues another before it ends.
+    /// Whether a coordinator issued the certificate, and so renews it before it expires.
     is_renewed: bool,
 }
 
 /// One stream of a worker.
 #[derive(Debug)]
 enum Stream {
-    /// Opened; its first message is not here yet.
+    /// The stream is open, but its first message has not arrived.
     New {
         worker: String,
-        /// What its certificate says; absent if that was made by hand.
+        /// The grant in the worker's certificate; `None` for a hand-signed certificate.
         grant: Option<Box<Grant>>,
     },
     /// A session is being opened or taken up.
@@ -127,7 +127,7 @@ impl Sessions {
         Self { standings, ..Self::default() }
     }
 
-    /// What workers said of staging for a job that takes long, each with its session.
+    /// The slow stagings that workers have reported for a job, each with its session.
     pub(crate) fn staging_of(&self, job: u64) -> impl Iterator<Item = (u64, &v1::Staging)> {
         let of_job = move |one: &&v1::Staging| one.attempt.is_some_and(|key| key.job_id == job);
         self.standings
@@ -154,7 +154,7 @@ impl Sessions {
         &self.caches
     }
 
-    /// Whether there are some that could get none before, since the last time.
+    /// Whether a session has become eligible for grants since the last call.
     pub(crate) fn take_newly_heard(&mut self) -> bool {
         std::mem::take(&mut self.newly_heard)
     }
@@ -444,7 +444,7 @@ impl Sessions {
         desk.send_worker(call, Message::Renewed(Renewed { nonce }));
     }
 
-    /// Proposes what is due: notes of silence, ends of sessions; and lets renewals join the next round.
+    /// Proposes the due notes of silence and ends of sessions, and adds renewals to the next read round.
     pub(crate) fn tend(&mut self, desk: &mut Desk) {
         let (now_ms, log_ms) = (desk.now_ms(), desk.log_ms());
         self.begin_renewal_round(desk);
@@ -475,15 +475,15 @@ impl Sessions {
         }
     }
 
-    /// The entry that was to end a session will never be applied: it may renew, or is ended by another.
+    /// Handles a dropped expiry proposal: the session may still renew, or a later proposal ends it.
     pub(crate) fn expiry_lost(&mut self, session: u64) {
         if let Some(standing) = self.standings.get_mut(&session) {
             standing.expiring = false;
         }
     }
 
-    /// A worker says that its machine is taken back: it drains. The worker repeats it, so that a leader needs to
-    /// remember no more than that it has proposed it.
+    /// Drains a worker that reports the reclaim of its machine. The worker repeats the report, so a leader only needs
+    /// to remember that it has proposed the drain.
     fn reclaimed(&mut self, desk: &mut Desk, session: u64) {
         let (Some(view), Some(standing)) = (desk.state().session(session), self.standings.get_mut(&session)) else {
             return;

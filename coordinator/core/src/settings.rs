@@ -1,4 +1,4 @@
-//! What a core is told once, at its making.
+//! The settings of a core, fixed when it is created.
 
 use scheduler::Pool;
 
@@ -9,13 +9,13 @@ use crate::folders::Patterns;
 pub struct Settings {
     /// The grid's id; part of resume tokens.
     pub cluster_id: String,
-    /// Drawn anew at each start of the process: marks this coordinator's own proposals in the log.
+    /// A random number, new at each start of the process, that marks this coordinator's proposals in the log.
     pub proposer: u64,
     /// This member's id.
     pub member: u64,
     /// The ids of all members, this one among them. Fewer than two have nobody to compare with.
     pub members: Vec<u64>,
-    /// While members change: those that voted before.
+    /// The outgoing voters during a membership change.
     pub leaving: Vec<u64>,
     /// The largest workers that could ever be launched; jobs that fit none are refused. Empty: nothing is refused.
     pub pools: Vec<Pool>,
@@ -23,11 +23,11 @@ pub struct Settings {
     pub grid_prefix: String,
     /// The folders of S3 that jobs may use.
     pub folders: Patterns,
-    /// The place that this coordinator's log is on, for people who are told that it is almost full.
+    /// The location of this coordinator's log, as named in refusals for a low disk.
     pub disk: String,
-    /// A worker renews its session so often.
+    /// Interval between a worker's renewals of its session.
     pub renew_interval_ms: u64,
-    /// A worker kills what runs so long after its last good renewal was sent.
+    /// A worker kills its tasks this long after it sent its last successful renewal.
     pub session_lifetime_ms: u64,
     /// The leader notes a session as silent after so long.
     pub silent_after_ms: u64,

@@ -1,8 +1,8 @@
-//! When the next snapshot of the state is due.
+//! The scheduling of snapshots of the state.
 
 use crate::{core::desk::Desk, history::History, messages::Effect};
 
-/// How much was applied since the last snapshot, and what delays the next.
+/// The amount applied since the last snapshot, and the conditions that delay the next.
 #[derive(Debug, Default)]
 pub(crate) struct Snapshots {
     running: bool,

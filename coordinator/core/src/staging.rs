@@ -1,4 +1,4 @@
-//! What workers say of staging that takes long. It is for people alone: `explain` and `show` say why a task that has a worker
+//! Workers' reports of slow staging. They are for display only: `explain` and `show` say why a task that has a worker
 //! doesn't go on.
 
 use proto::v1::{Explanation, Staging};
@@ -22,8 +22,8 @@ pub(crate) fn line(text: &str) -> String {
     text.chars().map(|letter| if letter.is_control() { ' ' } else { letter }).collect()
 }
 
-/// Adds to the explanation of a job, or of one of its tasks, what workers have `said` that they are doing for the job,
-/// each with its session.
+/// Adds the workers' staging reports to the explanation of a job or of one of its tasks. `said` holds each report with
+/// its session.
 pub(crate) fn explain<'a>(
     state: &State,
     said: impl Iterator<Item = (u64, &'a Staging)>,
@@ -37,7 +37,7 @@ pub(crate) fn explain<'a>(
     }
 }
 
-/// The same sentences by themselves, for a job or for its task with this index.
+/// The staging reports as sentences, for a job or for its task with this index.
 pub(crate) fn sentences<'a>(
     state: &State,
     said: impl Iterator<Item = (u64, &'a Staging)>,
@@ -48,7 +48,7 @@ pub(crate) fn sentences<'a>(
     asked.filter_map(|(session, one)| sentence(state, None, session, one)).take(limits::STAGING_EXPLAINED).collect()
 }
 
-/// Nothing if the staging is for another task than the one asked for, or for one that this worker doesn't hold.
+/// One report as a sentence; `None` if it is about another task, or one that this worker doesn't hold.
 fn sentence(state: &State, ordinal: Option<u32>, session: u64, staging: &Staging) -> Option<String> {
     let key = staging.attempt.filter(|key| ordinal.is_none_or(|ordinal| ordinal == key.ordinal))?;
     if !state.holds(session, &key) {

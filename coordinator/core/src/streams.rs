@@ -1,4 +1,4 @@
-//! Streams of submits: what a client says on one connection becomes commands, and their outcomes its answers.
+//! Streams of submits: a client's messages become commands, and their outcomes become its answers.
 //!
 //! A stream's position is in the replicated state; this module tracks only the current connection. After a break the
 //! client resends its unanswered jobs, and the state recognizes the repeats.

@@ -20,7 +20,7 @@ use crate::{
     reuse, rights,
 };
 
-/// What placeholders may name in every job.
+/// The placeholders that every job may use.
 const PLACEHOLDERS: [&str; 3] = ["index", "job", "attempt"];
 
 /// Like [`read`], and refuses what no worker could ever run.
@@ -390,7 +390,7 @@ fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
 pub(crate) fn duration_ms(duration: Option<&prost_types::Duration>, field: &str) -> Result<Option<u64>, Refusal> {
     let Some(duration) = duration else { return Ok(None) };
     let negative = duration.seconds < 0 || duration.nanos < 0;
-    // A thousand years: below what any sum of milliseconds overflows at.
+    // The limit is a thousand years, so that no sum of milliseconds overflows.
     if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
         return Err(invalid(field, "a duration that is negative or above a thousand years", "give e.g. `1h30m`"));
     }

@@ -1,5 +1,5 @@
-//! Calls that tasks make. A task has no certificate: its worker hands on what it asks for and names the attempt, and it
-//! counts as asked by the owner of the task's job.
+//! Calls that tasks make. A task has no certificate: its worker forwards the request and names the attempt, and the
+//! call counts as made by the owner of the task's job.
 //!
 //! *Invariant*: a worker can act only for the owners of the attempts that it currently holds.
 

@@ -9,7 +9,7 @@ use crate::limits;
 pub(crate) struct Untaken {
     sizes: VecDeque<usize>,
     bytes: usize,
-    /// When the caller last consumed a message, or was sent one with none outstanding; local time.
+    /// The local time at which the caller last consumed a message, or was sent one with none outstanding.
     since_ms: u64,
 }
 

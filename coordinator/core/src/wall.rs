@@ -1,4 +1,4 @@
-//! The wall clock that entries are stamped with. It is for people alone: nothing that can't be undone hangs on it.
+//! The wall clock that entries are stamped with. It is for display only: no irreversible action depends on it.
 //!
 //! Members exchange their clock readings and use the median, so a single wrong clock has no effect, even the leader's.
 //! A member without other readings stamps wrong times only while its own clock is wrong.
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use crate::limits;
 
-/// What this member knows of the time of day. Each clock is kept as its distance from this machine's uptime, which
+/// This member's view of all members' wall clocks. Each clock is kept as its distance from this machine's uptime, which
 /// never jumps.
 #[derive(Debug, Default)]
 pub(crate) struct Wall {
@@ -58,18 +58,18 @@ impl Wall {
         self.believed_ms.unwrap_or(self.own_ms).saturating_add(now_ms as i64)
     }
 
-    /// What this machine's clock shows, right or wrong.
+    /// The reading of this machine's wall clock, which may be wrong.
     pub(crate) fn own_at(&self, now_ms: u64) -> i64 {
         self.own_ms.saturating_add(now_ms as i64)
     }
 
-    /// By how much this machine's clock is ahead of the one that is believed; 0 when they agree.
+    /// The lead of this machine's clock over the clock in use; 0 when they agree.
     pub(crate) fn off_ms(&self) -> i64 {
         let off_ms = self.own_ms.saturating_sub(self.believed_ms.unwrap_or(self.own_ms));
         if off_ms.unsigned_abs() > limits::CLOCKS_AGREE_MS { off_ms } else { 0 }
     }
 
-    /// How often this machine's clock was set to another time.
+    /// The number of jumps of this machine's wall clock.
     pub(crate) fn jumps(&self) -> u64 {
         self.jumps
     }

@@ -36,7 +36,7 @@ type ByLabel = BTreeMap<String, BTreeMap<String, BTreeSet<CallId>>>;
 #[derive(Debug, Default)]
 pub(crate) struct Watches {
     recent: VecDeque<(u64, Change)>,
-    /// Everything above this index is in `recent`.
+    /// Every change above this index is in `recent`.
     complete_above: u64,
     /// Highest index that was noted.
     noted: u64,
@@ -45,7 +45,7 @@ pub(crate) struct Watches {
     by_label: ByLabel,
     /// Watches by owners alone, which any change may concern.
     by_owner: BTreeSet<CallId>,
-    /// How many jobs and labels each caller's watches name.
+    /// The number of jobs and labels that each caller's watches name.
     by_caller: BTreeMap<Arc<str>, usize>,
 }
 
@@ -59,7 +59,7 @@ pub(crate) fn need(request: &WatchJobsRequest) -> Need {
     if request.job_ids.is_empty() { Need::AnyRole } else { Need::Jobs(deed(request), request.job_ids.clone()) }
 }
 
-/// What a watch asks for.
+/// The jobs that a watch request selects.
 fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<Wanted, Refusal> {
     let (jobs, labels) = (request.job_ids.len(), request.labels.len());
     if labels == 0 && request.owners() == Owners::Unspecified {
@@ -285,7 +285,7 @@ impl Watches {
         Some(all().filter(|change| wanted.includes(change.job(), desk.state())).collect())
     }
 
-    /// Sends each watch what it has not seen yet, when its caller has room; with the answers that are `held`.
+    /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `held`.
     pub(crate) fn feed(&mut self, desk: &mut Desk, history: &mut History, held: &Answers) {
         let (index, now_ms) = (self.noted, desk.now_ms());
         self.bound_notes(now_ms);

@@ -19,10 +19,10 @@ mod signature;
 /// The largest id token that is read. Tokens with many groups have a few thousand bytes.
 pub const MOST_TOKEN_BYTES: usize = 16 << 10;
 
-/// Clocks may differ by this.
+/// The allowed clock skew, in seconds.
 const SKEW_S: u64 = 60;
 
-/// What the coordinators know of the provider.
+/// The settings for an OpenID Connect provider.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The provider's short name, a prefix of its users' names: lower case letters, digits and `-`.
@@ -35,7 +35,7 @@ pub struct Settings {
     pub audience: Option<String>,
     /// The claim that has the groups.
     pub groups_claim: String,
-    /// What tokens may be signed with.
+    /// The accepted signature algorithms.
     pub algorithms: Vec<Algorithm>,
 }
 
@@ -52,7 +52,7 @@ impl Settings {
 pub struct Unusable {
     /// The field of [`Settings`] at fault.
     pub field: &'static str,
-    /// What is wrong with it.
+    /// The problem with the field.
     pub problem: String,
 }
 
@@ -63,7 +63,7 @@ pub fn algorithm(name: &str) -> Option<Algorithm> {
 }
 
 impl Settings {
-    /// Refuses settings by which nobody, or anybody, could come in.
+    /// Refuses settings that would admit no caller, or every caller.
     pub fn check(&self) -> Result<(), Unusable> {
         let unusable = |field, problem: &str| Err(Unusable { field, problem: problem.to_owned() });
         let plain = |letter: char| letter.is_ascii_lowercase() || letter.is_ascii_digit() || letter == '-';
@@ -96,7 +96,7 @@ impl Settings {
         Ok(header)
     }
 
-    /// Who the token is about, if one of `keys` signed it. `binding` is what the nonce of people's tokens has to be.
+    /// The token's identity, if one of `keys` signed it. `binding` is the nonce that a person's token must have.
     pub fn verify(&self, id_token: &str, keys: &[DecodingKey], binding: &str) -> Result<Proven, Refused> {
         let mut validation = Validation::new(self.read_header(id_token)?.alg);
         validation.leeway = SKEW_S;
@@ -106,7 +106,7 @@ impl Settings {
         for key in keys {
             match decode::<claims::Claims>(id_token, key, &validation) {
                 Ok(token) => return claims::accept(token.claims, self, binding, get_current_timestamp()),
-                // Without a `kid` it may be another of the keys.
+                // Without a `kid`, another of the keys may have signed the token.
                 Err(error) if matches!(error.kind(), ErrorKind::InvalidSignature) => {}
                 Err(error) => return Err(self.not_good(error.kind())),
             }

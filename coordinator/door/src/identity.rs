@@ -1,4 +1,4 @@
-//! Who is at the other end of a connection: what its certificate says.
+//! The identity of a connection's peer, as read from its certificate.
 
 use proto::{
     grant,
@@ -18,17 +18,17 @@ pub(crate) const MOST_NAME_BYTES: usize = 128;
 pub struct Identity {
     /// The role, from the certificate's organizational unit.
     pub role: Role,
-    /// Its common name: owner, worker or member.
+    /// The certificate's common name: owner, worker or member.
     pub name: String,
-    /// When the certificate ends, in seconds since the Unix epoch.
+    /// The certificate's expiry, in seconds since the Unix epoch.
     pub expires_s: i64,
     /// The grant of an issued certificate; `None` if the grid's own authority signed it directly.
     pub grant: Option<Grant>,
-    /// Of the certificate and of the authorities shown with it: hexadecimal, without zeros in front.
+    /// The serial numbers of the certificate and its chain: hexadecimal, without leading zeros.
     pub serials: Vec<String>,
-    /// From where its holder calls.
+    /// The caller's address.
     pub address: String,
-    /// Its public key: an X.509 SubjectPublicKeyInfo, DER.
+    /// The certificate's public key: an X.509 SubjectPublicKeyInfo, DER.
     pub public_key: Vec<u8>,
 }
 
@@ -69,19 +69,19 @@ impl Identity {
     }
 }
 
-/// Why a certificate, though signed, names nobody.
+/// The reason why a connection has no valid identity.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unidentified {
     /// The connection has no client certificate.
     #[error("no client certificate")]
     None,
-    /// Not X.509.
+    /// The certificate is not valid X.509.
     #[error("the certificate can't be read")]
     Malformed,
-    /// Another organization.
+    /// The certificate names another organization.
     #[error("the certificate's organization isn't `{}`", grant::ORGANIZATION)]
     Organization,
-    /// Another unit.
+    /// The certificate's organizational unit is no valid role.
     #[error("the certificate's organizational unit is none of `coordinator`, `worker`, `client`")]
     Role,
     /// An issuing authority signed the certificate, but it carries no valid grant.
@@ -92,7 +92,7 @@ pub enum Unidentified {
     /// The certificate or its holder was revoked.
     #[error("this certificate was revoked")]
     Revoked,
-    /// No name, or one that can't be used.
+    /// The common name is missing or invalid.
     #[error("the certificate's common name isn't 1 to {MOST_NAME_BYTES} printable characters")]
     Name,
 }
@@ -151,7 +151,7 @@ pub fn identify_chain<C: AsRef<[u8]>>(chain: &[C], verifies: impl Fn(&[C]) -> bo
         }
     }
     match renewer {
-        // The process that has the one key has the other, so ending its connections sooner would only disturb replication.
+        // The renewer's expiry counts: one process holds both keys, and an earlier end would disturb replication.
         Some((der, expires_s)) if verifies(std::slice::from_ref(der)) => Ok(Identity { expires_s, ..identity }),
         None if identity.grant.is_some() || verifies(&[]) => Ok(identity),
         _ => Err(Unidentified::Grounds),
@@ -164,7 +164,7 @@ pub fn renewed_by<'a>(authority: &'a X509Certificate<'a>) -> Option<&'a str> {
     is_renewer.then(|| only(authority.subject(), X509Name::iter_common_name).unwrap_or_default())
 }
 
-/// On what grounds a certificate was issued, if it says so.
+/// The grant in a certificate, if it has one.
 fn grant_of(certificate: &X509Certificate) -> Result<Option<Grant>, Unidentified> {
     let names = certificate.subject_alternative_name().map_err(|_| Unidentified::Malformed)?;
     let mut uris = names.iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {

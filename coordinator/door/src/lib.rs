@@ -1,4 +1,4 @@
-//! What a coordinator reads from callers that it does not know yet: a load balancer's header, a certificate, a proof.
+//! Parsers for the input of unauthenticated callers: a load balancer's header, a certificate, a proof.
 //!
 //! *Invariant*: nothing here does I/O, so that `cargo xtask fuzz door` runs the code that ships.
 

@@ -15,15 +15,15 @@ pub struct Proven {
     pub groups: Vec<String>,
     /// A worker's pool; empty for anybody else.
     pub pool: String,
-    /// Of a worker, likewise.
+    /// A worker's labels; empty for other roles.
     pub labels: BTreeMap<String, String>,
 }
 
-/// Why a proof is refused.
+/// The refusal of a proof.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Refused {
-    /// What is wrong, in lower case and without a full stop.
+    /// The problem, in lower case and without a full stop.
     pub message: String,
     /// Advice on what to do; empty if there is none.
     pub hint: String,

@@ -16,7 +16,7 @@ const UNSPECIFIED: u8 = 0x00;
 const TCP_4: u8 = 0x11;
 const TCP_6: u8 = 0x21;
 
-/// Bytes that are no header.
+/// The error for a malformed header.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("the header of the PROXY protocol has a wrong {0}")]
 pub struct Malformed(&'static str);
@@ -25,7 +25,7 @@ pub struct Malformed(&'static str);
 #[derive(Debug)]
 pub struct Header {
     family: u8,
-    /// Bytes that follow it; at most [`MOST_BYTES`].
+    /// Bytes that follow the fixed part; at most [`MOST_BYTES`].
     pub rest_bytes: usize,
 }
 

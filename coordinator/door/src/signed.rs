@@ -1,4 +1,4 @@
-//! A signed question to AWS STS, taken apart, so that the request that goes out is written by the coordinator.
+//! A signed request to AWS STS, parsed so that the coordinator builds the outgoing request itself.
 
 use std::time::{Duration, SystemTime};
 
@@ -14,15 +14,15 @@ const MOST_TOKEN: usize = 8 << 10;
 const MOST_KEY: usize = 128;
 const ALGORITHM: &str = "AWS4-HMAC-SHA256";
 
-/// A signature and what it takes to check it. Nothing in it can end a header, or begin another.
+/// A signature and the values needed to check it. The values are validated, so none can inject a header.
 pub struct Signed {
-    /// `20261220T120000Z`.
+    /// The signing time, e.g. `20261220T120000Z`.
     pub date: String,
     /// The session token; empty if there is none.
     pub token: String,
-    /// 64 hexadecimal digits.
+    /// The signature: 64 hexadecimal digits.
     pub signature: String,
-    /// `Authorization`.
+    /// The value of the `Authorization` header.
     pub authorization: String,
 }
 

@@ -20,10 +20,10 @@ use crate::status;
 
 /// Bytes for all callers together.
 const ALL_BYTES: usize = 512 << 20;
-/// What a request costs beside its bytes.
+/// The fixed overhead that each request is charged.
 const REQUEST_BYTES: usize = 4 << 10;
 
-/// The accounts of all who are connected.
+/// The accounts of all connected callers.
 #[derive(Debug, Clone, Default)]
 pub struct Accounts {
     known: Arc<Mutex<HashMap<String, Weak<Account>>>>,
@@ -84,7 +84,7 @@ pub struct Held {
 }
 
 impl Held {
-    /// Counts so many bytes.
+    /// Charges `bytes` to the account.
     pub fn new(account: &Arc<Account>, bytes: usize) -> Result<Self, Status> {
         if !account.take(bytes) {
             return Err(full());

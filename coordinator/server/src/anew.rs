@@ -32,7 +32,7 @@ use crate::{
 /// Segments that are fetched at one time.
 const AT_ONCE: usize = 8;
 
-/// Why no grid began. Nothing has changed then, and it can be tried again.
+/// The failure of a restore or recovery. It changes nothing, so the command can be repeated.
 #[derive(Debug, thiserror::Error)]
 pub enum NotBegun {
     /// An argument or a precondition is wrong.
@@ -41,9 +41,9 @@ pub enum NotBegun {
     /// An S3 request failed.
     #[error("{place}: {trouble}")]
     Bucket {
-        /// What was to be read or written.
+        /// The location that was to be read or written.
         place: String,
-        /// What is wrong.
+        /// The request's error.
         trouble: Trouble,
     },
     /// The local disk failed.
@@ -65,11 +65,11 @@ impl NotBegun {
     }
 }
 
-/// What became of the old grid's state, for people.
+/// The summary of a restore or recovery, for display.
 #[derive(Debug, Default)]
 pub struct Begun {
     source: String,
-    /// When the last entry was made that is known, in milliseconds since the Unix epoch.
+    /// The time of the last known entry, in milliseconds since the Unix epoch.
     last_ms: i64,
     jobs: u64,
     interrupted: Interrupted,

@@ -19,7 +19,7 @@ use crate::clock::LAST_SECOND;
 const FOLDER: &str = "audit";
 /// Bytes of one file, about.
 const FILE_BYTES: u64 = 16 << 20;
-/// How many files are kept.
+/// The number of files that are kept.
 const FILES: usize = 16;
 /// Entries queued for a slow disk. Further entries are dropped here; the other members still record them.
 const WAITING: usize = 4_096;
@@ -28,10 +28,10 @@ const LINE_BYTES: usize = 16 << 10;
 /// Bytes of a text that a caller chose. A line stays within [`LINE_BYTES`] even if JSON escapes each of them.
 const TEXT_BYTES: usize = 1 << 10;
 
-/// A line, as people and programs read it.
+/// One line of the audit trail.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Line {
-    /// RFC 3339, UTC.
+    /// The entry's time: RFC 3339, UTC.
     pub time: String,
     /// Index of the log entry.
     pub index: u64,
@@ -41,11 +41,11 @@ pub struct Line {
     pub from: Option<String>,
     #[allow(missing_docs)]
     pub request_id: Option<String>,
-    /// E.g. `CancelTasks`.
+    /// The action's name, e.g. `CancelTasks`.
     pub action: String,
-    /// What it was done to.
+    /// The action's target.
     pub target: Option<String>,
-    /// `accepted` or `refused`.
+    /// The outcome: `accepted` or `refused`.
     pub outcome: String,
     /// The stable reason code of a refusal.
     pub reason: Option<String>,

@@ -7,7 +7,7 @@
 //! audit/CLUSTER/INDEX.jsonl        who did what since the backup before, up to this index
 //! ```
 //!
-//! A follower makes them, so that the leader has its disk and its network for itself. What is unchanged is stored once.
+//! A follower makes the backups, to spare the leader's disk and network. Unchanged data is stored only once.
 
 mod keeping;
 
@@ -37,25 +37,25 @@ const FORMAT: u32 = 1;
 const FOLDER: &str = "backups/";
 /// Bytes of a piece.
 const PIECE: u64 = 16 << 20;
-/// How long a backup waits for its snapshot to be stored locally.
+/// The time that a backup waits for its snapshot to be stored locally.
 const PATIENCE: Duration = Duration::from_secs(600);
 /// An existing piece older than this is uploaded again, since garbage collection may be about to remove it.
 const FRESH: Duration = Duration::from_secs(12 * 60 * 60);
 /// Requests to S3 at one time.
 const AT_ONCE: usize = 8;
 
-/// What a backup consists of.
+/// The description of a backup and its parts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Manifest {
     /// The manifest's format version; newer formats can't be read.
     pub format: u32,
-    /// The release that made it.
+    /// The release that made the backup.
     pub release: String,
     /// The cluster that was backed up.
     pub cluster_id: String,
     /// The cluster's members at the time of the backup.
     pub members: Vec<MemberAddress>,
-    /// When it was made, in seconds since the Unix epoch.
+    /// The backup's creation time, in seconds since the Unix epoch.
     pub time_s: i64,
     /// Index of the last entry in the snapshot.
     pub index: u64,
@@ -63,15 +63,15 @@ pub struct Manifest {
     pub term: u64,
     /// Size of the snapshot.
     pub state_bytes: u64,
-    /// Hashes of its pieces, in order.
+    /// Hashes of the snapshot's pieces, in order.
     pub state: Vec<String>,
-    /// Segments of the history that the state refers to: the first so many.
+    /// The number of history segments that the snapshot refers to.
     pub segments: u32,
     /// Total size of these segments' files.
     pub history_bytes: u64,
 }
 
-/// Why there is no backup now.
+/// The failure of a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMade {
     /// Without a leader the commit index is unknown.
@@ -102,12 +102,12 @@ impl Manifest {
         self.state_bytes + self.history_bytes
     }
 
-    /// Where a piece of its state lies.
+    /// The key of a piece of the backup's state.
     pub fn piece_key(&self, hash: &str) -> String {
         format!("{}{hash}", pieces_of(&self.cluster_id))
     }
 
-    /// Where a segment of its history lies.
+    /// The key of a segment of the backup's history.
     pub fn segment_key(&self, number: u32) -> String {
         segment_key(&self.cluster_id, number)
     }
@@ -136,7 +136,7 @@ pub async fn list(bucket: &Bucket) -> Result<Vec<Manifest>, Trouble> {
     let names = bucket.list(FOLDER).await?;
     let read = |(name, _): (String, SystemTime)| async move {
         match read(bucket, &name).await {
-            // Removed meanwhile, or not ours.
+            // The object was removed meanwhile, or is no readable manifest.
             Err(Trouble::Absent | Trouble::Foreign(_)) => Ok(None),
             read => read.map(Some),
         }

@@ -14,7 +14,7 @@ pub const MOST_BYTES: u64 = 64 << 20;
 /// Names in one folder that are read.
 const MOST_NAMES: usize = 200_000;
 
-/// How long S3 is waited for.
+/// The timeout profile of requests to S3.
 #[derive(Debug, Clone, Copy)]
 pub enum Patience {
     /// Short timeouts: a caller waits for the answer, and can retry.
@@ -23,10 +23,10 @@ pub enum Patience {
     Background,
 }
 
-/// Why an object can't be had, or written.
+/// The failure to read or write an object.
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
-    /// Not there, or not yet.
+    /// The object doesn't exist, or not yet.
     #[error("no such object")]
     Absent,
     /// The grid has no place on S3.
@@ -43,21 +43,21 @@ pub enum Trouble {
     Refused(String),
 }
 
-/// On what condition an object is written.
+/// The precondition of a write.
 #[derive(Debug, Clone, Copy)]
 pub enum Only<'a> {
-    /// Unconditionally.
+    /// The write is unconditional.
     Always,
-    /// Only if no object has this key.
+    /// The write succeeds only if no object has this key.
     IfAbsent,
-    /// Only if the object still has this ETag.
+    /// The write succeeds only if the object still has this ETag.
     IfTagged(&'a str),
 }
 
-/// What was read.
+/// An object, or a range of it, as read from S3.
 #[derive(Debug, Clone)]
 pub struct Object {
-    /// Its bytes, or those that were asked for.
+    /// The object's bytes, or the requested range.
     pub bytes: Bytes,
     /// Size of the whole object, in bytes.
     pub size: u64,
@@ -140,7 +140,7 @@ impl Bucket {
         request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(trouble)
     }
 
-    /// When an object was written.
+    /// The time at which an object was last written.
     pub async fn written(&self, key: &str) -> Result<SystemTime, Trouble> {
         let found = self.client().await?.head_object().bucket(&self.name).key(self.key(key)).send().await;
         Ok(time_of(found.map_err(trouble)?.last_modified()))
@@ -208,7 +208,7 @@ where
     E: std::error::Error + 'static,
 {
     match error.raw_response().map(|raw| raw.status().as_u16()) {
-        // 416: shorter than asked for.
+        // Status 416 means that the object is too short for the requested range.
         Some(404 | 416) => Trouble::Absent,
         Some(409 | 412) => Trouble::Changed,
         _ => {

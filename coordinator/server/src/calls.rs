@@ -1,4 +1,4 @@
-//! Calls under way: where their answers go, and what their callers hold.
+//! Open calls: the sinks for their answers, and their callers' handles.
 
 use std::sync::{
     Arc,
@@ -30,7 +30,7 @@ const WAITING_BYTES: usize = 16 << 20;
 /// The byte limit for a worker's instructions, which may hold hundreds of jobs, each with a long script.
 const WORKER_BYTES: usize = 256 << 20;
 
-/// What a call is answered with. Boxed, because channels reserve room for many at once.
+/// One delivery to a caller. Boxed, because channels reserve room for many at once.
 #[derive(Debug)]
 pub enum Delivery {
     /// One message.
@@ -39,7 +39,7 @@ pub enum Delivery {
     End(Option<Box<Refusal>>),
 }
 
-/// Where the answers of a call go: to a caller of this process, or back through the front that relayed it.
+/// The destination of a call's answers: a caller of this process, or the front that relayed the call.
 pub enum Sink {
     /// The caller is connected here.
     Caller(Answers),
@@ -53,7 +53,7 @@ pub struct Answers {
     waiting: Arc<Waiting>,
 }
 
-/// What a caller has not read yet.
+/// The state of a caller's unread answers.
 struct Waiting {
     account: Arc<Account>,
     bytes: AtomicUsize,
@@ -62,7 +62,7 @@ struct Waiting {
 }
 
 impl Answers {
-    /// Hands an answer on; false when nobody takes it any more, or when too much waits.
+    /// Queues an answer; false if the caller is gone or its queue is full.
     pub fn deliver(&self, delivery: Delivery) -> bool {
         let (bytes, most) = weigh(&delivery);
         let sent = self.waiting.add(bytes, most) && self.sender.try_send((delivery, bytes)).is_ok();
@@ -174,7 +174,7 @@ impl CoreHandle {
         })
     }
 
-    /// The next message of a stream of submits; given back when too much waits.
+    /// Forwards the next message of a stream of submits; returns the message if the queue is full.
     pub fn stream(&self, call: CallId, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
         let bytes = message.encoded_len() + 64;
         match self.inbox.offer_or_return(Lane::Clients, Message::Input(Input::Stream { call, message }), bytes) {
@@ -251,7 +251,7 @@ impl Unread {
 const TAKEN_AT_ONCE: u32 = 4;
 const _: () = assert!(TAKEN_AT_ONCE < coordinator_core::limits::UNTAKEN_MESSAGES / 2);
 
-/// How the call's further messages reach the leader.
+/// The route of a call's further messages to the leader.
 #[derive(Clone)]
 pub enum Way {
     /// This process leads.
@@ -328,7 +328,7 @@ impl Way {
         }
     }
 
-    /// The next message of a stream of submits; given back when there is no room for it at present.
+    /// Forwards the next message of a stream of submits; returns the message if the queue is full.
     pub fn stream(&self, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
         match self {
             Way::Own { core, call, .. } => core.stream(*call, message),

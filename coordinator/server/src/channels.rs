@@ -32,7 +32,7 @@ struct Lines {
     /// The edition of the TLS configuration that these connections use.
     edition: u64,
     endpoint: Endpoint,
-    /// Made at its first use, since a channel runs on the runtime that makes it.
+    /// The relay's channel, made at first use, since a channel runs on the runtime that makes it.
     relay: OnceLock<Channel>,
 }
 

@@ -1,7 +1,7 @@
 //! Deletes the checkpoints that no attempt can ask for any more: those of jobs that were removed or have moved to the history.
 //!
-//! Neither can be undone, so an old state or a deposed leader deletes nothing that is needed. Workers delete the checkpoints of
-//! tasks that succeed.
+//! Both changes are permanent, so an old state or a deposed leader deletes nothing that is needed. Workers delete the
+//! checkpoints of tasks that succeed.
 
 use std::{
     sync::Arc,
@@ -16,11 +16,11 @@ use crate::{
     member::{Member, Running},
 };
 
-/// Between two looks at the state.
+/// Interval between checks of the state.
 const PAUSE: Duration = Duration::from_secs(5);
-/// Between two sweeps while no job leaves the state: a zombie may have saved after the last one.
+/// Interval between sweeps while no job leaves the state: a lost attempt may have saved since the last sweep.
 const PERIOD: Duration = Duration::from_secs(3_600);
-/// After a sweep that failed.
+/// The pause after a failed sweep.
 const AFTER_FAILURE: Duration = Duration::from_secs(60);
 /// Requests to S3 at one time.
 const AT_ONCE: usize = 8;

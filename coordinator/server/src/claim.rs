@@ -1,4 +1,4 @@
-//! Which cluster the grid's place on S3 belongs to, and where its coordinators are.
+//! A cluster's claim on the grid's S3 prefix, and its coordinators' published addresses.
 //!
 //! The object `cluster` names the live cluster. It is only written conditionally, so that one of two clusters starting
 //! at once wins; a superseded cluster reads it and stops. The object `leads` is the leader's heartbeat. Below
@@ -27,9 +27,9 @@ const TRIES: u32 = 10;
 /// The record of which cluster owns the grid's prefix on S3.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claim {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: String,
-    /// Its first members.
+    /// The cluster's first members.
     pub members: Vec<MemberAddress>,
     /// The first job id of a restored cluster. Another restore of the same state starts above it.
     #[serde(default)]
@@ -44,7 +44,7 @@ pub struct Claim {
 pub struct MemberAddress {
     /// The member id, which identifies its disk.
     pub id: u64,
-    /// Its name.
+    /// The member's name.
     pub name: String,
     /// URL for clients and workers.
     pub address: String,

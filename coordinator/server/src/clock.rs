@@ -7,7 +7,7 @@ use rustix::time::{ClockId, clock_gettime};
 /// The last second that RFC 3339 can express. Workers report times, and may report any.
 pub const LAST_SECOND: i64 = 253_402_300_799;
 
-/// Milliseconds since the machine was started, time asleep included: what a lease must not outlive.
+/// Milliseconds since boot, including time in suspend, so that a suspend can't extend a lease.
 pub fn boot_ms() -> u64 {
     let now = clock_gettime(ClockId::Boottime);
     now.tv_sec as u64 * 1_000 + now.tv_nsec as u64 / 1_000_000

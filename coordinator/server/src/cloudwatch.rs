@@ -16,7 +16,7 @@ use crate::{
     metrics::expiries,
 };
 
-/// `terraform/modules/iam` and `terraform/modules/observability` name it too.
+/// The metrics' namespace, which `terraform/modules/iam` and `terraform/modules/observability` name too.
 const NAMESPACE: &str = "Millgrid/Grid";
 /// Each of an alarm's periods of a minute gets a value, also when one call fails.
 const PERIOD: Duration = Duration::from_secs(25);

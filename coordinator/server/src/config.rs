@@ -1,4 +1,4 @@
-//! What an operator says: by file, environment and flags; each value checked at start.
+//! The coordinator's configuration, from file, environment and flags. Each value is checked at start.
 
 mod check;
 mod keys;
@@ -21,7 +21,7 @@ pub use replication::Election;
 pub use secret::{Secret, SecretUrl};
 pub use sources::{Task, command, load};
 
-/// Where health is served to load balancers when nothing is said.
+/// The default address for load balancers' health checks.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);
 
 /// The configuration of one coordinator, checked. It is logged at start, so a secret field is a [`Secret`].
@@ -31,27 +31,27 @@ pub struct Config {
     pub name: String,
     /// The folder that this member alone writes: identity, log, snapshots, history.
     pub data_dir: PathBuf,
-    /// Where clients and workers are served.
+    /// The listen address for clients and workers.
     pub listen: SocketAddr,
-    /// Where the other coordinators are served.
+    /// The listen address for the other coordinators.
     pub peer_listen: SocketAddr,
-    /// Where `/livez`, `/readyz`, `/leaderz` and `/metrics` are served.
+    /// The listen address for `/livez`, `/readyz`, `/leaderz` and `/metrics`.
     pub http_listen: SocketAddr,
-    /// Where `/livez` and `/readyz` are served to whoever asks; absent: at [`HEALTH`], if that is free.
+    /// The listen address for unauthenticated `/livez` and `/readyz`; absent: at [`HEALTH`], if that is free.
     pub health_listen: Option<SocketAddr>,
-    /// Where the load balancers are whose header of the PROXY protocol is believed.
+    /// The subnets of the load balancers whose PROXY protocol headers are trusted.
     pub proxy_subnets: Vec<Subnet>,
     /// The URL by which clients and workers reach this member.
     pub address: String,
     /// `host:port` by which the other members reach this one.
     pub peer_address: String,
-    /// URLs of any coordinators of the grid: asked by one that begins, or that finds no other.
+    /// URLs of any coordinators of the grid, asked by a member that is new or can't reach the others.
     pub join: Vec<String>,
-    /// Names of the members that begin a new grid without a person; empty: somebody tells them.
+    /// Names of the members that bootstrap a new grid automatically; empty: an operator bootstraps it.
     pub bootstrap: Vec<String>,
     /// A member that was silent for so long loses its place to another disk of its name; absent: as `election` has it.
     pub replace_after: Option<Duration>,
-    /// Before a planned stop, load balancers learn of it for so long.
+    /// The time for which readiness fails before a planned stop, so that load balancers notice.
     pub stop_pause: Duration,
     /// The availability zone, for people.
     pub zone: String,
@@ -59,36 +59,36 @@ pub struct Config {
     pub ca: PathBuf,
     /// PEM file of this member's renewer, or of its certificate.
     pub cert: PathBuf,
-    /// PEM file of its private key.
+    /// PEM file of the private key of `cert`.
     pub key: Secret<PathBuf>,
     /// PEM file of the authority by which this member issues certificates; absent: it issues none.
     pub issuer_cert: Option<PathBuf>,
-    /// PEM file of its private key.
+    /// PEM file of the private key of `issuer_cert`.
     pub issuer_key: Option<Secret<PathBuf>>,
-    /// The provider whose people the grid lets in; absent: nobody's.
+    /// The OpenID Connect provider whose users are admitted; absent: no such logins.
     pub oidc: Option<oidc::Settings>,
-    /// Whom the grid lets in by AWS; absent: nobody.
+    /// The AWS roles and accounts that are admitted; absent: no logins by AWS.
     pub aws: Option<aws::Settings>,
     /// The folders of S3 that jobs may use.
     pub folders: Patterns,
     /// The IAM role from which owners get credentials for their folders; absent: workers use their own.
     pub data_role: Option<String>,
-    /// How long the certificates of issuer and renewer live.
+    /// The lifetime of the certificates that issuer and renewer sign.
     pub certificate_life: Duration,
-    /// How soon a silent leader is replaced.
+    /// The election profile, which decides how soon a silent leader is replaced.
     pub election: Election,
     /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`. Empty: none, then logs of ended
     /// tasks can't be read.
     pub grid_prefix: String,
-    /// Between two backups; absent: none are made.
+    /// Interval between backups; absent: none are made.
     pub backup_interval: Option<Duration>,
-    /// Where S3 is; absent: AWS.
+    /// The S3 endpoint; absent: AWS.
     pub s3_endpoint: Option<SecretUrl>,
     /// The largest workers that could ever be launched; a job that fits none is refused. Empty: nothing is refused.
     pub pools: Vec<Pool>,
     /// Connections served at one time on each port.
     pub max_connections: usize,
-    /// Starts and stops machines of pools.
+    /// The shell command that starts and stops machines of pools.
     pub fleet_command: Option<String>,
     /// Applied commands between two snapshots, so that a restart is bounded.
     pub snapshot_commands: u64,
@@ -96,21 +96,21 @@ pub struct Config {
     pub snapshot_bytes: u64,
     /// Entries of the log that are kept behind a snapshot, so that a follower that was away catches up by them.
     pub log_entries_kept: u64,
-    /// Ended jobs that are to move to the history wait so long for company: few large segments are read sooner than many
-    /// small ones.
+    /// The delay for batching ended jobs before they move to the history: a few large segments are read faster than
+    /// many small ones.
     pub history_pause: Duration,
-    /// Where ends of jobs and tasks are sent as events; absent: nowhere.
+    /// The bus that receives ends of jobs and tasks as events; absent: none.
     pub event_bus: Option<EventBus>,
-    /// The URL to which they are sent as spans; absent: none.
+    /// The URL to which ends of jobs and tasks are sent as spans; absent: none.
     pub trace_endpoint: Option<String>,
     /// The grid's name in its metrics at CloudWatch; absent: none are published.
     pub cloudwatch_grid: Option<String>,
-    /// The newest rules that this member follows. Older ones than this release knows keep the way back to the release
-    /// before open: the grid stays at them as long as one member does.
+    /// The newest rules version that this member follows. A version below the release's newest keeps a downgrade
+    /// possible: the grid stays at that version as long as one member does.
     pub newest_rules: u32,
-    /// What is logged, e.g. `info` or `coordinator=debug`.
+    /// The log filter, e.g. `info` or `coordinator=debug`.
     pub log: String,
-    /// How it is logged.
+    /// The format of the process's log.
     pub log_format: LogFormat,
 }
 
@@ -124,15 +124,15 @@ impl Config {
 /// A bus of Amazon EventBridge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EventBus {
-    /// Its ARN.
+    /// The bus's ARN.
     pub arn: String,
     /// The region in the ARN.
     pub region: String,
-    /// Where EventBridge is asked.
+    /// The EventBridge endpoint.
     pub url: String,
 }
 
-/// How the process logs.
+/// The format of the process's log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LogFormat {
     /// A line for people.
@@ -141,7 +141,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Why a configuration isn't one. The message names the key and the way out.
+/// An invalid configuration. The message names the key and the way out.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
     /// A file, a variable or a flag that can't be read, an unknown or a missing key.
@@ -152,9 +152,9 @@ pub enum Invalid {
     Value {
         /// The key.
         field: &'static str,
-        /// What is wrong.
+        /// The problem with the value.
         problem: String,
-        /// The way out.
+        /// A hint on how to correct the value.
         hint: &'static str,
     },
 }

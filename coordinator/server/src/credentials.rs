@@ -24,9 +24,9 @@ use crate::{config::Config, status};
 
 /// Credentials live for an hour, and are handed out for the first half of it.
 const REUSE: Duration = Duration::from_secs(1_800);
-/// A failure is repeated for so long, so that a thousand workers make one request to AWS.
+/// A failure is cached for this long, so that a thousand workers make one request to AWS.
 const PAUSE: Duration = Duration::from_secs(2);
-/// Until AWS has answered; a worker waits longer.
+/// Timeout of a request to AWS; a worker waits longer.
 const PATIENCE: Duration = Duration::from_secs(8);
 /// Sessions that are kept.
 const MOST_SESSIONS: usize = 4_096;
@@ -41,12 +41,12 @@ pub struct Broker {
     arn: String,
     access: Access,
     role: OnceCell<Role>,
-    /// By owner and policy.
+    /// The cached sessions, by owner and policy.
     sessions: Mutex<HashMap<(String, String), Arc<Session>>>,
 }
 
 impl Broker {
-    /// Nothing without a `data_role`. No request is made yet.
+    /// Creates the broker; `None` without a `data_role`. No request is made yet.
     pub fn new(config: &Config) -> Option<Self> {
         let access = Access {
             region: config.aws.as_ref().map(|aws| aws.region.clone()),

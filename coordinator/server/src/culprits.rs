@@ -17,7 +17,7 @@ use proto::internal::{CallRequest, Caller, Culprit, Refusal, TaskCall, call_requ
 use proto::v1::Role;
 use tokio::sync::watch;
 
-/// How long such a request is refused.
+/// The time for which a request is refused after it stalled a core.
 const MEMORY: Duration = Duration::from_secs(600);
 /// Records with fewer milliseconds left are not adopted; otherwise members would refresh each other's for ever.
 const FORGOTTEN_MS: u64 = 10_000;
@@ -28,7 +28,7 @@ const PATTERN: usize = 3;
 /// Bytes that are kept of an open request; of a longer request the hash is kept too.
 const KEPT_BYTES: usize = 512;
 
-/// What is kept of a request while it is open, to say what it was.
+/// The record of an open request, by which it is identified if it stalls the core.
 #[derive(Debug)]
 pub struct Asked {
     caller: Caller,
@@ -39,7 +39,7 @@ pub struct Asked {
 }
 
 impl Asked {
-    /// Keeps what is needed of a request.
+    /// Records a request.
     pub fn new(caller: &Caller, request: &call_request::Request) -> Self {
         // A task's request is attributed to its job, whichever attempt makes it and whichever worker forwards it.
         if let call_request::Request::TaskCall(call) = request
@@ -59,12 +59,12 @@ impl Asked {
         Self { caller: caller.clone(), bytes, hash }
     }
 
-    /// Who asked.
+    /// The caller's name.
     pub fn caller(&self) -> &str {
         &self.caller.name
     }
 
-    /// E.g. `ListTasks`.
+    /// The method's name, e.g. `ListTasks`.
     pub fn method(&self) -> String {
         // The field's key with a length of 0 decodes to an empty request of the same method.
         let mut rest = &self.bytes[..];
@@ -82,7 +82,7 @@ impl Asked {
     }
 }
 
-/// The requests that are refused, and who hears of new ones.
+/// The requests that are refused, and the channel that announces new ones.
 #[derive(Default)]
 pub struct Culprits {
     known: Mutex<Vec<Known>>,

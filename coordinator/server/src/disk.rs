@@ -41,7 +41,7 @@ pub fn reserve_bytes(election: Election) -> u64 {
     }
 }
 
-/// What is known of the disk, for the metrics and `/readyz`.
+/// The disk's status, for the metrics and `/readyz`.
 #[derive(Debug, Default)]
 pub struct Disk {
     free_bytes: AtomicU64,

@@ -2,10 +2,10 @@
 
 use crate::{culprits::Culprits, open_calls::OpenCalls, threads::watchdog::Board};
 
-/// Shared by the core's thread, by whoever makes calls of it, and by its watchdog.
+/// The state that the core's thread shares with its callers and its watchdog.
 #[derive(Default)]
 pub struct Duty {
-    /// What the core is working on.
+    /// The core's current work.
     pub board: Board,
     /// The open calls, including those still in the inbox.
     pub calls: OpenCalls,

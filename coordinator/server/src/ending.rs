@@ -1,11 +1,11 @@
-//! How the process ends, and who may say so.
+//! The process's exit statuses, and the handle by which any thread ends the process.
 
 use std::sync::Arc;
 
 use tokio::sync::watch;
 use tracing::error;
 
-/// Why the process ends; its exit code is what a supervisor acts on.
+/// The reason why the process ends; a supervisor acts on its exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Exit {
     /// The process was asked to stop.
@@ -22,7 +22,7 @@ pub enum Exit {
     Diverged = 72,
     /// Another disk has taken this one's place in the grid: it can never come back.
     Removed = 73,
-    /// Another cluster has the grid's place on S3: one that began with this one's state, or another grid.
+    /// Another cluster has claimed the grid's S3 prefix: a successor of this cluster, or another grid.
     Superseded = 74,
 }
 
@@ -32,7 +32,7 @@ impl Exit {
         self as i32
     }
 
-    /// How a failure of the disk ends the process.
+    /// The exit status for a disk failure.
     pub fn of(failure: &replication::Failure) -> Exit {
         match failure.exit_code() {
             70 => Exit::Sync,
@@ -64,7 +64,7 @@ impl Ending {
         self.end(Exit::of(failure));
     }
 
-    /// How the process ends, once somebody has said so.
+    /// The exit status, once a thread has set it.
     pub fn decided(&self) -> Option<Exit> {
         *self.exit.borrow()
     }

@@ -22,7 +22,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// The pause doubles with each try that delivers nothing, up to this.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 
-/// Why a round isn't finished. It is tried again in every case.
+/// The failure of a round. Every failure is retried.
 #[derive(Debug, thiserror::Error)]
 enum NotSent {
     #[error(transparent)]

@@ -1,7 +1,7 @@
 //! The fleet: starts and stops the machines of pools, by a command of the operator's.
 //!
-//! It is called as `COMMAND start POOL MACHINE` and `COMMAND stop POOL MACHINE`, and has done its part when it ends
-//! with 0. Both must be idempotent: starting a running machine or stopping a missing one succeeds. The machine's
+//! The command is called as `COMMAND start POOL MACHINE` and `COMMAND stop POOL MACHINE`, and has done its part when it
+//! ends with 0. Both must be idempotent: starting a running machine or stopping a missing one succeeds. The machine's
 //! capacity is in `MILLGRID_MACHINE_CPUS`, `_MEMORY_MIB`, `_GPUS` and `_SCRATCH_GIB`.
 //!
 //! `MILLGRID_CLUSTER_ID` tells one grid from another.
@@ -35,16 +35,16 @@ use crate::inbox::Inbox;
 
 /// Commands that run concurrently.
 const AT_ONCE: usize = 8;
-/// How long a command may wait to start, and then how long it may run.
+/// Timeout for a command's wait to start, and separately for its run.
 const PATIENCE: Duration = Duration::from_millis(FLEET_CALL_MS);
-/// How long a command's output is still read after it exits.
+/// The time for which a command's output is still read after it exits.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// Bytes that are kept of a failed command's last line on standard error.
 const WHY_BYTES: usize = 300;
 /// Bytes that are read of a command's output: enough for the names of 10,000 machines.
 const MOST_BYTES: u64 = 1 << 20;
 
-/// The operator's command, and whose machines it starts.
+/// The operator's fleet command, and the grid that it serves.
 #[derive(Debug, Clone)]
 pub struct Fleet {
     /// A shell command; without it no machine can be started.
@@ -53,7 +53,7 @@ pub struct Fleet {
     pub cluster_id: String,
 }
 
-/// Carries out what the core asks for, and tells it what became of it.
+/// Carries out the core's orders, and reports their results to it.
 pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<FleetOrder> {
     let (sender, mut orders) = unbounded_channel();
     let fleet = Arc::new(fleet);
@@ -126,7 +126,7 @@ async fn run(command: &mut Command) -> Result<Vec<String>, String> {
     let Ok(ended) = timeout(PATIENCE, hear_out(&mut process)).await else {
         return Err(format!("`fleet_command` hasn't ended within {} s", PATIENCE.as_secs()));
     };
-    // What a finished command leaves running, such as a local worker, is meant to stay.
+    // Processes that a finished command leaves running, such as a local worker, are meant to stay.
     let _ = guard.kill().await;
     let (status, said, complained) = ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
     if status.success() {

@@ -1,4 +1,4 @@
-//! What callers reach: every public method becomes one call of the core that leads, here or elsewhere.
+//! The public API: every public method becomes one call of the core that leads, here or elsewhere.
 
 pub mod cluster;
 mod identities;
@@ -33,7 +33,7 @@ use stored::Stored;
 
 /// Without a leader a worker's stream is held for so long, and then refused.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
-/// How long a client's call waits for a leader. It is short, so that callers with tight deadlines learn the cause.
+/// A client's longest wait for a leader. It is short, so that callers with tight deadlines learn the cause.
 const CALL_WAIT: Duration = Duration::from_millis(750);
 /// Answers of at least this many bytes are charged until sent; smaller ones fit into the connection's buffers.
 const LARGE_ANSWER: usize = 16 << 10;
@@ -85,7 +85,7 @@ impl Front {
         }
     }
 
-    /// Opens a call at whoever leads, as soon as somebody does.
+    /// Opens a call at the leader, as soon as there is one.
     async fn open(&self, extensions: &Extensions, request: call_request::Request) -> Result<Call, Status> {
         let wait = if matches!(request, call_request::Request::WorkerConnect(_)) { STREAM_WAIT } else { CALL_WAIT };
         let anywhere = answered_anywhere(&request);
@@ -122,7 +122,7 @@ impl Front {
         Ok(())
     }
 
-    /// Likewise for those that an admin alone may make.
+    /// Authorizes an admin-only call that bypasses the core.
     async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
         if has_grounds(extensions)? {
             self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
@@ -154,7 +154,7 @@ fn name_leader<T>(running: &Running, response: &mut Response<T>) {
     }
 }
 
-/// Who calls, as `permissions::admit` has put it there.
+/// The caller's identity, as set by `permissions::admit`.
 pub fn identity(extensions: &Extensions) -> Result<Arc<Identity>, Status> {
     extensions.get::<Arc<Identity>>().cloned().ok_or_else(|| Status::unauthenticated("unknown caller"))
 }

@@ -1,8 +1,8 @@
 //! The history of ended jobs on this coordinator's disk: one file a segment, and the other members where one is
 //! missing.
 //!
-//! A segment is a pure function of the log, so that whoever has it has the same bytes, and its checksum is in the
-//! replicated state. Nothing here is the only copy of anything: a file that is damaged is fetched again.
+//! A segment is a pure function of the log, so every member has the same bytes, and its checksum is in the replicated
+//! state. No file here is the only copy: a damaged file is fetched again.
 
 mod counts;
 mod fetch;

@@ -1,4 +1,4 @@
-//! What load balancers and Prometheus ask, over HTTP with a certificate like everything else.
+//! Health checks and metrics for load balancers and Prometheus, over HTTP with a client certificate.
 
 use std::{borrow::Cow, convert::Infallible, sync::Arc, time::Duration};
 
@@ -21,7 +21,7 @@ use tokio::{
 use crate::{listener::Connection, member::Member};
 
 const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A member is ready while it is no further behind what it knows to be committed, in entries.
+/// The most entries by which a ready member may lag behind its commit index.
 const READY_LAG: u64 = 10_000;
 /// The `/readyz` answer of a new coordinator, or of one that lost its disk, until a former peer contacts it.
 const NO_MEMBERS: &str = "not told yet who the members are: a new grid is told once, all of its coordinators together, \

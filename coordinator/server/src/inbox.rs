@@ -1,5 +1,5 @@
-//! What waits for the core thread, in three lanes: consensus, then workers, then clients. The last two are bounded,
-//! so that a flood of submits is refused before memory grows, and never delays a renewal or an end.
+//! The core thread's inbox, in three lanes: consensus, then workers, then clients. The last two are bounded, so that a
+//! flood of submits is refused before memory grows, and never delays a renewal or an end.
 
 use std::{
     collections::VecDeque,
@@ -25,9 +25,9 @@ const ROUND: usize = 4_096;
 /// Segments of the history, decoded; absent when no member that can be reached has one of them.
 pub type Archives = Option<Vec<Arc<Archive>>>;
 
-/// One thing for the core thread to do.
+/// A message to the core thread.
 pub enum Message {
-    /// From the replica, another thread, or a call.
+    /// An input from the replica, another thread, or a call.
     Input(Input),
     /// Waits for the digest after `digest_index` (0: the newest).
     MemberStatus { digest_index: u64, answer: oneshot::Sender<MemberStatus> },
@@ -37,12 +37,12 @@ pub enum Message {
     Archives { segments: Vec<(u32, Segment)>, answer: oneshot::Sender<Archives> },
 }
 
-/// Which lane a call's messages take; all take the same, so that they stay in order.
+/// The lane of a call's messages; all take the same lane, so that they stay in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Lane {
     /// Sessions: renewals and reports.
     Workers,
-    /// Everyone else.
+    /// All other calls.
     Clients,
 }
 
@@ -82,11 +82,11 @@ struct Lanes {
     workers: Bounded,
     clients: Bounded,
     closed: bool,
-    /// The core thread waits: whoever adds something wakes it, once.
+    /// The core thread's sleep state; a sender wakes a sleeping thread once.
     asleep: Asleep,
 }
 
-/// What the core thread wakes up for.
+/// The lanes whose messages wake the core thread.
 #[derive(Default, Clone, Copy, PartialEq, Eq)]
 enum Asleep {
     /// The thread is awake.
@@ -104,8 +104,8 @@ struct Bounded {
     bytes: usize,
 }
 
-/// Whether a message waits for the core thread to wake up for something else, which the core's clock makes it do soon:
-/// a renewal is answered with many others, a tenth of a second later. Ten thousand workers renew 3,333 times a second.
+/// Whether a message can wait for the core thread's next wake-up, which its tick soon causes: a renewal is answered
+/// with many others, a tenth of a second later. Ten thousand workers renew 3,333 times a second.
 fn is_patient(message: &Message) -> bool {
     let Message::Input(Input::Worker { message, .. }) = message else { return false };
     matches!(message.message, Some(worker_message::Message::Renew(_)))
@@ -198,7 +198,7 @@ impl Inbox {
         self.wake(lanes, Some(lane));
     }
 
-    /// Moves what waits into `into`, in the order of the lanes; waits for it at most so long. Clients wait until
+    /// Moves the waiting messages into `into`, in the order of the lanes; blocks for at most `wait`. Clients wait until
     /// `clients_from`.
     pub fn take(&self, into: &mut Vec<Message>, wait: Duration, clients_from: Instant) -> Taken {
         let mut now = Instant::now();

@@ -42,7 +42,7 @@ pub fn check_key(public_key: &[u8]) -> Result<(), NotIssued> {
     SubjectPublicKeyInfo::from_der(public_key).map(|_| ()).map_err(NotIssued::Key)
 }
 
-/// Why there is no certificate.
+/// The failure to issue a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum NotIssued {
     /// The public key is malformed or of an unsupported type.
@@ -81,7 +81,7 @@ impl Issuer {
         Ok(Some(Self { authority, pem, life: config.certificate_life, expires_s }))
     }
 
-    /// When the authority ends, in seconds since the Unix epoch.
+    /// The authority's expiry, in seconds since the Unix epoch.
     pub fn expires_s(&self) -> i64 {
         self.expires_s
     }

@@ -1,6 +1,6 @@
-//! Who leads, as this member's replica knows it.
+//! The current leader, as this member's replica knows it.
 
-/// Who leads in which term.
+/// A term and its leader.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Leadership {
     /// The present term.

@@ -73,7 +73,7 @@ impl Silence {
     }
 }
 
-/// What is accepted on a port.
+/// The settings and limits of one port's listener.
 #[derive(Clone)]
 pub struct Terms {
     /// The limit of connections, and separately of handshakes.
@@ -82,18 +82,18 @@ pub struct Terms {
     pub first_bytes: usize,
     /// The callers' byte accounts.
     pub accounts: Accounts,
-    /// Which port it is.
+    /// The kind of port.
     pub port: Port,
-    /// Where the load balancers in front of it are.
+    /// The subnets of the port's load balancers.
     pub balancers: Arc<[Subnet]>,
     /// The current revocations.
     pub revoked: watch::Receiver<Revocations>,
 }
 
-/// Who is at the other end; found in each request's extensions.
+/// The peer of a connection; found in each request's extensions.
 #[derive(Debug, Clone)]
 pub struct Peer {
-    /// What its certificate says.
+    /// The identity in the peer's certificate.
     pub identity: Result<Arc<Identity>, Unidentified>,
     /// The caller's address.
     pub address: SocketAddr,
@@ -232,7 +232,7 @@ async fn handshake(stream: TcpStream, tls: &TlsAcceptor) -> io::Result<TlsStream
 }
 
 impl Connection {
-    /// Who is at the other end.
+    /// The connection's peer.
     pub fn peer(&self) -> &Peer {
         &self.peer
     }

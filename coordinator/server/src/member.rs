@@ -1,4 +1,4 @@
-//! This member: before it is told who the members are, and after.
+//! This member of the grid, before and after its bootstrap.
 
 mod claiming;
 mod joining;
@@ -49,7 +49,7 @@ pub struct Member {
     /// The revocations, as far as this member has applied them.
     pub(crate) revoked: Arc<watch::Sender<Revocations>>,
     identity: replication::Identity,
-    /// Held while a bootstrap is under way.
+    /// The data directory, locked while a bootstrap is under way.
     directory: Mutex<DataDirectory>,
     ending: Ending,
     /// The metrics of this process.
@@ -58,7 +58,7 @@ pub struct Member {
     pub(crate) peer_runtime: Handle,
     /// The grid's own objects.
     pub(crate) bucket: Bucket,
-    /// Held while a backup is being made.
+    /// The lock that is held while a backup is being made.
     backups: Arc<Mutex<()>>,
     places: claiming::MemberAddresses,
     /// Evidence that this coordinator was a member of a cluster and has lost its disk.
@@ -198,7 +198,7 @@ impl Member {
         Ok(self.describe())
     }
 
-    /// Starts what isn't running yet, if it can be. The caller holds the directory, so this is done once.
+    /// Starts a bootstrapped member unless it runs. The caller holds the directory, so this is done once.
     fn run(&self, directory: &DataDirectory) -> Result<(), NotStarted> {
         let Some(record) = directory.bootstrap_record().filter(|_| self.running.get().is_none()) else { return Ok(()) };
         info!(cluster_id = record.cluster_id, members = record.members.len(), "starting as a member");

@@ -1,4 +1,4 @@
-//! What is measured, as OpenMetrics. Base units; no job, task or worker is a label.
+//! The coordinator's metrics, as OpenMetrics. Base units; no job, task or worker is a label.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
@@ -31,7 +31,7 @@ enum Scraped {
     Counter(Counter<u64, AtomicU64>, Value),
 }
 
-/// Name, help, value.
+/// Each gauge's name, help text and value.
 const GAUGES: &[(&str, &str, Value)] = &[
     ("raft_leading", "1 while this coordinator leads", |member| u64::from(member.leadership().borrow().leading)),
     ("raft_term", "The present term", |member| member.replica_status().term),
@@ -126,12 +126,12 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    /// One fsync of the log.
+    /// Records the duration of one fsync of the log.
     pub fn synced(&self, took: Duration) {
         self.log_sync.observe(took.as_secs_f64());
     }
 
-    /// One snapshot.
+    /// Records the time taken to store one snapshot.
     pub fn snapshot_stored(&self, took: Duration) {
         self.snapshot.observe(took.as_secs_f64());
     }

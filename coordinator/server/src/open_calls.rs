@@ -35,7 +35,7 @@ impl OpenCalls {
         self.lock().contains_key(&call)
     }
 
-    /// Hands an answer on; false when nobody takes it.
+    /// Delivers an answer; false if the caller is gone or too far behind.
     pub fn deliver(&self, call: CallId, delivery: Delivery) -> bool {
         let last = matches!(delivery, Delivery::End(_));
         let open = if last { self.lock().remove(&call) } else { self.lock().get(&call).cloned() };

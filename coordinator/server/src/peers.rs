@@ -1,5 +1,4 @@
-//! What the replicas say to one another: one ordered stream to each other member, and snapshots and segments
-//! beside it.
+//! The transport between replicas: one ordered stream to each other member, and snapshots and segments beside it.
 
 mod joining;
 mod push;
@@ -24,7 +23,7 @@ pub use service::PeerListener;
 
 use crate::ending::Ending;
 
-/// Messages for one member that may wait, and the bytes of their entries. What is beyond is dropped: raft sends it
+/// Messages for one member that may wait, and the bytes of their entries. Further messages are dropped: raft sends them
 /// again.
 const WAITING_MESSAGES: usize = 4_096;
 const WAITING_BYTES: usize = 64 << 20;
@@ -32,9 +31,9 @@ const WAITING_BYTES: usize = 64 << 20;
 /// The identity of this member and its cluster.
 #[derive(Debug, Clone)]
 pub struct Membership {
-    /// The cluster.
+    /// The cluster's id.
     pub cluster_id: String,
-    /// This member.
+    /// This member's id.
     pub me: u64,
     /// The record that this member sends to its peers.
     pub record: Member,
@@ -100,7 +99,7 @@ impl Peers {
         self.queues.retain(|peer, _| roster.find(*peer).is_some());
     }
 
-    /// Streams the snapshot that `message` names, then the message. Whatever comes of it is reported to the replica.
+    /// Streams the snapshot that `message` names, then the message. The outcome is always reported to the replica.
     pub fn send_snapshot(&self, message: PeerMessage) {
         self.runtime.spawn(self.snapshots.clone().send(message));
     }

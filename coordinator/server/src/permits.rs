@@ -45,7 +45,7 @@ impl<K> Permits<K> {
 }
 
 impl<K: Eq + Hash + Clone> Permits<K> {
-    /// So many permits, all free.
+    /// Creates `most` free permits.
     pub fn new(most: usize) -> Self {
         Self(Arc::new(Shared { most, taken: Mutex::new(Taken { all: 0, by_name: HashMap::new() }) }))
     }

@@ -20,7 +20,7 @@ const FILE: u32 = 0o600;
 ///
 /// # Errors
 ///
-/// When the directory itself belongs to another user, or the disk can't be read.
+/// The directory itself belongs to another user, or the disk can't be read.
 pub fn keep_private(data_dir: &Path) -> io::Result<()> {
     umask(Mode::RWXG | Mode::RWXO);
     fs::create_dir_all(data_dir)?;

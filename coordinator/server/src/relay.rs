@@ -56,7 +56,7 @@ struct Open {
     broken: bool,
 }
 
-/// Why a call could not be handed to a link.
+/// The reason why a call could not be handed to a link.
 pub enum NotSent {
     /// The stream is broken. The call is returned, so that it can be routed again.
     Broken(Box<(Caller, call_request::Request)>),
@@ -90,7 +90,7 @@ impl Link {
         Ok(Call::new(answers, Way::Relayed { link: Arc::clone(self), call }))
     }
 
-    /// A worker's next message; false when too much waits.
+    /// Forwards a worker's next message; false if the queue is full.
     pub fn worker(&self, call: u64, message: WorkerMessage) -> bool {
         if !lock(&self.waiting).takes_message(call) {
             return false;
@@ -98,7 +98,7 @@ impl Link {
         self.send(call, relay_up::Frame::Worker(message))
     }
 
-    /// The next message of a stream of submits; given back while too much waits.
+    /// Forwards the next message of a stream of submits; returns the message if the queue is full.
     pub fn stream(&self, call: u64, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
         if !lock(&self.waiting).takes_message(call) {
             return Err(Box::new(message));
@@ -161,7 +161,7 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
     shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Keeps a link to whoever leads, until `leadership` ends. `links` holds `None` while there is no link.
+/// Keeps a link to the current leader, until `leadership` ends. `links` holds `None` while there is no link.
 pub async fn keep_link(
     channels: Arc<Channels>,
     mut leadership: watch::Receiver<Leadership>,
@@ -215,7 +215,7 @@ async fn open(channels: &Channels, leader: u64, term: u64) -> Option<(Arc<Link>,
     }
 }
 
-/// Hands answers on until the stream ends or somebody else leads; false when this process ends.
+/// Forwards answers until the stream ends or the leader changes; false when this process ends.
 async fn carry(
     link: &Link,
     mut down: tonic::Streaming<RelayDown>,

@@ -1,4 +1,4 @@
-//! Who takes part in the grid, and where each coordinator is reached, as far as this one knows.
+//! The grid's members and their addresses, as far as this coordinator knows them.
 //!
 //! Membership is replicated, but addresses may change: the address that a coordinator announces when it opens a stream
 //! is used from then on, without a log entry.
@@ -12,7 +12,7 @@ use proto::v1::Member;
 use replication::Configuration;
 use tokio::sync::watch;
 
-/// How many coordinators are remembered that are not members yet, or no longer.
+/// The most coordinators remembered that are not members yet, or no longer.
 const STRANGERS: usize = 64;
 /// Past configurations that are kept, so that a snapshot being written finds the one of its index.
 const CHANGES: usize = 256;
@@ -25,7 +25,7 @@ pub struct Roster {
 
 #[derive(Default)]
 struct Known {
-    /// Who the members are, from which index of the log on. Never empty.
+    /// The configurations, by the log index at which each took effect. Never empty.
     configurations: BTreeMap<u64, Configuration>,
     /// The latest record that each coordinator announced, with its epoch, by id.
     said: BTreeMap<u64, (u64, Member)>,
@@ -67,7 +67,7 @@ impl Roster {
         then.unwrap_or(known.newest()).clone()
     }
 
-    /// A coordinator says who it is and where it is reached; `epoch` rises with each time that it does.
+    /// Records a coordinator's announced identity and addresses; `epoch` rises with each announcement.
     pub fn note(&self, epoch: u64, member: Member) {
         let mut known = self.write();
         let before = known.said.get(&member.id);

@@ -1,4 +1,4 @@
-//! Which service a path belongs to. No request reaches a service before [`permissions`] has admitted it.
+//! Routes a path to its service. No request reaches a service before [`permissions`] has admitted it.
 
 use std::{
     convert::Infallible,
@@ -33,7 +33,7 @@ impl Routes {
         self.named(S::NAME, BoxCloneSyncService::new(service))
     }
 
-    /// Adds what answers the service of this name.
+    /// Adds a handler for the service of this name.
     pub fn named(mut self, name: &'static str, service: Boxed) -> Self {
         Arc::make_mut(&mut self.services).push((name, service));
         self

@@ -46,16 +46,16 @@ pub struct Listeners {
     health: Option<TcpListener>,
 }
 
-/// Where a coordinator is served.
+/// A coordinator's listen addresses.
 #[derive(Debug, Clone, Copy)]
 pub struct Addresses {
-    /// For clients and workers.
+    /// The listen address for clients and workers.
     pub grpc: SocketAddr,
-    /// For the other members.
+    /// The listen address for the other coordinators.
     pub peer: SocketAddr,
-    /// For health and metrics.
+    /// The listen address for health and metrics.
     pub http: SocketAddr,
-    /// For load balancers.
+    /// The listen address for load balancers.
     pub health: Option<SocketAddr>,
 }
 
@@ -92,7 +92,7 @@ impl Listeners {
         Ok(Addresses { grpc, peer, http, health })
     }
 
-    /// Serves `member` on all of them.
+    /// Serves `member` on all bound ports.
     pub fn serve(self, member: Arc<Member>, ending: &Ending) -> io::Result<()> {
         let tls = &member.tls;
         let (most, accounts) = (member.config.max_connections, Accounts::default());
@@ -127,7 +127,7 @@ impl Listeners {
     }
 }
 
-/// What clients and workers reach, with health and reflection.
+/// The services for clients and workers, with health and reflection.
 fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Error> {
     let front = Front::new(Arc::clone(member));
     let methods = |most_bytes| BoxCloneSyncService::new(Methods { front: front.clone(), most_bytes });
@@ -151,7 +151,7 @@ fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Erro
         .with(reflection().build_v1alpha()?))
 }
 
-/// What the other members reach.
+/// The services for the other members.
 fn internal(member: &Arc<Member>) -> Routes {
     let relays = RelayServiceServer::new(Relays { member: Arc::clone(member) });
     let peers = PeerServiceServer::new(PeerListener::new(Arc::clone(member)));
@@ -170,7 +170,7 @@ fn server(stream_window: u32, connection_window: u32) -> Server {
         .http2_max_header_list_size(16 << 10)
 }
 
-/// Serving while a leader is known, until this coordinator is about to stop.
+/// Reports the health status as serving while a leader is known, until this coordinator is about to stop.
 async fn report_health(member: Arc<Member>, reporter: HealthReporter) {
     reporter.set_service_status("", ServingStatus::NotServing).await;
     let Some(running) = member.wait_until_running().await else { return };

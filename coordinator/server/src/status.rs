@@ -74,7 +74,7 @@ pub fn wrong_peer(message: &str) -> Status {
     refused(Code::PermissionDenied, "WRONG_PEER", message, "", "")
 }
 
-/// Nobody leads.
+/// The status for a call that finds no leader.
 pub fn no_leader() -> Status {
     refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", "call again", "")
 }

@@ -1,4 +1,4 @@
-//! The threads that own what must not wait for the network: replica, log, core, snapshots, digests and the
+//! The dedicated threads, which must never wait for the network: replica, log, core, snapshots, digests and the
 //! history.
 
 pub mod core;

@@ -1,4 +1,4 @@
-//! Certificates of both ends: nothing is served or dialled without them, but for the one call by which one gets a certificate.
+//! Mutual TLS: both ends of a connection need a certificate, except for the call that issues one.
 
 mod renewal;
 
@@ -44,15 +44,15 @@ pub struct Tls(Arc<RwLock<Arc<Loaded>>>);
 /// A port that is served with TLS.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Port {
-    /// For clients and workers; a caller without a certificate may ask for one.
+    /// The port for clients and workers; a caller without a certificate may ask for one.
     Public,
-    /// For the other coordinators.
+    /// The port for the other coordinators.
     Peers,
-    /// For HTTP.
+    /// The port for HTTP.
     Http,
 }
 
-/// The content of the three files.
+/// The content of the files `ca`, `cert` and `key`.
 #[derive(Clone, PartialEq)]
 struct Pems {
     ca: Vec<u8>,
@@ -60,7 +60,7 @@ struct Pems {
     key: Vec<u8>,
 }
 
-/// What was made of one reading of the files.
+/// The TLS configuration built from one reading of the files.
 struct Loaded {
     pems: Pems,
     public: TlsAcceptor,
@@ -72,7 +72,7 @@ struct Loaded {
     root_expires_s: i64,
     /// While the wall clock is in this span of seconds, the certificate needs no renewal.
     fresh_s: Range<i64>,
-    /// Rises with each change of the files, and with each renewal.
+    /// A counter that rises with each change of the files, and with each renewal.
     edition: u64,
 }
 
@@ -90,14 +90,14 @@ impl Tls {
         }
     }
 
-    /// Who has shown this chain in a handshake.
+    /// The identity of the peer that presented this chain in a handshake.
     pub fn identify(&self, chain: &[CertificateDer<'_>]) -> Result<Identity, Unidentified> {
         identify_chain(chain, |authorities| {
             self.loaded().roots.verify_client_cert(&chain[0], authorities, UnixTime::now()).is_ok()
         })
     }
 
-    /// For dialling other members: with the certificate of this moment.
+    /// The configuration for dialling other members, with the current certificate.
     pub fn client(&self) -> ClientTlsConfig {
         self.loaded().dials.clone()
     }
@@ -111,7 +111,7 @@ impl Tls {
         })
     }
 
-    /// When this member's certificate ends, or the renewer that signs it, in seconds since the Unix epoch.
+    /// The expiry of this member's certificate, or of the renewer that signs it, in seconds since the Unix epoch.
     pub fn expires_s(&self) -> i64 {
         self.loaded().expires_s
     }
@@ -121,7 +121,7 @@ impl Tls {
         self.loaded().root_expires_s
     }
 
-    /// Renews by what was last read, so that damaged files don't let the certificate expire.
+    /// Renews from the last valid content, so that damaged files don't let the certificate expire.
     fn renew_if_due(&self, config: &Config) {
         let before = self.loaded();
         if before.fresh_s.contains(&(clock::wall_ms() / 1_000)) {
@@ -139,7 +139,7 @@ impl Tls {
     /// Follows the files of certificate, key and authorities for as long as the process lives. Files that can't be used are
     /// logged, and the former ones stay in use.
     ///
-    /// It needs a thread of its own: on a thread of the network, a busy disk would hold up the heartbeats.
+    /// This loop needs a thread of its own: on a thread of the network, a busy disk would hold up the heartbeats.
     pub fn keep_fresh(&self, config: Config) {
         let mut refused = String::new();
         let mut warned: Option<Instant> = None;
@@ -230,7 +230,7 @@ impl Loaded {
     }
 }
 
-/// What the root has signed is replaced by hand, and forgotten easily.
+/// Warns of a near expiry: a certificate that the root signed is replaced by hand, which is easily forgotten.
 fn warn_of_end(cert: &Path, expires_s: i64) {
     let left_s = expires_s.saturating_sub(clock::wall_ms() / 1000);
     let (cert, hint) = (cert.display(), "issue one with `millgrid cluster issue-cert`, and put it in its place");

@@ -1,5 +1,4 @@
-//! What the process says of a configuration that it can't use, word for word. Whose value is refused shows which source
-//! wins.
+//! The exact error messages for invalid configurations. The value that is refused shows which source takes precedence.
 
 #![allow(clippy::unwrap_used)]
 
@@ -34,7 +33,7 @@ fn flags_win_over_the_environment_and_that_over_the_file() {
     refused(&file, None, &[], "`listen`: `file` is no IP:PORT; write it as 127.0.0.1:7070");
     refused(&file, variable, &[], "`listen`: `variable` is no IP:PORT; write it as 127.0.0.1:7070");
     refused(&file, variable, &["--listen", "flag"], "`listen`: `flag` is no IP:PORT; write it as 127.0.0.1:7070");
-    // A flag that says the default is a flag.
+    // A flag takes precedence even if its value is the default.
     let flags = ["--listen", "127.0.0.1:7070", "--log-format", "xml"];
     refused(&file, variable, &flags, "`log_format`: `xml` can't be used; write `text` or `json`");
 }

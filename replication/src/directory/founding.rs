@@ -35,7 +35,7 @@ pub struct Founding {
     pub awaited: Vec<Member>,
     /// The index of the last entry that the state includes.
     pub index: u64,
-    /// At least the term of every entry that the state includes.
+    /// A term no lower than that of any entry that the state includes.
     pub term: u64,
 }
 
@@ -44,7 +44,7 @@ impl DataDirectory {
     /// `former`. The new cluster takes effect only with [`Self::found`].
     ///
     /// # Errors
-    /// What the disk says. Nothing has changed then.
+    /// A disk failure, which leaves the current cluster unchanged.
     pub fn prepare(&self, founding: &Founding, state: impl IntoIterator<Item = Vec<u8>>) -> Result<(), Failure> {
         let unfinished = self.volume.path(UNFINISHED);
         for left in [&unfinished, &self.volume.path(FORMER)] {
@@ -64,11 +64,11 @@ impl DataDirectory {
         write_record(&mut volume, IDENTITY, &identity)
     }
 
-    /// Makes this disk the only member of the cluster that was prepared. What the directory held before is in its folder
-    /// `former` afterwards. It has to be opened anew.
+    /// Makes this disk the only member of the cluster that was prepared. The previous content moves to the folder
+    /// `former`. The directory has to be opened anew.
     ///
     /// # Errors
-    /// What the disk says.
+    /// A disk failure.
     pub fn found(self) -> Result<(), Failure> {
         let root = self.volume.path("");
         rename(&root.join(UNFINISHED), &root.join(WHOLE))?;

@@ -80,7 +80,7 @@ fn a_disk_begins_another_cluster_with_a_state_and_keeps_what_it_held() {
     }
     assert!(path.join("former/log").is_dir() && path.join("former/identity").is_file());
 
-    // The crash came while things were moved.
+    // The crash came while the files were being moved.
     let directory = DataDirectory::open(&path, "c2", 99).unwrap();
     directory.prepare(&Founding { cluster_id: "third".to_owned(), ..founding }, [b"x".to_vec()]).unwrap();
     directory.found().unwrap();
@@ -194,7 +194,7 @@ fn a_disk_that_failed_to_sync_is_never_opened_again() {
 fn a_snapshot_leaves_the_room_that_the_log_lives_on() {
     let (_temporary, mut directory) = bootstrapped();
     let members = Configuration { voters: vec![1, 2, 3], ..Configuration::default() };
-    // More than any disk has free.
+    // This reserve exceeds any disk's free space.
     directory.keep_reserve(1 << 60);
     let (mut log, mut snapshots, recovered) = directory.recover(LogSettings::default()).unwrap();
     let mut incoming = snapshots.begin(1, 1, &members).unwrap();

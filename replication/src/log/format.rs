@@ -1,4 +1,4 @@
-//! How a segment looks on the disk. All numbers are little-endian.
+//! The on-disk format of a segment. All numbers are little-endian.
 //!
 //! ```text
 //! head    128 bytes   magic 8 | version 4 | crc32c 4 | number 8 | first sequence 8 | member 8 | length 2 | cluster id 64 | 0

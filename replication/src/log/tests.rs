@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-//! One suite for both volumes: what was synced is there, what wasn't may be torn, and all else is refused.
+//! One suite for both volumes: synced records survive, unsynced records may be torn, and other damage is refused.
 
 use std::{
     cell::RefCell,
@@ -21,7 +21,7 @@ trait Disk {
     const STRIDE: usize;
     fn new() -> Self;
     fn volume(&self) -> Self::V;
-    /// Takes back what a log wrote to.
+    /// Takes back the volume that a log wrote to.
     fn keep(&self, volume: Self::V);
     fn names(&self) -> Vec<String>;
     fn bytes(&self, name: &str) -> Vec<u8>;

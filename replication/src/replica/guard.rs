@@ -12,13 +12,13 @@ use super::{convert, storage::MemoryStorage};
 const HIGHEST: u64 = 1 << 62;
 const CONTEXT_BYTES: usize = 64;
 
-/// Why a peer's message was refused. It changed nothing.
+/// The reason why a peer's message was refused. It changed nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
     /// A kind that no peer of this release sends, or that only a member may say to itself.
     #[error("a message of kind {kind} isn't taken from a peer")]
     Kind {
-        /// Its number.
+        /// The number of the message's kind.
         kind: u32,
     },
     /// The message is addressed to another member.
@@ -36,9 +36,9 @@ pub enum Refused {
     /// A field has an invalid value.
     #[error("field {field} of a message can't be {value}")]
     Field {
-        /// Its name.
+        /// The field's name.
         field: &'static str,
-        /// Its value, or its length.
+        /// The field's value, or its length.
         value: u64,
     },
     /// The entries are malformed, not consecutive, or have impossible terms.
@@ -50,7 +50,7 @@ pub enum Refused {
     /// Metadata of a snapshot that can't be installed.
     #[error("a snapshot can't be installed: {reason}")]
     Snapshot {
-        /// What is wrong with it.
+        /// The problem with the metadata.
         reason: &'static str,
     },
     /// The leader counts on an entry that this member acknowledged and doesn't have: its disk lost it. A human must

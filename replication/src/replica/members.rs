@@ -28,7 +28,7 @@ const CLOSE: u64 = 1_000;
 const STEADY: u64 = 1;
 /// Ticks for which an invitation is valid: ten minutes.
 const INVITED: u64 = 12_000;
-/// How many removed ids are remembered. A disk that was removed earlier has long learned of it, or never returns.
+/// The most removed ids remembered. A disk that was removed earlier has long learned of it, or never returns.
 const REMEMBERED: usize = 256;
 
 /// The progress of a coordinator that asked to join.
@@ -42,7 +42,7 @@ pub enum JoinState {
     Voter,
 }
 
-/// Why a membership change was refused. Nothing was changed.
+/// The reason why a membership change was refused. Nothing was changed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unchanged {
     /// Only a leader changes the members, once it is sure that it leads.
@@ -51,19 +51,19 @@ pub enum Unchanged {
     /// This disk was a member and was removed: what it holds is out of date for good.
     #[error("the disk with id {id} was removed from the group and can't come back")]
     Removed {
-        /// The disk.
+        /// The disk's id.
         id: u64,
     },
     /// The name is that of a member that answers.
     #[error("`{name}` is a member already, with another disk, and answers")]
     NameInUse {
-        /// The name.
+        /// The member's name.
         name: String,
     },
     /// No member has this name, and the name was not invited.
     #[error("no member is named `{name}`")]
     Unknown {
-        /// The name.
+        /// The unknown name.
         name: String,
     },
     /// Another change is under way.
@@ -117,7 +117,7 @@ impl Members {
 }
 
 impl Replica {
-    /// Who the members are, as far as this replica applied.
+    /// The membership, as of the last change that this replica applied.
     pub fn configuration(&self) -> &Configuration {
         &self.members.configuration
     }
@@ -126,7 +126,7 @@ impl Replica {
     /// `ready` says that the coordinator has caught up with the group.
     ///
     /// # Errors
-    /// Why it can't, now or ever.
+    /// The reason why the coordinator can't join, now or ever.
     pub fn join(&mut self, member: &Member, ready: bool) -> Result<JoinState, Unchanged> {
         let (id, name) = (member.id, member.name.clone());
         let Configuration { voters, learners, removed, members, .. } = &self.members.configuration;
@@ -164,8 +164,8 @@ impl Replica {
         if self.change_members(&change) { Ok(JoinState::Asked) } else { Err(Unchanged::Busy) }
     }
 
-    /// For the next ten minutes a coordinator with another disk may join under this name, though no member has it, or
-    /// though the one that has it answers. A new leader doesn't know of it.
+    /// Invites a name: for ten minutes a coordinator with another disk may join under it, even if no member has the
+    /// name or its member still answers. Invitations are lost in a change of leader.
     ///
     /// # Errors
     /// [`Unchanged::NotLeading`]; [`Unchanged::NameInUse`] if it is the leader's own name.
@@ -186,7 +186,7 @@ impl Replica {
     /// Removes a member permanently; its disk can never rejoin. A leader can't remove itself, only its successor can.
     ///
     /// # Errors
-    /// Why it can't be.
+    /// The reason why the member can't be removed.
     pub fn remove(&mut self, name: &str) -> Result<(), Unchanged> {
         if !self.leading() || !self.node.raft.commit_to_current_term() {
             return Err(Unchanged::NotLeading);

@@ -1,4 +1,4 @@
-//! A replica at one moment.
+//! A replica's status.
 
 use raft::{ProgressState, StateRole};
 
@@ -6,7 +6,7 @@ use super::{Replica, guard};
 use crate::{Follower, FollowerState, RaftRole, Status};
 
 impl Replica {
-    /// Where this replica stands, for `cluster status` and metrics.
+    /// This replica's status, for `cluster status` and metrics.
     pub fn status(&self) -> Status {
         let raft = &self.node.raft;
         let storage = self.node.store();

@@ -12,7 +12,7 @@ use raft::{
 use super::{convert, guard};
 use crate::{Recovered, Trailing};
 
-/// What an entry costs beside its data, in bytes; about what the library counts.
+/// The overhead of an entry beside its data, in bytes; about what the library counts.
 const ENTRY_BYTES: u64 = 24;
 
 pub(super) struct MemoryStorage {

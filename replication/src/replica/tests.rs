@@ -338,7 +338,7 @@ prop_compose! {
 proptest! {
     #![proptest_config(ProptestConfig::default())]
 
-    /// Whatever a member says, in whatever order, nothing panics. (It may win elections with it.)
+    /// No sequence of a member's messages causes a panic, although some sequences win elections.
     #[test]
     fn no_sequence_of_messages_panics(messages in prop::collection::vec((message(), 0..4_u8), 1..60), lead in any::<bool>()) {
         let mut replica = if lead { leader() } else { replica(1) };

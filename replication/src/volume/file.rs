@@ -26,7 +26,7 @@ pub struct FileVolume {
     room: Room,
 }
 
-/// What a volume does on a disk that is almost full.
+/// A volume's policy for a disk that is almost full.
 #[derive(Debug)]
 enum Room {
     /// The volume uses the disk to its last byte.
@@ -171,7 +171,7 @@ impl Volume for FileVolume {
         Ok(bytes)
     }
 
-    // Elsewhere this crate is compiled only into the command line, whose simulation of pools has no files.
+    // On other systems this crate is compiled only into the command line, whose simulation of pools has no files.
     #[cfg(not(target_os = "linux"))]
     fn forget_cached(&mut self, _name: &str) -> io::Result<()> {
         Err(io::ErrorKind::Unsupported.into())

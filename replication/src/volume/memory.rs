@@ -22,7 +22,7 @@ pub struct MemoryVolume {
     sync_lies: bool,
 }
 
-/// How the machine below a [`MemoryVolume`] fails.
+/// A kind of crash of the machine below a [`MemoryVolume`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
     /// The process died: everything written stays readable, but unsynced data is still not durable.
@@ -121,7 +121,7 @@ impl MemoryVolume {
         self.changes.push(change);
     }
 
-    /// `true`: the sync has to do its work.
+    /// Applies injected faults; returns whether the sync is to take effect.
     fn begin_sync(&mut self) -> io::Result<bool> {
         if std::mem::take(&mut self.sync_fails) {
             return Err(io::Error::other("the disk is broken"));

@@ -17,7 +17,7 @@ use self::{
 
 const SECONDS: u64 = 30;
 
-/// Twenty, or as many as `MILLGRID_TEST_SEEDS` says.
+/// The seeds to run: twenty, or as many as `MILLGRID_TEST_SEEDS` says.
 fn seeds() -> std::ops::Range<u64> {
     0..std::env::var("MILLGRID_TEST_SEEDS").map_or(20, |count| count.parse().unwrap())
 }

@@ -10,7 +10,7 @@ use replication::{
     recover,
 };
 
-/// Small, so that logs rotate and compact all the time.
+/// Segments are small, so that logs rotate and compact all the time.
 const SEGMENT_BYTES: u64 = 4096;
 const TRAILING: Trailing = Trailing { entries: 30, bytes: 1 << 20 };
 
@@ -37,10 +37,10 @@ pub enum Work {
 
 pub struct Member {
     pub id: u64,
-    /// Its place in the group.
+    /// The member's name.
     pub name: String,
     pub running: Option<Running>,
-    /// Log and snapshots; absent while it runs, and before it has joined.
+    /// Log and snapshots; absent while the member runs, and before it has joined.
     disk: Option<(MemoryVolume, MemoryVolume)>,
     /// Another disk has taken this member's name.
     pub is_ghost: bool,
@@ -57,7 +57,7 @@ pub struct Running {
     /// The write in progress: when it completes, its number, and whether it must be synced.
     pub syncing: Option<(u64, Option<u64>, bool)>,
     pub state: State,
-    /// Who the members are, from which index on.
+    /// The configurations, by the log index at which each took effect.
     configurations: BTreeMap<u64, Configuration>,
     pub last_tick: u64,
 }
@@ -228,7 +228,7 @@ impl Running {
         }
     }
 
-    /// What the driver does with outputs, but for sending: applies, queues for the log.
+    /// Handles outputs as the driver does, except for sending: applies entries, and queues writes for the log.
     pub fn take(&mut self, outputs: &mut Outputs) {
         self.queue.extend(outputs.write.take().map(Work::Write));
         self.queue.extend(outputs.compact.take().map(Work::Compact));
@@ -270,7 +270,7 @@ impl Running {
         Some((metadata, content))
     }
 
-    /// Hands all that waits to the log; done at `done`.
+    /// Hands all waiting writes to the log; they complete at time `done`.
     pub fn begin_sync(&mut self, done: u64, plant: Plant) {
         let (mut number, mut must_sync) = (None, false);
         while let Some(Work::Write(write)) = self.queue.front() {

@@ -21,14 +21,14 @@ impl World {
                     hear(receiver, PeerMessage { from: predecessor, ..message.clone() });
                 }
             }
-            // A disk that was removed speaks for the one that has its name now,
+            // A removed disk's messages count as those of its replacement.
             Plant::GhostCounts if !lost && is_ghost => {
                 let receiver = self.member(to);
                 if let Some(successor) = voter_named(receiver, &name).filter(|successor| *successor != from) {
                     hear(receiver, PeerMessage { from: successor, ..message.clone() });
                 }
             }
-            // and is spoken to where the other one can't be reached.
+            // A removed disk gets the messages that can't reach its replacement.
             Plant::GhostCounts if lost => {
                 let name = self.member(to).name.clone();
                 let cut = self.cut.clone();
@@ -47,7 +47,7 @@ fn is_learner(member: &Member, id: u64) -> bool {
     member.running.as_ref().is_some_and(|running| running.replica.configuration().learners.contains(&id))
 }
 
-/// Who votes under a name, as this member knows it.
+/// The id of the voter with this name, as this member knows it.
 fn voter_named(member: &Member, name: &str) -> Option<u64> {
     let members = member.running.as_ref()?.replica.configuration();
     let named = members.members.iter().find(|one| one.name == name && members.voters.contains(&one.id));

@@ -10,7 +10,7 @@ use crate::member::{Member, Plant, State};
 const MEMBERS: u64 = 3;
 /// The interval between a non-voter's requests to join, in virtual milliseconds.
 const ASK: u64 = 100;
-/// In virtual milliseconds.
+/// The tick interval, in virtual milliseconds.
 const TICK: u64 = 50;
 /// Values from here on are proposed to what is left of a group that began anew.
 pub const FORMER_VALUES: u64 = 1 << 32;
@@ -64,7 +64,7 @@ pub struct World {
     seed: u64,
     pub faults: bool,
     pub members: Vec<Member>,
-    /// In order per pair; a broken connection loses all that is under way.
+    /// Messages in flight, in order per pair; a broken connection loses all of its messages.
     wires: BTreeMap<(u64, u64), VecDeque<(u64, Parcel)>>,
     pub cut: BTreeSet<(u64, u64)>,
     leaders: BTreeMap<u64, u64>,
@@ -131,7 +131,7 @@ impl World {
         }
     }
 
-    /// Everything heals: a leader is found, all is applied everywhere, and nothing that was promised is missing.
+    /// Heals all faults, and checks that a leader is found, all members catch up, and no acknowledged value is lost.
     pub fn heal_and_check(&mut self) {
         self.faults = false;
         // The planted bug is switched off too: only the damage done so far is checked.
@@ -346,7 +346,7 @@ impl World {
         self.reads.retain(|_, (_, asked)| *asked != id);
     }
 
-    /// Clients: they propose and read anywhere.
+    /// Simulates clients, which propose and read at any member.
     fn ask(&mut self) {
         let id = self.any();
         if self.next_value < u64::MAX && self.dice.one_in(5) {
@@ -421,7 +421,7 @@ impl World {
             }
             (Parcel::Snapshot(message, content), Some(running)) => {
                 running.receive_snapshot(message.snapshot.as_ref().unwrap(), &content);
-                // Refused while another one is being installed: that one is as good.
+                // A snapshot is refused while another is being installed, which serves as well.
                 let _ = running.replica.step(Input::Message(message));
                 self.report(from, Input::SnapshotReport { to, delivered: true });
             }

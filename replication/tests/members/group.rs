@@ -1,4 +1,4 @@
-//! Replicas whose disks are quick and whose network has no delay: whatever a command brings about has happened before the next.
+//! Replicas with instant disks and network, so that all effects of a command happen before the next command.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,7 +15,7 @@ pub struct Group {
     replicas: BTreeMap<u64, Replica>,
     /// Disks that don't answer.
     lost: BTreeSet<u64>,
-    /// Who leads, as far as this test moved it.
+    /// The leader that the test has last chosen.
     leader: u64,
     shown: String,
 }
@@ -107,7 +107,7 @@ impl Group {
         answer.map_or_else(|refused| format!("refused: {refused}"), |()| String::new())
     }
 
-    /// Who the members are for the leader, if that changed.
+    /// The membership as the leader sees it, if it changed.
     pub fn members(&mut self) -> String {
         let known = self.replicas[&self.leader].configuration();
         let parts = [

@@ -1,5 +1,5 @@
-//! How members change, as scenarios that people can read: every line of `scenarios.txt` is a command, with what became of it
-//! behind the arrow. `UPDATE_GOLDEN=1` rewrites it.
+//! Membership changes, as scenarios that people can read: every line of `scenarios.txt` is a command, with what became
+//! of it behind the arrow. `UPDATE_GOLDEN=1` rewrites it.
 
 #![allow(clippy::unwrap_used)]
 

@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::{name, times::Mark};
 
-/// So many bytes of a bundle's end are read at first; the index is nearly always in them.
+/// The size of the first read from a bundle's end, which nearly always includes the index.
 pub const TAIL: u64 = 64 << 10;
 
 /// Version of the index.
@@ -26,7 +26,7 @@ struct Contents {
     logs: Vec<Body>,
 }
 
-/// Where one stream of one attempt lies.
+/// The location of one stream of one attempt.
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Body {
     job: u64,
@@ -38,7 +38,7 @@ pub struct Body {
     /// The hash of the stream's only chunk, in hexadecimal; empty from workers of older releases.
     #[serde(default)]
     hash: String,
-    /// Empty for short attempts, and from workers of older releases.
+    /// The time index; empty for short attempts, and from workers of older releases.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     times: Vec<Mark>,
 }

@@ -20,7 +20,7 @@ pub fn name(stream: LogStream, number: u64) -> String {
     format!("{}.{number:010}", crate::name(stream))
 }
 
-/// Where in its stream the chunk of this name begins; `None` if it is no chunk of that stream.
+/// The stream offset of the chunk of this name; `None` if it is no chunk of that stream.
 pub fn offset(stream: LogStream, chunk: &str) -> Option<u64> {
     let number = u64::from(chunk.split_once('.')?.1.parse::<u32>().ok()?);
     (name(stream, number) == chunk).then_some(number * CHUNK)

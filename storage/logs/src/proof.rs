@@ -58,7 +58,7 @@ impl Chunks {
     }
 }
 
-/// How many bytes the hashes of a stream of this length take.
+/// The size in bytes of the hashes of a stream of this length.
 pub fn hashes_len(stream: u64) -> u64 {
     stream.div_ceil(CHUNK) * HASH as u64
 }

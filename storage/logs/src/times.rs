@@ -1,4 +1,4 @@
-//! When the lines of a log were written: a sparse index beside each stream, for reads that begin at a time.
+//! The times at which a log's lines were written: a sparse index beside each stream, for reads that begin at a time.
 //!
 //! As text, the index has a line `MILLISECONDS OFFSET` for each mark. Any subset of the marks is valid too: a missing mark
 //! makes a read begin earlier, never later.
@@ -8,7 +8,7 @@ pub type Mark = (u64, u64);
 
 /// Marks that are stored with one stream.
 const STORED: usize = 4096;
-/// Longest text of so many marks, in bytes.
+/// The longest text of the stored marks, in bytes.
 pub const STORED_BYTES: u64 = STORED as u64 * 42;
 
 /// Reads the text form. Lines that are damaged or unfinished are skipped.

@@ -1,4 +1,4 @@
-//! What is signed, and for where. That the signature is right is tested where it is verified, with the coordinator.
+//! Tests of a proof's signed parts and host. The signature itself is tested in the coordinator, which verifies it.
 #![allow(clippy::unwrap_used)]
 
 use std::time::{Duration, UNIX_EPOCH};

@@ -25,31 +25,31 @@ use crate::{
     wall::Wall,
 };
 
-/// Whether this coordinator leads, and since when it may act on it.
+/// This coordinator's stage of leadership.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Leadership {
     Following,
-    /// Elected, but the first entry of the term is not applied: older entries may still come in front of it.
+    /// The election is won, but the term's first entry is not applied: older entries may still precede it.
     Elected {
         term: u64,
     },
-    /// Everything of earlier terms is applied.
+    /// All entries of earlier terms are applied.
     Leading {
         term: u64,
-        /// Log time and local time at that moment. Log time stands still while nobody leads.
+        /// Log time and local time when leadership began. Log time stands still while nobody leads.
         log_ms: u64,
         local_ms: u64,
     },
 }
 
-/// See the module's documentation.
+/// The context that all parts of a core share.
 #[derive(Debug)]
 pub(crate) struct Desk {
     settings: Settings,
     state: State,
     applied: u64,
     leadership: Leadership,
-    /// Somebody else leads, and this coordinator's replica knows who.
+    /// Whether this coordinator's replica knows of another leader.
     led: bool,
     now_ms: u64,
     wall: Wall,
@@ -92,7 +92,7 @@ impl Desk {
         &self.settings
     }
 
-    /// The largest workers that could ever be launched, as the configuration and pools have them; none: nobody knows.
+    /// The largest workers that the configuration and the pools could ever launch; empty if unknown.
     pub(crate) fn ceilings(&self) -> Cow<'_, [Pool]> {
         let known = &self.settings.pools;
         match known.is_empty() || !self.state.has_pools() {
@@ -126,12 +126,12 @@ impl Desk {
         }
     }
 
-    /// The time of day, for people alone.
+    /// The wall clock time, for display only.
     pub(crate) fn wall_ms(&self) -> i64 {
         self.wall.at(self.now_ms)
     }
 
-    /// What this machine's clock shows, right or wrong.
+    /// The reading of this machine's wall clock, which may be wrong.
     pub(crate) fn own_wall_ms(&self) -> i64 {
         self.wall.own_at(self.now_ms)
     }
@@ -217,8 +217,8 @@ impl Desk {
         }
     }
 
-    /// Refuses what would add to the log without end while the disk is almost full. What workers report, renewals and
-    /// cancels go on: they are what makes room again, and the surroundings keep a reserve for them.
+    /// Refuses new work while the disk is almost full. Workers' reports, renewals and cancels are still accepted: they
+    /// free space again, and the server keeps a reserve for them.
     pub(crate) fn check_disk(&self) -> Result<(), Refusal> {
         if !self.disk_is_low {
             return Ok(());
@@ -231,7 +231,7 @@ impl Desk {
     }
 }
 
-/// What only the core itself does with the desk.
+/// The methods that only the core itself calls.
 impl Desk {
     pub(super) fn observe(&mut self, observer: Observer) {
         self.observer = observer;

@@ -1,4 +1,4 @@
-//! What became of commands, for those who wait for them: outcomes turn into answers.
+//! Turns the outcomes of commands into answers for their callers.
 
 use bytes::Bytes;
 use proto::internal::{MarkResponse, call_response::Response};

@@ -35,8 +35,8 @@ use crate::{
     watches::{self, Watches},
 };
 
-/// Who may make a call. Among clients the call's [`Need`] decides; a test holds every need to its audience's line in
-/// `rights/audiences.txt`.
+/// The callers that may make a call. Among clients the call's [`Need`] decides; a test holds every need to its
+/// audience's line in `rights/audiences.txt`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Audience {
     /// Clients with any role.
@@ -87,7 +87,7 @@ pub(super) struct Parts<'a> {
     pub progress: &'a mut Progress,
 }
 
-/// When a call is taken up, and where.
+/// The kind of a call, which decides when and by which coordinator it is handled.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     /// The call reads only replicated state: any coordinator answers, once it knows that its state is current.
@@ -149,7 +149,7 @@ macro_rules! calls {
             }
         }
 
-        /// What a call needs of a client who is no admin by certificate.
+        /// The rights that a call requires of a client who is no admin by certificate.
         #[allow(unused_variables)]
         pub(crate) fn need_of(request: &Request) -> Need {
             match request {
@@ -166,7 +166,7 @@ macro_rules! calls {
         }
 
         impl Parts<'_> {
-            /// Takes a call up, when its kind says that it is time.
+            /// Runs a call's handler, at the moment that its kind prescribes.
             fn take_up(&mut self, $asker: Asker, request: Request) {
                 let call = $asker.call;
                 if let Err(refused) = self.check_rights(&$asker, &request) {
@@ -201,7 +201,7 @@ calls! {
     ListJobs(asked)       Clients Read Need::AnyRole => queries::list_jobs(desk, history, &asker, &asked);
     ListTasks(asked)      Viewers Read Need::see(asked.job_id) =>
         queries::list_tasks(history.state_for(desk, asker.call, asked.job_id), &asked);
-    // A worker resolves `job:N/PATH` inputs by it, as a call of the task that has them.
+    // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
     ListOutputs(asked)    Owners Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
     // Only the leader has the workers' staging reports.
     ExplainJob(asked)     Viewers LeaderRead Need::see(asked.job_id) =>
@@ -251,9 +251,9 @@ calls! {
     ListSecrets(_)        Admins Read Need::Admin =>
         Response::ListSecrets(v1::ListSecretsResponse { secrets: desk.state().secrets() });
     SetSecret(asked)      Admins Write Need::Admin => operations::set_secret(&asker, asked);
-    // Sent by a front that is asked for a certificate.
+    // A front makes this call when it is asked for a certificate.
     Admit(asked)          Coordinators Write Need::Nothing => access::admit(desk, &asker, asked);
-    // Sent by a front to authorize a call that it answers itself.
+    // A front makes this call to authorize a request that it answers itself.
     CheckAdmin(_)         Admins Read Need::Admin => access::allowed();
     Audit(asked)          Coordinators Write Need::Nothing => audit::note_call(desk, asked);
 
@@ -276,12 +276,12 @@ calls! {
 
     // The front moves leadership, without the core.
     TransferLeader(_)     Admins Write Need::Admin => not_here();
-    // Sent by a front that a client asked for the cluster's status.
+    // A front makes this call when a client asks for the cluster's status.
     Mark(_)               Coordinators Write Need::Nothing =>
         desk.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
 }
 
-/// The request itself, or what a task asks for by it through its worker.
+/// The request itself, or the task's request that a worker has wrapped in it.
 fn asked(request: &Request) -> Option<&Request> {
     match request {
         Request::TaskCall(call) => call.request.as_ref()?.request.as_ref(),
@@ -293,7 +293,7 @@ fn asked(request: &Request) -> Option<&Request> {
 pub fn allows(request: &Request) -> &'static [Role] {
     let roles = asked(request).map_or(&[][..], |asked| row(asked).0.roles());
     match request {
-        // A worker hands on what a client may ask for, and nothing else.
+        // A worker may forward only requests that are open to clients.
         Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
         Request::TaskCall(_) => &[],
         _ => roles,
@@ -331,7 +331,7 @@ impl Parts<'_> {
         }
     }
 
-    /// A call arrives where somebody else leads.
+    /// Handles a call that arrives at a follower.
     pub(super) fn arrived_at_follower(&mut self, call: CallId, caller: Caller, request: Request) {
         if !self.is_allowed(call, &caller, &request) {
             return;
@@ -371,7 +371,7 @@ impl Parts<'_> {
         }
     }
 
-    /// What a task asks for counts as asked by its owner.
+    /// Unwraps a task's call into a call of the task's owner.
     fn unfold(&mut self, asker: Asker, request: Request) -> Result<(Asker, Request), Refusal> {
         match request {
             Request::TaskCall(asked) => {

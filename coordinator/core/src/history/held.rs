@@ -1,4 +1,4 @@
-//! Numbers from 1, most of which follow one another.
+//! A compact set of segment numbers, which start at 1 and are mostly consecutive.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 pub(crate) struct Held(BTreeMap<u32, u32>);
 
 impl Held {
-    /// Adds all from `first` to `last`.
+    /// Adds the numbers from `first` to `last`.
     pub(crate) fn insert(&mut self, first: u32, last: u32) {
         if first > last {
             return;
@@ -21,7 +21,7 @@ impl Held {
         self.0.insert(first, last);
     }
 
-    /// Takes all from `first` to `last` out.
+    /// Removes the numbers from `first` to `last`.
     pub(crate) fn remove(&mut self, first: u32, last: u32) {
         for (start, end) in self.overlapping(first, last) {
             self.0.remove(&start);
@@ -45,7 +45,7 @@ impl Held {
         self.0.get(&1).copied().unwrap_or(0)
     }
 
-    /// The lowest.
+    /// The lowest number in the set.
     pub(crate) fn first(&self) -> Option<u32> {
         self.0.keys().next().copied()
     }

@@ -1,19 +1,19 @@
-//! What the digests of the members at one index say about this one.
+//! The comparison of this member's digest with the other members' digests at one index.
 
-/// What a comparison came to.
+/// The result of a comparison.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Verdict {
     /// Too few members have reported a digest, and those agree with this member.
     Open,
-    /// A majority of all members has this one's digest.
+    /// A majority of all members has this member's digest.
     Agreed,
-    /// They differ, and nobody has a majority so far.
+    /// The digests differ, and none has a majority so far.
     Split,
     /// A majority agrees on a digest that differs from this member's.
     Alone,
 }
 
-/// Compares `mine` with what others said, in a grid of so many `members`.
+/// Compares `mine` with the other members' digests; `members` is the size of the grid.
 pub(super) fn compare(mine: &[u8; 32], others: &[[u8; 32]], members: usize) -> Verdict {
     let majority = members / 2 + 1;
     let count = |digest: &[u8; 32]| others.iter().filter(|other| *other == digest).count();

@@ -34,7 +34,7 @@ impl Look {
         self.machines.iter().filter(|machine| !machine.retired)
     }
 
-    /// Orders pools by the price of a machine. Those without a price come last, and among them those with gpus.
+    /// Orders pools by the price of a machine. Pools without a price come last, and among them those with gpus.
     pub fn expense(&self) -> (u64, u32) {
         let gpus = self.terms.groups.iter().filter_map(|group| group.machine).map(|machine| machine.gpus).max();
         (self.terms.price.unwrap_or(u64::MAX), gpus.unwrap_or_default())

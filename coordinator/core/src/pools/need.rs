@@ -1,4 +1,4 @@
-//! How many machines a pool is to have.
+//! The sizing of pools: the number of machines that each pool needs.
 //!
 //! In metrics mode the leader publishes what a pool needs, and a scaling policy of AWS starts the machines. New instances are
 //! found in the group's list. They are retired and stopped by the grid, as in any other pool.
@@ -19,29 +19,29 @@ use crate::{
     proposals::Waiter,
 };
 
-/// The least that a machine's start is taken to cost.
+/// The lower bound on a machine's assumed boot time.
 const LEAST_BOOT_MS: u64 = 1_000;
 /// The least idle time before a machine is retired, so that the logs of its last task get stored.
 const LEAST_IDLE_MS: u64 = 5_000;
-/// Machines that a pool asks for at one look: it is soon looked at again.
+/// The most machines that a pool requests in one evaluation; the next evaluation follows soon.
 const AT_ONCE: u32 = 500;
-/// A look turns to no further group after so many steps of the planner.
+/// Planner steps after which an evaluation turns to no further group.
 const LOOK_STEPS: usize = 2_000;
 /// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
 const OVERDUE_BACKLOGS: u64 = 15;
-/// When a machine couldn't be started, its group is asked for no other for so long.
+/// The back-off of a group after one of its machines failed to start.
 const REST_MS: u64 = 30_000;
-/// The rest doubles with each further try that fails, up to this.
+/// The longest back-off; the back-off doubles with each further failed start.
 const LONGEST_REST_MS: u64 = 240_000;
 /// Decisions that are kept of a pool.
 const DECISIONS: usize = 20;
 /// CloudWatch's shortest period for an alarm.
 const PERIOD_MS: u64 = 10_000;
 
-/// What a leader has found that pools need, and what it has decided for them.
+/// The leader's estimates of the pools' needs, and its scaling decisions.
 #[derive(Debug, Default)]
 pub(crate) struct Needs {
-    /// By machine: since when its worker has been idle, log time.
+    /// The log time since which each machine's worker has been idle.
     idle_since_ms: BTreeMap<String, u64>,
     by_name: BTreeMap<String, Known>,
     round: Round,
@@ -52,22 +52,22 @@ struct Known {
     decisions: VecDeque<PoolDecision>,
     /// Machines that are busy or starting.
     taken: u32,
-    /// By group: how many more machines the work could use.
+    /// The number of further machines that the work could use, by group.
     useful: BTreeMap<String, u32>,
     /// By group: the end of the back-off after a failed start (local time), and the failure's reason.
     rests: BTreeMap<String, (u64, String)>,
-    /// By group: the length of its last rest, until a start succeeds.
+    /// The length of each group's last back-off, until a start succeeds.
     rested_ms: BTreeMap<String, u64>,
-    /// Since when it has had too few machines.
+    /// The time since which the pool has had too few machines.
     short_since_ms: Option<u64>,
     /// The first machine number of the latest start request.
     asked: u64,
     /// In metrics mode: the machines that AWS is asked to add.
     lacking: u32,
-    /// In metrics mode: when the metrics are published next, local time.
+    /// In metrics mode: the local time of the next publication.
     publish_ms: u64,
     stuck: Stuck,
-    /// In metrics mode: why the last metrics will bring no machines.
+    /// In metrics mode: the reason why the last metrics will bring no machines.
     trouble: Option<String>,
 }
 
@@ -80,7 +80,7 @@ struct Round {
     is_repeated: bool,
     /// Steps of the planner in this look.
     steps: usize,
-    /// What the groups before the next one leave queued for now.
+    /// The work that the earlier groups of this round leave queued for now.
     deferred: Vec<Deferred>,
 }
 
@@ -88,7 +88,7 @@ struct Round {
 #[derive(Debug, Clone, Copy)]
 struct Lack {
     more: u32,
-    /// How many of `more` are for queued tasks; the rest fill the pool's minimum.
+    /// The part of `more` that is for queued tasks; the rest fill the pool's minimum.
     wanted: u32,
 }
 
@@ -120,7 +120,7 @@ impl Needs {
         }
     }
 
-    /// How many machines of a group the queued tasks could use, if they are worth their start.
+    /// The number of a group's machines that the queued tasks could use, if they are worth their start.
     fn lack(&mut self, desk: &Desk, heard: &BTreeSet<u64>, (look, group): (&Look, &str)) -> Option<Lack> {
         let Look { name, terms, machines, .. } = look;
         let (state, now_ms, count) = (desk.state(), desk.now_ms(), look.count());
@@ -143,7 +143,7 @@ impl Needs {
         let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
         // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
         let waited = known.short_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(2 * boot_ms));
-        // Machines of other groups may be unable to run what waits.
+        // Machines of other groups may be unable to run the queued tasks.
         let serving = look.kept().filter(|machine| machine.group == group && !machine.draining).count() as u32;
         let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
         let is_overdue = |submit_ms: &&i64| waited && desk.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
@@ -169,7 +169,7 @@ impl Needs {
         let (name, terms, count) = (&look.name, &look.terms, look.count());
         let known = self.by_name.entry(name.clone()).or_default();
         let first = desk.state().next_machine();
-        // The same again if it was lost: then it counts once.
+        // A lost proposal is repeated, but counts only once.
         let is_new = std::mem::replace(&mut known.asked, first) != first;
         if is_new {
             let why = match wanted {
@@ -182,7 +182,7 @@ impl Needs {
         desk.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
     }
 
-    /// Lets machines go that have had nothing to do for long enough.
+    /// Retires machines that have been idle for long enough.
     pub(super) fn shrink(&mut self, desk: &mut Desk, look: &Look, is_first_look: bool) {
         let (terms, now_ms, mut count) = (&look.terms, desk.log_ms(), look.count());
         let (least, idle_ms) = if count > terms.max {
@@ -212,7 +212,7 @@ impl Needs {
                 continue;
             }
             if machine.draining {
-                // The minimum doesn't keep it: another machine takes its place.
+                // The pool's minimum doesn't protect this machine: another machine takes its place.
                 self.replace(desk, (&look.name, count), &machine.name, "its worker is drained");
                 count -= 1;
             } else {
@@ -268,7 +268,7 @@ impl Needs {
         self.by_name.entry(look.name.clone()).or_default().trouble = trouble;
     }
 
-    /// A start has failed: its group is asked for no other machine for a while.
+    /// Begins a group's back-off after a failed start.
     pub(super) fn rest(&mut self, pool: &str, group: &str, now_ms: u64, why: &str) {
         let known = self.by_name.entry(pool.to_owned()).or_default();
         let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
@@ -278,14 +278,14 @@ impl Needs {
         known.rests.insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
     }
 
-    /// A start has succeeded: its group's next rest is a short one again.
+    /// Resets the length of a group's back-off after a successful start.
     pub(super) fn started(&mut self, pool: &str, group: &str) {
         if let Some(known) = self.by_name.get_mut(pool) {
             known.rested_ms.remove(group);
         }
     }
 
-    /// Lets a machine go that is of no use; another one is asked for if it is needed.
+    /// Retires an unusable machine; a replacement is requested if it is needed.
     pub(super) fn replace(&mut self, desk: &mut Desk, (pool, count): (&str, u32), machine: &str, why: &str) {
         self.decide(desk, pool, (count, count.saturating_sub(1)), format!("{machine}: {why}"));
         retire(desk, machine, why);
@@ -323,7 +323,7 @@ impl Needs {
         self.by_name.values().map(|known| known.stuck.longest_ms(now_ms)).max().unwrap_or_default()
     }
 
-    /// A pool with what is known of it here.
+    /// Adds the leader's unreplicated details to a pool.
     pub(crate) fn view(&self, pool: v1::Pool) -> v1::Pool {
         let Some(known) = self.by_name.get(&pool.name) else { return pool };
         let useful = known.useful.values().max().copied().unwrap_or_default();
@@ -335,7 +335,7 @@ impl Needs {
         pool.metrics && self.by_name.get(&pool.name).is_some_and(|known| known.lacking > 0)
     }
 
-    /// Why a pool can't start a machine now.
+    /// The reason why a pool can't start a machine now.
     pub(super) fn obstacle(&self, pool: &v1::Pool) -> Option<&String> {
         let Known { rests, trouble, .. } = self.by_name.get(&pool.name)?;
         let all_rest = pool.groups.iter().all(|group| rests.contains_key(&group.name));
@@ -349,8 +349,8 @@ fn retire(desk: &mut Desk, machine: &str, reason: &str) {
     desk.propose_urgent(Command::RetireMachine(retire), Waiter::Nobody);
 }
 
-/// How long a job waits before it gets machines whatever the estimates say: two boot times beside one machine. The more machines
-/// there are, the likelier it is that room comes free, and that another machine would stay half empty.
+/// The wait after which a job gets machines whatever the estimates say: two boot times beside one machine. The more
+/// machines there are, the likelier it is that room comes free, and that another machine would stay half empty.
 fn overdue_ms(boot_ms: u64, backlog_ms: u64, machines: u32) -> u64 {
     (2 * boot_ms).saturating_mul(u64::from(machines).pow(2)).min(OVERDUE_BACKLOGS * backlog_ms)
 }

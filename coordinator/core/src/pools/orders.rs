@@ -1,4 +1,4 @@
-//! What the fleet is told, what it answers, and what that means for the machines in the log.
+//! Sends orders to the fleet, and records their results for the machines in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ const UNANSWERED: usize = 16;
 const AGAIN_MS: u64 = 5_000;
 /// A machine may take three times its boot time, plus this margin, to join.
 const LATE_MS: u64 = 30_000;
-/// Between two comparisons of the log with what a group really has.
+/// Interval between comparisons of the state with a group's actual instances.
 const COMPARE_MS: u64 = 10_000;
 /// A machine may be missing from its group's list for so long after it was asked for.
 const LISTED_MS: u64 = 60_000;
@@ -31,13 +31,13 @@ const FOUND_AT_ONCE: usize = 500;
 /// Orders that the fleet has not completed, or whose results are not in the log yet.
 #[derive(Debug, Default)]
 pub(super) struct Orders {
-    /// By machine.
+    /// The current order of each machine.
     by_machine: BTreeMap<String, Order>,
     /// Orders in [`OrderState::Asked`], counted anew for each pool at each look.
     unanswered: usize,
-    /// By machine: since when its worker is gone, local time.
+    /// The local time since which each machine's worker has been gone.
     lost_since_ms: BTreeMap<String, u64>,
-    /// By pool: when its groups were asked last for what they have, local time and log time.
+    /// The local time and log time at which each pool's groups were last listed.
     compared: BTreeMap<String, (u64, u64)>,
 }
 
@@ -50,7 +50,7 @@ struct Order {
 #[derive(Debug, Clone)]
 enum OrderState {
     Asked,
-    /// With the name of the worker, where the fleet knows it.
+    /// The order succeeded; the value is the worker's name, if the fleet knows it.
     Done(Option<String>),
     Failed {
         again_ms: u64,
@@ -72,7 +72,7 @@ impl Orders {
         self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked))
     }
 
-    /// Has the fleet do what the log says of the machines of a pool.
+    /// Orders the starts and stops that the replicated state requires for a pool's machines.
     pub fn carry_out(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
         self.unanswered = self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
         for machine in &look.machines {
@@ -88,7 +88,7 @@ impl Orders {
         }
         let asked_ms = self.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
         let is_due = asked_ms == 0 || desk.now_ms() >= asked_ms + COMPARE_MS;
-        // What is being started may or may not be there yet.
+        // A machine that is being started may or may not be in its group's list yet.
         if !is_due || look.machines.iter().any(|machine| self.is_starting(&machine.name)) {
             return;
         }
@@ -136,7 +136,7 @@ impl Orders {
                 desk.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
             }
             Some(OrderState::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
-            // The fleet has said which worker it is, and starts it.
+            // The fleet has named the machine's worker, so the start is under way.
             None if starts && machine.worker.is_some() => {}
             Some(OrderState::Failed { .. }) | None if self.unanswered >= UNANSWERED => {}
             Some(OrderState::Failed { .. }) | None => {
@@ -148,7 +148,7 @@ impl Orders {
         }
     }
 
-    /// The fleet has done what it was asked to, or couldn't.
+    /// Handles the result of a fleet order.
     pub fn done(&mut self, desk: &mut Desk, needs: &mut Needs, done: FleetDone) {
         let FleetDone { order, result } = done;
         let Some(look) = Look::at(desk, order.pool.clone()) else { return };

@@ -1,4 +1,4 @@
-//! For how long a pool has been unable to grow or to shrink: the figure behind the alarm for a stuck pool.
+//! The time for which a pool has been unable to grow or to shrink: the figure behind the alarm for a stuck pool.
 
 use scheduler::MachineView;
 
@@ -14,7 +14,7 @@ pub(super) struct Stuck {
 
 #[derive(Debug, Clone, Copy)]
 struct Wait {
-    /// Rises when the pool makes progress.
+    /// A counter that rises when the pool makes progress.
     progress: u64,
     since_ms: u64,
     seen_ms: u64,

@@ -1,4 +1,4 @@
-//! What pools do about a job that waits for room.
+//! The pools' part of the explanation of a job that waits for capacity.
 
 use std::fmt::Write;
 
@@ -7,7 +7,7 @@ use proto::v1::{Explanation, Reason, WaitReason};
 use super::need::Needs;
 use crate::core::desk::Desk;
 
-/// Says of a job that waits for room what pools do about it.
+/// Adds the pools' actions to the explanation of a job that waits for capacity.
 pub(crate) fn explain(desk: &Desk, needs: &Needs, explanation: &mut Explanation) {
     use WaitReason as R;
     let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);

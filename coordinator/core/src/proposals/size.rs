@@ -1,10 +1,10 @@
-//! The one bound on the size of a command: what is larger would never reach the other members, and hold up all behind it.
+//! The size limit of a command. A larger command would never reach the other members, and would block the log.
 
 use proto::internal::{Command, Refusal, command::Command as Kind};
 
 use crate::{limits, refusal::invalid};
 
-/// Why a command can't be proposed, with the field that takes the room.
+/// The refusal for an oversized command, which names its largest field.
 pub(super) fn too_large(command: &Command, bytes: usize) -> Option<Refusal> {
     if bytes <= limits::COMMAND_BYTES {
         return None;
@@ -24,7 +24,7 @@ pub(super) fn too_large(command: &Command, bytes: usize) -> Option<Refusal> {
     Some(invalid(field, message, hint))
 }
 
-/// What makes a command of this kind large, and the way out.
+/// The field that makes a command of this kind large, and a hint for the caller.
 fn largest_field(command: &Kind) -> (&'static str, &'static str) {
     match command {
         Kind::SubmitJobs(_) | Kind::StreamJobs(_) => ("specs", "split the submit; put large scripts and tables on S3"),

@@ -13,8 +13,8 @@ use scheduler::{NAME_TAKEN, Rejection};
 use super::notes::Notes;
 use crate::{core::desk::Desk, limits, messages::CallId};
 
-/// Why a machine can't have a session under its name now. `known`: the notes about the session that has the name, and
-/// when that session would count as silent.
+/// The reason why a machine can't have a session under its name now. `known`: the notes about the session that has the
+/// name, and when that session would count as silent.
 pub(super) fn name_is_taken(desk: &Desk, open: &OpenSession, known: Option<(&mut Notes, u64)>) -> Option<String> {
     let machine = open.machine.as_ref()?;
     let (notes, silent_ms) = known.unzip();

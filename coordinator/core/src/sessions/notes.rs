@@ -4,19 +4,19 @@
 use proto::{internal::NoteWorker, v1::Machine};
 use scheduler::SessionView;
 
-/// Bytes of what a worker says of its disks; more is cut off.
+/// The most bytes of a worker's report on its disks; more is cut off.
 const DISK_BYTES: usize = 256;
 /// A machine that waits for a worker's name counts as gone after this long without asking.
 const RIVAL_MS: u64 = 30_000;
 /// Least interval between two notes about one worker.
 const NOTE_MS: u64 = 1_000;
 
-/// What this leader has heard about one session's worker.
+/// The leader's notes about one session's worker.
 #[derive(Debug, Default)]
 pub(super) struct Notes {
-    /// Which of its disks is full; empty: none.
+    /// The worker's full disk; empty if none is full.
     full_disk: String,
-    /// Host name of another machine that asks for its name, and when it asked last: local time.
+    /// The host name of another machine that asks for the worker's name, and the local time of its last request.
     rival: Option<(String, u64)>,
     /// The worker's machine, as reported on the attached stream.
     machine: Option<Machine>,
@@ -24,7 +24,7 @@ pub(super) struct Notes {
 }
 
 impl Notes {
-    /// What an earlier leader has noted holds until there is news.
+    /// Starts from an earlier leader's notes, which hold until the worker reports a change.
     pub(super) fn noted(session: &SessionView, now_ms: u64) -> Self {
         Self {
             full_disk: session.full_disk.as_deref().unwrap_or_default().to_owned(),

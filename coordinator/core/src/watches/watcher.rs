@@ -1,4 +1,4 @@
-//! One watch: what it wants to hear of, and what it has not been told yet.
+//! One watch: its selection of jobs, and its pending changes.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -21,7 +21,7 @@ use crate::{
     untaken::Untaken,
 };
 
-/// About how many bytes a message has for each task, its answer not counted.
+/// The approximate bytes of one task in a message, its answer not counted.
 const TASK_BYTES: usize = 200;
 
 /// A change that a watch may show.
@@ -52,16 +52,16 @@ impl Change {
     }
 }
 
-/// Which jobs a watch is about.
+/// The jobs that a watch covers.
 #[derive(Debug, Clone)]
 pub(super) enum Wanted {
     Jobs(BTreeSet<u64>),
-    /// All jobs with all of these labels, which may be none, that are within the sight, if there is one.
+    /// The jobs that have all of these labels (possibly none), limited to the caller's sight if there is one.
     Labels(BTreeMap<String, String>, Option<Sight>),
 }
 
 impl Wanted {
-    /// How much of its caller's share the watch takes.
+    /// The watch's cost against its caller's share.
     pub fn size(&self) -> usize {
         match self {
             Self::Jobs(jobs) => jobs.len(),
@@ -97,9 +97,9 @@ pub(super) struct Watcher {
     changed_tasks: BTreeMap<u64, Vec<OrdinalRange>>,
     /// The number of jobs in `changed_jobs` plus ranges in `changed_tasks`.
     notes: usize,
-    /// How long changes other than ends may be delayed for batching.
+    /// The longest time that changes other than ends may be delayed for batching.
     patience_ms: u64,
-    /// When the pending changes must be sent, local time.
+    /// The local time at which the pending changes must be sent.
     due_ms: Option<u64>,
     /// Changes were lost, so the next message is a reset.
     anew: bool,
@@ -173,12 +173,12 @@ impl Watcher {
         (self.anew, self.due_ms) = (true, Some(now_ms));
     }
 
-    /// Whether its caller is to be told something now, and has room for it.
+    /// Whether a message is due, and the caller has room for it.
     pub fn is_due(&self, now_ms: u64) -> bool {
         self.due_ms.is_some_and(|due| due <= now_ms) && self.untaken.has_room()
     }
 
-    /// Whether there is something to tell, and nobody has listened for too long.
+    /// Whether changes are pending, and the caller has read nothing for too long.
     pub fn is_forgotten(&self, now_ms: u64) -> bool {
         self.due_ms.is_some() && self.untaken.is_forgotten(now_ms)
     }
@@ -230,7 +230,7 @@ impl Watcher {
         let tasks: Vec<v1::Task> = tasks.into_iter().map(|(_, task)| task).collect();
         let answers = tasks.iter().filter_map(|task| task.answer.as_ref()).map(Bytes::len).sum::<usize>();
         let (mut jobs, mut job_bytes) = (Vec::new(), 0);
-        // A job's end is told last: whoever sees it has seen its tasks.
+        // A job's end is sent last, so that a reader who sees it has seen all of its tasks.
         while self.changed_tasks.is_empty()
             && job_bytes < limits::TOLD_JOBS_BYTES
             && let Some(job) = self.changed_jobs.pop_first()
@@ -287,7 +287,7 @@ pub(super) fn resume_index(desk: &Desk, token: &str) -> Result<Option<u64>, ()> 
     index.parse().map(Some).map_err(|_| ())
 }
 
-/// Adds a range to ascending ones that don't touch.
+/// Adds a range to a sorted list of non-adjacent ranges.
 fn add_range(ranges: &mut Vec<OrdinalRange>, range: OrdinalRange) {
     let (mut first, mut end) = (range.first, range.first + range.count);
     let from = ranges.partition_point(|known| known.first + known.count < first);

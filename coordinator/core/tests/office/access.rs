@@ -1,4 +1,4 @@
-//! What a worker's certificate, and the attempts that it holds, entitle it to.
+//! The rights that a worker gets from its certificate and from the attempts that it holds.
 
 use coordinator_core::{CallId, Core, Input, Settings, folders::Patterns};
 use proto::internal::{Caller, Grant, call_request::Request, call_response::Response};

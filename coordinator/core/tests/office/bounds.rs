@@ -1,4 +1,4 @@
-//! Whatever is asked for fits into an entry, or is refused with the field's name; [`Office::commit`] looks at each.
+//! Every request fits into an entry, or is refused with the field's name; [`Office::commit`] checks each entry.
 
 use std::time::{Duration, Instant};
 
@@ -163,7 +163,7 @@ fn under_older_rules_tasks_are_named_one_by_one_or_refused() {
     assert_eq!(office.field(Request::CancelJob(cancel(2_999_999))).as_deref(), Some("ranges"));
 }
 
-/// Each of these took minutes, or did not end, when work grew with what a request names.
+/// Each of these requests would take minutes if the work grew with the number of items that it names.
 #[test]
 fn no_request_keeps_the_leader_busy_for_what_it_names() {
     let far = (1 << 53) - 1;
@@ -183,7 +183,7 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
     assert_eq!(asked("states", Request::ListTasks(ListTasksRequest { states, ..list(Vec::new()) })), None);
 
     let submit = |spec| sample::submit("", spec);
-    // Pairwise without a common index, which takes arithmetic to see.
+    // The ranges are pairwise disjoint, which takes arithmetic to see.
     let apart = |count: u64| -> Vec<IndexRange> {
         (0..count).map(|at| range(at, far, count * ((1 << 30) + 2 * at + 1))).collect()
     };

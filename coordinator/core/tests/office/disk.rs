@@ -1,4 +1,4 @@
-//! What is refused while the leader's disk is almost full: new work, and nothing else.
+//! A leader whose disk is almost full refuses new work, and nothing else.
 
 use proto::internal::{Refusal, call_request::Request};
 use proto::v1;

@@ -7,7 +7,7 @@ use proto::v1::{CancelJobRequest, ListQueuesRequest};
 
 use crate::office::{Office, settings};
 
-/// Somebody else leads; five entries are in the state.
+/// A follower with five applied entries.
 fn follower() -> Office {
     let mut follower = Office { by_hand: true, ..Office::new(settings()) };
     follower.step(Input::Led(true));

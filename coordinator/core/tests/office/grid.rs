@@ -21,7 +21,7 @@ pub struct Grid {
     /// Members whose disk takes segments.
     pub storing: BTreeSet<usize>,
     pub segments: Vec<BTreeMap<u32, Bytes>>,
-    /// What a read of the history finds.
+    /// Whether reads of the history succeed.
     pub readable: bool,
     pub log: Vec<(u64, Bytes)>,
     pub halted: BTreeMap<usize, String>,

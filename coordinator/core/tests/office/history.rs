@@ -90,7 +90,7 @@ fn a_slow_watch_sees_the_end_of_a_job_that_has_moved_meanwhile() {
     let watch = WatchJobsRequest { job_ids: vec![job.id], tasks: true, ..WatchJobsRequest::default() };
     let call = grid.open(Request::WatchJobs(watch));
     let mut shown = grid.answers(call);
-    // Its caller takes nothing: after some messages nothing more is sent.
+    // The watch's caller reads nothing, so sending stops after a few messages.
     for round in 0..20 {
         let hold = v1::HoldJobRequest { job_id: job.id, request_id: String::new() };
         let release = v1::ReleaseJobRequest { job_id: job.id, request_id: String::new() };
@@ -194,7 +194,7 @@ fn two_releases_of_the_rules_meet_in_one_log() {
         reason.as_deref(),
         Some("the grid follows rules 2, this coordinator no more than 1: run a newer release")
     );
-    // Nor does it start from a snapshot of the new rules.
+    // The older release doesn't start from a snapshot of the new rules either.
     let mut late =
         Core::new(settings(2, 1), grid.state().applied_index(), State::decode(grid.state().encode()).unwrap());
     let reason = halt(late.flush(0, 0));

@@ -39,7 +39,7 @@ pub fn settings() -> Settings {
 }
 
 impl Office {
-    /// The log is at its beginning and somebody else leads, if anybody.
+    /// A follower with an empty log.
     pub fn new(settings: Settings) -> Self {
         Self {
             core: Core::new(settings, 0, State::new()),
@@ -158,13 +158,13 @@ impl Office {
         self.step(Input::Worker { call: CallId(worker), message: WorkerMessage { message: Some(message) } });
     }
 
-    /// Has a worker say how an attempt ended, whoever's it is.
+    /// Has a worker report the end of an attempt, whether or not it holds that attempt.
     pub fn report_end(&mut self, worker: u64, first_sequence: u64, attempt: AttemptKey, ended: Ended) {
         let items = vec![ReportItem { attempt: Some(attempt), item: Some(report_item::Item::Ended(ended)) }];
         self.say(worker, Up::Report(Report { first_sequence, items }));
     }
 
-    /// What a worker was told since the last look.
+    /// The messages sent to a worker since the last call.
     pub fn heard(&mut self, worker: u64) -> Vec<Down> {
         let told = self.answers.extract_if(.., |(call, _)| *call == CallId(worker));
         told.filter_map(|(_, response)| match response {
@@ -174,13 +174,13 @@ impl Office {
         .collect()
     }
 
-    /// The instructions among what a worker has heard.
+    /// The instructions among the messages sent to a worker.
     pub fn instructions(&mut self, worker: u64) -> Vec<Instructions> {
         let instructions = |message| if let Down::Instructions(given) = message { Some(given) } else { None };
         self.heard(worker).into_iter().filter_map(instructions).collect()
     }
 
-    /// What a watch was told.
+    /// The messages sent to a watch.
     pub fn told(&self, call: u64) -> Vec<WatchJobsResponse> {
         let of_watch = |(to, response): &'_ (CallId, Response)| match response {
             Response::WatchJobs(news) if *to == CallId(call) => Some(news.clone()),

@@ -124,7 +124,7 @@ fn the_next_leader_asks_for_the_same_machines() {
     assert_eq!(pass(&mut office, 1_000).0, ["cpu-1", "cpu-2", "cpu-3"]);
 }
 
-/// What the fleet was told since the last look, once time has passed.
+/// Lets time pass, and returns the fleet's orders since the last call.
 fn orders(office: &mut Office, milliseconds: u64) -> Vec<FleetOrder> {
     for _ in 0..milliseconds.div_ceil(500) {
         office.pass(500);

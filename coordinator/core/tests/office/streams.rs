@@ -37,7 +37,7 @@ impl Office {
         self.step(Input::Stream { call: CallId(call), message });
     }
 
-    /// Number in the stream, and the job or the refused field.
+    /// Each answer's sequence number, with its job or the refused field.
     fn answered(&self) -> Vec<(u64, Result<u64, String>)> {
         let mut all = Vec::new();
         for (_, answer) in &self.answers {

@@ -1,4 +1,4 @@
-//! What tasks ask for through their workers.
+//! Calls that tasks make through their workers.
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{Caller, Grant, WorkerConnect, call_request::Request, call_response::Response};
@@ -27,7 +27,7 @@ fn inside(attempt: u32, request: Request) -> Request {
     sample::of_task(AttemptKey { job_id: 1, ordinal: 0, attempt }, request)
 }
 
-/// What a caller of this name and role is answered: a job, or the reason of the refusal.
+/// The answer to a caller of this name and role: a job, or the reason of the refusal.
 fn answer(office: &mut Office, (name, role): (&str, Role), request: Request) -> Result<Job, String> {
     let call = CallId(100 + office.finished.len() as u64);
     let caller = sample::caller(name, role);

@@ -11,11 +11,11 @@ use crate::proven::{Proven, Refused};
 /// The greatest age of a person's token. A login exchanges its token at once, so an older token is suspect.
 const OLDEST_S: u64 = 3_600;
 
-/// Further groups are left out, as are longer ones.
+/// The limits on a token's groups: surplus groups and overlong names are dropped.
 const MOST_GROUPS: usize = 64;
 const MOST_GROUP_BYTES: usize = 100;
 
-/// What the rules below read; `exp` and `nbf` are checked with the signature.
+/// The claims that this module checks; `exp` and `nbf` are checked with the signature.
 #[derive(Debug, Clone, Deserialize)]
 pub struct Claims {
     iss: String,
@@ -45,7 +45,7 @@ impl Audience {
     }
 }
 
-/// Who the token is about, if it was made for this grid: OpenID Connect Core 1.0, section 3.1.3.7.
+/// The token's identity, if the token was issued for this grid: OpenID Connect Core 1.0, section 3.1.3.7.
 pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) -> Result<Proven, Refused> {
     if claims.iss != settings.issuer {
         let message = format!("the id token is of `{}`", claims.iss.escape_default());

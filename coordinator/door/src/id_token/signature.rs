@@ -21,7 +21,7 @@ pub fn install() {
     let _ = RING.install_default();
 }
 
-/// Whether signatures of this kind can be checked. Those with a shared secret are unknown on purpose.
+/// Whether signatures of this kind can be checked. Shared-secret algorithms are unknown on purpose.
 pub fn is_known(algorithm: Algorithm) -> bool {
     way(algorithm).is_some()
 }

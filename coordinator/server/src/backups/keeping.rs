@@ -15,11 +15,11 @@ use crate::{
     member::{Member, Running},
 };
 
-/// All backups of the last day are kept,
+/// A day, in seconds. All backups of the last day are kept.
 const DAY: u64 = 24 * 60 * 60;
-/// and the newest of each day before, for so many days.
+/// The number of days for which the newest backup of each day is kept.
 const DAYS: u64 = 30;
-/// This many of the newest backups are kept regardless of their age.
+/// The number of newest backups that are kept regardless of their age.
 const NEWEST: usize = 3;
 /// Least interval between removals of old backups.
 const TIDY: Duration = Duration::from_secs(60 * 60);
@@ -48,7 +48,7 @@ pub async fn keep(member: Arc<Member>) {
 
 struct Keeper {
     interval: Duration,
-    /// When this coordinator first saw the newest backup, or began.
+    /// The time at which this coordinator first saw the newest backup, or started.
     since: Instant,
     tidied: Option<Instant>,
     /// The last entry that is in a backup, as far as is known here.
@@ -79,8 +79,8 @@ impl Keeper {
     }
 }
 
-/// After how many others it is this coordinator's turn: followers first, the leader last. None while nobody leads, or without
-/// a vote.
+/// This coordinator's rank in the order of making backups: followers first, the leader last. None while nobody leads,
+/// or without a vote.
 fn turn(running: &Running) -> Option<u32> {
     let leader = running.leadership().borrow().leader?;
     let mut voters = running.roster().configuration().voters;
@@ -88,7 +88,7 @@ fn turn(running: &Running) -> Option<u32> {
     voters.iter().position(|id| *id == running.id()).map(|position| position as u32)
 }
 
-/// Removes old backups of a cluster, and what they alone consisted of.
+/// Removes old backups of a cluster, and the pieces that no other backup uses.
 async fn tidy(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
     let names = in_order(bucket.list(FOLDER).await?, cluster_id);
     // Ages count by S3's clock, from the backup that was just made: a wrong clock here must not delete anything.

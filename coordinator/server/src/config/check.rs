@@ -1,4 +1,4 @@
-//! Whether each value can be used, before anything is touched.
+//! Validates each value of the configuration before the process acts on any.
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
@@ -14,15 +14,15 @@ use super::{
 };
 use crate::issuing::{aws, oidc};
 
-/// A pause that is longer would be a mistake: what waits is in memory.
+/// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
 const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Below this nobody could renew one in time.
+/// The shortest certificate lifetime that leaves time for a renewal.
 const SHORTEST_CERTIFICATE: Duration = Duration::from_secs(10);
-/// What was revoked is remembered for a day longer.
+/// The longest certificate lifetime. Revocations are remembered for a day longer.
 const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
 
-/// Turns what was said into what is used.
+/// Validates the raw keys, and converts them to a configuration.
 pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
     let election = match keys.election.as_str() {
         "default" => Election::Default,
@@ -236,7 +236,7 @@ fn host_and_port(field: &'static str, text: String) -> Result<String, Invalid> {
     if good { Ok(text) } else { Err(word(field, &text, "write it as HOST:PORT")) }
 }
 
-/// The names of those who begin a grid, this one among them.
+/// The names of the members that bootstrap a grid, which must include this member.
 fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
     if text.is_empty() {
         return Ok(Vec::new());

@@ -16,21 +16,21 @@ use super::{
 
 const ENVIRONMENT: &str = "MILLGRID_COORDINATOR_";
 
-/// What the process is started for.
+/// The task that the command line selects.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Task {
-    /// To be a coordinator.
+    /// Run as a coordinator.
     Serve,
-    /// To begin a new grid with the state of this backup.
+    /// Begin a new grid with the state of this backup.
     Restore {
-        /// As it was named.
+        /// The backup, as named on the command line.
         from: String,
     },
-    /// To begin a new grid with what is on the disk.
+    /// Begin a new grid with the state on this disk.
     Recover,
 }
 
-/// Reads the command line: what is to be done, and the configuration as [`load`] does.
+/// Reads the task from the command line, and the configuration as [`load`] does.
 pub fn command(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Task, Config), Invalid> {
     let matches = Line::command().get_matches_from(line);
     let verb = Line::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb;
@@ -53,7 +53,7 @@ fn read(flags: &ArgMatches) -> Result<Config, Invalid> {
     let keys = Keys::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
     let told = |error| Invalid::Unreadable(told(&error));
     let values = Value::serialize(&keys).map_err(told)?.into_dict().unwrap_or_default();
-    // Where no flag is given, clap has put the default, which everything else goes before.
+    // clap fills in the defaults of absent flags, and every other source must override these.
     let (given, defaults): (Dict, Dict) =
         values.into_iter().partition(|(key, _)| flags.value_source(key) == Some(ValueSource::CommandLine));
     let mut sources = Figment::from(Serialized::defaults(defaults));
@@ -72,7 +72,7 @@ fn read_file(path: &Path) -> Result<toml::Table, Invalid> {
         ))
     })?;
     let wrong = |error| Invalid::Unreadable(format!("{}: {error}", path.display()));
-    // This reading names the line of a mistake; the table, which says what was left out, has no lines.
+    // Parsing into `Keys` gives errors with line numbers; the table only shows which keys were set.
     let _: Keys = toml::from_str(&text).map_err(wrong)?;
     let mut file: toml::Table = toml::from_str(&text).map_err(wrong)?;
     // Paths of the file are relative to its folder.
@@ -103,7 +103,7 @@ fn told(error: &figment::Error) -> String {
     }
 }
 
-/// What is said of a key that must be given and isn't.
+/// The error message for a missing required key.
 pub(super) fn missing(key: &str) -> String {
     format!(
         "`{key}` is missing; set it in the file, as {ENVIRONMENT}{} or with --{}",

@@ -33,7 +33,7 @@ struct Response {
     entries: Vec<Receipt>,
 }
 
-/// What became of one entry.
+/// EventBridge's result for one entry.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Receipt {

@@ -1,4 +1,4 @@
-//! What an event says. Each field is named here: nothing of a job's command, environment, secrets or output is among them.
+//! An event's content. Each field is named here; none holds a job's command, environment, secrets or output.
 
 use std::time::{Duration, UNIX_EPOCH};
 

@@ -34,7 +34,7 @@ impl Reader {
 
     /// The next round; absent when nothing waits. An error leaves the cursor where it was.
     pub async fn next(&mut self, inbox: &Inbox) -> Result<Option<Vec<End>>, NotSent> {
-        // Closed: the process is ending.
+        // The channel closes only when the process is ending.
         let Ok(state) = inbox.ask_state().await else { return Ok(None) };
         let (positions, mut round): (Vec<u64>, Vec<Unsent>) = state.outbox().since(self.position).take(ROUND).unzip();
         let Some(last) = positions.last() else {
@@ -61,7 +61,7 @@ impl Reader {
     }
 }
 
-/// These ends of one job. What a retry has opened again is left out: its next end enters the outbox anew.
+/// Reads these ends of one job. A job or task that a retry has reopened is skipped: its next end is sent instead.
 fn read(state: &State, of_job: &[Unsent]) -> Vec<End> {
     let Some(job) = state.job(of_job[0].job).map(Arc::new) else { return Vec::new() };
     let end = |unsent: &Unsent| {

@@ -16,7 +16,7 @@ use super::{
     ends::End,
 };
 
-/// How long the collector is waited for.
+/// Timeout of a request to the collector.
 const PATIENCE: Duration = Duration::from_secs(2);
 /// After a failure the collector is left alone for so long.
 const REST: Duration = Duration::from_secs(10);

@@ -1,4 +1,4 @@
-//! The coordinators themselves.
+//! The cluster service: the status and administration of the coordinators.
 
 use std::{
     sync::Arc,
@@ -99,7 +99,7 @@ impl ClusterService for Front {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
             status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
         })?;
-        // It goes on when whoever asked gives up.
+        // The backup continues even if its caller hangs up.
         let making = tokio::spawn(async move {
             let made = backups::make(&running, &member.bucket).await;
             drop(turn);
@@ -133,7 +133,7 @@ impl ClusterService for Front {
             .map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
-        // Read no faster than it is taken.
+        // The small channel keeps the read from running ahead of the caller.
         let (sender, receiver) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let mut lines = Vec::new();
@@ -145,7 +145,7 @@ impl ClusterService for Front {
                 let send = lines.len() >= AUDIT_LINES;
                 !send || sender.blocking_send(Ok(ReadAuditResponse { lines: std::mem::take(&mut lines) })).is_ok()
             });
-            // Closed: whoever asked has gone.
+            // The send fails only if the caller has gone.
             let _ = match read {
                 Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
                 Err(error) => sender.blocking_send(Err(status::internal(&format!("can't read who did what: {error}")))),
@@ -252,7 +252,7 @@ fn described(member: &Coordinator, backup: &Manifest) -> Backup {
     }
 }
 
-/// Waits until somebody leads.
+/// Waits until a leader is known.
 async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline: Instant) -> Result<u64, Status> {
     let known = leadership.wait_for(|now| now.leader.is_some());
     match tokio::time::timeout_at(deadline, known).await {

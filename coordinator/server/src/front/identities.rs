@@ -1,4 +1,4 @@
-//! Who callers are, what they may do, and how they come by a certificate.
+//! The identity service: callers' identities, their rights, and the issuing of certificates.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -32,7 +32,7 @@ const WRONG_PROOF: Duration = Duration::from_secs(1);
 const WISHED_NAME_BYTES: usize = 64;
 /// Hexadecimal digits of the key's hash in a worker's name: enough that no second key can be found for a name.
 const KEY_DIGITS: usize = 20;
-/// How long a client can renew its certificate before it must prove its identity again.
+/// The time for which a client can renew its certificate before it must prove its identity again.
 const PEOPLES_TIME_S: i64 = 7 * 86_400;
 
 impl Front {
@@ -77,7 +77,7 @@ impl Front {
     ) -> Result<Response<IssuedCertificate>, Status> {
         let (_, extensions, message) = request.into_parts();
         let (permit, front) = (self.knock(&extensions)?, self.clone());
-        // In a task of its own, so that a guesser who hangs up doesn't get the permit back sooner.
+        // Issuing runs in its own task, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
             let issued = front.issue(&extensions, message).await;
             if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {

@@ -1,4 +1,4 @@
-//! Which code answers a public method.
+//! The dispatch of public methods to their handlers.
 //!
 //! All unary calls of the core share one handler, so a new call needs no line here. tonic's generated servers would have
 //! its machinery compiled once for each method.
@@ -27,7 +27,7 @@ use crate::status;
 /// The methods of all public services but `ClusterService`.
 #[derive(Clone)]
 pub struct Methods {
-    /// What answers them.
+    /// The front that handles the calls.
     pub front: Front,
     /// The size of the largest request that is read.
     pub most_bytes: usize,

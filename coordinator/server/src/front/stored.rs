@@ -38,10 +38,10 @@ pub struct Stored {
     bucket: Bucket,
 }
 
-/// Why bytes can't be had.
+/// The reason why a stored log can't be sent.
 #[derive(Debug, thiserror::Error)]
 enum Missing {
-    /// Not there, or not yet.
+    /// The object doesn't exist, or not yet.
     #[error("no such object")]
     Absent,
     /// This grid stores no logs.
@@ -53,20 +53,20 @@ enum Missing {
     /// S3 refused the request or didn't answer.
     #[error("the log can't be read from S3: {0}")]
     Refused(String),
-    /// Nobody reads on.
+    /// The reader has hung up.
     #[error("the caller hung up")]
     Gone,
 }
 
-/// Where one stream of one attempt lies.
+/// The location of one stream of one attempt.
 struct LogLocation {
     key: String,
     begin: u64,
-    /// How many bytes of it there are.
+    /// The stream's length in bytes.
     length: u64,
     /// The verified hashes of the stream's chunks; `None` if the attempt's end carried no proof.
     hashes: Option<Bytes>,
-    /// Its time index; empty if there is none, or the reader has no use for it.
+    /// The stream's time index; empty if there is none, or the reader has no use for it.
     times: Vec<times::Mark>,
 }
 

@@ -1,8 +1,8 @@
-//! What the metrics say of the history.
+//! The history's counts for the metrics.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// How many segments there are, and how many of them are on this disk.
+/// The numbers of all segments and of the segments on this disk.
 #[derive(Debug, Default)]
 pub struct Counts {
     segments: AtomicU64,

@@ -14,21 +14,21 @@ use super::format::{self, Expected, Header};
 const PREFIX: &str = "segment-";
 const UNFINISHED: &str = ".new";
 
-/// Why a segment can't be read here. Another member has it.
+/// The reason why a segment can't be read here. Another member has it.
 #[derive(Debug, thiserror::Error)]
 pub enum Unreadable {
     /// There is no file.
     #[error("{} isn't there", path.display())]
     Missing {
-        /// Where it should be.
+        /// The expected path.
         path: PathBuf,
     },
-    /// The file isn't what it should be.
+    /// The file is corrupt, or holds another segment.
     #[error("{} is damaged: {reason}", path.display())]
     Damaged {
         /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         reason: &'static str,
     },
     /// Reading the file failed.
@@ -36,7 +36,7 @@ pub enum Unreadable {
     Io {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -48,7 +48,7 @@ impl Unreadable {
     }
 }
 
-/// The folder. One thread stores, any thread reads.
+/// The folder of segments. One thread stores, any thread reads.
 #[derive(Debug)]
 pub struct Files {
     path: PathBuf,
@@ -58,8 +58,8 @@ pub struct Files {
 }
 
 impl Files {
-    /// Opens the folder, or makes it, and removes what is unfinished. A file gets its name after its bytes are durable;
-    /// what is left to be made durable after a crash are the names.
+    /// Opens or creates the folder, and removes unfinished files. A file is renamed only after its bytes are durable,
+    /// so after a crash only the directory needs a sync.
     ///
     /// # Errors
     /// [`Failure::Io`] and [`Failure::Sync`].
@@ -84,7 +84,7 @@ impl Files {
         Ok(Files { path: path.to_owned(), directory, spare })
     }
 
-    /// Makes a segment durable under its number, in place of what had it.
+    /// Makes a segment durable under its number, replacing any file of that number.
     ///
     /// # Errors
     /// [`Failure::Io`]: it can be tried again, when there is room, say. [`Failure::Sync`] is final.
@@ -132,7 +132,7 @@ impl Files {
         }
     }
 
-    /// A segment's bytes, verified; without `expected`, by what its file says of itself.
+    /// A segment's bytes, verified; without `expected`, by its file's header alone.
     pub fn read(&self, number: u32, expected: Option<&Expected>) -> Result<Bytes, Unreadable> {
         let path = self.file(number);
         let file = match fs::read(&path) {

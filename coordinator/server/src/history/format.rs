@@ -15,7 +15,7 @@ const CHECKED: usize = 52;
 /// A segment is never larger, whatever a file says.
 const MOST_BYTES: u32 = 64 << 20;
 
-/// What a segment has to be, as the replicated state has it.
+/// A segment's size and checksum, as recorded in the replicated state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Expected {
     /// The uncompressed size.
@@ -38,7 +38,7 @@ impl Expected {
     }
 }
 
-/// What stands in front of the compressed bytes.
+/// The header that precedes the compressed bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Header {
     pub number: u32,
@@ -71,7 +71,7 @@ impl Header {
         let checksum = header[20..CHECKED].try_into().expect("32 bytes were taken");
         let decoded =
             Header { number: number(8), is: Expected { bytes: number(12), checksum }, compressed: number(16) };
-        // Whatever is in front of the checksum is checked by it, the magic too.
+        // The checksum covers all earlier fields, including the magic.
         if header != decoded.encode() {
             return Err("its header is damaged");
         }

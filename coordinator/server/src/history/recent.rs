@@ -13,7 +13,7 @@ pub struct Recent<T = Archive> {
     kept: BTreeMap<u32, Kept<T>>,
     bytes: usize,
     most_bytes: usize,
-    /// Rises with each use.
+    /// A logical clock that rises with each use.
     now: u64,
 }
 
@@ -79,7 +79,7 @@ mod tests {
         recent.put(4, Arc::new("archive"), 30);
         assert_eq!(numbers(&recent), [1, 3, 4]);
         assert!(recent.get(2).is_none());
-        // Two have to go for this one.
+        // This archive evicts two others.
         recent.put(5, Arc::new("archive"), 60);
         assert_eq!(numbers(&recent), [4, 5]);
     }

@@ -1,4 +1,4 @@
-//! Who a caller is to AWS: they sign a request that asks AWS STS who signed it, and the coordinator sends it.
+//! Authentication by AWS: the caller signs a `GetCallerIdentity` request, and the coordinator sends it to AWS STS.
 //!
 //! *Invariants*: host, method, path, body and headers of the request are the coordinator's own. Of what a caller sends,
 //! only a date, the id of a key, a signature and a session token go out, each of known letters and length; whatever
@@ -25,7 +25,7 @@ use super::proven::{Proven, Refused, refused};
 /// Timeout of a request to AWS STS, including name lookup and connecting.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Whom the grid lets in by AWS.
+/// The settings for admitting callers by their AWS identity.
 #[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The region of the STS endpoint. Callers sign for this region.
@@ -42,17 +42,17 @@ pub struct Settings {
 #[derive(Debug, Clone, serde::Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct WorkerRole {
-    /// As in `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow `ec2.amazonaws.com` alone to
-    /// assume it: anyone else would choose the session's name, which is the worker's.
+    /// The role's ARN, e.g. `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow
+    /// `ec2.amazonaws.com` alone to assume it: anyone else would choose the session's name, which is the worker's.
     pub arn: String,
     /// The pool that these workers join.
     pub pool: String,
-    /// Of the workers.
+    /// The labels that these workers get.
     #[serde(default)]
     pub labels: BTreeMap<String, String>,
 }
 
-/// What is wrong with [`Settings`].
+/// An error in [`Settings`].
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     /// The region's name is malformed.
@@ -123,14 +123,14 @@ impl Sts {
     ///
     /// # Panics
     ///
-    /// With settings that [`Settings::check`] refuses.
+    /// If [`Settings::check`] refuses the settings.
     pub fn new(settings: Settings) -> Self {
         let (host, uri) = settings.place().expect("the settings are checked");
         let callers = Callers::new(&settings).expect("the settings are checked");
         Self { region: settings.region, callers, service: Service::new(host, uri, PATIENCE), used: Used::default() }
     }
 
-    /// Whom `proof` shows the caller to be. `binding` is what it must have been signed for, in hexadecimal.
+    /// The identity that `proof` establishes. The proof must be signed for `binding`, which is hexadecimal.
     pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, Refused> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
         let proven = self.callers.find(&self.service.who_signed(&signed, binding).await?)?;

@@ -1,4 +1,4 @@
-//! People and CI, by the id token of a provider of identities that the grid trusts (OpenID Connect).
+//! Authentication of people and CI by the id tokens of a trusted OpenID Connect provider.
 
 pub use coordinator_door::id_token::{Algorithm, Settings, Unusable, algorithm};
 
@@ -22,7 +22,7 @@ impl Provider {
         Ok(Self { settings, keys })
     }
 
-    /// Who the token is about. `binding` is what the nonce of people's tokens has to be.
+    /// The identity that the token establishes. `binding` is the nonce that a person's token must have.
     pub async fn verify(&self, id_token: &str, binding: &str) -> Result<Proven, Refused> {
         let header = self.settings.read_header(id_token)?;
         let keys = self.keys.find(header.kid.as_deref(), header.alg).await?;

@@ -25,10 +25,10 @@ use crate::{
 const AGAIN: Duration = Duration::from_millis(500);
 /// Timeout for S3 requests. After it a manual bootstrap goes on, and the claim is checked later.
 const ANSWER: Duration = Duration::from_secs(2);
-/// How long the addresses read from S3 are cached.
+/// The time for which the addresses read from S3 are cached.
 const HOLDS: Duration = Duration::from_secs(5);
 
-/// Where coordinators said on S3 that they are, and when that was read.
+/// The coordinators' addresses as published on S3, and the time at which they were read.
 #[derive(Default)]
 pub(super) struct MemberAddresses(tokio::sync::Mutex<Option<(Instant, Vec<MemberAddress>)>>);
 
@@ -61,7 +61,7 @@ impl Member {
                 _ => {}
             }
             troubled = looked.is_err() || written.is_err();
-            // A new leader looks at once.
+            // A new leader checks the claim at once.
             let _ = timeout(claim::look(&self.config), leadership.wait_for(|now| now.leading && !leads)).await;
         }
     }

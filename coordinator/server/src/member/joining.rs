@@ -1,8 +1,8 @@
 //! A coordinator with an empty disk joins an existing grid.
 //!
-//! It asks whoever leads, again and again: first to get the log, which begins with a snapshot; and once it has all that the
-//! others have, for a vote. Whether it may is the leader's to say (`replication::Replica::join`). A crash in between loses
-//! nothing: it asks again.
+//! The newcomer keeps asking the leader: first for the log, which begins with a snapshot, and once it has caught up,
+//! for a vote. The leader decides on both (`replication::Replica::join`). A crash in between loses nothing: the
+//! newcomer asks again.
 
 use std::{
     sync::{Arc, Mutex},
@@ -173,7 +173,7 @@ impl Member {
     }
 }
 
-/// Who serves at this URL, if it is a coordinator of the same authority.
+/// The member at this URL, if it is a coordinator of the same authority.
 pub async fn ask_who(url: &str, tls: &ClientTlsConfig) -> Option<v1::Member> {
     let endpoint = Endpoint::from_shared(url.to_owned()).and_then(|one| one.tls_config(tls.clone()));
     let mut client = ClusterServiceClient::new(endpoint.ok()?.connect_timeout(ANSWER).connect_lazy());
@@ -187,7 +187,7 @@ impl Running {
         self.roster().configuration().voters.contains(&self.id())
     }
 
-    /// Whether this member has what the others have: the state, and all segments of the history.
+    /// Whether this member has caught up on both the state and the segments of the history.
     fn has_all(&self) -> bool {
         let (status, history) = (self.replica_status(), &self.history);
         status.leader.is_some()

@@ -12,8 +12,8 @@ use tracing::warn;
 
 use crate::status;
 
-/// Members say something every few hundred milliseconds while one of them leads, and every few seconds while they look
-/// for a leader. What was heard longer ago doesn't hold any more.
+/// The time for which a peer's message counts as evidence. Members send messages every few hundred milliseconds while
+/// one of them leads, and every few seconds during elections.
 const HOLDS: Duration = Duration::from_secs(15);
 
 /// The cluster that last addressed this coordinator's former disk.
@@ -29,7 +29,7 @@ pub struct Cluster {
     pub id: String,
     /// The name of the member that sent the message.
     pub member: String,
-    /// Where its peer port is; empty if its release doesn't say.
+    /// The sender's peer address; empty if its release doesn't send one.
     pub peer_address: String,
 }
 
@@ -57,7 +57,7 @@ impl Lost {
 }
 
 impl Cluster {
-    /// What is wrong, for people.
+    /// A description of the problem, for operators.
     pub fn problem(&self) -> String {
         format!(
             "this coordinator has an empty disk, but `{}` counts it as a member of cluster {} by the disk it had before",

@@ -35,11 +35,11 @@ use crate::{
     tls::Tls,
 };
 
-/// The replica's thread waits for nobody: one that takes longer is in trouble.
+/// Timeout of a request to the replica's thread. That thread never blocks, so a timeout means a fault.
 const REPLICA_WAIT: Duration = Duration::from_secs(10);
 /// The digest after a given index is waited for so long.
 const DIGEST_WAIT: Duration = Duration::from_secs(1);
-/// A follower that is no further behind may be made leader at once.
+/// The most entries by which a follower may lag and still be made leader at once.
 const CAUGHT_UP: u64 = 4_096;
 
 /// A bootstrapped member whose threads run.
@@ -60,10 +60,10 @@ pub struct Running {
     pub(super) newest_snapshot: watch::Receiver<Option<Newest>>,
     /// The segments of the history on this disk.
     pub(crate) segments: Arc<Files>,
-    /// How many segments there are, and how many are here.
+    /// The numbers of all segments and of the segments on this disk.
     pub history: Arc<Counts>,
     pub(super) status: Arc<RwLock<Status>>,
-    /// How full this member's disk is.
+    /// The status of this member's disk.
     pub(crate) disk: Arc<Disk>,
     pub(super) published: Arc<Published>,
     /// The handle that ends the process.
@@ -72,7 +72,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// The cluster.
+    /// The cluster's id.
     pub fn cluster_id(&self) -> &str {
         &self.membership.cluster_id
     }
@@ -82,7 +82,7 @@ impl Running {
         self.membership.me
     }
 
-    /// Who takes part, and where each is reached.
+    /// The members and their addresses.
     pub fn roster(&self) -> &Roster {
         self.channels.roster()
     }
@@ -122,7 +122,7 @@ impl Running {
         *self.published.figures.read().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far the core has applied the log.
+    /// The core's applied index.
     pub fn applied_index(&self) -> u64 {
         *self.published.applied.borrow()
     }
@@ -243,8 +243,7 @@ impl Running {
         }
     }
 
-    /// What this member knows of itself; with the digest after `digest_index` (0: the newest), if it gets there in
-    /// time.
+    /// This member's status; with the digest after `digest_index` (0: the newest), if it gets there in time.
     pub async fn own_status(&self, digest_index: u64) -> Result<MemberStatus, tonic::Status> {
         let digest = self.core.inbox().ask_status(digest_index);
         let known = timeout(DIGEST_WAIT, digest).await.ok().and_then(Result::ok);

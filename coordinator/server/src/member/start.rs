@@ -32,7 +32,7 @@ use crate::{
 /// The folder of the history, in the data directory.
 pub const HISTORY: &str = "history";
 
-/// Why a member can't start.
+/// The reason why a member can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum NotStarted {
     /// The disk failed.

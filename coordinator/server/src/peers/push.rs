@@ -24,7 +24,7 @@ use crate::{
     threads::{queue, replica},
 };
 
-/// One batch: at most so many messages, and about so many bytes.
+/// The limits of one batch: its messages, and its approximate bytes.
 const BATCH_MESSAGES: usize = 64;
 const BATCH_BYTES: usize = 1 << 20;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -45,7 +45,7 @@ impl Stream {
         // The epoch is taken from the wall clock, so that it rises across restarts too.
         let mut epoch = 0;
         loop {
-            // Nothing is dialled before there is something to say.
+            // The peer is not dialled before the first message.
             let Some(first) = self.next().await else { return };
             // The address is looked up each time, since the peer may have moved.
             let Some(channel) = self.channels.own(self.peer) else { return };

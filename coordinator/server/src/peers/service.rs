@@ -23,10 +23,10 @@ use crate::{
 };
 
 const EPOCH: &str = "millgrid-epoch";
-/// How long a coordinator that isn't bootstrapped waits for a stream's first batch.
+/// The time for which a coordinator that isn't bootstrapped waits for a stream's first batch.
 const FIRST_BATCH: Duration = Duration::from_secs(1);
 
-/// Takes what the other members' replicas send.
+/// Receives the messages of the other members' replicas.
 pub struct PeerListener {
     member: Arc<Member>,
     /// The newest epoch of each sender.

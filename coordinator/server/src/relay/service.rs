@@ -70,7 +70,7 @@ impl Down {
 
 /// Takes the calls that other members relay.
 pub struct Relays {
-    /// The member that serves them.
+    /// The member that serves the relayed calls.
     pub member: Arc<Member>,
 }
 

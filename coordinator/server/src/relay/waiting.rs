@@ -11,12 +11,12 @@ use proto::internal::{RelayUp, relay_up::Frame};
 const FRAMES: usize = 16_384;
 const BYTES: usize = 64 << 20;
 
-/// What waits on one link.
+/// The counts of the frames that are queued on one link.
 #[derive(Default)]
 pub struct Waiting {
     calls: Amount,
     streams: Amount,
-    /// By call, for the streams of which something waits.
+    /// The queued amount of each stream that has queued frames, by call.
     by_stream: HashMap<u64, Amount>,
 }
 

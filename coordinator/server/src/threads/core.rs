@@ -1,4 +1,4 @@
-//! The thread that owns the core: takes what waits, steps it, flushes once, and carries out what came of it.
+//! The thread that owns the core: steps all waiting inputs, flushes once, and carries out the effects.
 
 use std::{
     convert::Infallible,
@@ -25,7 +25,7 @@ use crate::{
     metrics::Metrics,
 };
 
-/// The core is told of time at least so often.
+/// The longest interval between two ticks of the core.
 const TICK: Duration = Duration::from_millis(50);
 /// Under load, the pause between reads of the clients' lane: so long per waiting call, up to a maximum. It batches
 /// calls, since each proposal or read round wakes threads on all three members, which costs far more than the calls
@@ -38,7 +38,7 @@ const LOAD: usize = 8;
 /// zero whenever a batch is answered.
 const FORGET: usize = 8;
 
-/// What others may know of the core without asking it.
+/// The values that other threads can read without a call to the core.
 pub struct Published {
     /// Counts, as of the last round.
     pub figures: RwLock<Figures>,
@@ -48,7 +48,7 @@ pub struct Published {
     pub revoked: Arc<watch::Sender<Revocations>>,
 }
 
-/// What the core thread needs.
+/// The core thread's dependencies.
 pub struct Parts {
     /// The core itself.
     pub core: Core,
@@ -56,7 +56,7 @@ pub struct Parts {
     pub inbox: Arc<Inbox>,
     /// The core's current work and open calls, shared with other threads.
     pub duty: Arc<Duty>,
-    /// Never used to send. It is dropped with the thread, which ends the watchdog.
+    /// A sender that never sends. It is dropped with the thread, which ends the watchdog.
     #[allow(dead_code)]
     pub lives: std::sync::mpsc::Sender<Infallible>,
     /// The replica thread.
@@ -71,13 +71,13 @@ pub struct Parts {
     pub fleet: UnboundedSender<FleetOrder>,
     /// The threads of the history.
     pub history: History,
-    /// What the other members are told.
+    /// The newest status report for the other members.
     pub reports: watch::Sender<MemberReport>,
     /// The handle that ends the process.
     pub ending: Ending,
     /// The values that the core publishes to other threads.
     pub published: Arc<Published>,
-    /// Where pauses are noted.
+    /// The metrics that record pauses of apply.
     pub metrics: Arc<Metrics>,
 }
 
@@ -100,9 +100,9 @@ struct Thread {
     gone: Vec<CallId>,
     /// The most calls that waited for an answer of late.
     load: usize,
-    /// How long nothing is applied while a snapshot is being taken.
+    /// The measurement of pauses of apply during a snapshot.
     pauses: Pauses,
-    /// Whether the wall clock was off, and how often it had jumped, when people were last told of it.
+    /// The wall clock's status as last logged: whether it was off, and its number of jumps.
     clock: (bool, u64),
 }
 

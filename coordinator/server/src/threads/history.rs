@@ -1,5 +1,5 @@
 //! The threads of the history: one stores segments and gets those that are missing, one reads them back. Neither waits
-//! for the network, and what is read doesn't wait for what is stored.
+//! for the network, and reads don't wait for writes.
 
 mod keeping;
 mod reading;
@@ -19,18 +19,18 @@ use crate::{
     inbox::{Archives, Inbox},
 };
 
-/// What the threads need.
+/// The history threads' dependencies.
 #[derive(Clone)]
 pub struct Parts {
-    /// The folder.
+    /// The folder of segments.
     pub files: Arc<Files>,
-    /// The other members.
+    /// The fetcher of segments from the other members.
     pub fetcher: Fetcher,
     /// The core thread's inbox.
     pub core: Arc<Inbox>,
     /// The handle that ends the process.
     pub ending: Ending,
-    /// What the metrics say.
+    /// The history's counts for the metrics.
     pub counts: Arc<Counts>,
 }
 

@@ -1,4 +1,4 @@
-//! The thread that owns the log: writes what waits, syncs once for all of it, and says so.
+//! The thread that owns the log: appends all waiting writes, syncs once, and reports them as persisted.
 
 use std::{
     sync::{Arc, Mutex, PoisonError, mpsc::RecvTimeoutError},
@@ -20,9 +20,9 @@ const IDLE: Duration = Duration::from_millis(100);
 /// A sync that takes longer is logged as a warning.
 const SLOW_SYNC: Duration = Duration::from_millis(500);
 
-/// One thing for the log thread to do.
+/// A message to the thread.
 pub enum Message {
-    /// Make this durable.
+    /// Make this write durable.
     Write(Write),
     /// Drop the entries that this compaction covers.
     Compact(Compaction),

@@ -1,13 +1,13 @@
-//! How long the core thread applies nothing while a snapshot is being taken.
+//! Measures the core thread's pauses of apply while a snapshot is being taken.
 //!
-//! In the thread's own processor time: by the wall clock one would see how the system shares its processors among
-//! everything that runs on the machine.
+//! Pauses are measured in the thread's own processor time: the wall clock would also count the time that the system
+//! gives to other threads and processes.
 
 use std::time::Duration;
 
 use crate::clock;
 
-/// Adds up round by round what a thread does besides applying.
+/// Measures, round by round, the time that a thread spends on work other than apply.
 #[derive(Debug, Default)]
 pub struct Pauses {
     /// The thread's processor time when the round began.

@@ -12,7 +12,7 @@ use std::{
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone;
 
-/// Why a message was not taken.
+/// The reason why a message was not taken.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NotSent {
     /// There is no room.
@@ -40,7 +40,7 @@ struct State<T> {
     messages: VecDeque<T>,
     senders: usize,
     received: bool,
-    /// The receiver waits: whoever adds something wakes it, once.
+    /// Whether the receiver sleeps; the next sender then wakes it, once.
     asleep: bool,
     /// Senders that wait for room.
     waiting: usize,
@@ -103,7 +103,7 @@ impl<T> Sender<T> {
     /// Adds a message if there is room.
     ///
     /// # Errors
-    /// When there is none, or the receiver is gone.
+    /// The queue is full, or the receiver is gone.
     pub fn try_send(&self, message: T) -> Result<(), NotSent> {
         let state = self.0.lock();
         if !state.received {
@@ -138,7 +138,7 @@ impl<T> Receiver<T> {
     /// The next message; waits for it at most so long, or for ever.
     ///
     /// # Errors
-    /// When none came in that time, or there is none and no sender is left.
+    /// The wait timed out, or the queue is empty and no sender is left.
     pub fn recv(&self, patience: Option<Duration>) -> Result<T, RecvTimeoutError> {
         let until = patience.map(|patience| Instant::now() + patience);
         let mut state = self.0.lock();

@@ -1,4 +1,4 @@
-//! The thread that owns the replica: ticks without drift, steps whatever waits, and hands on what came of it. It never
+//! The thread that owns the replica: ticks without drift, steps all waiting inputs, and passes on the outputs. It never
 //! waits for the disk, the network or the core.
 
 use std::{
@@ -31,24 +31,24 @@ use crate::{
 
 /// The replica's tick interval. Ticks missed in a stall are skipped: a burst of them would depose a healthy leader.
 const TICK: Duration = Duration::from_millis(replication::TICK_MS);
-/// Inputs that may wait; what the network brings beyond is dropped, as a network does.
+/// Inputs that may wait; further messages from peers are dropped, as by a lossy network.
 const WAITING: usize = 65_536;
 /// Inputs of one round.
 const ROUND: usize = 4_096;
 
-/// One thing for the replica thread to do.
+/// A message to the thread.
 pub enum Message {
-    /// Step this.
+    /// Step the replica with this input.
     Step(Input),
-    /// The snapshot is in the core: what was committed behind it may follow.
+    /// The snapshot is in the core: the entries committed after it may follow.
     Loaded(SnapshotMetadata),
-    /// Ask the replica something.
+    /// Run this function on the replica.
     Ask(Box<dyn FnOnce(&mut Replica) + Send>),
     /// End the thread.
     Stop,
 }
 
-/// What the replica thread needs.
+/// The replica thread's dependencies.
 pub struct Parts {
     /// The replica itself.
     pub replica: Replica,
@@ -62,7 +62,7 @@ pub struct Parts {
     pub peers: Peers,
     /// The roster of members.
     pub roster: Arc<Roster>,
-    /// Who leads, for everyone else.
+    /// The current leadership, published to other threads.
     pub leadership: watch::Sender<Leadership>,
     /// The core's applied index.
     pub applied: watch::Receiver<u64>,
@@ -86,7 +86,7 @@ pub fn start(parts: Parts, inbox: Receiver<Message>) -> std::io::Result<JoinHand
 
 struct Thread {
     parts: Parts,
-    /// Snapshots on their way into the core; what is committed behind them waits.
+    /// The number of snapshots being loaded into the core; later committed entries wait for them.
     loading: usize,
     held: Vec<Committed>,
     unreachable: VecDeque<u64>,

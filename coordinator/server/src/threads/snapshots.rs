@@ -24,7 +24,7 @@ const PACE: f64 = (64 << 20) as f64;
 /// A piece is never larger, whatever the file says.
 const PIECE_BYTES: usize = 256 << 20;
 
-/// One thing for the snapshot thread to do.
+/// A message to the thread.
 pub enum Message {
     /// Store this state.
     Store { index: u64, term: u64, state: Box<State> },
@@ -37,7 +37,7 @@ pub enum Message {
 pub struct Newest {
     /// The snapshot's metadata.
     pub metadata: SnapshotMetadata,
-    /// The segments of the history that it refers to: the first so many.
+    /// The number of history segments that the snapshot refers to.
     pub segments: u32,
 }
 
@@ -48,13 +48,13 @@ impl Newest {
     }
 }
 
-/// What the snapshot thread needs.
+/// The snapshot thread's dependencies.
 pub struct Parts {
     /// Publishes the newest stored snapshot.
     pub newest: watch::Sender<Option<Newest>>,
     /// The files.
     pub files: Arc<Mutex<SnapshotFiles>>,
-    /// Who the members are; part of each snapshot.
+    /// The roster, whose configuration is part of each snapshot.
     pub roster: Arc<Roster>,
     /// The core thread's inbox.
     pub core: Arc<Inbox>,
@@ -62,7 +62,7 @@ pub struct Parts {
     pub replica: queue::Sender<replica::Message>,
     /// The handle that ends the process.
     pub ending: Ending,
-    /// Where durations are noted.
+    /// The metrics that record the durations of snapshots.
     pub metrics: Arc<Metrics>,
 }
 
@@ -80,7 +80,7 @@ pub fn start(parts: Parts) -> std::io::Result<(Sender<Message>, JoinHandle<()>)>
     Ok((sender, handle))
 }
 
-/// Why a snapshot can't be loaded.
+/// The reason why a snapshot can't be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum Unloadable {
     /// The file is damaged.

@@ -46,7 +46,7 @@ const LAST: u32 = 240;
 /// The core thread's current work, written by that thread and read by the watchdog.
 #[derive(Default)]
 pub struct Board {
-    /// Rises when a round begins and when it ends: odd while there is something to do.
+    /// A counter that rises when a round begins and when it ends, so it is odd while the core works.
     round: AtomicU64,
     work: AtomicU64,
     held_up: AtomicBool,
@@ -108,15 +108,15 @@ impl Board {
     }
 }
 
-/// What the watchdog needs.
+/// The watchdog's dependencies.
 pub struct Parts {
     /// Interval between checks.
     pub look: Duration,
-    /// What the core does.
+    /// The core's current work.
     pub duty: Arc<Duty>,
     /// The replica thread.
     pub replica: queue::Sender<replica::Message>,
-    /// Who leads.
+    /// The current leadership.
     pub leadership: watch::Receiver<Leadership>,
     /// The handle that ends the process.
     pub ending: Ending,

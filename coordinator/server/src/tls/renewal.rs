@@ -19,15 +19,15 @@ use crate::{
 /// Certificates are valid from a day ago, for machines whose clocks are behind.
 const BACKDATED_S: i64 = 86_400;
 
-/// What a coordinator shows in handshakes.
+/// The certificate and key that a coordinator presents in handshakes.
 pub(super) struct Shown {
     /// The chain, PEM.
     pub cert: Vec<u8>,
-    /// PEM.
+    /// The private key, PEM.
     pub key: Vec<u8>,
-    /// When a person has to replace the files, in seconds since the Unix epoch.
+    /// The time by which an operator must replace the files, in seconds since the Unix epoch.
     pub expires_s: i64,
-    /// From the signature to two thirds of the life. A clock that is set back leaves this span, too.
+    /// The span from signing to two thirds of the lifetime. A clock that is set back leaves this span, too.
     pub fresh_s: Range<i64>,
 }
 

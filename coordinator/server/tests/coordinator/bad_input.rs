@@ -1,4 +1,4 @@
-//! What doesn't belong on a port harms that connection alone.
+//! Invalid input on a port harms only its own connection.
 
 use std::time::Duration;
 
@@ -64,7 +64,7 @@ async fn the_audit_is_read_since_any_date() {
     let mut cluster = ClusterServiceClient::new(authority.client(&node).await);
     cluster.bootstrap(record(&authority, std::slice::from_ref(&node)).await).await.unwrap();
     eventually("it leads", || async { node.leads().then_some(()) }).await;
-    // The first is the beginning of the year 10000, which RFC 3339 can't write.
+    // The first value is the beginning of the year 10000, which RFC 3339 can't write.
     for seconds in [253_402_300_800, i64::MAX, i64::MIN] {
         let since = Some(proto::Timestamp { seconds, nanos: i32::MAX });
         let mut audit =

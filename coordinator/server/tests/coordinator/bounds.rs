@@ -1,4 +1,4 @@
-//! What one certificate can hold of a coordinator.
+//! Bounds on the resources that one certificate's holder can take of a coordinator.
 
 use std::time::Duration;
 

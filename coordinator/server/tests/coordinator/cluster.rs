@@ -161,7 +161,7 @@ async fn leadership_moves_when_asked_to_and_nobody_is_named_in_vain() {
     let nodes = three(&authority).await;
     let old = leader(&nodes).await;
     let wanted = (old + 1) % 3;
-    // Asked at a member that neither leads nor shall lead.
+    // The request goes to a member that is neither the old leader nor the new one.
     let mut client = ClusterServiceClient::new(authority.client(&nodes[(old + 2) % 3]).await);
     let unknown = client.transfer_leader(TransferLeaderRequest { member: "c9".to_owned() }).await.unwrap_err();
     assert_eq!(unknown.code(), Code::NotFound);
@@ -215,7 +215,7 @@ async fn work_survives_the_leader_and_one_that_was_away_gets_a_snapshot() {
     let before = submitted(&authority, &nodes[first], "before").await;
     let away = nodes.remove(first).stop();
 
-    // More than the log keeps: snapshots were made, and the log doesn't reach back.
+    // These entries are more than the log keeps, so catching up needs a snapshot.
     for number in 0..400 {
         submitted(&authority, &nodes[number % 2], &format!("meanwhile-{number}")).await;
     }

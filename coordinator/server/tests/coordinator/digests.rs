@@ -1,4 +1,4 @@
-//! A replica whose disk says something else than the others': it is found, and stops.
+//! A replica whose stored state differs from the others' is detected, and stops.
 
 use std::{
     fs,

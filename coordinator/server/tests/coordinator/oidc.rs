@@ -16,7 +16,7 @@ const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/oidc");
 const VERIFIER: &str = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
 const CHALLENGE: &str = "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM";
 
-/// Nobody listens there: the browser ends at it, with the code.
+/// The redirect URL has no listener: the browser stops there, with the code.
 const REDIRECT: &str = "http://127.0.0.1:1/callback";
 
 #[tokio::test]
@@ -53,7 +53,7 @@ struct Certified {
 impl Certified {
     /// Starts the provider. Prints a notice and returns `None` if it can't run here.
     fn start() -> Option<Self> {
-        // What npm installs is kept beside what cargo builds: this is `release/deps/oidc-...`.
+        // npm's packages are kept beside cargo's output; this program is in `release/deps/`.
         let program = env::current_exe().unwrap();
         let mut node = Command::new("node");
         node.arg(format!("{FOLDER}/provider.mjs")).arg(program.ancestors().nth(2).unwrap());

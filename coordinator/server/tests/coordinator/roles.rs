@@ -141,7 +141,7 @@ async fn a_renewer_makes_its_own_coordinator_alone_and_an_issuer_makes_none() {
     let node = Node::new(&root, "c1");
     let (renewer, issuer) = (root.below("renewer", "c2"), root.below("issuer", "c2"));
     let forged = issuer.below("renewer", "c2");
-    // The first of each chain signs.
+    // The first authority of each chain signs.
     for (case, chain, unit, name, expected) in [
         ("its own", &[&renewer][..], "coordinator", "c2", true),
         ("another coordinator", &[&renewer], "coordinator", "c3", false),

@@ -11,7 +11,7 @@ use tonic::{Code, Streaming};
 
 use crate::support::{Authority, Node, eventually, leader, reason, three};
 
-/// A client as the protocol has it: what has no answer is sent again.
+/// A client that follows the protocol: it sends unanswered jobs again.
 #[derive(Default)]
 struct Client {
     /// Job ids, by sequence number in the stream.
@@ -71,7 +71,7 @@ async fn a_stream_through_a_follower_goes_on_behind_a_dead_leader_and_nothing_is
     }
     client.take(answers.message().await.unwrap().unwrap());
     drop(dying.stop());
-    // Whatever was answered before the leader was missed counts.
+    // Answers that arrived before the leader was lost still count.
     while let Ok(Some(answer)) = answers.message().await {
         client.take(answer);
     }

@@ -75,7 +75,7 @@ impl Authority {
         Authority { folder: tempfile::tempdir().unwrap(), issuer: Issuer::new(params, key), pem }
     }
 
-    /// A connection as whoever `issued` names; as nobody without.
+    /// A connection with the certificate `issued`, or an anonymous one.
     pub async fn connect(&self, port: u16, issued: Option<&Issued>) -> Result<Channel, tonic::transport::Error> {
         let mut tls = ClientTlsConfig::new().ca_certificate(Certificate::from_pem(&self.pem));
         if let Some(issued) = issued {

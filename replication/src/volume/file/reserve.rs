@@ -18,7 +18,7 @@ pub struct Reserve(Arc<Inner>);
 struct Inner {
     file: PathBuf,
     bytes: u64,
-    /// Locked while the file is made or removed.
+    /// Whether the reserve is allocated; locked while the file is made or removed.
     held: Mutex<bool>,
 }
 
@@ -51,7 +51,7 @@ impl Reserve {
     /// Allocates the reserve unless it is held. The blocks are really allocated: a sparse file would reserve nothing.
     ///
     /// # Errors
-    /// What the system says: the disk is too full, or its file system can't do this.
+    /// The disk is too full, or its file system can't preallocate space.
     pub fn make(&self) -> io::Result<()> {
         let mut held = self.held();
         if *held {

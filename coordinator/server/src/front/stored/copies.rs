@@ -1,4 +1,4 @@
-//! What a lost worker had copied of an attempt's logs while it ran.
+//! Reads the copies that a lost worker made of an attempt's logs while the attempt ran.
 
 use bytes::Bytes;
 use proto::internal::StoredLog;
@@ -9,8 +9,8 @@ use super::{Missing, PIECE, Sender, Stored, range};
 use crate::bucket::Trouble;
 
 impl Stored {
-    /// Sends one stream from `offset` on; negative: before its end. What S3 doesn't give counts as lost, so that a reader who
-    /// follows the task gets to its next attempt.
+    /// Sends one stream from `offset` on; negative: before its end. Bytes that S3 doesn't return count as lost, so that
+    /// a reader who follows the task gets to its next attempt.
     pub(super) async fn send_copy(
         &self,
         log: &StoredLog,

@@ -101,7 +101,7 @@ fn role_of(text: &str) -> Option<(&str, &str)> {
     (service == "iam" && is_account(account) && is_name(name)).then_some((account, name))
 }
 
-/// Partition, service, account and resource; those here have no region.
+/// Splits an ARN without a region into partition, service, account and resource.
 fn arn(text: &str) -> Option<[&str; 4]> {
     let mut parts = text.splitn(6, ':');
     let mut next = || parts.next();
@@ -119,14 +119,14 @@ fn is_account(text: &str) -> bool {
     text.len() == 12 && text.bytes().all(|byte| byte.is_ascii_digit())
 }
 
-/// What IAM lets roles, users and sessions be called, 64 letters at most
+/// Whether the text is a valid IAM name of a role, user or session, 64 letters at most
 /// (docs.aws.amazon.com/IAM/latest/UserGuide/reference_iam-quotas.html).
 fn is_name(text: &str) -> bool {
     (1..=64).contains(&text.len())
         && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_+=,.@-".contains(&byte))
 }
 
-/// `i-` and 17 hexadecimal digits; 8 until 2016.
+/// Whether a session name is an instance id: `i-` and 17 hexadecimal digits; 8 until 2016.
 fn is_instance(session: &str) -> bool {
     let digits = session.strip_prefix("i-").unwrap_or_default();
     matches!(digits.len(), 8 | 17) && digits.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))

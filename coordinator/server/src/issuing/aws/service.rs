@@ -1,4 +1,4 @@
-//! AWS STS: asked who signed a request, by sending it.
+//! The client that sends a signed request to AWS STS to learn its signer.
 
 use std::{fmt::Display, time::Duration};
 
@@ -25,9 +25,9 @@ pub struct Service {
 /// The identity that `GetCallerIdentity` returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Caller {
-    /// Their account.
+    /// The caller's account id.
     pub account: String,
-    /// A role in a session, or a user.
+    /// The ARN of an assumed role's session, or of a user.
     pub arn: String,
 }
 
@@ -37,7 +37,7 @@ impl Service {
         Self { host, url: uri.to_string(), patience, places: Semaphore::new(MOST_QUESTIONS) }
     }
 
-    /// Who made this signature for `binding`.
+    /// The AWS identity that made this signature for `binding`.
     pub async fn who_signed(&self, signed: &Signed, binding: &str) -> Result<Caller, Refused> {
         let mut headers = vec![
             ("host", &*self.host),

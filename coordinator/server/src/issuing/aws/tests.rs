@@ -1,4 +1,4 @@
-//! From a signature to somebody whom the grid knows, by way of an STS that verifies it.
+//! Tests of authentication by AWS, against a fake STS that verifies signatures.
 #![allow(clippy::unwrap_used)]
 
 use aws_sdk_s3::config::Credentials;
@@ -37,7 +37,7 @@ fn settings(endpoint: String) -> Settings {
     }
 }
 
-/// What whoever has `key` sends, signed as workers and people do.
+/// The proof of the holder of `key`, signed as workers and people do.
 fn proof(key: &Key) -> AwsProof {
     let credentials = Credentials::new(key.id, key.secret, Some(key.token.to_owned()), None, "test");
     let signed = sign_caller(credentials, REGION, BINDING, SystemTime::now()).unwrap();

@@ -6,7 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-/// As long as a signature can be good: from five minutes before its date, by this clock, until five after.
+/// A signature's longest validity: from five minutes before its date, by this clock, until five after.
 const KEPT: Duration = Duration::from_secs(10 * 60);
 /// Signatures kept, a few megabytes. Beyond this the oldest are dropped, so that a rush locks nobody out.
 const MOST: usize = 20_000;

@@ -49,9 +49,9 @@ struct Source {
 #[derive(Debug, Default)]
 struct Kept {
     keys: Vec<Jwk>,
-    /// When the keys were last fetched successfully.
+    /// The time of the last successful fetch.
     read: Option<Instant>,
-    /// When the provider was last asked, whatever came of it.
+    /// The time of the last fetch, successful or not.
     asked: Option<Instant>,
     /// A fetch is in progress.
     asking: bool,

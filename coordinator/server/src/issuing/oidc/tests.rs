@@ -27,7 +27,7 @@ fn settings(stand: &Stand) -> Settings {
     }
 }
 
-/// The key `k1`, a provider that publishes it, and what checks its tokens.
+/// The key `k1`, a provider that publishes it, and the verifier of its tokens.
 async fn trusted() -> (Key, Stand, Provider) {
     let key = Key::new("k1");
     let stand = Stand::start(&[&key]).await;

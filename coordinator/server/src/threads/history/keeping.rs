@@ -1,4 +1,4 @@
-//! The thread that stores: what was cut here, and what is fetched because it is missing or damaged.
+//! The thread that stores segments: those cut here, and those fetched because they were missing or damaged.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -22,10 +22,10 @@ const PAUSE: Duration = Duration::from_secs(1);
 const FETCH_PACE: Duration = Duration::from_millis(10);
 /// Pause between the verifications of two segments after a start.
 const VERIFY_PACE: Duration = Duration::from_millis(50);
-/// Bytes of segments that wait for room on the disk. What is beyond is fetched from the others later.
+/// Bytes of segments that wait for room on the disk. Further segments are fetched from the others later.
 const WAITING_BYTES: usize = 64 << 20;
 
-/// One thing for the thread to do.
+/// A message to the thread.
 pub enum Message {
     /// This segment was cut here.
     Store { number: u32, data: Bytes },
@@ -56,7 +56,7 @@ struct Thread {
     parts: Parts,
     /// A sender to this thread's own inbox, for the results of fetches.
     myself: Sender<Message>,
-    /// How many segments there are, as far as is known here.
+    /// The number of segments, as far as is known here.
     segments: u32,
     /// Segments whose write failed and will be retried, oldest first.
     waiting: VecDeque<(u32, Bytes)>,
@@ -110,7 +110,7 @@ impl Thread {
         }
     }
 
-    /// When the next store, fetch or verification is due.
+    /// The time at which the next store, fetch or verification is due.
     fn due_at(&self) -> Option<Instant> {
         let store = (!self.waiting.is_empty()).then_some(self.store_at);
         let fetch = (!self.missing.is_empty() && !self.fetching).then_some(self.fetch_at);

@@ -20,9 +20,9 @@ use crate::{
     inbox::Archives,
 };
 
-/// One thing for the thread to do.
+/// A message to the thread.
 pub enum Message {
-    /// Read these and answer.
+    /// Read these segments and answer.
     Read { asker: Asker, segments: Vec<(u32, Segment)> },
     /// The results of fetching a read's missing segments, in their order.
     Fetched { reading: Reading, fetched: Vec<Option<Bytes>> },
@@ -30,7 +30,7 @@ pub enum Message {
     Stop,
 }
 
-/// Who gets the answer.
+/// The receiver of a read's result.
 pub enum Asker {
     /// The core, under this ticket.
     Core(u64),
@@ -42,7 +42,7 @@ pub enum Asker {
 pub struct Reading {
     asker: Asker,
     segments: Vec<(u32, Expected)>,
-    /// One for each segment, once it was found.
+    /// The archive of each segment, once it was found.
     found: Vec<Option<Arc<Archive>>>,
 }
 

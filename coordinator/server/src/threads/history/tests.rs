@@ -57,7 +57,7 @@ impl Alone {
         self.folder.path().join("history").join(format!("segment-{number:010}"))
     }
 
-    /// What the core is told next.
+    /// The next inputs that the core receives.
     fn told(&self) -> Vec<Input> {
         let mut messages = Vec::new();
         while messages.is_empty() {

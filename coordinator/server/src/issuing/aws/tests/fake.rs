@@ -30,7 +30,7 @@ pub struct Key {
     pub arn: String,
 }
 
-/// What is signed, and what is sent.
+/// An HTTP request, as it is signed and sent.
 #[derive(Debug, Clone)]
 pub struct Request {
     pub method: String,
@@ -104,7 +104,7 @@ async fn answer(key: &Key, request: hyper::Request<Incoming>) -> Response<Full<B
     Response::builder().status(status).header("content-type", "text/xml").body(Full::new(Bytes::from(body))).unwrap()
 }
 
-/// As AWS does: it minds neither headers that it doesn't know nor whether they are signed.
+/// Verifies a request as AWS does, which ignores unknown headers and doesn't require them to be signed.
 fn judge(key: &Key, request: &Request) -> Result<(), &'static str> {
     let fields = request.header("authorization").strip_prefix("AWS4-HMAC-SHA256 ").ok_or("IncompleteSignature")?;
     let field = |name: &str| fields.split(", ").find_map(|field| field.strip_prefix(name)).ok_or("IncompleteSignature");
@@ -132,7 +132,7 @@ fn judge(key: &Key, request: &Request) -> Result<(), &'static str> {
     Ok(())
 }
 
-/// As in docs.aws.amazon.com/STS/latest/APIReference/API_GetCallerIdentity.html.
+/// A successful response, as in docs.aws.amazon.com/STS/latest/APIReference/API_GetCallerIdentity.html.
 pub fn identity(account: &str, arn: &str) -> String {
     format!(
         "<GetCallerIdentityResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\">\n  \
@@ -143,7 +143,7 @@ pub fn identity(account: &str, arn: &str) -> String {
     )
 }
 
-/// What AWS answers when it refuses.
+/// The body of an error response of AWS.
 pub fn failure(code: &str) -> String {
     format!(
         "<ErrorResponse xmlns=\"https://sts.amazonaws.com/doc/2011-06-15/\">\n  <Error>\n    <Type>Sender</Type>\n    \

@@ -17,7 +17,7 @@ use ring::{
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-/// One of its keys, for ES256.
+/// A signing key of the provider, for ES256.
 pub struct Key {
     id: &'static str,
     pair: EcdsaKeyPair,
@@ -61,7 +61,7 @@ struct Says {
     /// The discovery document; `Null` makes the provider answer 503.
     metadata: Value,
     keys: Value,
-    /// How often its metadata were asked for.
+    /// The number of requests for the discovery document.
     asked: usize,
 }
 
