@@ -1,4 +1,4 @@
-//! What goes wrong around a pool. Nothing does in a forecast; in a storm everything may.
+//! Fault injection around a pool. A forecast has no faults; a storm may have all of them.
 
 use crate::random::Random;
 
@@ -19,7 +19,7 @@ pub(crate) struct Faults {
     pub in_group: bool,
 }
 
-/// What really happened to an order for which the fleet reports failure.
+/// The real outcome of an order for which the fleet reports failure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Fault {
     /// The order was not carried out.
@@ -55,7 +55,7 @@ impl Faults {
         if chance.chance(self.late) { chance.below(LATE_MS) } else { 0 }
     }
 
-    /// How long a worker takes to come back.
+    /// The delay before a worker reconnects.
     pub fn pause_ms(chance: &mut Random) -> u64 {
         chance.below(RETURN_MS)
     }

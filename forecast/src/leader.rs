@@ -1,4 +1,4 @@
-//! The coordinator's core as the leader of a grid of one: what it proposes is committed at once.
+//! The coordinator's core as the leader of a grid of one: its proposals are committed at once.
 
 use std::collections::VecDeque;
 
@@ -37,7 +37,7 @@ pub(crate) struct Leader {
     index: u64,
     term: u64,
     now_ms: u64,
-    /// Stored segments of the history that it hasn't heard of yet.
+    /// Stored segments of the history that the core hasn't heard of yet.
     stored: VecDeque<u32>,
 }
 
@@ -80,7 +80,7 @@ impl Leader {
         self.core.state()
     }
 
-    /// Time goes on.
+    /// Advances the clock.
     pub fn set_time(&mut self, now_ms: u64) {
         self.now_ms = now_ms;
     }
@@ -89,7 +89,7 @@ impl Leader {
         self.core.step(input, self.now_ms, self.now_ms as i64);
     }
 
-    /// An admin calls.
+    /// Makes a call as an admin.
     pub fn ask(&mut self, call: CallId, request: Request) {
         let caller = Caller { name: "forecast".to_owned(), role: Role::Client.into(), ..Caller::default() };
         self.step(Input::Open { call, caller, request });

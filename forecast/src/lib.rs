@@ -1,4 +1,4 @@
-//! What a pool would have meant for jobs that are known: how long they would have waited, and what the machines would have cost.
+//! Forecasts for a known set of jobs on a pool: how long they would have waited, and what the machines would have cost.
 //!
 //! A [`Trace`] of jobs is played on the coordinator's own core with simulated time, machines and workers. So the pool decides here
 //! as it does in a grid. The same machines are played under AWS's target tracking too, and once as if all of them were always there.

@@ -28,16 +28,16 @@ fn attempt((job_id, ordinal, attempt): Key) -> AttemptKey {
 pub(crate) struct Machine {
     /// The machine's name in the grid.
     pub name: String,
-    /// Its worker's name.
+    /// The name of the machine's worker.
     pub worker: String,
-    /// When billing for the machine began.
+    /// The time when billing for the machine began.
     pub since_ms: u64,
-    /// When an attempt last ended on it.
+    /// The time when an attempt last ended on the machine.
     pub ended_ms: u64,
-    /// The stream of its worker, once that has joined.
+    /// The stream of the machine's worker, once that has joined.
     pub call: Option<CallId>,
     session: Option<u64>,
-    /// The leader has opened or taken up its session on this stream.
+    /// The leader has opened or taken up the machine's session on this stream.
     is_attached: bool,
     /// Whether the machine has got a Spot interruption notice.
     pub reclaimed: bool,
@@ -54,7 +54,7 @@ impl Machine {
         Self { name, worker, since_ms, ..Self::default() }
     }
 
-    /// What its worker says when it joins, or comes back after its stream was lost.
+    /// The worker's inputs to the leader when it joins, or reconnects after losing its stream.
     pub fn connect(&mut self, call: CallId, pool: &str, capacity: Capacity) -> [Input; 2] {
         (self.call, self.is_attached) = (Some(call), false);
         self.connection += 1;
@@ -88,7 +88,7 @@ impl Machine {
         *self = Self { call: self.call, reclaimed: self.reclaimed, ..fresh };
     }
 
-    /// Its stream is gone.
+    /// Notes that the worker's stream has closed.
     pub fn disconnected(&mut self) {
         (self.call, self.is_attached) = (None, false);
     }
@@ -104,7 +104,7 @@ impl Machine {
         notice.into_iter().chain([says(call, Message::Renew(Renew::default()))]).collect()
     }
 
-    /// An attempt has ended, if it was still running.
+    /// Ends an attempt; returns whether it was still running.
     pub fn end(&mut self, key: Key, cause: Cause, run_ms: u64) -> bool {
         let ended = Ended { cause: cause.into(), run_ms, retryable: true, ..Ended::default() };
         let is_running = self.running.remove(&key);
@@ -114,7 +114,7 @@ impl Machine {
         is_running
     }
 
-    /// What it has to report, once it has a session.
+    /// The worker's pending report, once it has a session.
     pub fn report(&mut self) -> Option<Input> {
         let call = self.stream().filter(|_| !self.unsaid.is_empty())?;
         let items = std::mem::take(&mut self.unsaid);

@@ -1,14 +1,14 @@
-//! What came of a trace.
+//! The result of playing a trace.
 
 /// The least time between two samples for the chart.
 const MOMENT_MS: u64 = 30_000;
 
-/// What came of a trace.
+/// The result of playing a trace.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Outcome {
     /// The wait of each started task until its first start, in ascending order.
     pub waits_ms: Vec<u64>,
-    /// How long machines were there, all together, until the last task ended.
+    /// The total lifetime of all machines, until the last task ended.
     pub machine_ms: u64,
     /// Machines that were started.
     pub machines: u32,
@@ -20,7 +20,7 @@ pub struct Outcome {
     pub killed: u64,
     /// Tasks of jobs that ask for more than a machine has; they aren't played.
     pub too_large: u64,
-    /// When the last task ended, from the trace's beginning.
+    /// The time when the last task ended, from the trace's beginning.
     pub end_ms: u64,
     /// Samples over time, at most one every 30 seconds.
     pub moments: Vec<Moment>,
@@ -29,7 +29,7 @@ pub struct Outcome {
 /// One sample of the grid's load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Moment {
-    /// From the trace's beginning.
+    /// The sample's time, from the trace's beginning.
     pub at_ms: u64,
     /// Machines that are paid for.
     pub machines: u32,
@@ -40,7 +40,7 @@ pub struct Moment {
 }
 
 impl Outcome {
-    /// How long a task waited on average, in seconds.
+    /// The mean wait of a task, in seconds.
     pub fn mean_wait_seconds(&self) -> f64 {
         let sum: u128 = self.waits_ms.iter().map(|wait| u128::from(*wait)).sum();
         sum as f64 / 1e3 / self.waits_ms.len().max(1) as f64
@@ -52,7 +52,7 @@ impl Outcome {
         self.waits_ms.get(place).map_or(0.0, |wait| *wait as f64 / 1e3)
     }
 
-    /// What is paid for, in hours of one machine.
+    /// The billed time, in machine hours.
     pub fn machine_hours(&self) -> f64 {
         self.machine_ms as f64 / 3_600_000.0
     }

@@ -1,5 +1,5 @@
-//! Days on which everything goes wrong, and what must hold all the same: nothing that runs is killed by the pool, no machine is
-//! left over, and no job waits for ever.
+//! Simulated days with all kinds of faults, and their invariants: the pool kills no running attempt, no machine is left over,
+//! and no job waits for ever.
 
 use proto::v1::Capacity;
 
@@ -14,7 +14,7 @@ const MINUTE_MS: u64 = 60_000;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
 const DAY_MS: u64 = 24 * HOUR_MS;
 
-/// What came of one such day.
+/// The result of one such day.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Storm {
     /// Tasks that ran.
@@ -23,7 +23,7 @@ pub struct Storm {
     pub machines: u32,
     /// Attempts that were lost with machines that were taken back.
     pub lost: u64,
-    /// Leaders that there were.
+    /// The number of leaders.
     pub leaders: u64,
     /// Attempts that the pool killed.
     pub killed: u64,

@@ -1,29 +1,29 @@
-//! The machines that a trace is played on, and who says how many there are.
+//! The machines that a trace is played on, and the policy that scales them.
 
 use proto::v1::Capacity;
 
-/// A pool as it would be set.
+/// The settings of the simulated pool.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Terms {
-    /// Machines that there are at least.
+    /// The minimum number of machines.
     pub min: u32,
-    /// Machines that there are at most; at least 1.
+    /// The maximum number of machines; at least 1.
     pub max: u32,
-    /// A machine that has had nothing for so long may go. Absent: as in a new pool.
+    /// The idle time after which a machine may be stopped. Absent: as in a new pool.
     pub idle_ms: Option<u64>,
-    /// How long one takes to start.
+    /// The boot time of a machine.
     pub boot_ms: u64,
     /// Work that may be queued for each machine before the pool starts another one. Absent: as in a new pool.
     pub backlog_ms: Option<u64>,
-    /// What each has. Without memory, none is reserved.
+    /// The capacity of each machine. Without memory, none is reserved.
     pub machine: Capacity,
-    /// Which share of the machines is taken back within an hour, 0 to below 1.
+    /// The fraction of machines that is reclaimed within an hour, 0 to below 1.
     pub spot_loss: f64,
     /// The seed of the random numbers.
     pub seed: u64,
 }
 
-/// What decides the number of machines.
+/// The policy that decides the number of machines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Policy {
     /// The grid's own pool.

@@ -1,13 +1,13 @@
-//! Jobs with their times: what a forecast is made of.
+//! Jobs with their times: the input of a forecast.
 
 mod swf;
 mod table;
 
 use proto::v1::Capacity;
 
-/// Jobs of one trace.
+/// The most jobs of one trace.
 pub const MOST_JOBS: usize = 1_000_000;
-/// Tasks of one trace: each is played.
+/// The most tasks of one trace: each is played.
 pub const MOST_TASKS: u64 = 10_000_000;
 /// A trace is this long at most, and so is a task: ten years.
 const LONGEST_SECONDS: f64 = 10.0 * 366.0 * 86_400.0;
@@ -23,17 +23,17 @@ pub struct Trace {
 /// One job: tasks that are submitted together, and ask for the same.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Job {
-    /// From the trace's beginning.
+    /// The submit time, from the trace's beginning.
     pub submit_ms: u64,
-    /// At least 1.
+    /// The number of tasks; at least 1.
     pub tasks: u32,
     /// Thousandths of a cpu, of each task.
     pub cpu_milli: u64,
     /// The memory of each task; 0: none is reserved.
     pub memory_mib: u64,
-    /// How long each task runs.
+    /// The run time of each task.
     pub run_ms: u64,
-    /// Empty: the default one.
+    /// The job's queue; empty: the default queue.
     pub queue: String,
 }
 
@@ -51,7 +51,7 @@ pub enum Malformed {
     /// The trace has too many jobs or tasks.
     #[error("a trace has at most {jobs} jobs and {tasks} tasks; cut it, e.g. to one month", jobs = MOST_JOBS, tasks = MOST_TASKS)]
     TooLong,
-    /// There is nothing to play.
+    /// The trace has no jobs.
     #[error("the trace has no jobs")]
     Empty,
 }
@@ -84,7 +84,7 @@ impl Trace {
         Self::new(if is_log { swf::read(text)? } else { table::read(text)? })
     }
 
-    /// In the order in which they are submitted.
+    /// The jobs, in the order in which they are submitted.
     pub fn jobs(&self) -> &[Job] {
         &self.jobs
     }
@@ -109,7 +109,7 @@ impl Trace {
 }
 
 impl Job {
-    /// Whether an empty machine has room for one of its tasks.
+    /// Whether an empty machine has room for one of the job's tasks.
     pub fn fits(&self, machine: &Capacity) -> bool {
         self.cpu_milli <= machine.cpu_milli && self.memory_mib <= machine.memory_mib
     }

@@ -1,8 +1,8 @@
-//! AWS's target tracking on the backlog per instance, as its documents describe it: what people have who don't let the grid decide.
+//! AWS's target tracking on the backlog per instance, as its documents describe it: the usual alternative to scaling by the grid.
 //!
-//! Every minute there is a figure: tasks that wait by instances in service. Three above the target in a row, and the group grows
-//! until the target is met; fifteen well below it, and it shrinks. Busy instances are protected, so that nothing is killed.
-//! Where the documents leave a choice, the one is taken that serves it better.
+//! The metric, sampled every minute, is waiting tasks per instance in service. After three samples in a row above the target the
+//! group grows to meet it; after fifteen well below, it shrinks. Busy instances are protected, so no task is killed. Where the
+//! documents leave a choice, the model favours target tracking.
 
 use proto::v1::Capacity;
 
@@ -26,12 +26,12 @@ pub(crate) struct Tracking {
     most: u32,
     high: u32,
     low: u32,
-    /// How many instances there are to be.
+    /// The group's desired capacity.
     desired: u32,
 }
 
 impl Tracking {
-    /// With the target that AWS advises, acceptable wait by mean run time, for each task that a machine runs at once. The wait is
+    /// Uses the target that AWS advises, acceptable wait by mean run time, for each task that a machine runs at once. The wait is
     /// that for a new machine: for tasks that take longer, one may wait behind each that runs.
     pub fn new(trace: &Trace, terms: &Terms) -> Self {
         let (mut tasks, mut run, mut cpus, mut memory) = (0.0, 0.0, 0.0, 0.0);

@@ -1,7 +1,7 @@
 //! A grid with simulated time: jobs, machines and workers around the coordinator's core.
 //!
-//! Time goes from one event to the next. Where nothing happens the core is asked less and less often for what it does by time
-//! alone, up to every few seconds: a day takes seconds then.
+//! Time jumps from one event to the next. Without events the core's ticks back off to one every few seconds, so a day is
+//! simulated in seconds.
 
 mod fleet;
 mod talk;
@@ -34,18 +34,18 @@ const DEFAULT_QUEUE: &str = "default";
 const LOOK_MS: u64 = 500;
 /// The longest interval between ticks while nothing happens.
 const SELDOM_MS: u64 = 8_000;
-/// Looks stay frequent for so long after a machine has become empty. Otherwise it would be stopped later than in a grid.
+/// Ticks stay frequent for so long after a machine has become empty. Otherwise it would be stopped later than in a grid.
 const EMPTIED_MS: u64 = 6_000;
 /// The clocks' time at the trace's beginning.
 const BEGIN_MS: u64 = 1_000_000;
-/// Nothing has started or ended for so long though something waits: it would wait for ever.
+/// A run counts as stuck when tasks wait and none has started or ended for this long.
 const PATIENCE_MS: u64 = 86_400_000;
-/// How long before its loss a Spot machine gets its notice.
+/// The time between a Spot machine's notice and its loss.
 const NOTICE_MS: u64 = 120_000;
-/// How long before its loss that machine stops its tasks.
+/// The time between the stop of that machine's tasks and its loss.
 const STOPPED_MS: u64 = 40_000;
 
-/// Why a trace wasn't played to its end.
+/// The reason why a trace wasn't played to its end.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Stuck {
     /// The coordinator refuses something.
@@ -56,12 +56,12 @@ pub enum Stuck {
     Waiting {
         /// The number of waiting tasks.
         waiting: u64,
-        /// When something started or ended last.
+        /// The time when an attempt started or ended last.
         since_seconds: u64,
     },
 }
 
-/// What happens at some time.
+/// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The trace's job at this place is submitted.
@@ -88,7 +88,7 @@ pub(crate) enum Event {
     Elect,
     /// The leader of this term is lost, unless it was already.
     Depose(u64),
-    /// Several machines are gone at once, without a word.
+    /// Several machines are gone at once, without notice.
     Storm,
 }
 
@@ -102,7 +102,7 @@ impl Event {
     }
 }
 
-/// The grid and all around it.
+/// The simulated grid, with its jobs, machines and event queue.
 #[derive(Debug)]
 pub(crate) struct World<'t> {
     pub leader: Leader,
@@ -116,17 +116,17 @@ pub(crate) struct World<'t> {
     events: BTreeMap<(u64, u64), Event>,
     /// The last number given to an event, a machine or a call.
     last: u64,
-    /// When the core is asked next, and how long after the last time.
+    /// The time of the core's next tick, and the interval since the last one.
     look: (u64, u64),
     /// Machines by internal number, which need not be the number in their name.
     pub machines: BTreeMap<u64, Machine>,
-    /// By the machine's name: the instance that a group has started for it, once.
+    /// The one instance that a group has started for each machine, by the machine's name.
     launched: BTreeMap<String, String>,
-    /// By call of a worker: its machine.
+    /// The machine of each worker's call.
     streams: BTreeMap<CallId, u64>,
-    /// By number of the job: its place in the trace.
+    /// The position of each job in the trace, by job number.
     jobs: BTreeMap<u64, usize>,
-    /// By call of a client that isn't answered yet: the place of the job that it submits, if it does.
+    /// The unanswered calls of clients; for a submit, with the job's position in the trace.
     asked: BTreeMap<CallId, Option<usize>>,
     unsubmitted: usize,
     progress_ms: u64,
@@ -230,7 +230,7 @@ impl<'t> World<'t> {
         self.leader.ask(call, request);
     }
 
-    /// Has something happen later.
+    /// Schedules an event after a delay.
     pub fn after(&mut self, span_ms: u64, event: Event) {
         let number = self.number();
         self.events.insert((self.now_ms.saturating_add(span_ms), number), event);
@@ -369,7 +369,7 @@ impl<'t> World<'t> {
         });
     }
 
-    /// What came of it, with all machines paid until now.
+    /// The outcome, with all machines billed until now.
     pub fn finish(mut self) -> Outcome {
         let numbers: Vec<u64> = self.machines.keys().copied().collect();
         numbers.into_iter().for_each(|number| self.remove(number));

@@ -19,7 +19,7 @@ pub async fn patient_config(patience: Duration) -> SdkConfig {
     storage::load(Access { attempt_timeout: Some(patience), ..Access::default() }).await
 }
 
-/// Why a call failed: in the service's own words where it has any, since what the SDK says by itself is only that it went wrong.
+/// The reason for a failed call: the service's own message if there is one, since the SDK's message has no details.
 pub fn why(error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> String {
     match (error.code(), error.message()) {
         (Some(code), Some(message)) => format!("{message} ({code})"),

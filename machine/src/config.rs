@@ -1,4 +1,4 @@
-//! The configuration of the worker or coordinator: as it was told, and what only the machine knows.
+//! The configuration of the worker or coordinator: the user data's settings, plus facts about the machine.
 
 use std::path::Path;
 
@@ -11,14 +11,14 @@ use crate::{
 
 const CLIENTS: u16 = 7070;
 const PEERS: u16 = 7170;
-/// Where a worker's state is that has no disk of its own.
+/// The state directory of a worker without a disk of its own.
 const STATE: &str = "/var/lib/millgrid-worker";
 /// The usual name of the grid's authority among the files.
 const CA: &str = "ca.pem";
-/// With this among the files, tasks may ask for the instance's metadata; `millgrid-metadata.service` looks for it too.
+/// The file that lets tasks read the instance's metadata; `millgrid-metadata.service` looks for it too.
 const TASKS_USE_ROLE: &str = "tasks-use-role";
 
-/// What goes into `/etc/millgrid`, for this machine. Whatever was told stays as it is.
+/// This machine's configuration for `/etc/millgrid`. Settings from the user data stay unchanged.
 pub fn complete(told: &UserData, facts: &Facts) -> Table {
     let mut config = told.config.clone();
     let mut add = |key: &str, value: String| {

@@ -1,4 +1,4 @@
-//! Block devices: which one a volume is, and what is on it.
+//! Block devices: finding a volume's device, and probing its content.
 
 use std::{
     fmt,
@@ -14,7 +14,7 @@ use crate::host::{Call, Failed, Host};
 
 /// The NVMe model name of instance stores.
 const INSTANCE_STORE: &str = "Amazon EC2 NVMe Instance Storage";
-/// How long to wait for the device of a volume that EC2 reports as attached.
+/// The time to wait for the device of a volume that EC2 reports as attached.
 const APPEARS: Duration = Duration::from_secs(60);
 const LOOK: Duration = Duration::from_millis(100);
 /// Bytes that are checked for zeros at each end of a device that `blkid` doesn't recognize.
@@ -31,7 +31,7 @@ pub struct Disk {
     pub array: Option<String>,
 }
 
-/// What is on a device.
+/// The content of a device.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
     /// No data: the device may be formatted.
@@ -40,7 +40,7 @@ pub enum Content {
     FileSystem(String),
     /// A member of a RAID array.
     ArrayMember,
-    /// Anything else.
+    /// Any other content.
     Other(String),
 }
 
@@ -55,7 +55,7 @@ impl fmt::Display for Content {
     }
 }
 
-/// What is wrong with a device.
+/// A failure to find or probe a device.
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
     /// EC2 reports the volume as attached, but the kernel has no device for it.
@@ -134,7 +134,7 @@ fn all(host: &Host, fact: &str, value: &str) -> Result<Vec<Disk>, Trouble> {
     Ok(disks)
 }
 
-/// What is on a device. It is blank only if `blkid` finds nothing and it [was never written](is_blank).
+/// The content of a device. It is blank only if `blkid` finds nothing and it [was never written](is_blank).
 pub async fn content(path: PathBuf) -> Result<Content, Trouble> {
     let said = Call::new("blkid", ["-p", "-o", "export"]).with([&path]).ask().await?;
     if said.code != Some(NOTHING) {

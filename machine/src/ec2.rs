@@ -1,8 +1,8 @@
 //! The few calls of EC2 that a machine makes for its volumes
 //! (docs.aws.amazon.com/AWSEC2/latest/APIReference).
 //!
-//! They are written by hand since AWS's own client for all of EC2 takes longer to compile than the rest of Millgrid
-//! (`docs/decisions/2026-12-22-machines-of-ec2.md`).
+//! The calls are written by hand since AWS's own client for all of EC2 takes longer to compile than the rest of
+//! Millgrid (`docs/decisions/2026-12-22-machines-of-ec2.md`).
 
 mod answers;
 
@@ -39,13 +39,13 @@ pub struct Ec2 {
 /// A volume of EBS.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Volume {
-    /// Its id, `vol-...`.
+    /// The volume's id, `vol-...`.
     pub id: String,
-    /// Its life cycle state.
+    /// The volume's life cycle state.
     pub state: VolumeState,
-    /// Its attachment to an instance, if any.
+    /// The volume's attachment to an instance, if any.
     pub attachment: Option<Attachment>,
-    /// Its tags.
+    /// The volume's tags.
     pub tags: BTreeMap<String, String>,
 }
 
@@ -59,11 +59,11 @@ pub enum VolumeState {
     Available,
     /// The volume is attached.
     InUse,
-    /// It is deleted, or its hardware failed and what was on it can't be had any more.
+    /// The volume is deleted, or its hardware failed and what was on it can't be had any more.
     Gone,
 }
 
-/// What ties a volume to an instance.
+/// A volume's attachment to an instance.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Attachment {
     /// The instance's id.
@@ -72,7 +72,7 @@ pub struct Attachment {
     pub device: String,
     /// Whether the status is `attached`, rather than attaching or detaching.
     pub settled: bool,
-    /// Whether it is deleted with the instance.
+    /// Whether the volume is deleted with the instance.
     pub ends_with_it: bool,
 }
 
@@ -88,9 +88,9 @@ pub struct Instance {
 /// A volume to be made; encrypted in any case.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct NewVolume {
-    /// In which availability zone.
+    /// The availability zone.
     pub zone: String,
-    /// Its size.
+    /// The volume's size.
     pub size_gib: u32,
     /// The EBS volume type, e.g. `gp3`.
     pub kind: String,
@@ -106,7 +106,7 @@ pub struct NewVolume {
     pub token: String,
 }
 
-/// Why a call failed.
+/// The reason why a call failed.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The request can't be signed, e.g. for lack of credentials.
@@ -188,7 +188,7 @@ impl Ec2 {
         self.ask(form, answers::nothing).await
     }
 
-    /// These instances, without those that EC2 doesn't know, or no longer.
+    /// Describes these instances, leaving out those that EC2 doesn't know.
     pub async fn instances(&self, ids: &[&str]) -> Result<BTreeMap<String, Instance>, Failure> {
         let mut form = Form::new(VERSION, "DescribeInstances");
         form.filter(1, "instance-id", ids);

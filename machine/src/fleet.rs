@@ -97,8 +97,8 @@ async fn list(client: &Client, group: &str) -> anyhow::Result<Vec<String>> {
     Ok(there.filter_map(|instance| instance.instance_id).collect())
 }
 
-/// Why a group lacks instances that its scaling policy has asked for. AWS says so only in the group's activities, newest first.
-/// The metrics are published by now, so a call that fails here is no error.
+/// The reason why a group lacks instances that its scaling policy has asked for. AWS says so only in the group's activities,
+/// newest first. The metrics are published by now, so a call that fails here is no error.
 async fn failed_launch(client: &Client, group: &str) -> Option<String> {
     let described = describe(client, group).await.ok()?;
     if usize::try_from(described.desired_capacity?).ok()? <= described.instances().len() {

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::aws;
 
 const GO_ON: &str = "CONTINUE";
-/// How many heartbeats are sent per heartbeat timeout.
+/// The number of heartbeats per heartbeat timeout.
 const SHARE: u32 = 3;
 /// The heartbeat timeout of a hook that specifies none.
 const USUAL: Duration = Duration::from_secs(3600);
@@ -26,12 +26,12 @@ pub enum Passage {
     Out,
 }
 
-/// Where a machine is relative to a transition.
+/// A machine's position relative to a transition.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LifeCycle {
     /// The machine has not reached the hook.
     Before,
-    /// Held by a hook.
+    /// A hook holds the machine.
     Held,
     /// The machine is past the hook, or in no group.
     Behind,
@@ -42,7 +42,7 @@ pub enum LifeCycle {
 pub struct Hooks {
     client: Client,
     instance: String,
-    /// When the next heartbeat is due.
+    /// The time when the next heartbeat is due.
     beat_at: Option<Instant>,
 }
 

@@ -25,13 +25,13 @@ pub struct Call {
     arguments: Vec<String>,
 }
 
-/// Why a program didn't do what it was called for.
+/// The failure of an external program.
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
     /// The program can't be started; most likely it isn't installed.
     #[error("can't start `{program}`: {error}; the machine's image has to have it")]
     NotStarted {
-        /// Its name.
+        /// The program's name.
         program: &'static str,
         /// The operating system's error.
         error: io::Error,
@@ -39,7 +39,7 @@ pub enum Failed {
     /// The program did not exit with code 0.
     #[error("`{call}` failed: {message}")]
     Refused {
-        /// What was called.
+        /// The program and its arguments.
         call: Call,
         /// The last line of its output.
         message: String,
@@ -49,12 +49,12 @@ pub enum Failed {
     Slow(Call),
 }
 
-/// What a program said, and its exit code.
+/// A program's output and exit code.
 #[derive(Debug)]
 pub struct Said {
-    /// Its exit code; none if a signal ended it.
+    /// The program's exit code; none if a signal ended it.
     pub code: Option<i32>,
-    /// Its standard output.
+    /// The program's standard output.
     pub output: String,
     error: String,
 }
@@ -65,7 +65,7 @@ impl Host {
         Self { root }
     }
 
-    /// Where a file of the system is: `path` is absolute.
+    /// The real location of a system file: `path` is absolute.
     pub fn at(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = path.as_ref();
         self.root.join(path.strip_prefix("/").unwrap_or(path))

@@ -1,4 +1,4 @@
-//! `millgrid-machine`: all that is EC2 about a machine of the grid. Its worker or coordinator knows nothing of it.
+//! `millgrid-machine`: the EC2-specific work on a machine, so that workers and coordinators need not know EC2.
 //!
 //! [`prepare`] runs once at boot, before them; [`watch`] as long as the machine lives. `docs/machines.md` is for operators.
 

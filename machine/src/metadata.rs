@@ -1,4 +1,4 @@
-//! What EC2 says to a machine about itself, by the instance metadata service, version 2
+//! A client of the instance metadata service, version 2
 //! (docs.aws.amazon.com/AWSEC2/latest/UserGuide/instancedata-data-categories.html).
 //!
 //! `AWS_EC2_METADATA_SERVICE_ENDPOINT` overrides the service's address. The client is AWS's own: it gets a token first,
@@ -22,21 +22,21 @@ pub struct Metadata {
 /// The identity and the placement of an instance.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Facts {
-    /// Its id, `i-...`.
+    /// The instance's id, `i-...`.
     pub instance: String,
-    /// E.g. `c7g.4xlarge`.
+    /// The instance type, e.g. `c7g.4xlarge`.
     pub instance_type: String,
-    /// Its availability zone.
+    /// The instance's availability zone.
     pub zone: String,
-    /// Its region.
+    /// The instance's region.
     pub region: String,
-    /// `spot` or `on-demand`.
+    /// The purchase option: `spot` or `on-demand`.
     pub lifecycle: String,
-    /// Its private IPv4 address.
+    /// The instance's private IPv4 address.
     pub address: String,
 }
 
-/// Why an item of metadata is unavailable.
+/// The reason why an item of metadata is unavailable.
 #[derive(Debug, thiserror::Error)]
 pub enum NoMetadata {
     /// No answer, or a refusal.
@@ -45,7 +45,7 @@ pub enum NoMetadata {
          program has to run on it, not in a container"
     )]
     Failed {
-        /// What was asked for.
+        /// The requested metadata path.
         path: String,
         /// The client's error.
         why: String,
@@ -53,7 +53,7 @@ pub enum NoMetadata {
     /// An item that every instance has is missing.
     #[error("the instance metadata service has no `{path}`; it has to be that of EC2")]
     Missing {
-        /// What was asked for.
+        /// The requested metadata path.
         path: String,
     },
 }
@@ -82,7 +82,7 @@ impl Metadata {
         Ok(self.ask(USER_DATA).await?.unwrap_or_default())
     }
 
-    /// One of the metadata, which may be absent.
+    /// Reads one item of metadata, which may be absent.
     pub async fn find(&self, name: &str) -> Result<Option<String>, NoMetadata> {
         self.ask(&format!("{META_DATA}{name}")).await
     }

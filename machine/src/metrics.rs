@@ -10,7 +10,7 @@ use crate::query::{self, Form};
 
 /// The version of the CloudWatch API.
 const VERSION: &str = "2010-08-01";
-/// `terraform/modules/pool` and `terraform/modules/iam` name it too.
+/// The metrics' namespace; `terraform/modules/pool` and `terraform/modules/iam` name it too.
 const NAMESPACE: &str = "Millgrid/Pools";
 /// The timeout of the request; by then the next values are due.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -15,19 +15,19 @@ use crate::{
 };
 
 const TABLE: &str = "/proc/self/mountinfo";
-/// As AWS recommends for EFS (docs.aws.amazon.com/efs/latest/ug/mounting-fs-nfs-mount-settings.html).
+/// AWS's recommended options for EFS (docs.aws.amazon.com/efs/latest/ug/mounting-fs-nfs-mount-settings.html).
 const NFS: &str = "nfsvers=4.1,rsize=1048576,wsize=1048576,hard,timeo=600,retrans=2,noresvport";
 
-/// How a blank device is formatted.
+/// The file system for a blank device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Format {
-    /// For durable data.
+    /// The file system for durable data.
     Ext4,
-    /// For scratch space: reflinks let inputs share blocks with the cache.
+    /// The file system for scratch space: reflinks let inputs share blocks with the cache.
     Xfs,
 }
 
-/// Why something isn't mounted.
+/// A failure to mount a file system.
 #[derive(Debug, thiserror::Error)]
 pub enum NotMounted {
     /// Another device is mounted at the mount point.
@@ -40,7 +40,7 @@ pub enum NotMounted {
     Occupied {
         /// The device.
         device: PathBuf,
-        /// What is there.
+        /// A description of the device's content.
         content: String,
     },
     /// A device can't be found or probed.

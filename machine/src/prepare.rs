@@ -1,4 +1,4 @@
-//! `millgrid-machine prepare`: from what the launch template says to a machine on which its program can start.
+//! `millgrid-machine prepare`: sets a machine up from its user data, so that its worker or coordinator can start.
 //!
 //! Each step is idempotent, so that the command can run again after a reboot or a partial failure.
 
@@ -43,7 +43,7 @@ pub struct Options {
     period: u64,
 }
 
-/// Why the machine isn't ready.
+/// The reason why the machine isn't ready.
 #[derive(Debug, thiserror::Error)]
 pub enum NotReady {
     /// The user data is invalid.

@@ -1,7 +1,7 @@
-//! Where tasks work: the machine's instance stores as one file system, else a volume of its own, else the root disk.
+//! Scratch space for tasks: the instance stores as one file system, else a volume of its own, else the root disk.
 //!
 //! Several instance stores are joined by the kernel's RAID 0: a worker has one scratch directory, and one task may need
-//! more room than one disk has. Nothing is lost by it: what is on any of them is gone with the machine anyway.
+//! more room than one disk has. RAID 0 risks little: data on instance stores is gone with the machine anyway.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use crate::{
 /// The array's name.
 const ARRAY: &str = "/dev/md/millgrid";
 
-/// What is to be done with the instance stores.
+/// The next step in setting up the instance stores.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     /// The machine has no instance stores.

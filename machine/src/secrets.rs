@@ -8,13 +8,13 @@ use tokio::time::{Instant, sleep};
 
 /// The timeout of one request.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// How long to retry in all; AWS throttles machines that start together.
+/// The time to retry in all; AWS throttles machines that start together.
 const IN_ALL: Duration = Duration::from_secs(120);
 const PAUSE: Duration = Duration::from_secs(2);
 /// A transient error, although AWS sends it with status 400.
 const THROTTLED: &str = "ThrottlingException";
 
-/// Why a secret isn't there.
+/// A failure to read a secret.
 #[derive(Debug, thiserror::Error)]
 #[error("the parameter `{name}` of AWS Systems Manager can't be read: {problem}")]
 pub struct NoSecret {

@@ -1,6 +1,6 @@
-//! What a machine is told: the user data of its launch template, in TOML.
+//! A machine's settings: the user data of its launch template, in TOML.
 //!
-//! No secret is in it, since everybody who may describe instances can read it.
+//! User data holds no secrets, since everybody who may describe instances can read it.
 
 use std::{
     collections::BTreeMap,
@@ -12,14 +12,14 @@ use toml::Table;
 
 /// AWS's own bound, before base64.
 const MOST_BYTES: usize = 16 << 10;
-/// Where a secret's value is: a parameter of AWS Systems Manager.
+/// The prefix of a secret's source: a parameter of AWS Systems Manager.
 const PARAMETER: &str = "ssm:";
 
 /// The validated user data.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct UserData {
-    /// Which program runs here.
+    /// The program that runs here.
     pub role: Role,
     /// The volume of a coordinator's slot, which outlives its machines.
     pub volume: Option<SlotVolume>,
@@ -39,7 +39,7 @@ pub struct UserData {
     pub config: Table,
 }
 
-/// What a machine is for.
+/// The role of a machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
@@ -53,9 +53,9 @@ pub enum Role {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SlotVolume {
-    /// The value of its tag.
+    /// The value of the volume's tag.
     pub slot: String,
-    /// Where it is mounted.
+    /// The mount point.
     pub mount: PathBuf,
     /// The size of the volume, if one has to be created.
     pub size_gib: u32,
@@ -70,11 +70,11 @@ pub struct SlotVolume {
     pub kms_key: Option<String>,
 }
 
-/// Where tasks work.
+/// The scratch space of tasks.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scratch {
-    /// Where it is mounted.
+    /// The mount point.
     pub mount: PathBuf,
     /// The size of the volume that is created if the machine has no instance stores; 0: use the root disk.
     #[serde(default)]
@@ -85,15 +85,15 @@ pub struct Scratch {
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Efs {
-    /// Its id.
+    /// The file system's id.
     pub file_system: String,
     /// The id of an access point, which exposes one folder as one user.
     pub access_point: Option<String>,
-    /// Where it is mounted.
+    /// The mount point.
     pub mount: PathBuf,
 }
 
-/// Why the user data is invalid.
+/// The reason why the user data is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum Wrong {
     /// A launch template can't hold so much.
@@ -109,7 +109,7 @@ pub enum Wrong {
         key: String,
         /// The value as it was given.
         value: String,
-        /// How to correct it.
+        /// A hint on how to correct the value.
         way_out: &'static str,
     },
 }
@@ -181,7 +181,7 @@ impl Role {
     /// All roles.
     pub const ALL: [Self; 2] = [Self::Worker, Self::Coordinator];
 
-    /// The name of its configuration, below `/etc/millgrid`.
+    /// The name of the role's configuration, below `/etc/millgrid`.
     pub fn config_file(self) -> &'static str {
         match self {
             Self::Worker => "worker.toml",

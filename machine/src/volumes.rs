@@ -1,7 +1,7 @@
-//! Volumes of EBS: the one of a coordinator's slot, which goes from machine to machine, and a worker's own.
+//! Volumes of EBS: that of a coordinator's slot, which goes from machine to machine, and a worker's own.
 //!
-//! [`next`] says what is to be done, given what there is; [`settle`] does it and looks again. A machine that dies
-//! anywhere in between leaves a volume that the next one finds by its tag.
+//! [`next`] chooses a step from the current state; [`settle`] does it and looks again. A machine that dies anywhere in
+//! between leaves a volume that the next one finds by its tag.
 
 mod orphans;
 mod step;
@@ -28,18 +28,18 @@ const UNLISTED: Duration = Duration::from_secs(60);
 /// Names that EC2 recommends for volumes of EBS: `/dev/sdf` to `/dev/sdp`.
 const DEVICES: std::ops::RangeInclusive<char> = 'f'..='p';
 
-/// What a volume is for.
+/// The purpose of a volume.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Purpose {
     /// The key of the volume's tag.
     pub tag: &'static str,
     /// The value of that tag.
     pub value: String,
-    /// Whether it is deleted with the machine.
+    /// Whether the volume is deleted with the machine.
     pub ends_with_machine: bool,
 }
 
-/// How long to wait.
+/// The timing of the wait for a volume.
 #[derive(Debug, Clone, Copy)]
 pub struct Patience {
     /// The total timeout, mostly spent waiting for a previous machine to release the volume.
@@ -48,7 +48,7 @@ pub struct Patience {
     pub pause: Duration,
 }
 
-/// Why there is no volume.
+/// A failure to obtain a volume.
 #[derive(Debug, thiserror::Error)]
 pub enum NoVolume {
     /// A call to EC2 failed.
@@ -60,9 +60,9 @@ pub enum NoVolume {
          delete the tag {tag} of the other", .volumes.join(" and ")
     )]
     Ambiguous {
-        /// The tag that they have in common.
+        /// The tag that the volumes have in common.
         tag: &'static str,
-        /// Its value.
+        /// The tag's value.
         value: String,
         /// The volumes' ids.
         volumes: Vec<String>,
@@ -70,9 +70,9 @@ pub enum NoVolume {
     /// The wait timed out.
     #[error("no volume for {tag}={value} after {} s: {reason}", .limit.as_secs())]
     Late {
-        /// The tag of what was waited for.
+        /// The tag of the awaited volume.
         tag: &'static str,
-        /// Its value.
+        /// The tag's value.
         value: String,
         /// The timeout.
         limit: Duration,
@@ -132,7 +132,7 @@ struct Search<'a> {
 enum Progress {
     /// The volume is attached to this instance.
     Found(String),
-    /// Something was done, or is waited for.
+    /// The volume is not ready yet, for this reason.
     Waits(String),
 }
 

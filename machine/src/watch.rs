@@ -46,7 +46,7 @@ pub struct Options {
     period: u64,
 }
 
-/// Why the watch can't start.
+/// The reason why the watch can't start.
 #[derive(Debug, thiserror::Error)]
 pub enum NotWatching {
     /// The instance metadata can't be read.
@@ -60,13 +60,13 @@ pub enum NotWatching {
     NotTold(#[from] NotTold),
 }
 
-/// What EC2 says under `spot/instance-action`.
+/// The metadata item `spot/instance-action`.
 #[derive(Debug, Clone, PartialEq, Deserialize)]
 struct InstanceAction {
     time: String,
 }
 
-/// What is known of the machine's end.
+/// The announced end of the machine, if any.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
     /// No end is announced.
@@ -112,7 +112,7 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
             }
             anyhow::Ok(())
         };
-        // Nothing ends this program: what went wrong is tried again.
+        // An error must not end this program: the next round tries again.
         let problem = round.await.err().map(|error| error.to_string()).unwrap_or_default();
         if !problem.is_empty() && problem != said {
             tracing::warn!("{problem}");

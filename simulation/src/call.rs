@@ -8,7 +8,7 @@ use proto::{
     v1::WorkerMessage,
 };
 
-/// Who opened a call.
+/// The party that opened a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
     Client { client: usize, operation: u64 },
@@ -31,7 +31,7 @@ pub(crate) struct Call {
     pub(crate) last_down_us: u64,
     /// For a read: the highest index that any replica knew to be committed when the read began.
     pub(crate) sees: Option<u64>,
-    /// When the newest renewal arrived at the leader, by nonce.
+    /// The time when the newest renewal arrived at the leader, by nonce.
     pub(crate) renewals: BTreeMap<u64, u64>,
 }
 

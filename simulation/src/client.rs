@@ -17,7 +17,7 @@ use crate::{
 
 /// Longest time that a client goes on with one operation, microseconds.
 pub(crate) const PATIENCE_US: u64 = 20_000_000;
-/// How long a client waits for an answer before it tries another coordinator.
+/// The time that a client waits for an answer before it tries another coordinator.
 pub(crate) const ANSWER_US: u64 = 4_000_000;
 
 /// One client and its current operation.
@@ -40,16 +40,16 @@ pub(crate) struct Operation {
     pub(crate) call: Option<CallId>,
 }
 
-/// What clients have been told of a job, and when.
+/// The answers that clients have had about a job, with their times.
 #[derive(Debug, Default)]
 pub(crate) struct Facts {
-    /// When an answer said that the job had ended.
+    /// The time when an answer said that the job had ended.
     pub(crate) over_us: Option<u64>,
-    /// When an answer said that the whole job was cancelled.
+    /// The time when an answer said that the whole job was cancelled.
     pub(crate) cancelled_us: Option<u64>,
-    /// Removed, said an answer at that time.
+    /// The time when an answer said that the job was removed.
     pub(crate) removed_us: Option<u64>,
-    /// A retry was asked for: it may have come back to life.
+    /// A retry was asked for: the job may have come back to life.
     pub(crate) retried: bool,
     pub(crate) at_most_once: bool,
 }

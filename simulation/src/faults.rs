@@ -1,4 +1,4 @@
-//! What goes wrong, and when.
+//! The choice and timing of injected faults.
 
 use bytes::Bytes;
 use proto::internal::{Command, NoteSilence, WorkerReport, command};
@@ -64,7 +64,7 @@ impl World {
                 // The leader is preferred, since cutting off a follower tests little.
                 let leader = self.members.iter().position(Member::leads).filter(|_| self.random.chance(700));
                 self.partition(leader.unwrap_or(member));
-                // Long enough, as a rule, for the others to elect a leader while the old one still thinks it is one.
+                // The cut usually lets the others elect a leader while the old one still believes that it leads.
                 let cut_us = self.random.between(300_000, 6_000_000);
                 self.after(cut_us, Event::Heal);
             }

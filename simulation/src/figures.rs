@@ -1,4 +1,4 @@
-//! What happened, in numbers.
+//! Statistics of simulated runs.
 
 use std::{collections::BTreeMap, fmt, ops::AddAssign};
 

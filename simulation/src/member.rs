@@ -28,7 +28,7 @@ pub(crate) struct Member {
     pub(crate) id: u64,
     /// The member's name, which outlives its disks.
     name: &'static str,
-    /// Absent while the process runs, and as long as the disk is empty.
+    /// The log's volume; absent while the process runs, and as long as the disk is empty.
     log: Option<MemoryVolume>,
     snapshots: Option<MemoryVolume>,
     pub(crate) process: Option<Process>,
@@ -38,11 +38,11 @@ pub(crate) struct Member {
     pub(crate) paused_until_us: u64,
     /// The longest time that a sync takes.
     pub(crate) sync_us: u64,
-    /// Its clock runs so many thousandths faster.
+    /// The member's clock runs so many thousandths faster.
     pub(crate) drift_permille: i64,
-    /// Its wall clock is ahead by so much.
+    /// The member's wall clock is ahead by so much.
     pub(crate) clock_off_ms: i64,
-    /// The newest rules that its release follows.
+    /// The newest rules that the member's release follows.
     pub(crate) newest_rules: u32,
     /// The segments of the history on this member's disk.
     pub(crate) segments: BTreeMap<u32, Bytes>,
@@ -58,7 +58,7 @@ pub(crate) struct Member {
     pub(crate) recovered_vote: (u64, u64),
 }
 
-/// What runs while the process lives.
+/// The state of a running coordinator process.
 pub(crate) struct Process {
     pub(crate) replica: Replica,
     log: MemoryLog,
@@ -66,14 +66,14 @@ pub(crate) struct Process {
     pub(crate) core: Core,
     /// Memberships, by the log index from which each applies.
     configurations: BTreeMap<u64, Configuration>,
-    /// Written, but not synced yet: what the log thread takes next.
+    /// Log work that the log thread takes next.
     waiting: Vec<LogWork>,
-    /// Appended, and being synced.
+    /// Log work that is appended and being synced.
     syncing: Vec<LogWork>,
     pub(crate) leader: Option<u64>,
-    /// Since when its core leads, if it does.
+    /// The time since which the core leads, if it does.
     pub(crate) led_since_us: Option<u64>,
-    /// What its machine's clocks show while it is driven.
+    /// The machine's clock readings while the process is driven.
     now_ms: u64,
     wall_ms: i64,
 }
@@ -117,13 +117,13 @@ pub(crate) enum Wish {
 }
 
 impl Member {
-    /// CLOCK_BOOTTIME of its machine, milliseconds.
+    /// CLOCK_BOOTTIME of the member's machine, milliseconds.
     pub(crate) fn now_ms(&self, now_us: u64) -> u64 {
         let drifted = i128::from(now_us) * (1_000 + i128::from(self.drift_permille)) / 1_000;
         u64::try_from(drifted / 1_000).unwrap_or(0) + self.id * 1_000
     }
 
-    /// What its wall clock shows.
+    /// The reading of the member's wall clock.
     fn wall_ms(&self, now_us: u64) -> i64 {
         wall(now_us) + self.clock_off_ms
     }
@@ -131,7 +131,7 @@ impl Member {
     /// Starts the process from what its disks hold.
     ///
     /// # Errors
-    /// When they can't be trusted, which no crash that is simulated may come to.
+    /// When the disks can't be trusted, which no crash that is simulated may come to.
     pub(crate) fn start(
         &mut self,
         plant: Option<Plant>,
@@ -187,7 +187,7 @@ impl Member {
         Ok(())
     }
 
-    /// Whether its core runs and believes that it leads.
+    /// Whether the member's core runs and believes that it leads.
     pub(crate) fn leads(&self) -> bool {
         self.process.as_ref().is_some_and(|process| process.core.leads())
     }
@@ -238,7 +238,7 @@ impl Member {
         wishes
     }
 
-    /// The sync that was asked for is done.
+    /// Completes the requested sync.
     pub(crate) fn synced(&mut self, plant: Option<Plant>) {
         let Some(process) = &mut self.process else { return };
         process.log.sync().expect("memory syncs");
@@ -394,7 +394,7 @@ impl Process {
         }
     }
 
-    /// What the log thread does before it syncs.
+    /// Appends the waiting work, as the log thread does before it syncs.
     fn write_waiting(&mut self, plant: Option<Plant>) {
         self.syncing = std::mem::take(&mut self.waiting);
         for work in &self.syncing {

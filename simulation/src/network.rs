@@ -1,4 +1,4 @@
-//! Who reaches whom, how slowly.
+//! The simulated network: partitions, loss and delay.
 
 use std::collections::BTreeSet;
 
@@ -52,7 +52,7 @@ impl Network {
         !self.cut.iter().any(|(from, to)| [from, to].contains(&&Node::Worker(worker)))
     }
 
-    /// How long a message is under way.
+    /// The delay of one message.
     pub(crate) fn delay(&self, random: &mut Random) -> u64 {
         50 + random.skewed(self.delay_us)
     }

@@ -1,4 +1,4 @@
-//! What must never be: the invariants, checked against the committed log itself and against what really ran.
+//! The invariants, checked against the committed log itself and against what really ran.
 //!
 //! The oracle applies each committed entry once, as soon as any replica has it, to a state of its own. So it knows
 //! what every replica's state must be, which ends were accepted, and what became of every acknowledged call.
@@ -28,9 +28,9 @@ use crate::{figures::Figures, workload::Workload};
 /// An invariant that broke.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// Its name in the list of promises, e.g. `I3`.
+    /// The invariant's name in the list of promises, e.g. `I3`.
     pub invariant: &'static str,
-    /// What was seen.
+    /// The observation that breaks it.
     pub detail: String,
 }
 
@@ -40,7 +40,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The log's meaning, and what really happened.
+/// A reference state built from the log, and a record of what really ran.
 #[derive(Debug)]
 pub(crate) struct Oracle {
     pub(crate) state: State,
@@ -58,7 +58,7 @@ pub(crate) struct Oracle {
     /// Jobs whose removal the log has accepted.
     pub(crate) removed: BTreeSet<u64>,
     owed: outbox::Owed,
-    /// Of the saturated queues, where there are any.
+    /// The fairness check of the saturated queues, where there are any.
     fairness: Option<Fairness>,
     /// The exit code that each started process really had; absent while it runs.
     truths: BTreeMap<Key, Option<i32>>,
@@ -165,7 +165,7 @@ impl Oracle {
         self.state.sessions().map(|session| leases(session.id)).collect()
     }
 
-    /// What a job waits for, in words.
+    /// A description of why a job has not ended.
     pub(crate) fn why_not_ended(&self, job: u64) -> String {
         let summary = self.state.explain(job, None, &[]).map(|explanation| explanation.summary).unwrap_or_default();
         let tasks = self.state.tasks(job, &[], &[], true, 0, 10).map(|(tasks, _)| tasks).unwrap_or_default();
@@ -297,7 +297,7 @@ impl Oracle {
         }
     }
 
-    /// What a replica computed of its whole state after an index.
+    /// Checks a replica's digest of its whole state after an index.
     pub(crate) fn digest_of_all(&mut self, member: u64, index: u64, digest: [u8; 32], figures: &mut Figures) {
         match self.wholes.get(&index) {
             Some(expected) if *expected == digest => figures.wholes += 1,

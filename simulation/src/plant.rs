@@ -41,7 +41,7 @@ pub enum Plant {
 }
 
 impl Plant {
-    /// Whether it changes what a leader proposes.
+    /// Whether the bug changes what a leader proposes.
     pub(crate) fn tampers(self) -> bool {
         matches!(
             self,
@@ -54,7 +54,7 @@ impl Plant {
         )
     }
 
-    /// What it is called on the command line.
+    /// The bug's name on the command line.
     pub fn name(self) -> String {
         self.to_possible_value().expect("no variant is skipped").get_name().to_owned()
     }

@@ -32,7 +32,7 @@ impl Store {
         }
     }
 
-    /// Which attempt wrote the object of that name.
+    /// The attempt that wrote the object of that name.
     pub(crate) fn object(&self, key: &str) -> Option<Key> {
         self.objects.get(key).copied()
     }

@@ -30,18 +30,18 @@ pub(crate) struct Worker {
     /// The worker is not restarted before this time.
     pub(crate) gone_until_us: u64,
     pub(crate) drift_permille: i64,
-    /// The coordinator that it talks to.
+    /// The coordinator that the worker talks to.
     pub(crate) coordinator: usize,
-    /// Its newest stream, and the call that carries it.
+    /// The worker's newest stream, and the call that carries it.
     pub(crate) stream: Option<(u64, CallId)>,
     pub(crate) keeper: Table<Arc<Task>>,
-    /// What its keeper's timer is set to.
+    /// The due time of the keeper's timer.
     pub(crate) due_ms: Option<u64>,
-    /// Its keeper's timer doesn't ring any more: a planted bug.
+    /// The keeper's timer doesn't ring any more: a planted bug.
     pub(crate) forgetful: bool,
     /// The running processes.
     pub(crate) processes: BTreeMap<Key, Process>,
-    /// How many processes the keeper can queue behind a running one; 0 or 1 for earlier releases.
+    /// The number of processes the keeper can queue behind a running one; 0 or 1 for earlier releases.
     pub(crate) follows: usize,
 }
 
@@ -86,18 +86,18 @@ impl Worker {
         Self { name: self.name.clone(), is_off: true, ..Self::new(number, cpus, -self.drift_permille) }
     }
 
-    /// CLOCK_BOOTTIME of its machine, milliseconds.
+    /// CLOCK_BOOTTIME of the worker's machine, milliseconds.
     pub(crate) fn now_ms(&self, now_us: u64) -> u64 {
         let drifted = i128::from(now_us) * (1_000 + i128::from(self.drift_permille)) / 1_000;
         u64::try_from(drifted / 1_000).unwrap_or(0) + 7_000
     }
 
-    /// What its clocks show.
+    /// The readings of the worker's clocks.
     pub(crate) fn now(&self, now_us: u64) -> Now {
         Now { boot_ms: self.now_ms(now_us), wall_ms: wall(now_us) }
     }
 
-    /// When its own clock shows `local_ms`.
+    /// The simulated time at which the worker's clock shows `local_ms`.
     pub(crate) fn when_us(&self, local_ms: u64) -> u64 {
         let local_us = i128::from(local_ms.saturating_sub(7_000)) * 1_000;
         u64::try_from(local_us * 1_000 / (1_000 + i128::from(self.drift_permille))).unwrap_or(0) + 1_000

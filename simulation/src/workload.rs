@@ -1,4 +1,4 @@
-//! What clients ask of the grid, and what goes wrong meanwhile. Most seeds have a bit of everything; in every fourth,
+//! The clients' workloads, and the faults that go with them. Most seeds have a bit of everything; in every fourth,
 //! queues of different weights are kept saturated, so that their shares can be measured.
 
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use proto::v1::{
 
 use crate::{client::Known, random::Random};
 
-/// Until then the queues stay saturated; then their jobs are cancelled.
+/// The queues stay saturated until this time; then their jobs are cancelled.
 const SATURATED_US: u64 = 170_000_000;
 /// Tasks of each queue: far more than can end by then.
 const TASKS: u64 = 50_000;
@@ -25,7 +25,7 @@ pub(crate) enum Workload {
     Saturated(Saturation),
 }
 
-/// Which processes suffer faults.
+/// The processes that suffer faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Faults {
     None,
@@ -49,7 +49,7 @@ pub(crate) struct Saturation {
     pub(crate) quick: bool,
 }
 
-/// What one queue is loaded with.
+/// The load of one queue.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {
     pub(crate) weight: u32,
@@ -59,7 +59,7 @@ pub(crate) struct Load {
     pub(crate) run_us: (u64, u64),
 }
 
-/// What a client does next.
+/// A client's next step.
 pub(crate) enum Next {
     Ask(Box<Request>),
     /// Look again in a while.

@@ -36,7 +36,7 @@ use crate::{
 const TICK_US: u64 = 50_000;
 /// Faults happen for so long.
 const FAULTS_US: u64 = 90_000_000;
-/// Everything has to drain within so long after the last fault.
+/// All work has to drain within so long after the last fault.
 const DRAIN_US: u64 = 400_000_000;
 
 /// The result of one seed.
@@ -44,13 +44,13 @@ const DRAIN_US: u64 = 400_000_000;
 pub struct Run {
     /// The first invariant that broke.
     pub violation: Option<Violation>,
-    /// What happened, in numbers.
+    /// The run's statistics.
     pub figures: Figures,
     /// A hash of everything that happened, in order.
     pub history: [u8; 32],
 }
 
-/// Something that will happen.
+/// A scheduled event of the simulation.
 #[derive(Debug)]
 pub(crate) enum Event {
     MemberTick { member: usize, boot: u64 },
@@ -128,7 +128,7 @@ impl World {
         }
         let workload = Workload::of(seed, &mut random);
         let has_extras = extras::are_in(seed, plant);
-        // Where shares are measured, enough ends in a minute.
+        // Runs that measure shares need more capacity, so that enough attempts end in a minute.
         let more = u64::from(workload.saturation().is_some());
         let workers = random.between(2 + more, 4);
         let workers: Vec<Worker> = (0..workers as usize)
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// Runs it to its end.
+    /// Runs the simulation to its end.
     pub fn run(mut self) -> Run {
         for member in 0..3 {
             self.restart(member);
@@ -434,7 +434,7 @@ impl World {
         }
     }
 
-    /// What has to hold when everything is over.
+    /// Checks the invariants of the final state.
     fn check_end(&mut self) {
         if self.oracle.violation.is_some() {
             return;

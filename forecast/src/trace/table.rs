@@ -5,7 +5,7 @@ use super::{Job, MOST_JOBS, Malformed, milliseconds};
 const COLUMNS: [&str; 5] = ["submit_seconds", "tasks", "cpus", "memory_mib", "seconds"];
 /// Thousandths of a cpu that a task may ask for.
 const MOST_CPU_MILLI: f64 = 1e9;
-/// Letters of a queue's name.
+/// The maximum length of a queue's name.
 const QUEUE_NAME: usize = 128;
 
 pub fn read(text: &[u8]) -> Result<Vec<Job>, Malformed> {

@@ -1,4 +1,4 @@
-//! Machines come and go: as the pool's fleet is told, as target tracking decides, and as AWS takes them back.
+//! Starts and ends of machines: by the pool's orders, by target tracking, and by Spot reclaims.
 
 use coordinator_core::{CallId, FleetDone, FleetOrder, FleetTask, Input};
 
@@ -11,7 +11,7 @@ use crate::{
 const HOUR_MS: f64 = 3_600_000.0;
 
 impl World<'_> {
-    /// A machine is there, and joins once it has started.
+    /// Adds a machine, which joins once it has booted.
     pub(super) fn launch(&mut self, boot_ms: u64) {
         let number = self.number();
         let name = format!("machine-{number}");
@@ -33,7 +33,7 @@ impl World<'_> {
         }
     }
 
-    /// The machine isn't there any more, and isn't paid for.
+    /// Removes a machine and ends its billing.
     pub(super) fn remove(&mut self, number: u64) {
         let Some(machine) = self.machines.remove(&number) else { return };
         self.outcome.machine_ms += self.now_ms - machine.since_ms;
@@ -56,7 +56,7 @@ impl World<'_> {
         self.after(pause_ms, Event::Connect(number));
     }
 
-    /// The coordinator tells its fleet something.
+    /// Handles an order from the coordinator to its fleet.
     pub(super) fn ordered(&mut self, order: FleetOrder) {
         let term = self.leader.term();
         if self.faults.loses_leader(&mut self.chance) {
@@ -72,7 +72,7 @@ impl World<'_> {
         self.after(late_ms, Event::Carry(order, term));
     }
 
-    /// The fleet does what it was told, or half of it.
+    /// Carries out a fleet order, unless an injected fault prevents it.
     pub(super) fn carry_out(&mut self, order: FleetOrder, term: u64) {
         let fault = self.faults.fault(&mut self.chance);
         let done = match order.task {
@@ -131,7 +131,7 @@ impl World<'_> {
         self.settle();
     }
 
-    /// Some machines are gone at once, without a word.
+    /// Removes several machines at once, without notice.
     pub(super) fn storm(&mut self) {
         let numbers: Vec<u64> = self.machines.keys().copied().collect();
         for number in numbers {

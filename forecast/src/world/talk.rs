@@ -1,4 +1,4 @@
-//! What workers and the leader tell each other, and what comes of it.
+//! The exchange of messages between workers and the leader.
 
 use coordinator_core::{CallId, Input};
 use proto::v1::{AttemptKey, Cause};

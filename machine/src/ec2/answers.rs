@@ -139,7 +139,7 @@ mod tests {
     #![allow(clippy::unwrap_used)]
     use super::*;
 
-    /// As EC2's documentation of `DescribeVolumes` shows it, with a second volume.
+    /// The example from EC2's documentation of `DescribeVolumes`, with a second volume.
     const VOLUMES: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
 <DescribeVolumesResponse xmlns="http://ec2.amazonaws.com/doc/2016-11-15/">
    <requestId>59dbff89-35bd-4eac-99ed-be587EXAMPLE</requestId>

@@ -1,4 +1,4 @@
-//! What is to be done next for a volume, given what there is.
+//! Chooses the next step for a volume from its state in EC2.
 
 use std::collections::BTreeMap;
 
@@ -66,7 +66,7 @@ pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str
     }
     match instances.get(holder).map(|instance| instance.state.as_str()) {
         Some("stopped") => Step::Detach { volume: id, instance: holder.clone() },
-        // EC2 detaches it once the instance is terminated.
+        // EC2 detaches the volume once the instance is terminated.
         Some(state) => Step::Wait(format!("{id} belongs to {holder}, which is {state}; stop or terminate that one")),
         None => Step::Wait(format!("{id} belongs to {holder}, of which EC2 says nothing")),
     }
@@ -81,7 +81,7 @@ fn choose<'a>(volumes: &'a [Volume], me: &str) -> Result<Option<&'a Volume>, Vec
     }
     let used: Vec<&Volume> = alive.iter().copied().filter(|volume| volume.tags.contains_key(USED)).collect();
     match used.as_slice() {
-        // All are blank. Taking the lowest id makes concurrent machines agree.
+        // All volumes are blank. Taking the lowest id makes concurrent machines agree.
         [] => Ok(alive.into_iter().min_by(|one, other| one.id.cmp(&other.id))),
         [one] => Ok(Some(one)),
         more => Err(more.iter().map(|volume| volume.id.clone()).collect()),

@@ -19,7 +19,7 @@ const NOTICE: &str = "spot-notice.json";
 const NEW: &str = "spot-notice.json.new";
 /// The file that a worker writes once it has nothing left to do after a notice.
 const EMPTY: &str = "spot-notice.done";
-/// Held by the agent while it runs, and by the keeper while it or any task does.
+/// The locks held by the agent while it runs, and by the keeper while it or any task does.
 const LOCKS: [&str; 2] = ["agent.lock", "keeper.lock"];
 
 /// The worker of this machine.
@@ -31,7 +31,7 @@ pub struct Worker {
     told: Option<i64>,
 }
 
-/// The worker can't be told.
+/// A failure to notify the worker.
 #[derive(Debug, thiserror::Error)]
 pub enum NotTold {
     /// The worker's configuration names no state directory.

@@ -56,7 +56,7 @@ impl Machine {
         machine
     }
 
-    /// A path of its own.
+    /// A path below the machine's root.
     fn at(&self, path: &str) -> PathBuf {
         self.folder.path().join("root").join(path)
     }
@@ -73,7 +73,7 @@ impl Machine {
         command
     }
 
-    /// Prepares it; whether that went well, and what was said.
+    /// Runs `prepare`; returns whether it succeeded, and its messages.
     fn prepare(&self) -> (bool, String) {
         let Output { status, stderr, .. } =
             self.command("prepare").args(["--patience", "20", "--period", "20"]).output().unwrap();

@@ -43,12 +43,12 @@ class AsyncJob:
 
     @property
     def state(self) -> Awaitable[str]:
-        """To be awaited: its state now."""
+        """The job's current state; awaitable."""
         return asyncio.to_thread(lambda: self.sync.state)
 
     @property
     def task_count(self) -> Awaitable[int]:
-        """To be awaited: how many tasks it has."""
+        """The number of the job's tasks; awaitable."""
         return asyncio.to_thread(lambda: self.sync.task_count)
 
     async def info(self) -> JobInfo:
@@ -56,15 +56,15 @@ class AsyncJob:
         return await asyncio.to_thread(self.sync.info)
 
     async def tasks(self, indexes: str | int | range | None = None, *, attempts: bool = False) -> Tasks:
-        """Its tasks, or some of them."""
+        """The job's tasks, or some of them."""
         return await asyncio.to_thread(self.sync.tasks, indexes, attempts=attempts)
 
     async def explain(self, index: int | None = None) -> Explanation:
-        """Why the job, or its task `index`, waits or has failed, or where it runs."""
+        """The reason why the job, or its task `index`, waits or has failed, or where it runs."""
         return await asyncio.to_thread(self.sync.explain, index)
 
     async def reported(self, index: int | None = None) -> Progress | None:
-        """What its running tasks, or its task `index`, have reported of their progress; `None` if nothing."""
+        """The progress that the job's running tasks, or its task `index`, have reported; `None` if none."""
         return await asyncio.to_thread(self.sync.reported, index)
 
     async def plot(self) -> Plot:
@@ -72,7 +72,7 @@ class AsyncJob:
         return await asyncio.to_thread(self.sync.plot)
 
     async def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
-        """The objects that its tasks have published."""
+        """The objects that the job's tasks have published."""
         return await asyncio.to_thread(self.sync.outputs, indexes)
 
     async def wait(self, timeout: float | None = None) -> AsyncJob:
@@ -108,17 +108,17 @@ class AsyncJob:
         return self
 
     async def progress(self, **options: Any) -> AsyncJob:
-        """Shows how its tasks go on until it has ended; options are those of `Job.progress`."""
+        """Shows how the job's tasks go on until it has ended; options are those of `Job.progress`."""
         await asyncio.to_thread(lambda: self.sync.progress(**options))
         return self
 
     async def raise_for_status(self) -> AsyncJob:
-        """Raises `JobFailed` if it ended without success."""
+        """Raises `JobFailed` if the job ended without success."""
         await asyncio.to_thread(self.sync.raise_for_status)
         return self
 
     async def results(self, timeout: float | None = None) -> list[Any]:
-        """What the calls of a job of functions returned, in their order; waits for them."""
+        """The return values of a job of functions, in their order; waits for them."""
         await self.wait(timeout)
         values: list[Any] = await asyncio.to_thread(self.sync.results)
         return values
@@ -128,7 +128,7 @@ class AsyncJob:
         return _iterate(lambda: self.sync.events(tasks=tasks))
 
     def logs(self, index: int | None = None, **options: Any) -> AsyncIterator[LogLine]:
-        """What its tasks wrote, line by line; options are those of `Job.logs`."""
+        """The output of the job's tasks, line by line; options are those of `Job.logs`."""
         return _iterate(lambda: self.sync.logs(index, **options))
 
     async def cancel(self, indexes: str | int | range | None = None, *, reason: str = "", cascade: bool = False) -> int:
@@ -141,7 +141,7 @@ class AsyncJob:
         return self
 
     async def hold(self) -> AsyncJob:
-        """Has none of its tasks started until `release`."""
+        """Has none of the job's tasks started until `release`."""
         await asyncio.to_thread(self.sync.hold)
         return self
 
@@ -151,7 +151,7 @@ class AsyncJob:
         return self
 
     async def set(self, **options: Any) -> AsyncJob:
-        """Changes what can be changed before it has ended; options are those of `Job.set`."""
+        """Changes the settings of a job that has not ended; options are those of `Job.set`."""
         await asyncio.to_thread(self.sync.set, **options)
         return self
 

@@ -1,8 +1,8 @@
 """BLAKE3, by which the grid knows what lies on S3. The standard library hasn't got it.
 
-This is for the lists of outputs, some kilobytes each, at a few milliseconds a kilobyte. Long ones are hashed all chunks
-at once where there is numpy, and all are faster where there is the package `blake3`. Written after section 2 of the
-paper (github.com/BLAKE3-team/BLAKE3-specs).
+This implementation is for the lists of outputs, some kilobytes each, at a few milliseconds a kilobyte. Long ones are
+hashed all chunks at once where there is numpy, and all are faster where there is the package `blake3`. Written after
+section 2 of the paper (github.com/BLAKE3-team/BLAKE3-specs).
 """
 
 from __future__ import annotations

@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
 
-#: What a certificate names that a coordinator issued, which is renewed by showing it.
+#: The marker of a certificate that a coordinator issued, and that is renewed by presenting it.
 _ISSUED = b"urn:millgrid:grant:"
 #: After a renewal that failed, the next try is made so many seconds later at most.
 _AGAIN = 30.0
@@ -21,7 +21,7 @@ _LOOK = 0.25
 
 
 def validity(pem: bytes) -> tuple[datetime.datetime, datetime.datetime] | None:
-    """From when until when the first certificate in a PEM text is valid; none if that can't be read."""
+    """The validity period of the first certificate in a PEM text; none if that can't be read."""
     times = re.search(rb"(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z", _der(pem))
     if not times:
         return None
@@ -43,7 +43,7 @@ def _der(pem: bytes) -> bytes:
 
 @dataclass(frozen=True)
 class Certificate:
-    """A certificate with its key, and the authorities that its holder believes."""
+    """A certificate with its key, and the authorities that its holder trusts."""
 
     ca: bytes
     cert: bytes
@@ -51,7 +51,7 @@ class Certificate:
 
     @cached_property
     def window(self) -> tuple[float, float] | None:
-        """The last third of its life, in seconds since the Unix epoch; none for one that was made by hand."""
+        """The last third of the certificate's life, in seconds since the Unix epoch; none for one made by hand."""
         times = validity(self.cert)
         if times is None or _ISSUED not in _der(self.cert):
             return None
@@ -64,9 +64,9 @@ class Renewal:
 
     def __init__(self, first: Certificate, files: tuple[Path, Path, Path] | None) -> None:
         self.current = first
-        #: Of authorities, certificate and key; the user's other programs share them.
+        #: The files of authorities, certificate and key; the user's other programs share them.
         self._files = files
-        #: What they held when they were last used. It differs from `current` where they can't be written.
+        #: The files' content when they were last used. It differs from `current` where they can't be written.
         self._stored = first
         self._looked = time.monotonic()
         self._asked = 0.0

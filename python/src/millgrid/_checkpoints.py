@@ -17,7 +17,7 @@ from typing import Any
 
 from ._calls.failures import CHECKPOINT
 
-#: What is to be called next: function, arguments, keyword arguments.
+#: The call that resumes from a checkpoint: function, arguments, keyword arguments.
 Call = tuple[Callable[..., Any], tuple[Any, ...], dict[str, Any]]
 #: Largest checkpoint, pickled. It travels in the attempt's log, and is in memory several times on its way there.
 MAX_BYTES = 64 << 20
@@ -51,7 +51,7 @@ def resumed(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
             error = TimeoutError(f"the time was over; {then}")
             setattr(error, CHECKPOINT, left)
             ended.append(error)
-            # Raised inside the function, which may have something to close.
+            # The exception is raised inside the function, which may have something to close.
             raise SystemExit(1)
 
     before = signal.signal(signal.SIGTERM, end)

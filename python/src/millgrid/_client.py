@@ -1,4 +1,4 @@
-"""The client: where everything begins."""
+"""The client: the entry point of the package."""
 
 from __future__ import annotations
 

@@ -23,7 +23,7 @@ _LINES = 1000
 
 
 class Belonging:
-    """Which cluster one client belongs to."""
+    """The cluster that one client belongs to."""
 
     def __init__(self, settings: Settings) -> None:
         self._lock = threading.Lock()
@@ -44,7 +44,7 @@ class Belonging:
         """Asks a coordinator who it is. False: it has no cluster yet, and is to be asked again.
 
         Raises:
-            IdentityError: It is of another cluster.
+            IdentityError: The coordinator is of another cluster.
         """
         member = ask(cluster.GetMemberRequest())
         found = member.cluster_id
@@ -62,7 +62,7 @@ class Belonging:
             # One coordinator that was made a grid of its own by mistake must not stand for all endpoints from now on.
             if not self._remembered and len(member.members) >= len(self._endpoints):
                 self._remembered = True
-                # Where it can't be written down, this process knows it all the same.
+                # If the file can't be written, this process still remembers the cluster.
                 with contextlib.suppress(OSError):
                     self._remember()
         return True

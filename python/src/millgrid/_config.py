@@ -1,4 +1,4 @@
-"""Which grid to talk to: argument, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order."""
+"""The choice of a grid: argument, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ DEV_CONTEXT = "dev"
 _SOON = datetime.timedelta(days=14)
 #: The scheme of a worker's socket, on which it takes calls of its tasks.
 SOCKET = "unix:"
-#: Where a task finds the secret that it shows there. It is read for each call: a process may do several tasks.
+#: The variable with the token that a task presents there. It is read for each call: a process may do several tasks.
 TASK_TOKEN = "MILLGRID_TASK_TOKEN"
 _KEYS = {"endpoints", "ca", "cert", "key", "queue", "output"}
 
 
 @dataclass(frozen=True)
 class Settings:
-    """How to reach a grid, and as whom."""
+    """The endpoints of a grid and the client's credentials."""
 
     endpoints: tuple[str, ...]
     ca: bytes
@@ -42,11 +42,11 @@ class Settings:
     key: bytes
     #: The queue of jobs that name none; empty: `default`.
     queue: str = ""
-    #: Whether it is a grid of `millgrid dev`, whose tasks see the caller's files.
+    #: Whether the grid is one of `millgrid dev`, whose tasks see the caller's files.
     dev: bool = False
     #: `dev`'s state directory, where its S3 endpoint's credentials are; only of the default one.
     dev_state: Path | None = None
-    #: Where authorities, certificate and key were read.
+    #: The files from which authorities, certificate and key were read.
     files: tuple[Path, Path, Path] | None = None
     #: Whether that endpoint is used even where the environment names another.
     dev_storage: bool = False
@@ -123,7 +123,7 @@ def load(
     # The authority of `dev` lies in its state directory: STATE/ca/ca.pem.
     state = Path(values["ca"]).parent.parent if default_dev and "ca" in values else None
     if state is not None and _is_stopped(state):
-        # Calls would wait in vain: nobody starts it but its user.
+        # Calls would wait in vain: nobody starts the grid but its user.
         raise ConfigurationError("the grid of `millgrid dev` is stopped", hint="start it with `millgrid dev`")
     return Settings(endpoints, pem["ca"], pem["cert"], pem["key"], values.get("queue") or "", dev, state, kept)
 
@@ -136,7 +136,7 @@ def _is_stopped(state: Path) -> bool:
 
 
 def _read(path: Path) -> dict[str, Any]:
-    """What a file says; nothing if it isn't there."""
+    """Reads a configuration file; nothing if it isn't there."""
     try:
         text = path.read_text(encoding="utf-8-sig")
     except FileNotFoundError:
@@ -150,7 +150,7 @@ def parse(text: str, path: Path) -> dict[str, Any]:
     """Reads the text of a configuration file; the table always has `context`.
 
     Raises:
-        ConfigurationError: It is no TOML, or has a field that doesn't exist.
+        ConfigurationError: The text is no TOML, or has a field that doesn't exist.
     """
     hint = "a context has endpoints, ca, cert, key, queue and output; `current` names the one to use"
     try:
@@ -190,7 +190,7 @@ def _look_at_certificate(pem: bytes) -> None:
     """Warns of a certificate that ends soon.
 
     Raises:
-        ConfigurationError: It has ended: no coordinator would answer.
+        ConfigurationError: The certificate has ended: no coordinator would answer.
     """
     times = validity(pem)
     if times is None:

@@ -32,7 +32,7 @@ def is_inline() -> bool:
 
 
 def client() -> Client:
-    """That of the innermost `with millgrid.dev()`, else the configured one, else a new one, which is kept."""
+    """The client of the innermost `with millgrid.dev()`, else the configured one, else a new one, which is kept."""
     global _own
     from ._client import Client
 

@@ -53,10 +53,10 @@ class DevGrid:
         self.state = state
 
     def command(self, *words: str) -> str:
-        """`millgrid dev WORDS --state STATE`: what it prints.
+        """Runs `millgrid dev WORDS --state STATE`; returns its output.
 
         Raises:
-            MillgridError: It failed.
+            MillgridError: The command failed.
         """
         arguments = [self.program, "dev", *words, "--state", str(self.state)]
         ended = subprocess.run(arguments, capture_output=True, text=True, timeout=START_SECONDS)
@@ -81,18 +81,18 @@ class DevGrid:
         self.command("resume", name)
 
     def status(self) -> dict[str, Any]:
-        """What `millgrid dev status -o json` says."""
+        """The output of `millgrid dev status -o json`."""
         status: dict[str, Any] = json.loads(self.command("status", "-o", "json"))
         return status
 
     def environment(self) -> dict[str, str]:
-        """What a program needs to use this grid."""
+        """The environment variables that point a program at this grid."""
         lines = self.command("env").splitlines()
         pairs = (line.removeprefix("export ").partition("=") for line in lines if line.startswith("export "))
         return {name: value.strip("'") for name, _, value in pairs}
 
     def settings(self) -> Settings:
-        """How to reach the grid, and as whom."""
+        """The endpoints of a grid and the client's credentials."""
         env = self.environment()
         pem = {name: Path(env[f"MILLGRID_{name.upper()}"]).read_bytes() for name in ("ca", "cert", "key")}
         endpoints = tuple(env["MILLGRID_ENDPOINT"].split(","))

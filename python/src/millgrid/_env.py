@@ -20,7 +20,7 @@ NEEDED = ("cloudpickle", "tblib")
 
 @dataclass(frozen=True)
 class Env:
-    """Where calls of functions run: the option `env` of executors and of `@millgrid.remote`.
+    """The environment in which calls of functions run: the option `env` of executors and of `@millgrid.remote`.
 
     Made by `Env.current`, `Env.of` and `Env.venv`. An environment that is to be made is made once on each worker, by
     the first task that needs it, with `uv` where the worker has it and else with pip; that task's time limit runs
@@ -42,7 +42,7 @@ class Env:
 
     @classmethod
     def current(cls, *, exclude: Iterable[str] = (), extra: Iterable[str] = ()) -> Env:
-        """What is installed here, now: the same versions are installed on the workers.
+        """The packages that are installed here now: the same versions are installed on the workers.
 
         Editable installs, and others from a folder or a file of this machine, are sent along as code; changes of that
         code after this call are not.
@@ -69,7 +69,7 @@ class Env:
 
     @classmethod
     def of(cls, *requirements: str) -> Env:
-        """These packages, with what they depend on, and what calls need.
+        """An environment of these packages, their dependencies, and the packages that calls need.
 
         Args:
             requirements: As pip takes them: `"polars>=1"`, `"numpy==2.1.0"`.
@@ -105,12 +105,12 @@ class Env:
         return bool(self.pinned or self.requirements)
 
     def lock(self) -> bytes:
-        """What workers make the environment from, as JSON."""
+        """The description from which workers build the environment, as JSON."""
         lock = {"python": _version(), "pinned": sorted(self.pinned), "requirements": list(self.requirements)}
         return json.dumps(lock, indent=0).encode()
 
     def key(self) -> str:
-        """A name for what `lock` says: environments with the same key are the same one."""
+        """A hash of `lock`: environments with the same key are the same one."""
         return hashlib.sha256(self.lock()).hexdigest()[:20]
 
 

@@ -1,4 +1,4 @@
-"""Everything that can go wrong, as a tree. Each error says what happened, the way out, and which request it was."""
+"""The package's exception hierarchy. Each error says what happened, the way out, and which request it was."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ class MillgridError(Exception):
         hint: The way out; may be empty.
         reason: The machine's word, e.g. ``JOB_NOT_FOUND``; may be empty.
         field: The option or field at fault; may be empty.
-        request_id: Of the write that failed; empty for reads. Repeating it under this id is safe.
+        request_id: The id of the write that failed; empty for reads. Repeating it under this id is safe.
     """
 
     def __init__(
@@ -103,7 +103,7 @@ class Closed(MillgridError, BrokenExecutor):
 
 
 class Refused(MillgridError):
-    """The grid answered, and said no."""
+    """The grid refused the request."""
 
 
 class InvalidArgument(Refused, ValueError):
@@ -115,11 +115,11 @@ class NotFound(Refused, LookupError):
 
 
 class Denied(Refused, PermissionError):
-    """This certificate may not do that."""
+    """The certificate lacks the permission for the request."""
 
 
 class Conflict(Refused):
-    """The thing is in a state in which this can't be done."""
+    """The resource's state doesn't allow the request."""
 
 
 class AlreadyExists(Conflict):
@@ -135,14 +135,14 @@ class Exhausted(Refused):
 
 
 class StorageError(MillgridError):
-    """S3 said no, isn't configured, or the extra `millgrid[s3]` is missing."""
+    """S3 refused a request, isn't configured, or the extra `millgrid[s3]` is missing."""
 
 
 class JobFailed(MillgridError):
     """A job didn't succeed.
 
     Attributes:
-        job_id: Its number.
+        job_id: The job's number.
         state: ``failed``, ``cancelled`` or ``skipped``.
         cause: Why it ended, e.g. ``exit_code``, ``out_of_memory``.
         exit_code: Of an array the highest of what failed; `None` if none ended with one.

@@ -39,7 +39,7 @@ class FlowJob(Job):
 
     @property
     def id(self) -> int:  # type: ignore[override]
-        """Its number.
+        """The job's number.
 
         Raises:
             MillgridError: The flow has not been submitted yet.
@@ -62,7 +62,7 @@ class FlowCall(FlowJob, Generic[T]):
     """A call of a function in a flow."""
 
     def result(self, timeout: float | None = None) -> T:
-        """What it returned; waits for it.
+        """The call's return value; waits for it.
 
         Raises:
             Whatever it raised, as itself; `JobFailed` if it never ran.
@@ -75,7 +75,7 @@ class FlowCall(FlowJob, Generic[T]):
 
 
 class Flow:
-    """Made by `Client.flow`. All jobs are accepted, or none is; nothing is submitted when the block raises."""
+    """Jobs from `Client.flow`. All are accepted, or none is; nothing is submitted when the block raises."""
 
     def __init__(self, client: Client, name: str) -> None:
         self.name = name

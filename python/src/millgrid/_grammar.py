@@ -139,7 +139,7 @@ def _range(field: str, first: int, last: int, step: int) -> jobs.IndexRange:
 
 
 def _checked(field: str, ranges: list[jobs.IndexRange]) -> list[jobs.IndexRange]:
-    # Whether an index occurs twice is the grid's to say: it knows how to without counting them all.
+    # The grid checks for duplicate indexes: it can do so without enumerating them.
     total = sum((one.last - one.first) // max(1, one.step) + 1 for one in ranges)
     if total > MAX_ARRAY_TASKS:
         raise refuse(field, f"{total} tasks, {MAX_ARRAY_TASKS} at most", "split it into several jobs")
@@ -153,7 +153,7 @@ def indexes(ranges: Iterable[jobs.IndexRange]) -> Iterable[int]:
 
 
 def constraint(field: str, text: str, *, preferred: bool = False) -> jobs.Constraint:
-    """`LABEL=V1,V2`, `LABEL!=V`, `LABEL` or `!LABEL`."""
+    """Parses `LABEL=V1,V2`, `LABEL!=V`, `LABEL` or `!LABEL`."""
     found = re.fullmatch(r"(!?)([^!=, ]+)(?:(!?)=(.+))?", text)
     if not found or (found[1] and found[4]):
         raise refuse(field, f"`{text}` is no constraint", "write `zone=a,b`, `lifecycle!=spot`, `gpu` or `!gpu`")
@@ -164,7 +164,7 @@ def constraint(field: str, text: str, *, preferred: bool = False) -> jobs.Constr
 
 
 def resources(field: str, asked: Mapping[str, object]) -> jobs.Resources:
-    """`{"cpus": 8, "mem": "16G", "gpus": 1, "scratch": "10G"}`; what isn't named is as by default: 1 cpu."""
+    """Parses `{"cpus": 8, "mem": "16G", "gpus": 1, "scratch": "10G"}`; what isn't named is as by default: 1 cpu."""
     found = jobs.Resources(cpu_milli=1000)
     for name, value in asked.items():
         if name == "cpus" and isinstance(value, (int, float, str)):
@@ -202,7 +202,7 @@ def retry_rules(field: str, asked: Iterable[str | int]) -> list[jobs.RetryRule]:
 
 
 def backoff(field: str, text: str) -> tuple[Duration, Duration]:
-    """`30s..10m`, or one time for both."""
+    """Parses `30s..10m`, or one time for both."""
     first, dots, last = text.partition("..")
     low, high = duration(field, first), duration(field, last if dots else first)
     if (low.seconds, low.nanos) > (high.seconds, high.nanos) or high.seconds > 86_400:
@@ -211,7 +211,7 @@ def backoff(field: str, text: str) -> tuple[Duration, Duration]:
 
 
 def growth(field: str, text: str | float) -> tuple[int, int]:
-    """`1.5..32G`, or the factor alone: thousandths, and MiB or 0."""
+    """Parses `1.5..32G`, or the factor alone: thousandths, and MiB or 0."""
     factor, dots, most = str(text).partition("..")
     number = _decimal(factor)
     if number is None or not Fraction(1001, 1000) <= number <= 100 or (dots and not most):

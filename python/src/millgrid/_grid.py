@@ -26,11 +26,11 @@ from ._notice import Incidents
 from ._skew import Rules
 from ._wire import GET_HISTORY, GET_MEMBER, ISSUE_CERTIFICATE, Method, Req, Res, identity, jobs, status
 
-#: How long a call is tried, retries included, unless its caller says otherwise.
+#: The timeout of a call, retries included, unless its caller says otherwise.
 DEFAULT_TIMEOUT = 30.0
 #: A coordinator that is connected but says nothing for so long is left for another.
 TRY_TIMEOUT = 10.0
-#: Whoever waits for something else waits no longer for a certificate.
+#: The timeout of a certificate renewal, which may delay another call.
 RENEWAL = 3.0
 #: A try that has less time than this may end before anybody could have answered, so that its silence says little.
 BRIEF = 0.25
@@ -62,9 +62,9 @@ _CHANNEL_OPTIONS: list[tuple[str, Any]] = [
     ("grpc.primary_user_agent", "millgrid-python"),
 ]
 
-#: What a task shows its worker with each call.
+#: The header with the token that a task presents to its worker with each call.
 _TOKEN = "millgrid-task-token"
-#: What a stream begins with where it doesn't come from the leader: the leader's endpoint.
+#: The header with the leader's endpoint, on a stream that doesn't come from the leader.
 _LEADER = "millgrid-leader"
 
 _IDENTITY_PROBLEMS = (
@@ -94,7 +94,7 @@ _GRIDS: weakref.WeakSet[Grid] = weakref.WeakSet()
 
 @dataclass(frozen=True)
 class Trouble:
-    """Why one try failed. If no try succeeds, the error with the highest weight is raised: it tells most."""
+    """The reason why one try failed. If no try succeeds, the error with the highest weight is raised: it tells most."""
 
     weight: int
     error: errors.MillgridError
@@ -112,12 +112,12 @@ class _Connection:
         self.shown = shown
         self.generation = generation
         self.channel = channel
-        #: Whether it is known to lead to a coordinator of this client's cluster.
+        #: Whether the channel is known to lead to a coordinator of this client's cluster.
         self.belongs = False
         self._methods: dict[str, Any] = {}
 
     def function(self, method: Method[Req, Res], kind: str = "unary_unary") -> Any:
-        """What makes calls of a method; `kind` is the channel's word for them."""
+        """The gRPC callable of a method; `kind` is the channel's word for them."""
         call = self._methods.get(method.path)
         if call is None:
             call = self._methods[method.path] = getattr(self.channel, kind)(
@@ -453,7 +453,7 @@ class Tries:
 
 
 def sort(error: grpc.RpcError, endpoint: str, request_id: str = "") -> Trouble:
-    """What the error of a failed try means."""
+    """Classifies the error of a failed try."""
     told_by: Any = error
     code: grpc.StatusCode = told_by.code()
     text: str = told_by.details() or ""

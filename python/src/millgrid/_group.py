@@ -9,7 +9,7 @@ from ._errors import MillgridError
 from ._watch import ENDED_TASK, Change, Hub, Listener, Subscription, Watch, closed_error, pages
 from ._wire import WATCH_JOBS, Duration, jobs
 
-#: How long the grid may keep news that aren't the end of a task, to send them together with others.
+#: The time for which the grid may hold back changes other than ends of tasks, to batch them.
 PATIENCE = Duration(nanos=20_000_000)
 
 
@@ -37,7 +37,7 @@ class Group(Watch):
         #: Set once the stream has begun, or can't begin.
         self._ready = threading.Event()
         self._error: MillgridError | None = None
-        #: How many streams have begun, one after the other.
+        #: The number of streams begun so far.
         self._beginnings = 0
         self._followed: dict[int, Subscription] = {}
         #: The newest job that anybody followed.

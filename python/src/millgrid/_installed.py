@@ -1,4 +1,4 @@
-"""What is installed in this interpreter: packages that an index has, and code that is here alone."""
+"""The distributions installed in this interpreter: packages that an index has, and code that is here alone."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def _editable(one: Distribution, project: Path) -> dict[str, Path]:
 
 
 def _top_levels(one: Distribution) -> set[str]:
-    """The names that it offers to be imported: as it says, else those in the folders that it puts on the path."""
+    """The top-level import names of a distribution: as it says, else those in the folders that it puts on the path."""
     said = (one.read_text("top_level.txt") or "").split()
     if said:
         return set(said)

@@ -64,7 +64,7 @@ class Job:
 
         return (reattach, (self.id,))
 
-    # What it is
+    # Inspecting the job
 
     def _get(self) -> jobs.Job:
         self._known = self._client._grid.call(GET_JOB, jobs.GetJobRequest(job_id=self.id))
@@ -80,16 +80,16 @@ class Job:
 
     @property
     def state(self) -> str:
-        """Its state now: waiting, queued, running, succeeded, failed, cancelled or skipped."""
+        """The job's state now: waiting, queued, running, succeeded, failed, cancelled or skipped."""
         return self.info().state
 
     @property
     def task_count(self) -> int:
-        """How many tasks it has."""
+        """The number of the job's tasks."""
         return (self._known or self._get()).task_count
 
     def tasks(self, indexes: str | int | range | None = None, *, attempts: bool = False) -> Tasks:
-        """Its tasks, or some of them, in the order of the array.
+        """The job's tasks, or some of them, in the order of the array.
 
         Args:
             indexes: `7`, `"0-9,12"` or a range; all by default. Here a number is one index.
@@ -101,19 +101,19 @@ class Job:
         return Tasks(Task.of(one) for one in _watch.pages(self._client._grid, request))
 
     def explain(self, index: int | None = None) -> Explanation:
-        """Why the job, or its task `index`, waits or has failed, or where it runs."""
+        """The reason why the job, or its task `index`, waits or has failed, or where it runs."""
         request = jobs.ExplainJobRequest(job_id=self.id)
         if index is not None:
             request.index = index
         return Explanation.of(self._client._grid.call(EXPLAIN_JOB, request))
 
     def reported(self, index: int | None = None) -> Progress | None:
-        """What its running tasks, or its task `index`, have reported of their progress; `None` if nothing."""
+        """The progress that the job's running tasks, or its task `index`, have reported; `None` if none."""
         answer = self._client._grid.call(LIST_PROGRESS, jobs.ListProgressRequest(job_ids=[self.id], index=index))
         return next((Progress(one.done, one.total, one.message) for one in answer.progress), None)
 
     def outputs(self, indexes: str | int | range | None = None) -> list[OutputObject]:
-        """The objects that its tasks have published. Those of a task with very many are read from S3
+        """The objects that the job's tasks have published. Those of a task with very many are read from S3
         (`millgrid[s3]`)."""
         request = jobs.ListOutputsRequest(job_id=self.id, ranges=_selection(indexes))
         found: list[OutputObject] = []
@@ -123,7 +123,7 @@ class Job:
                 found += self._client._storage.manifest(stored)
         return sorted(found, key=lambda one: one.index)
 
-    # How it goes on
+    # Following the job
 
     def wait(self, timeout: float | None = None) -> Job:
         """Waits until every task has ended, in whatever state.
@@ -137,7 +137,7 @@ class Job:
         return self
 
     def raise_for_status(self) -> Job:
-        """Raises `JobFailed` if it ended without success; returns itself otherwise, also while it has not ended."""
+        """Raises `JobFailed` if the job ended without success; returns itself otherwise, also before its end."""
         job = self._get()
         info = JobInfo.of(job)
         if not info.ended or info.state == "succeeded":
@@ -194,7 +194,7 @@ class Job:
             subscription.close()
 
     def progress(self, *, leave: bool = True, **bar: Any) -> Job:
-        """Shows how its tasks go on until it has ended: by state in a notebook, as a bar in a terminal.
+        """Shows how the job's tasks go on until it has ended: by state in a notebook, as a bar in a terminal.
 
         Args:
             leave: The bar stays when the job has ended.
@@ -246,7 +246,7 @@ class Job:
         attempt: int = 0,
         tail_bytes: int | None = None,
     ) -> Iterator[_logs.LogLine]:
-        """What its tasks wrote, line by line.
+        """The output of the job's tasks, line by line.
 
         Args:
             index: The task's; by default all tasks are read, one after the other, or side by side when they are
@@ -277,7 +277,7 @@ class Job:
             return (line for one in wanted for line in of(one))
         return _side_by_side(of(one) for one in wanted)
 
-    # What can be done to it
+    # Changing the job
 
     def cancel(self, indexes: str | int | range | None = None, *, reason: str = "", cascade: bool = False) -> int:
         """Cancels the job, or some of its tasks; ended ones stay as they are.
@@ -318,7 +318,7 @@ class Job:
         return self
 
     def hold(self) -> Job:
-        """Has none of its tasks started until `release`."""
+        """Has none of the job's tasks started until `release`."""
         self._client._grid.call(HOLD_JOB, jobs.HoldJobRequest(request_id=request_id(), job_id=self.id))
         return self
 
@@ -337,7 +337,7 @@ class Job:
         max_running: int | None = None,
         max_failures: int | None = None,
     ) -> Job:
-        """Changes what can be changed before it has ended. `"none"` lifts a time limit, 0 the others."""
+        """Changes the settings of a job that has not ended. `"none"` lifts a time limit, 0 the others."""
         request = jobs.SetJobRequest(request_id=request_id(), job_id=self.id)
         for name, number in (("priority", priority), ("max_running", max_running), ("max_failures", max_failures)):
             if number is not None:
@@ -355,11 +355,11 @@ class Job:
     # Jobs of functions
 
     def results(self, timeout: float | None = None) -> Any:
-        """What the calls of a job of functions returned, a list in the order of the calls; waits for them.
+        """The return values of a job of functions, a list in the order of the calls; waits for them.
 
         Raises:
             Whatever the first call that failed raised, as itself, with the remote traceback as its cause.
-            InvalidArgument: It isn't a job of functions.
+            InvalidArgument: The job isn't a job of functions.
         """
         from ._calls.results import results
 
@@ -407,7 +407,7 @@ def _side_by_side(readers: Iterable[Iterator[_logs.LogLine]]) -> Iterator[_logs.
 
 
 def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, any_one: bool = False) -> list[Job]:
-    """Waits for all of them, or for any; returns those that have ended."""
+    """Waits for all jobs, or for any; returns those that have ended."""
     deadline = None if timeout is None else time.monotonic() + timeout
     changed = threading.Condition()
     ended: dict[int, jobs.Job] = {}

@@ -1,4 +1,4 @@
-"""What a task wrote, read through any number of broken connections, each byte once."""
+"""A task's output, read through any number of broken connections, each byte once."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ class LogLine(str):
 
     Attributes:
         stream: ``stdout`` or ``stderr``.
-        task: Its index.
+        task: The task's index.
         attempt: Number of the attempt that wrote it.
     """
 
@@ -55,7 +55,7 @@ class LogLine(str):
 
 
 class _Position:
-    """How far one stream of the present attempt was read."""
+    """The read position in one stream of the present attempt."""
 
     next: int | None = None
     ended: bool = False
@@ -65,7 +65,7 @@ def pieces(grid: Grid, request: jobs.ReadLogsRequest, deadline: float | None = N
     """All pieces to the end; with `follow` through retries. Waits through any outage.
 
     Raises:
-        MillgridError: What the grid refuses for good, e.g. that there is no such task.
+        MillgridError: A permanent refusal, e.g. that there is no such task.
     """
     tries = Tries(grid, deadline, streaming=True)
     attempt, later = 0, False

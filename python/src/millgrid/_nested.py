@@ -13,9 +13,9 @@ from ._wire import EXPLAIN_JOB, jobs
 if TYPE_CHECKING:
     from ._grid import Grid
 
-#: After so many seconds of waiting it is looked whether the jobs can start at all.
+#: The seconds of waiting before a check of whether the jobs can start at all.
 PATIENCE = 10.0
-#: How many of the jobs are asked about: what holds for these holds for the others.
+#: The number of jobs that are checked, as a sample of all.
 LOOKED_AT = 10
 
 
@@ -30,7 +30,7 @@ class Lookout:
         self._grid = grid
         self._waited = waited
         self._lock = threading.Lock()
-        #: Whether a thread looks, or has said it.
+        #: Whether a thread is checking, or has already warned.
         self._begun = False
 
     def begin(self) -> None:

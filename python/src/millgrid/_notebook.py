@@ -1,4 +1,4 @@
-"""What notebooks show: states as coloured bars, live, by plain HTML that is replaced; no widgets are needed."""
+"""Output for notebooks: states as coloured bars, live, by plain HTML that is replaced; no widgets are needed."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def live(job: Job, *, leave: bool = True) -> None:
                 continue
             info = JobInfo.of(change.job)
             if handle is None:
-                # Shown from this thread: what other threads show may land below another cell.
+                # The display is made from this thread: what other threads show may land below another cell.
                 handle = display(shown(info), display_id=True)  # type: ignore[no-untyped-call,unused-ignore]
             else:
                 handle.update(shown(info))

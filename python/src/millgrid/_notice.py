@@ -1,6 +1,6 @@
 """One line for people when a stream of news or logs breaks and goes on elsewhere: a change of leader, mostly.
 
-It is a warning of the logger `millgrid`, which Python prints to standard error unless logging is set up otherwise.
+The line is a warning of the logger `millgrid`, which Python prints to stderr unless logging is set up otherwise.
 """
 
 from __future__ import annotations

@@ -66,7 +66,7 @@ class Plot:
         return self.svg
 
     def save(self, path: str | os.PathLike[str]) -> None:
-        """Writes it to a file, e.g. `job.svg`."""
+        """Writes the picture to a file, e.g. `job.svg`."""
         with open(path, "w", encoding="utf-8") as file:
             file.write(f'<?xml version="1.0" encoding="UTF-8"?>\n{self.svg}\n')
 
@@ -93,7 +93,7 @@ def spans(tasks: Iterable[Task], origin: datetime.datetime, now: datetime.dateti
 def states(
     tasks: Sequence[Task], spans: Sequence[Span], origin: datetime.datetime, seconds: float
 ) -> tuple[list[float], dict[str, list[int]]]:
-    """How many tasks were in each state, at moments that are spread evenly; the last is now, or the end."""
+    """The number of tasks in each state, at moments that are spread evenly; the last is now, or the end."""
     moments = [seconds * n / BINS for n in range(BINS + 1)]
     changes = {state: [0] * (BINS + 1) for state in _STATES}
 
@@ -204,7 +204,7 @@ class _Drawing:
             self._text(x + 1, y + LANE - 3, str(span.attempt), 'font-size="9" fill="#000"')
 
     def _density(self, name: str, row: list[Span], height: float) -> None:
-        """How much ran in each moment, by what came of it."""
+        """Draws the load at each moment, by the attempts' outcome."""
         wide = self._plot.seconds / BINS
         busy: dict[str, list[float]] = {}
         for span in row:

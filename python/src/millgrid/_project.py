@@ -1,8 +1,8 @@
 """The project's own file, `.millgrid.toml` in the current directory: whether it is followed.
 
-It comes with the folder, from whoever made that. A file of one's own may set a queue, or which of one's contexts is
-meant. One that names a grid, or is another user's, is followed only once its reader has said `millgrid context trust`.
-The rules, and the file of those answers, are the command line's (`cli/src/config/project.rs`).
+The file comes with the folder, from its maker. A file of one's own may set a queue, or which of one's contexts is
+meant. One that names a grid, or is another user's, is followed only after `millgrid context trust`. The rules, and the
+file of those answers, are the command line's (`cli/src/config/project.rs`).
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from typing import Any
 from ._errors import ConfigurationError
 
 _FILE = Path(".millgrid.toml")
-#: More than any such file has.
+#: The size limit of the file, far above any real one.
 _MAX_BYTES = 1 << 20
 _GRID = ("endpoints", "ca", "cert", "key")
 
@@ -89,7 +89,7 @@ def _is_own() -> bool:
 
 
 def _claims(file: dict[str, Any]) -> dict[str, Any]:
-    """What the file wants to decide, in the words in which trust in it is written down."""
+    """The settings that the file claims, in the form in which trust in it is recorded."""
     grids = {
         name: {key: values.get(key) for key in _GRID}
         for name, values in file["context"].items()

@@ -31,7 +31,7 @@ Store = Callable[[bytes], bytes]
 
 @dataclass(frozen=True)
 class Output:
-    """Where outputs go; `optional`: a pattern without a match is fine; `stream`: uploaded while the task runs."""
+    """The destination of outputs; `optional`: matches may be absent; `stream`: uploaded while the task runs."""
 
     prefix: str
     optional: bool = False
@@ -39,15 +39,15 @@ class Output:
 
 
 class Needs(TypedDict, total=False):
-    """What tasks need and how they are treated: options of jobs and of functions alike, but for `env`."""
+    """Resources and policies of tasks: options of jobs and of functions alike, but for `env`."""
 
-    #: What people are shown; it need not be unique.
+    #: The display name; it need not be unique.
     name: str
     #: Queue to wait in; the context's, else `default`.
     queue: str
     #: Names and values by which jobs are found.
     labels: Mapping[str, str]
-    #: Higher goes first, -1000 to 1000; 0 by default.
+    #: The priority: higher goes first, -1000 to 1000; 0 by default.
     priority: int
     #: Directory on the worker to start in; the attempt's own by default.
     chdir: str
@@ -61,9 +61,9 @@ class Needs(TypedDict, total=False):
     scratch: str
     #: Time limit of one attempt, e.g. `1h30m`.
     time: Time
-    #: How long a task may wait for its first start.
+    #: The longest that a task may wait for its first start.
     queue_time: Time
-    #: How long the job may take in all.
+    #: The time limit of the whole job.
     total_time: Time
     #: Further attempts after a failed one; 0 by default.
     retries: int
@@ -71,7 +71,7 @@ class Needs(TypedDict, total=False):
     retry_on: Iterable[str | int]
     #: Wait before the next attempt, doubling: `1s..5m`.
     backoff: str
-    #: How many times as much memory the next attempt has after one ran out of it, and the most: `1.5..32G`.
+    #: The factor by which memory grows after an attempt ran out of it, and the cap: `1.5..32G`.
     mem_growth: str | float
     #: Never start a task a second time, not even when its worker is lost.
     at_most_once: bool
@@ -79,17 +79,17 @@ class Needs(TypedDict, total=False):
     max_running: int
     #: End the job when so many of its tasks have failed.
     max_failures: int
-    #: Start after these have succeeded, ended, failed.
+    #: Start after these jobs have succeeded, ended, failed.
     after: JobRefs
     after_any: JobRefs
     after_failed: JobRefs
     #: Start after a job has ended with one of these exit codes; 0 is its success.
     after_exit: Mapping[JobRef, Sequence[int]]
-    #: Task by task, between arrays of one size.
+    #: A dependency task by task, between arrays of one size.
     after_element: JobRefs
     #: Start nothing until `Job.release`.
     hold: bool
-    #: Between SIGTERM and SIGKILL; 30 s by default.
+    #: The time between SIGTERM and SIGKILL; 30 s by default.
     grace: Time
     #: Other resources instead, e.g. `[{"cpus": 8, "mem": "16G"}]`; the first that fit are taken.
     alternatives: Sequence[Mapping[str, object]]
@@ -97,7 +97,7 @@ class Needs(TypedDict, total=False):
     constraints: Sequence[str]
     #: Labels that a worker should have if there is a choice.
     prefer: Sequence[str]
-    #: How many of each license a task takes.
+    #: The number of units of each license that a task takes.
     licenses: Mapping[str, int]
     #: Variables that only the task sees, by where their values are: `{"DB": "ssm:/lab/db", "KEY": "file:NAME"}`.
     secrets: Mapping[str, str]

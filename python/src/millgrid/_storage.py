@@ -17,7 +17,7 @@ from ._wire import jobs, workers
 if TYPE_CHECKING:
     from collections.abc import Buffer  # type: ignore[attr-defined,unused-ignore]
 
-#: Where `millgrid dev` keeps what goes through S3.
+#: The store for large arguments and results on a grid of `millgrid dev`.
 DEV_STORE = "s3://dev/.calls/"
 #: The S3 endpoint of `dev` listens so far above its first gRPC port.
 _DEV_S3_OFFSET = 2000
@@ -38,12 +38,12 @@ class Storage:
 
     @property
     def configured(self) -> bool:
-        """Whether there is a place for large things."""
+        """Whether a store for large objects is configured."""
         return bool(self._store)
 
     @property
     def prefix(self) -> str:
-        """What the URL of each object of this package begins with, up to a slash.
+        """The URL prefix of this package's objects, ending in a slash.
 
         Raises:
             StorageError: None is configured.
@@ -70,7 +70,7 @@ class Storage:
         return self._s3
 
     def _own_endpoint(self) -> dict[str, str]:
-        """How to reach the S3 endpoint of the default `millgrid dev`; nothing where the environment names another."""
+        """The settings for the S3 endpoint of the default `millgrid dev`; none if the environment names another."""
         state = self._settings.dev_state
         named = os.environ.get("AWS_ENDPOINT_URL_S3") or os.environ.get("AWS_ENDPOINT_URL")
         if state is None or (named and not self._settings.dev_storage):

@@ -1,4 +1,4 @@
-"""What submitit's names mean here, and how what a call prints is told from what it logs."""
+"""Maps submitit's parameters to options, and separates a call's printed output from its log."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from typing import Any
 from ._calls.payload import CallOptions, function_name
 from ._grammar import refuse
 
-#: Names that only say the same in other words, without `slurm_`.
+#: Parameters that are only renamed, listed without `slurm_`.
 _RENAMED = {
     "job_name": "name", "cpus_per_task": "cpus", "partition": "queue", "array_parallelism": "max_running",
     "gpus_per_node": "gpus", "gpus_per_task": "gpus", "num_gpus": "gpus",
 }  # fmt: skip
-#: Names that say something about a job to people and accountants.
+#: Descriptive and accounting parameters, which become labels.
 _LABELS = ("account", "comment", "qos", "wckey")
 #: Parameters that can only be 1.
 _ONE = ("nodes", "tasks_per_node", "ntasks_per_node")
@@ -67,13 +67,13 @@ def converted(parameters: Mapping[str, Any]) -> dict[str, Any]:
 
 
 def _time(value: Any) -> str:
-    """Minutes, or as Slurm writes it."""
+    """Converts a time given in minutes or in Slurm's format."""
     text = str(value)
     return f"{round(float(text) * 60)}s" if re.fullmatch(r"\d+(\.\d*)?", text) else text
 
 
 def _mem(value: Any) -> str:
-    """Megabytes, or with a unit."""
+    """Converts a size given in megabytes or with a unit."""
     text = str(value).upper()
     return f"{text}M" if text.isdigit() else re.sub(r"(?<=[KMGT])B$", "", text)
 
@@ -143,7 +143,7 @@ def marked(function: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def separated(text: str, stream: str) -> str:
-    """What was printed (`stdout`), or the rest, of a log in which the former is marked."""
+    """Extracts the marked, printed lines (`stdout`) from a log, or else the other lines."""
     if stream == "stderr":
         return _PRINTED.sub("", text)
     return "".join(line if mark == PRINTED else line[:-1] for mark, line in _PRINTED.findall(text))

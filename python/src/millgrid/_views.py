@@ -1,4 +1,4 @@
-"""What people see of jobs, tasks, queues and workers: frozen records with the names of the JSON schema."""
+"""Views of jobs, tasks, queues and workers: frozen records with the names of the JSON schema."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def _cell(value: object) -> str:
 
 @dataclass(frozen=True)
 class TaskCounts(_Html):
-    """How many tasks of a job are in each state."""
+    """The number of a job's tasks in each state."""
 
     waiting: int
     queued: int
@@ -85,12 +85,12 @@ class TaskCounts(_Html):
 
     @property
     def ended(self) -> int:
-        """How many have ended, in whatever state."""
+        """The number of ended tasks, in whatever state."""
         return self.succeeded + self.failed + self.cancelled + self.skipped
 
     @classmethod
     def of(cls, counts: jobs.TaskCounts) -> TaskCounts:
-        """From the wire."""
+        """Converts the protobuf message."""
         return cls(**{one.name: getattr(counts, one.name) for one in fields(cls)})
 
 
@@ -127,7 +127,7 @@ class JobInfo(_Html):
     start_time: datetime.datetime | None
     end_time: datetime.datetime | None
     failures: tuple[FailureGroup, ...]
-    #: An estimate: its share of machines for as long as it ran, by the prices of pools; none without a price.
+    #: An estimate: the job's share of machines for as long as it ran, by the prices of pools; none without a price.
     cost: float | None = None
     #: Tasks that got the outputs of an earlier job instead of running, and the newest of those jobs.
     reused_tasks: int = 0
@@ -135,12 +135,12 @@ class JobInfo(_Html):
 
     @property
     def ended(self) -> bool:
-        """Whether nothing of it will run any more, unless it is retried."""
+        """Whether nothing of the job will run any more, unless it is retried."""
         return self.state in ("succeeded", "failed", "cancelled", "skipped")
 
     @classmethod
     def of(cls, job: jobs.Job) -> JobInfo:
-        """From the wire."""
+        """Converts the protobuf message."""
         failures = tuple(
             FailureGroup(word(jobs.Cause, one.cause), _exit_code(one), one.signal, one.count, tuple(one.indexes),
                          one.detail)
@@ -170,12 +170,12 @@ class Attempt(_Html):
     seconds: float
     cpu_seconds: float
     max_memory_mib: int
-    #: `sha256:HEX` of the image that it ran in.
+    #: `sha256:HEX` of the image that the attempt ran in.
     image_digest: str | None = None
 
     @classmethod
     def of(cls, one: jobs.Attempt) -> Attempt:
-        """From the wire."""
+        """Converts the protobuf message."""
         return cls(
             one.number, word(jobs.TaskState, one.state), _exit_code(one), one.signal, word(jobs.Cause, one.cause),
             one.detail, one.worker, moment(one, "start_time"), moment(one, "end_time"), one.seconds, one.cpu_seconds,
@@ -202,12 +202,12 @@ class Task(_Html):
     cpu_seconds: float
     max_memory_mib: int
     attempts: tuple[Attempt, ...] = ()
-    #: `sha256:HEX` of the image that it ran in.
+    #: `sha256:HEX` of the image that the task ran in.
     image_digest: str | None = None
 
     @classmethod
     def of(cls, task: jobs.Task) -> Task:
-        """From the wire."""
+        """Converts the protobuf message."""
         return cls(
             task.job_id, task.index, word(jobs.TaskState, task.state) or "", task.attempt, _exit_code(task),
             word(jobs.Cause, task.cause), task.detail, task.worker, moment(task, "create_time"),
@@ -273,7 +273,7 @@ class Tasks(Sequence[Task]):
 
 @dataclass(frozen=True)
 class Reason(_Html):
-    """Why a task waits: a word, for how many workers that holds, and what would change it."""
+    """The reason why a task waits: a word, for how many workers that holds, and what would change it."""
 
     reason: str
     workers: int
@@ -282,13 +282,13 @@ class Reason(_Html):
 
     @classmethod
     def of(cls, one: jobs.Reason) -> Reason:
-        """From the wire."""
+        """Converts the protobuf message."""
         return cls(word(jobs.WaitReason, one.reason) or "", one.workers, one.detail, one.advice)
 
 
 @dataclass(frozen=True)
 class Explanation(_Html):
-    """Why a job or a task waits, why it failed, or where it runs."""
+    """The reason why a job or a task waits, why it failed, or where it runs."""
 
     job_id: int
     index: int | None
@@ -308,7 +308,7 @@ class Explanation(_Html):
 
     @classmethod
     def of(cls, one: jobs.Explanation) -> Explanation:
-        """From the wire."""
+        """Converts the protobuf message."""
         state = word(jobs.TaskState, one.state) or word(jobs.JobState, one.job_state) or ""
         optional = {name: getattr(one, name) if one.HasField(name) else None for name in ("index", "position", "ahead")}
         reasons = tuple(map(Reason.of, one.reasons))
@@ -345,7 +345,7 @@ class Event(_Html):
 
 @dataclass(frozen=True)
 class Plan(_Html):
-    """What fits where, without submitting anything."""
+    """The result of a dry run: where a job would fit."""
 
     task_count: int
     workers_that_fit: int
@@ -353,12 +353,12 @@ class Plan(_Html):
     workers: int
     tasks_startable_now: int
     reasons: tuple[Reason, ...]
-    #: Why no pool could ever run it; empty when one could.
+    #: The reason why no pool could ever run the job; empty when one could.
     infeasible: str
 
     @classmethod
     def of(cls, one: jobs.PlanJobsResponse.JobPlan) -> Plan:
-        """From the wire."""
+        """Converts the protobuf message."""
         reasons = tuple(map(Reason.of, one.reasons))
         return cls(one.task_count, one.workers_that_fit, one.workers_free_now, one.workers, one.tasks_startable_now,
                    reasons, one.infeasible)
@@ -384,7 +384,7 @@ class Worker(_Html):
 
     @classmethod
     def of(cls, one: workers.Worker) -> Worker:
-        """From the wire."""
+        """Converts the protobuf message."""
         capacity, free = one.capacity, one.free
         return cls(
             one.name, one.pool, word(workers.WorkerState, one.state) or "", dict(one.labels), capacity.cpu_milli,
@@ -412,7 +412,7 @@ class Queue(_Html):
 
     @classmethod
     def of(cls, one: queues.Queue) -> Queue:
-        """From the wire."""
+        """Converts the protobuf message."""
         limits = one.limits
         return cls(
             one.name, one.weight, one.paused, one.draining, one.queued, one.running, one.share, one.usage,
@@ -422,10 +422,10 @@ class Queue(_Html):
 
 @dataclass(frozen=True)
 class Progress:
-    """What running tasks have reported by `millgrid.progress` and `millgrid.notify`."""
+    """The progress that running tasks have reported by `millgrid.progress` and `millgrid.notify`."""
 
     #: Sums over the tasks; `total` is 0 when none has given numbers.
     done: int
     total: int
-    #: The newest; empty when there is none.
+    #: The newest message; empty when there is none.
     message: str

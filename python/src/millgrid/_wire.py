@@ -70,5 +70,5 @@ GET_MEMBER = Method("/millgrid.v1.ClusterService/GetMember", cluster.GetMemberRe
 
 
 def request_id() -> str:
-    """A fresh one: 128 random bits in hexadecimal."""
+    """A new request id: 128 random bits in hexadecimal."""
     return secrets.token_hex(16)

@@ -45,11 +45,11 @@ __all__ = ["MillgridCluster", "MillgridWorker"]
 T = TypeVar("T")
 logger = logging.getLogger("millgrid.dask")
 
-#: Workers that end one after the other before any of them was known to the scheduler; then no more are started.
+#: No more workers are started after this many in a row have ended without reaching the scheduler.
 FUTILE = 3
-#: How long a worker that was asked to end may take before its job is cancelled.
+#: The time that a worker that was asked to end may take before its job is cancelled.
 RETIRE_SECONDS = 20.0
-#: Between SIGTERM and SIGKILL, unless `grace` is given: what a worker has is handed over when it retires.
+#: The time between SIGTERM and SIGKILL, unless `grace` is given: what a worker has is handed over when it retires.
 GRACE = "5s"
 #: A worker finds modules where this process does, as far as these folders are there.
 _LAUNCH = (
@@ -100,7 +100,7 @@ class MillgridWorker(ProcessInterface):
         attempt = max((task.attempt for task in change.tasks), default=0)
         if attempt > self._attempt:
             if self._attempt:
-                # Its machine was lost and the job runs elsewhere, under the same name, which must be free.
+                # The worker's machine was lost and the job runs elsewhere, under the same name, which must be free.
                 cluster._start_task(cluster._forget(self.name))
             self._attempt = attempt
         if over:
@@ -131,8 +131,8 @@ class MillgridCluster(SpecCluster):
 
     Args:
         cores: Threads of a worker, and cpus of its job.
-        memory: Of a worker, as Dask writes it: `"16GB"`, `"16GiB"`; not reserved, and the machine's, by default.
-        n_workers: To begin with.
+        memory: A worker's memory, as Dask writes it: `"16GB"`, `"16GiB"`; not reserved, and the machine's, by default.
+        n_workers: The initial number of workers.
         client: The grid; by default that of the innermost `with millgrid.dev()`, else `millgrid.Client()`.
         walltime: Time limit of a worker, as `time`.
         python: The interpreter on the workers; by default this one's path.
@@ -226,7 +226,7 @@ class MillgridCluster(SpecCluster):
         if n_workers:
             self.scale(n_workers)
 
-    # What people use
+    # The public interface
 
     def scale(self, n: int = 0, memory: str | None = None, cores: int | None = None, jobs: int = 0) -> Any:
         """Sets how many workers there are to be.
@@ -257,7 +257,7 @@ class MillgridCluster(SpecCluster):
         return {str(name): worker.job for name, worker in list(self.workers.items()) if worker.job is not None}
 
     def explain(self) -> str:
-        """Why workers that have not begun are waiting: one paragraph for each."""
+        """The reason why workers that have not begun are waiting: one paragraph for each."""
         texts = []
         for name, job in self.jobs.items():
             if (why := job.explain()).state in ("queued", "waiting"):
@@ -265,11 +265,11 @@ class MillgridCluster(SpecCluster):
         return "\n".join(texts)
 
     def worker_command(self, name: str = "NAME", scheduler: str = "SCHEDULER") -> list[str]:
-        """What a worker's job runs."""
+        """The command of a worker's job."""
         tls = [word for option in self._tls for word in (f"--tls-{option}", f"tls/{option}.pem")]
         return [*self._words, *tls, "--name", name, scheduler]
 
-    # What distributed asks for
+    # Hooks that `distributed` calls
 
     def new_worker_spec(self) -> dict[str, Any]:
         """The next worker; no name is used twice."""
@@ -279,8 +279,8 @@ class MillgridCluster(SpecCluster):
     def _update_worker_status(self, op: str, msg: Any) -> None:
         if op == "add":
             self._futile = 0
-        # Not what SpecCluster does: a worker that is out of reach may be on its way to another machine. That it has
-        # ended is told by its job.
+        # SpecCluster's handling is skipped: a worker that is out of reach may be on its way to another machine. That it
+        # has ended is told by its job.
         Cluster._update_worker_status(self, op, msg)
 
     # Workers as jobs
@@ -342,7 +342,7 @@ class MillgridCluster(SpecCluster):
 
 
 async def _aside(work: Callable[[], T]) -> T:
-    """Does something that blocks. At the end of the process there are no threads for it any more."""
+    """Runs blocking work on a thread. At the end of the process there are no threads for it any more."""
     try:
         result = asyncio.get_running_loop().run_in_executor(None, work)
     except RuntimeError:
@@ -372,7 +372,7 @@ def _is_loopback(endpoint: str) -> bool:
 
 
 def _certificates(security: Security) -> dict[str, bytes]:
-    """What workers need for TLS, by the option of `dask worker`."""
+    """The files that workers need for TLS, by the option of `dask worker`."""
     found: dict[str, bytes] = {}
     config = security.get_tls_config_for_role("worker")
     for key, option in (("ca_file", "ca-file"), ("cert", "cert"), ("key", "key")):

@@ -30,7 +30,7 @@ _CALL = operator.methodcaller("__call__")
 
 
 class MillgridBackend(ParallelBackendBase):  # type: ignore[misc,unused-ignore]
-    """Made by joblib; options of `parallel_config` besides its own are those of calls: cpus, mem, queue, ..."""
+    """The backend. Options of `parallel_config` besides joblib's own are those of calls: cpus, mem, queue, ..."""
 
     supports_retrieve_callback = True
     default_n_jobs = -1
@@ -43,7 +43,7 @@ class MillgridBackend(ParallelBackendBase):  # type: ignore[misc,unused-ignore]
         self._futures: list[GridFuture[Any]] = []
 
     def effective_n_jobs(self, n_jobs: int | None) -> Any:
-        """How many calls there are at once: as many as the grid can run, unless it is told."""
+        """The number of concurrent calls: as many as the grid can run, unless it is told."""
         if n_jobs == 0:
             raise ValueError("n_jobs == 0 has no meaning")
         if n_jobs is None or n_jobs > 0:
@@ -67,7 +67,7 @@ class MillgridBackend(ParallelBackendBase):  # type: ignore[misc,unused-ignore]
     apply_async = submit
 
     def retrieve_result_callback(self, out: GridFuture[Any]) -> Any:
-        """What a batch returned; raises what a call raised."""
+        """The results of a batch; raises what a call raised."""
         return out.result()
 
     def terminate(self) -> None:
@@ -78,7 +78,7 @@ class MillgridBackend(ParallelBackendBase):  # type: ignore[misc,unused-ignore]
         self._futures.clear()
 
     def abort_everything(self, ensure_ready: bool = True) -> None:
-        """A call failed: what has not begun is taken back."""
+        """A call failed: the calls that have not begun are taken back."""
         self.terminate()
 
 

@@ -6,8 +6,8 @@
 >>> jobs = executor.map_array(train, [0.1, 0.01])
 >>> [job.result() for job in jobs]
 
-It is a plugin of submitit, too: `submitit.AutoExecutor(folder="logs", cluster="millgrid")`. Nothing is written to the
-folder, which need not be shared, and workers need neither this package nor submitit, unless the functions do.
+The module is a plugin of submitit, too: `submitit.AutoExecutor(folder="logs", cluster="millgrid")`. Nothing is written
+to the folder, which need not be shared, and workers need neither this package nor submitit, unless the functions do.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _RULE = "----------------------"
 
 
 class _Watcher(core.InfoWatcher):
-    """In place of submitit's, which polls: here the grid tells by itself."""
+    """A stand-in for submitit's polling watcher: here the grid tells by itself."""
 
     def register_job(self, job_id: str) -> None:
         pass
@@ -72,7 +72,7 @@ class _Followed:
         """A task that has ended; with `wait` never none.
 
         Raises:
-            MillgridError: It can't be followed, e.g. because there is no such job.
+            MillgridError: The job can't be followed, e.g. because there is no such job.
         """
         with self._changed:
             if self._subscription is None:
@@ -112,7 +112,7 @@ class MillgridJob(core.Job[R]):
     """A call that was submitted: one task of a job of the grid.
 
     Args:
-        folder: Of the executor.
+        folder: The executor's folder.
         job_id: Number of the job; of a call of an array with its index, `42_7`.
     """
 
@@ -145,7 +145,7 @@ class MillgridJob(core.Job[R]):
         return self._followed().job
 
     def submission(self) -> utils.DelayedSubmission:
-        """What was submitted; known in the process that did it."""
+        """The submitted call; known in the process that did it."""
         if self._submitted is None:
             raise utils.UncompletedJobError(f"{self.job_id} was submitted by another process")
         return self._submitted
@@ -168,7 +168,7 @@ class MillgridJob(core.Job[R]):
 
     @property
     def state(self) -> str:
-        """Its state now, in Slurm's words: PENDING, RUNNING, COMPLETED, FAILED, CANCELLED, TIMEOUT, NODE_FAIL, ..."""
+        """The call's state in Slurm's words: PENDING, RUNNING, COMPLETED, FAILED, CANCELLED, TIMEOUT, NODE_FAIL, ..."""
         task = self._task()
         return _CAUSES.get(task.cause or "", _STATES[task.state]) if task.state == "failed" else _STATES[task.state]
 
@@ -181,7 +181,7 @@ class MillgridJob(core.Job[R]):
 
         Raises:
             FailedJobError: The function raised; its exception is the cause.
-            UncompletedJobError: It brought no result: it was cancelled, ran out of time, ended its interpreter, ...
+            UncompletedJobError: The call was cancelled, ran out of time, ended its interpreter, ...
         """
         error = self.exception()
         if error is not None:
@@ -190,7 +190,7 @@ class MillgridJob(core.Job[R]):
         return [cast(R, self._outcome.value)]
 
     def exception(self) -> utils.UncompletedJobError | utils.FailedJobError | None:
-        """What `results` would raise; waits for it."""
+        """The exception that `results` would raise; waits for it."""
         error = self._read().error
         if error is None:
             return None
@@ -217,7 +217,7 @@ class MillgridJob(core.Job[R]):
         return "success", self._read().value
 
     def _read(self) -> Outcome:
-        """What the call returned or raised; waits for it. A result that died with its worker is made again."""
+        """The call's outcome; waits for it. A result that died with its worker is made again."""
         followed, name = self._followed(), self.job._known.name if self.job._known is not None else "function"
         for _ in range(results.LOST_RETRIES + 1):
             if self._outcome is not None:
@@ -319,7 +319,7 @@ class MillgridExecutor(core.Executor):
 
 
 class AutoExecutor(MillgridExecutor):
-    """In place of `submitit.AutoExecutor`: it understands what scripts for Slurm say, also with `slurm_` in front.
+    """A stand-in for `submitit.AutoExecutor`: it understands what scripts for Slurm say, also with `slurm_` in front.
 
     Args:
         folder: As submitit wants it; nothing is written there.
@@ -344,7 +344,7 @@ class AutoExecutor(MillgridExecutor):
 
 
 class MillgridJobEnvironment(job_environment.JobEnvironment):
-    """What `submitit.JobEnvironment()` is in a call on the grid, where submitit and this package are installed."""
+    """The `submitit.JobEnvironment()` of a call on the grid, where submitit and this package are installed."""
 
     _env = {
         "job_id": "MILLGRID_JOB_ID", "array_job_id": "MILLGRID_SUBMITIT_ARRAY", "array_task_id": "MILLGRID_TASK_INDEX",

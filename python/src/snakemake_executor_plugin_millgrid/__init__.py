@@ -1,7 +1,7 @@
 """Runs Snakemake's jobs on a Millgrid grid: `snakemake --executor millgrid --jobs 100`.
 
-Snakemake finds it by its name and imports it at every start, also in each job: `millgrid` itself is imported when a
-workflow really runs on a grid.
+Snakemake finds the plugin by its name and imports it at every start, also in each job: `millgrid` itself is imported
+when a workflow really runs on a grid.
 """
 
 # Snakemake makes options of the fields' types as they are, so that these must be no strings.
@@ -20,7 +20,7 @@ common_settings = CommonSettings(
     job_deploy_sources=False,
     pass_default_storage_provider_args=True,
     pass_default_resources_args=True,
-    # They go along in the job's environment, where no command line shows them.
+    # The variables travel in the job's environment, where no command line shows them.
     pass_envvar_declarations_to_cmd=False,
     auto_deploy_default_storage_provider=False,
     init_seconds_before_status_checks=0,

@@ -1,4 +1,4 @@
-"""What Snakemake asks of an executor; everything of the grid is in `_jobs`."""
+"""Snakemake's executor interface; everything of the grid is in `_jobs`."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ from snakemake_interface_executor_plugins.settings import SharedFSUsage
 if TYPE_CHECKING:
     from ._jobs import GridJobs
 
-#: What jobs must find on a shared file system where they run.
+#: The kinds of files that jobs must find on a shared file system.
 MUST_BE_SHARED = (SharedFSUsage.PERSISTENCE, SharedFSUsage.INPUT_OUTPUT, SharedFSUsage.SOURCES)
 
 
 class Executor(RemoteExecutor):  # type: ignore[misc,unused-ignore]
-    """Made by Snakemake. Each job or group of jobs is a job of Millgrid; their ends are told, and nothing polls."""
+    """Snakemake's executor. Each job or group of jobs is a job of Millgrid; their ends are watched, not polled."""
 
     def __init__(self, workflow: Any, logger: Any) -> None:
         # The base class's constructor starts a thread that uses these.
@@ -67,7 +67,7 @@ class Executor(RemoteExecutor):  # type: ignore[misc,unused-ignore]
             self._failed(info, refusal, [])
             return
         self.report_job_submission(info)
-        # Not before the report: Snakemake can't be told the end of a job that it doesn't know.
+        # This must follow the report: Snakemake can't be told the end of a job that it doesn't know.
         self._jobs.follow(info)
 
     async def check_active_jobs(  # pyright: ignore[reportIncompatibleMethodOverride] - it says what isn't so

@@ -23,11 +23,11 @@ if TYPE_CHECKING:
 
     from . import ExecutorSettings
 
-#: How long a submit is tried before the run is given up: a grid that is being repaired is waited for.
+#: The timeout of a submit, after which the run is given up: a grid that is being repaired is waited for.
 SUBMIT_SECONDS = 300.0
-#: How many jobs are cancelled at once.
+#: The number of jobs that are cancelled at once.
 CANCELS = 8
-#: How many lines of the log the message about a failed job shows.
+#: The number of log lines in the message about a failed job.
 TAIL_LINES = 30
 #: Longer names and labels are cut: the grid takes 256 bytes.
 NAME_BYTES = 200
@@ -151,11 +151,11 @@ class GridJobs:
         return f"{what}\n{tail}", str(path)
 
     def seconds_to_explain(self) -> float:
-        """How long it takes until `explain` has something to say, if nothing changes."""
+        """The time until `explain` has something to say, if nothing changes."""
         return max(0.0, self._explain_at - time.monotonic())
 
     def explain(self) -> None:
-        """Says now and then why the job that waits longest does; of one, since others will wait for the same."""
+        """Periodically explains why the longest-waiting job waits; the others likely wait for the same reason."""
         now = time.monotonic()
         if now < self._explain_at:
             return
@@ -176,7 +176,7 @@ class GridJobs:
         self._explain_at = now + max(1.0, self._pause)
 
     def cancel(self) -> None:
-        """Cancels what has not ended."""
+        """Cancels the jobs that have not ended."""
 
         def one(sent: Sent) -> None:
             try:

@@ -116,7 +116,7 @@ impl Member {
         })
     }
 
-    /// Whether it has what the others have: the state, and all segments of the history.
+    /// Whether the member has what the others have: the state, and all segments of the history.
     pub(crate) fn has_all(&self) -> bool {
         self.process.as_ref().is_some_and(|process| {
             let (status, applied) = (process.replica.status(), process.core.applied_index());
@@ -134,7 +134,7 @@ impl Member {
         format!("{name} with disk {id} is a {standing:?} in term {term}, for which {voters:?} vote, and {leaving:?}")
     }
 
-    /// Whether all segments of the history up to this one are on its disk.
+    /// Whether all segments of the history up to this one are on the member's disk.
     pub(crate) fn holds(&self, through: u32) -> bool {
         (1..=through).all(|number| self.segments.contains_key(&number))
     }

@@ -1,4 +1,4 @@
-//! What must hold of each process that is started, and of each task that ends: I4, I11 and I12, by what really ran and
+//! The invariants of each process that is started, and of each task that ends: I4, I11 and I12, by what really ran and
 //! by what the log says.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,7 @@ use crate::figures::Figures;
 /// Attempts that the infrastructure may cost a task (`interfaces`: ten of their own).
 const INFRASTRUCTURE_ATTEMPTS: usize = 10;
 
-/// How tasks ended, for good unless a retry is asked for.
+/// The ends of tasks, final unless a retry is asked for.
 pub(super) type Ends = BTreeMap<(u64, u32), End>;
 
 impl Oracle {
@@ -77,7 +77,7 @@ impl Oracle {
         }
     }
 
-    /// How often a task was started in all.
+    /// The total number of a task's starts.
     pub(crate) fn starts(&self, job: u64, ordinal: u32) -> usize {
         let low = Key { job, ordinal, attempt: 0 };
         let high = Key { job, ordinal, attempt: u32::MAX };

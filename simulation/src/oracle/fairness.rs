@@ -1,10 +1,10 @@
 //! F1: queues that are saturated get their weights' parts of the grid, within five percent, over any minute in which a
 //! hundred of each one's attempts ended.
 //!
-//! What a queue has is counted here anew, from who was granted what and when it ended, not from the rules' own
-//! accounts. Time is the log's, which doesn't go on while nobody leads: then nobody can be granted anything. What a
-//! queue is ahead, because a machine kept its tasks for long, it pays back, also when a minute has passed; so the
-//! promise is checked of minutes at whose beginning nobody owed much, and of all others that the debts don't grow.
+//! A queue's usage is recomputed here from grants and ends, not read from the rules' own accounts. Time is log time,
+//! which stands still without a leader, when nothing can be granted. A queue that got ahead, because a machine kept its
+//! tasks for long, pays that back even in a later minute. So shares are checked in minutes that began nearly balanced;
+//! in all others the imbalance must not grow.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -51,7 +51,7 @@ struct Look {
     ends: Vec<u64>,
 }
 
-/// What came of comparing a minute.
+/// The result of checking one minute's shares.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// There is no whole minute to look at.
@@ -77,7 +77,7 @@ impl Fairness {
         }
     }
 
-    /// Log time has gone on to `log_ms`, and what the entry says is about to be looked at.
+    /// Advances log time to `log_ms`, before the entry's events are counted.
     pub(crate) fn committed(&mut self, log_ms: u64, now_us: u64) -> Verdict {
         let passed_ms = log_ms.saturating_sub(self.counted_ms);
         self.counted_ms = self.counted_ms.max(log_ms);
@@ -140,7 +140,7 @@ impl Fairness {
         if few {
             return Verdict::Unknown;
         }
-        // What a queue of weight 1 should have had.
+        // The fair usage of a queue of weight 1.
         let due = total / self.accounts.iter().map(|account| account.weight).sum::<u64>();
         let (before, after) = (self.debt(&then.used), self.debt(&now.used));
         if before > due / 50 {
@@ -167,7 +167,7 @@ impl Fairness {
         Verdict::Fair
     }
 
-    /// How far the queue that had most for its weight is ahead of the one that had least.
+    /// The gap between the highest and the lowest usage per weight.
     fn debt(&self, used: &[u64]) -> u64 {
         let parts = || used.iter().zip(&self.accounts).map(|(used, account)| used / account.weight);
         parts().max().unwrap_or_default() - parts().min().unwrap_or_default()

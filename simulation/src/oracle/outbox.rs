@@ -45,7 +45,7 @@ impl Oracle {
         }
     }
 
-    /// To be asked when the outbox has drained.
+    /// Checks that no end is unsent; call it when the outbox has drained.
     pub(crate) fn check_sent(&mut self) {
         if let Some(((job, task), _)) = self.owed.unsent.pop_first() {
             self.violated("events", format!("an end of job {job} (task: {task:?}) was never sent"));

@@ -136,7 +136,7 @@ impl World {
         }
     }
 
-    /// Whoever opened the call has gone: the leader learns of it, if anything gets through.
+    /// The caller has gone: the leader learns of it, if anything gets through.
     pub(super) fn hang_up(&mut self, id: CallId) {
         self.send_up(id, Up::Hangup);
     }

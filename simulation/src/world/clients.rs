@@ -1,4 +1,4 @@
-//! What clients do, and what their answers must be.
+//! The clients' operations, and the checks of their answers.
 
 use coordinator_core::CallId;
 use proto::internal::{Caller, call_request, call_response};
@@ -29,7 +29,7 @@ impl World {
                 }
             }
             self.add_extras(client);
-            // From the moment it is asked for: an answer that got lost doesn't undo it.
+            // A retry counts from the moment of its request: an answer that got lost doesn't undo it.
             if let Some(call_request::Request::RetryJob(request)) =
                 self.clients[client].operation.as_ref().map(|operation| &operation.request)
                 && let Some(facts) = self.known.get_mut(&request.job_id)

@@ -15,7 +15,7 @@ use crate::network::Node;
 /// The interval at which a coordinator without a vote asks to join.
 const AGAIN_US: u64 = 200_000;
 
-/// How a disk is lost, and another one takes its place.
+/// The events of losing and replacing a disk.
 #[derive(Debug)]
 pub(crate) enum Renewal {
     /// A disk is lost, as soon as the grid can bear it.

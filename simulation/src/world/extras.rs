@@ -9,7 +9,7 @@ use proto::{
 use super::World;
 use crate::plant::Plant;
 
-/// Every second seed has them. Runs with a planted bug don't: no such bug needs them, and they would only dilute the search.
+/// Every second seed has the extras, except with a planted bug: none needs them, and they would dilute the search.
 pub(super) fn are_in(seed: u64, plant: Option<Plant>) -> bool {
     seed.is_multiple_of(2) && plant.is_none()
 }

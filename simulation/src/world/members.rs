@@ -1,4 +1,4 @@
-//! What coordinators do: they run, crash and come back, and their outputs are carried out.
+//! The life of coordinators: they run, crash and come back, and their outputs are carried out.
 
 use coordinator_core::{CallId, Effect};
 use proto::internal::{MemberReport, PeerMessage, call_response};

@@ -1,6 +1,6 @@
-//! What must not go on for long: a lease without a worker that renews (L3), and an idle worker while something waits
-//! that may start there (L4). Looked at ten times a second, and only while nothing is wrong that would excuse it. Nothing
-//! excuses what runs on after the deadline of its session (I4).
+//! Liveness checks: no lease outlasts its worker's renewals for long (L3), and no worker idles while a task could start
+//! there (L4). Both are checked ten times a second, while no fault excuses them. No fault excuses a process that outlives
+//! its session's deadline (I4).
 
 use proto::v1::{JobState, Reason, WaitReason};
 use scheduler::{Cursor, Instruction, JobFilter};
@@ -9,17 +9,17 @@ use super::{Event, World};
 use crate::member::Member;
 
 const LOOK_US: u64 = 100_000;
-/// How long coordinators and a worker must be free of faults before a check: by then the worker has renewed.
+/// The fault-free time of coordinators and a worker before a check: by then the worker has renewed.
 const SETTLED_US: u64 = 10_000_000;
 /// A worker is idle for so long at most while something may start there.
 const IDLE_US: u64 = 2_000_000;
-/// How long a new leader, and a settled one, may keep a silent session, with a margin for a tick, a round and an entry.
+/// The time a new and a settled leader may keep a silent session, with a margin for a tick, a round and an entry.
 const FAILOVER_US: u64 = 62_000_000;
 const EXPIRY_US: u64 = 37_000_000;
 /// The tolerance for killing processes after their session's deadline.
 const LATE_MS: u64 = 100;
 
-/// Since when the coordinators and each worker have been free of faults.
+/// The time since which the coordinators and each worker have been free of faults.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     /// The leader of the current fault-free period, as (member, boot, term).
@@ -30,10 +30,10 @@ pub(super) struct Watch {
 
 #[derive(Debug, Default, Clone, Copy)]
 struct Observed {
-    /// When a leader last received a renewal from this worker, or the opening of its stream.
+    /// The time when a leader last received a renewal from this worker, or the opening of its stream.
     renewed_us: u64,
     well_since_us: u64,
-    /// Since when the worker has been idle although a task could have started on it at every check.
+    /// The time since which the worker has been idle although a task could have started on it at every check.
     idle_since_us: u64,
 }
 
@@ -46,7 +46,7 @@ impl Watch {
         self.workers[worker].renewed_us = now_us;
     }
 
-    /// A worker was granted something.
+    /// Notes a grant to a worker.
     pub(super) fn granted(&mut self, worker: usize, now_us: u64) {
         self.workers[worker].idle_since_us = now_us;
     }

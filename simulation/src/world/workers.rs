@@ -20,7 +20,7 @@ use crate::{
 
 /// The time between asking a process to end and killing it; too short for some processes.
 const GRACE_MS: u64 = 2_000;
-/// How long a message takes from the keeper to the agent.
+/// The latency of a message from the keeper to the agent.
 const SOCKET_US: u64 = 100;
 
 impl World {
@@ -229,7 +229,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         self.tell_after(delay_us, worker, input);
     }
 
-    /// Lets a worker's keeper see something, does what it wants done, and sets its timer.
+    /// Gives a worker's keeper an event, carries out its deeds, and sets its timer.
     pub(super) fn tell_keeper(&mut self, worker: usize, happened: impl FnOnce(&mut Table<Arc<Task>>, Now)) {
         let now = self.workers[worker].now(self.now_us);
         happened(&mut self.workers[worker].keeper, now);
@@ -304,7 +304,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         self.after(run_us, Event::ProcessEnds { worker, machine, key, signalled: false });
     }
 
-    /// What runs on a worker never takes more than it has.
+    /// Checks that a worker's processes never exceed its capacity.
     fn check_slots(&mut self, worker: usize, task: &Task) {
         let one = &self.workers[worker];
         let alive = || one.processes.values().map(|process| process.task.resources);

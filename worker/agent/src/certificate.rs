@@ -5,15 +5,15 @@ use x509_parser::pem::Pem;
 
 use crate::machine;
 
-/// How many seconds before the expiry the warning begins.
+/// The lead time of the warning about the expiry, in seconds.
 const SOON_S: i64 = 14 * 86_400;
 
-/// What a certificate says.
+/// The fields read from a certificate.
 #[derive(Debug)]
 pub struct Certificate {
-    /// The name that it gives its owner.
+    /// The name that the certificate gives its owner.
     pub name: String,
-    /// When it ends, in seconds since the Unix epoch.
+    /// The expiry, in seconds since the Unix epoch.
     pub end_s: i64,
 }
 

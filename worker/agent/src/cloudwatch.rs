@@ -21,11 +21,11 @@ use crate::{
     sweeper::{STDERR, STDOUT},
 };
 
-/// Bytes of one stream at one look. Of more, the newest are taken: they say how the task ended.
+/// The most bytes read from one stream per poll. Of more, the newest are taken: they say how the task ended.
 const PIECE_BYTES: u64 = 256 << 10;
 /// Bytes that may wait for CloudWatch. Running tasks get half, since their output can still be read later.
 const QUEUE_BYTES: usize = 16 << 20;
-/// What a piece is counted at beside its bytes.
+/// The bytes charged for a piece in addition to its content.
 const PIECE_OVERHEAD: u32 = 256;
 
 /// A piece, and its room in the queue.
@@ -101,7 +101,7 @@ impl TaskLogs {
     }
 }
 
-/// How many bytes of a spool are skipped from `offset` on, and the bytes behind them. A running task's last line waits for its end.
+/// The count of bytes skipped from `offset` on, and the data after them, but for a running task's unfinished line.
 fn news(spool: &Path, offset: u64, has_ended: bool) -> io::Result<Option<(u64, Vec<u8>)>> {
     let Some(length) = files::length(spool).filter(|length| *length > offset) else { return Ok(None) };
     let begin = offset.max(length.saturating_sub(PIECE_BYTES));

@@ -19,7 +19,7 @@ use fetch::download::Origin;
 
 use crate::{certificate::Certificate, files, image, joining, machine, pythons, room, sandbox, users::TaskUsers};
 
-/// What is wrong with a configuration.
+/// An error in a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// The file isn't there, or a value doesn't parse, or a key is unknown.
@@ -30,18 +30,18 @@ pub enum Problem {
     NoFile {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         error: std::io::Error,
     },
-    /// A key that must be there isn't.
+    /// A required key is missing.
     #[error("the key `{0}` is missing; give it in the file, as --{flag} or as MILLGRID_WORKER_{variable}", flag = .0.replace('_', "-"), variable = .0.to_uppercase())]
     Missing(&'static str),
-    /// A value that can't be.
+    /// An invalid value.
     #[error("the value of `{key}` can't be used: {problem}")]
     Value {
-        /// Which.
+        /// The value's key.
         key: &'static str,
-        /// Why, and what would be right.
+        /// The fault, and how to correct it.
         problem: String,
     },
 }
@@ -164,7 +164,7 @@ pub struct Keys {
     log: Option<LogFormat>,
 }
 
-/// Where the files of secrets are when nothing is said.
+/// The default directory of the files of secrets.
 const SECRETS: &str = "/etc/millgrid/secrets";
 
 /// A quarter of the process ids that the smallest machines have.
@@ -196,7 +196,7 @@ pub enum LogFormat {
 pub struct Config {
     /// The name in the certificate.
     pub name: String,
-    /// The pool it belongs to.
+    /// The pool the worker belongs to.
     pub pool: String,
     /// URLs of coordinators, at least one.
     pub endpoints: Vec<String>,
@@ -204,29 +204,29 @@ pub struct Config {
     pub ca_pem: String,
     /// This worker's certificate, PEM.
     pub cert_pem: String,
-    /// Its key, PEM. Never printed.
+    /// The certificate's key, PEM. Never printed.
     pub key_pem: String,
-    /// Where all three are, in case they change.
+    /// The paths of these three files, which may be replaced.
     pub files: joining::Files,
-    /// By what it came by the certificate, if not by hand.
+    /// The credentials with which the certificate was obtained; `None` if it was issued by hand.
     pub grounds: Option<Arc<joining::Grounds>>,
     /// Directory of the keeper, the tasks and the caches; absolute.
     pub state_dir: PathBuf,
     /// Directory of the tasks' scratch space; absolute.
     pub scratch: PathBuf,
-    /// As whom tasks run.
+    /// The users that tasks run as.
     pub task_users: TaskUsers,
-    /// What is around them.
+    /// The sandbox settings of tasks.
     pub sandbox: sandbox::Wanted,
-    /// Where their images may come from, and how many are kept.
+    /// The allowed registries and the size of the image store.
     pub images: image::Settings,
     /// Servers of inputs that may have private addresses.
     pub input_servers: Vec<Origin>,
-    /// Where the files of secrets are.
+    /// The directory of the files of secrets.
     pub secrets_dir: PathBuf,
-    /// What tasks may use in all.
+    /// The total resources available to tasks.
     pub capacity: Capacity,
-    /// For people and for constraints.
+    /// The worker's labels, for display and for constraints.
     pub labels: BTreeMap<String, String>,
     /// URL of an S3 service other than AWS.
     pub s3_endpoint: Option<String>,
@@ -269,7 +269,7 @@ impl Keys {
         })
     }
 
-    /// Where something else stands in place of a certificate, gets one by it.
+    /// Obtains a certificate, if a token or an AWS role is configured in place of one.
     fn come_in(&mut self) -> Result<Option<Arc<joining::Grounds>>, Problem> {
         let text = match (&self.token, &self.token_file) {
             (Some(token), None) => Some(token.clone()),
@@ -299,7 +299,7 @@ impl Keys {
         let state_dir = make("state_dir", self.state_dir.clone().ok_or(Problem::Missing("state_dir"))?)?;
         let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
         (self.ca, self.cert, self.key) = (Some(ca), Some(cert), Some(key));
-        // Its key, or AWS, names it.
+        // The worker's name comes from its key or from AWS.
         self.name = None;
         Ok(Some(Arc::new(grounds)))
     }
@@ -413,7 +413,7 @@ impl Config {
         })
     }
 
-    /// What may be printed of it.
+    /// The configuration as text, without secrets.
     pub fn redacted(&self) -> String {
         format!(
             "name={} pool={} endpoints={} state_dir={} scratch={} task_users={} cpu_milli={} memory_mib={} gpus={} scratch_gib={} \
@@ -471,7 +471,7 @@ fn with_known(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> 
     labels
 }
 
-/// A directory that is there from now on, by its own name: whatever link is met below it later is no operator's.
+/// Creates a directory and returns its canonical path, so that no link found there later is the operator's.
 fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem> {
     std::fs::create_dir_all(&path)
         .and_then(|()| std::fs::canonicalize(&path))
@@ -490,9 +490,9 @@ fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<
     written.iter().flatten().map(|path| check(path).map_err(|problem| Problem::Value { key, problem })).collect()
 }
 
-/// Tasks that are other users must come to their directories.
+/// Checks that tasks of other users can reach their directories.
 fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
-    // What is below the state directory is opened later; another place is the operator's.
+    // Paths below the state directory are opened later; another place is the operator's.
     let apart = (!scratch.starts_with(state_dir)).then(|| ("scratch", scratch.join("task")));
     for (key, place) in [("state_dir", state_dir.to_owned())].into_iter().chain(apart) {
         if let Some(closed) = room::closed_above(&place) {
@@ -570,7 +570,7 @@ mod tests {
         assert_eq!(config.labels["zone"], "a");
         assert_eq!(config.labels["architecture"], std::env::consts::ARCH);
         assert!(!config.redacted().contains("w.key"), "the key is never printed");
-        // As a variable has them.
+        // Lists come as comma-separated text, as in an environment variable.
         let keys: Keys =
             serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" })).unwrap();
         assert_eq!(keys.endpoints.unwrap(), ["https://a:1", "https://b:2"]);

@@ -21,23 +21,23 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// A call beside the session's stream is given up and made again after this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Between two tries of one call.
+/// The time between two tries of one call.
 const CALL_AGAIN: Duration = Duration::from_millis(200);
 /// A call that nobody could answer for so long fails: the task may do better on another worker.
 const CALL_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Why there is no connection.
+/// A failure to connect.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// A URL or a certificate that can't be used.
     #[error("the key `endpoints`, `ca`, `cert` or `key` can't be used: {0}")]
     Settings(#[source] tonic::transport::Error),
-    /// Nobody answers there.
+    /// The endpoint doesn't answer.
     #[error("no connection to {endpoint}: {source}")]
     Unreachable {
         /// URL that was tried.
         endpoint: String,
-        /// What the transport said.
+        /// The transport's error.
         source: tonic::transport::Error,
     },
 }
@@ -45,7 +45,7 @@ pub enum Failure {
 /// The coordinators' endpoints, configured with the current certificate.
 #[derive(Debug)]
 struct Endpoints {
-    /// When the files of authorities, certificate and key were written.
+    /// The time when the files of authorities, certificate and key were written.
     written: [Option<SystemTime>; 3],
     all: Vec<Endpoint>,
 }

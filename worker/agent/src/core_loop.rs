@@ -1,4 +1,4 @@
-//! The loop around the core: hands it what happens, and carries out what it wants.
+//! The loop around the core: feeds it inputs, and carries out its effects.
 
 mod checkpoints;
 mod contact;
@@ -61,18 +61,18 @@ use crate::{
     users::{Users, homes},
 };
 
-/// How often the free memory is looked at.
+/// The interval between checks of free memory.
 const MACHINE_PERIOD: Duration = Duration::from_secs(3);
-/// How often free disk space is checked. It is also checked whenever an attempt fails.
+/// The interval between checks of free disk space. It is also checked whenever an attempt fails.
 const DISKS_PERIOD: Duration = Duration::from_secs(1);
-/// How often the reason for having no session is logged again.
+/// The interval at which the reason for having no session is logged again.
 const SAY_AGAIN: Duration = Duration::from_secs(60);
-/// How long to wait for the keeper to shut down.
+/// The time to wait for the keeper to shut down.
 const KEEPER_END: Duration = Duration::from_secs(5);
 /// Events taken at once.
 const EVENTS: usize = 1_024;
 
-/// Something that another task of this process found out.
+/// An event from another asynchronous task of this process.
 #[derive(Debug)]
 pub enum Event {
     /// An input that goes to the core unchanged.
@@ -89,7 +89,7 @@ pub enum Event {
     LargeHome(u32),
     /// The machine is taken back.
     SpotNotice {
-        /// When it is gone: milliseconds since the Unix epoch.
+        /// The machine's termination time: milliseconds since the Unix epoch.
         gone_ms: i64,
     },
 }
@@ -113,12 +113,12 @@ struct Agent {
     copying: BTreeMap<Key, copies::Copying>,
     task_logs: Option<TaskLogs>,
     launcher: Launcher,
-    /// None: tasks run as the worker.
+    /// The pool of user ids; none: tasks run as the worker.
     users: Option<Users>,
     /// `None`: tasks run without a sandbox.
     sandbox: Option<protocol::Sandbox>,
     images: Arc<Images>,
-    /// False for the keeper of an earlier release.
+    /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
     /// Fork servers that this keeper knows.
     servers_told: BTreeSet<Bytes>,
@@ -137,7 +137,7 @@ struct Agent {
     /// The leftover logs, with their bundles, that are not yet matched against the keeper's list.
     left: BTreeMap<Key, (u32, LeftLog)>,
     disks: Disks,
-    /// Why there is no session, and when that was said last.
+    /// The reason for having no session, and when it was last logged.
     waits: Option<(String, Instant)>,
     /// The newest notice: when the machine is taken back, in milliseconds since the Unix epoch.
     reclaim_ms: Option<i64>,
@@ -331,7 +331,7 @@ impl Agent {
         }
     }
 
-    /// Carries out what the core wants until it wants nothing more.
+    /// Carries out the core's effects until none is left.
     fn settle(&mut self) {
         loop {
             let effects = self.core.effects(boottime_ms());

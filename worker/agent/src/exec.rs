@@ -26,7 +26,7 @@ use worker_core::Key;
 
 use self::process::Process;
 
-/// Commands at a time on this worker, and those of one caller.
+/// The most commands at a time on this worker, and those of one caller.
 const COMMANDS: usize = 64;
 const COMMANDS_OF_CALLER: usize = 16;
 /// Closed commands that are remembered, so that a late repeat of a start runs nothing.

@@ -39,7 +39,7 @@ pub fn read(path: &Path) -> io::Result<Vec<u8>> {
     take(open(path)?)
 }
 
-/// What was read, as text.
+/// Decodes a file's content as text.
 pub fn text(content: Vec<u8>) -> io::Result<String> {
     String::from_utf8(content).map_err(io::Error::other)
 }
@@ -181,7 +181,7 @@ mod tests {
         }
         let secret = root.path().join("real/secret");
         assert_eq!(read(&secret).unwrap(), b"secret", "nobody wrote there");
-        // What an operator names may be a link, and still no pipe.
+        // A file that an operator names may be a link, but not a pipe.
         assert_eq!(read_named(&root.path().join("link")).unwrap(), b"secret");
         read_named(&root.path().join("pipe")).unwrap_err();
         read_named(&root.path().join("zeros")).unwrap_err();

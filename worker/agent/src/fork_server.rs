@@ -29,7 +29,7 @@ const OWN: [&[u8]; 2] = [b"MILLGRID_ENTRY=", b"MILLGRID_CALLS="];
 pub struct ForkServer {
     /// A hash of the command, environment, files, user, image and GPUs.
     pub id: Bytes,
-    /// The same without image and GPUs, which are not known yet when the files are placed.
+    /// The same hash without image and GPUs, which are not known yet when the files are placed.
     folder_id: Bytes,
     /// Tasks of the same group may reuse one process; empty: no reuse.
     pub group: Bytes,
@@ -77,13 +77,13 @@ impl ForkServer {
         Some(Self { folder_id: id.clone(), id, group: group.into(), argv: argv.to_vec(), env, files, user })
     }
 
-    /// Changes its environment for an image: `stays` says which entries are kept.
+    /// Changes the server's environment for an image: `stays` says which entries are kept.
     pub fn adapt(&mut self, stays: impl Fn(&Bytes) -> bool, variables: &[Bytes]) {
         self.env = last_of_each(self.env.drain(..).filter(stays).chain(variables.iter().cloned()).collect());
     }
 
-    /// Makes it the server of the tasks in this room, which has an image or GPUs, once its environment is adapted. The path
-    /// of a root is never used twice, so a server whose image was evicted gets no further task.
+    /// Makes this the server of the tasks in this room, which has an image or GPUs, once its environment is adapted. The
+    /// path of a root is never used twice, so a server whose image was evicted gets no further task.
     pub fn move_into(&mut self, room: &Room) {
         let parts = SetForkServer {
             id: self.id.clone(),
@@ -94,7 +94,7 @@ impl ForkServer {
         self.id = Bytes::copy_from_slice(&blake3::hash(&parts.encode_to_vec()).as_bytes()[..16]);
     }
 
-    /// Puts its files where it will be started, unless they are there.
+    /// Puts the server's files where it will be started, unless they are there.
     pub async fn settle(&self, state_dir: &Path, blobs: &Blobs) -> Result<(), Failure> {
         let folder = self.folder(state_dir);
         if folder.exists() {
@@ -135,7 +135,7 @@ impl ForkServer {
         shared.is_ok()
     }
 
-    /// What the keeper is told; `room` is that of its tasks.
+    /// The server's definition for the keeper; `room` is that of its tasks.
     pub fn definition(&self, state_dir: &Path, room: Option<Room>) -> SetForkServer {
         let folder = self.folder(state_dir);
         SetForkServer {

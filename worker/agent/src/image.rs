@@ -41,7 +41,7 @@ pub use wanted::Wanted;
 /// Layers that are unpacked at one time; each may need 128 MiB for zstd's window.
 const UNPACKING: usize = 2;
 
-/// What the configuration says about images.
+/// The configuration of images.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// The bound of the store; absent: a third of its disk.
@@ -56,7 +56,7 @@ pub struct Images {
     sandbox: Option<protocol::Sandbox>,
     /// The sandbox of other tasks, which decides what layouts on the disk can be read.
     plain: Option<protocol::Sandbox>,
-    /// What the sandbox mounts into a root, and whether it is a folder.
+    /// The sandbox's mount points in a root, each with whether it is a folder.
     mount_points: Vec<(PathBuf, bool)>,
     registries: Vec<Origin>,
     store: Arc<Store>,
@@ -68,7 +68,7 @@ pub struct Images {
 /// An image that is ready for one task.
 #[derive(Debug)]
 pub struct Pulled {
-    /// What the reference has led to.
+    /// The digest that the reference resolved to.
     pub digest: Digest,
     /// Keeps the image in the store.
     pub root: Arc<Entry>,

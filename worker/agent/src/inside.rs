@@ -1,4 +1,4 @@
-//! The grid for tasks: what a task asks of it goes through its worker, so that it needs no certificate.
+//! A proxy through which tasks call the grid, so that they need no certificate.
 //!
 //! A task finds a socket and a secret in its environment. A call on that socket with the secret is forwarded unchanged,
 //! with the attempt's name; the leader treats it as a call by the job's owner while this worker holds the attempt.
@@ -35,7 +35,7 @@ pub use socket::FOLDER;
 
 /// The most connections of all tasks together; further ones wait.
 const CONNECTIONS: usize = 256;
-/// Open calls of one attempt.
+/// The most open calls of one attempt.
 pub const CALLS: usize = 128;
 /// A connection without a call is closed after this long; clients reconnect.
 const IDLE: Duration = Duration::from_secs(60);
@@ -51,14 +51,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// many calls. Dropped unanswered if the attempt is over.
 pub type Admission = oneshot::Sender<Option<watch::Receiver<()>>>;
 
-/// What all connections share.
+/// The state that all connections share.
 struct Inside {
     secrets: Secrets,
     grid: Coordinators,
     events: mpsc::UnboundedSender<Event>,
 }
 
-/// Where tasks of the worker with this configuration find the grid.
+/// The endpoint at which this worker's tasks reach the grid.
 pub fn endpoint(config: &Config) -> String {
     format!("unix:{}", socket::path(&config.state_dir, config.task_users != TaskUsers::Worker).display())
 }

@@ -15,12 +15,12 @@ use crate::{
 /// Manifests that are read from S3 at once.
 const MANIFESTS_AT_ONCE: usize = 16;
 
-/// What a source names.
+/// A parsed `job:` source.
 #[derive(Debug, PartialEq, Eq)]
 struct Source<'a> {
     job: u64,
     index: Option<u64>,
-    /// Ends in a slash, or is empty: a folder.
+    /// The path among the outputs; a folder if it is empty or ends in a slash.
     path: &'a str,
 }
 

@@ -1,5 +1,5 @@
-//! How a worker with a token, or a role of AWS, comes by its certificate, and renews it: its key is made here once, and never leaves the machine.
-//! Another machine that starts from the same image has another key, and by it another name.
+//! Obtains and renews the certificate of a worker with a token or an AWS role: its key is made here once, and never leaves the machine. Another
+//! machine that starts from the same image has another key, and by it another name.
 
 use std::{
     fs, io,
@@ -24,7 +24,7 @@ const FOLDER: &str = "identity";
 const PATIENCE: Duration = Duration::from_secs(10);
 /// The delay between two certificate requests.
 const AGAIN: Duration = Duration::from_secs(1);
-/// How often to check whether the certificate is due for renewal.
+/// The interval between checks of whether the certificate is due for renewal.
 const LOOK: Duration = Duration::from_secs(1);
 
 /// The credentials with which a worker obtains a certificate.
@@ -83,7 +83,7 @@ impl Grounds {
     }
 }
 
-/// Why a worker can't authenticate.
+/// The reason why a worker can't authenticate.
 #[derive(Debug, thiserror::Error)]
 enum NoProof {
     #[error(transparent)]
@@ -156,7 +156,7 @@ pub fn warn_of_labels(config: &Config) {
     }
 }
 
-/// What this machine is called, without what isn't good for a worker's name.
+/// The host name, without characters that a worker's name can't have.
 fn host_name() -> String {
     let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
     let host = host.split('.').next().unwrap_or_default();

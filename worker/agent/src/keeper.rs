@@ -26,7 +26,7 @@ use crate::files;
 const RETRY: Duration = Duration::from_millis(10);
 /// A keeper that ended without an answer is started again after so long. Its predecessor may hold the lock a while.
 const START_AGAIN: Duration = Duration::from_secs(5);
-/// How long to wait for a keeper to shut down.
+/// The time to wait for a keeper to shut down.
 const END: Duration = Duration::from_secs(5);
 /// The timeout for the keeper's welcome.
 const GREETING: Duration = Duration::from_secs(5);
@@ -40,7 +40,7 @@ pub struct Keeper {
     stream: UnixStream,
     frames: Frames,
     outgoing: Vec<u8>,
-    /// It runs another program than this agent, and can be upgraded once it has no tasks.
+    /// The keeper runs another program than this agent, and can be upgraded once it has no tasks.
     pub awaits_upgrade: bool,
 }
 
@@ -97,7 +97,7 @@ impl Keeper {
             program,
         }));
         let refusal = async {
-            // Whatever else it says is in its next welcome.
+            // Other messages can be dropped: the keeper's next welcome repeats their content.
             while keeper.flush().is_ok() && keeper.ready().await.is_ok() && keeper.read().is_ok() {
                 while let Some(message) = keeper.take().ok()? {
                     if let from_keeper::Message::NotUpgraded(refusal) = message {
@@ -217,7 +217,7 @@ fn start(state_dir: &Path, is_first_try: bool) -> io::Result<JoinHandle<()>> {
         .stdout(Stdio::null())
         .stderr(log)
         .spawn()?;
-    // So that a keeper that dies leaves no zombie behind while this agent lives.
+    // The wait keeps a dead keeper from staying a zombie while this agent lives.
     std::thread::Builder::new().name("keeper-wait".to_owned()).spawn(move || drop(child.wait()))
 }
 

@@ -32,7 +32,7 @@ use crate::{
 const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "MILLGRID_DEV"];
 /// Variables that tasks get with `s3_share_credentials`.
 const S3_INHERITED: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
-/// Between SIGTERM and SIGKILL, unless the job says otherwise.
+/// The time between SIGTERM and SIGKILL, unless the job says otherwise.
 const GRACE_MS: u64 = 30_000;
 /// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
 const PLANS: usize = 1_024;
@@ -57,18 +57,18 @@ pub enum Malformed {
     NoCommand,
 }
 
-/// What the keeper needs to start a task.
+/// The parameters that the keeper needs to start a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Launch {
     /// Program and arguments.
     pub argv: Vec<Bytes>,
     /// `NAME=value`, complete but for what depends on the time of the start.
     pub env: Vec<Bytes>,
-    /// Where it starts.
+    /// The working directory.
     pub directory: String,
-    /// Between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     pub grace_ms: u64,
-    /// What it may use.
+    /// The task's resource limits.
     pub resources: Resources,
     /// The fork server that can create the process faster than loading its program.
     pub fork_server: Option<ForkServer>,
@@ -84,7 +84,7 @@ pub struct Launcher {
     planned_bytes: usize,
 }
 
-/// What is the same for all tasks of a job.
+/// The parts of a launch that all tasks of a job share.
 #[derive(Debug)]
 pub struct Plan {
     job: Arc<GrantedJob>,
@@ -214,7 +214,7 @@ impl Plan {
         if let Some(checkpoint) = &self.spec().checkpoint {
             env.push(entry("MILLGRID_CHECKPOINT", work.join(&checkpoint.path).as_os_str().as_bytes()));
         }
-        // Last, so that what the user sets wins.
+        // The user's variables come last, so that they win.
         env.extend(own);
         let chdir = &self.spec().chdir;
         let directory = if chdir.is_empty() { work.to_string_lossy().into_owned() } else { chdir.clone() };
@@ -268,7 +268,7 @@ impl Plan {
         self.spec().inputs.iter().map(expand).collect()
     }
 
-    /// What the job's submitter asked for.
+    /// The job's spec.
     pub fn spec(&self) -> &JobSpec {
         static NONE: std::sync::LazyLock<JobSpec> = std::sync::LazyLock::new(JobSpec::default);
         self.job.spec.as_ref().unwrap_or(&NONE)

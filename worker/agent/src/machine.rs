@@ -1,4 +1,4 @@
-//! What this machine has.
+//! The resources of this machine.
 
 use std::path::Path;
 

@@ -1,4 +1,4 @@
-//! What an attempt needs before it starts: directory, script, scratch, files and inputs.
+//! The preparation of an attempt: directory, script, scratch, files and inputs.
 
 use std::{
     fs, io,
@@ -24,12 +24,12 @@ use crate::{
     sweeper::{SCRIPT, Sweeper, WORK},
 };
 
-/// Where an attempt's things are.
+/// The locations of an attempt's files.
 #[derive(Debug, Clone)]
 pub struct Site {
     /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
     pub directory: PathBuf,
-    /// Its scratch directory, should it ask for one.
+    /// The attempt's scratch directory, should it ask for one.
     pub scratch: PathBuf,
     /// The location of the grid's own S3 objects, which no attempt may access.
     pub grounds: Grounds,
@@ -40,15 +40,15 @@ pub struct Site {
 /// A prepared attempt.
 #[derive(Debug)]
 pub struct Ready {
-    /// How to start it.
+    /// The parameters of the attempt's start.
     pub launch: Launch,
-    /// Its image, if its job has one.
+    /// The attempt's image, if its job has one.
     pub image: Option<Box<Pulled>>,
-    /// Its outputs, with their placeholders replaced.
+    /// The attempt's outputs, with their placeholders replaced.
     pub outputs: Vec<Output>,
     /// See [`Plan::former_prefixes`].
     pub former: Vec<String>,
-    /// The key under which its outputs are to be recorded for reuse; empty: they aren't.
+    /// The key under which the attempt's outputs are to be recorded for reuse; empty: they aren't.
     pub reuse_key: Bytes,
 }
 

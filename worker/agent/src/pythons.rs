@@ -15,7 +15,7 @@ use crate::files;
 /// The newest minor version of Python 3 that is looked for.
 const NEWEST: u32 = 40;
 
-/// What a name on the PATH stands for.
+/// The program behind a name on the PATH.
 #[derive(Debug, PartialEq, Eq)]
 enum Meaning {
     /// An interpreter of this minor version.
@@ -46,7 +46,7 @@ pub fn on_path(path: &OsStr) -> Option<String> {
     Some(minors.into_iter().map(|minor| format!("3.{minor}")).collect::<Vec<_>>().join(","))
 }
 
-/// What a name in a folder stands for; none if that can't be told.
+/// Resolves a name in a folder; none if that can't be told.
 fn meaning(folder: &Path, name: &str) -> Option<Meaning> {
     let file = folder.join(name);
     if !is_executable(&file) {
@@ -86,7 +86,7 @@ fn behind_shim(folder: &Path, name: &str) -> Option<Meaning> {
     Some(Meaning::Nothing)
 }
 
-/// Where a version is; `3.12` is the newest 3.12 that is there.
+/// The folder of an installed version; `3.12` is the newest 3.12 that is there.
 fn installed(versions: &Path, version: &str) -> Option<PathBuf> {
     let exact = versions.join(version);
     if exact.is_dir() {

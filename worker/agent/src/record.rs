@@ -1,4 +1,4 @@
-//! What the agent knows of an attempt beside what its core does, and what the keeper gives back of it after a restart.
+//! The agent's record of an attempt, beside the core's state, and the memo that the keeper returns after a restart.
 
 use std::{path::PathBuf, sync::Arc};
 
@@ -15,29 +15,29 @@ use crate::{image, inside, launch::Launch, saver::Saver, stage::streaming::Strea
 pub struct Record {
     /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
     pub directory: PathBuf,
-    /// What a restarted agent must know; goes to the keeper with the process.
+    /// The facts that a restarted agent needs; they go to the keeper with the process.
     pub memo: Memo,
-    /// Made by the preparation, taken by the start.
+    /// The launch: made by the preparation, taken by the start.
     pub launch: Option<Launch>,
     /// The user and sandbox of a task with an image; also taken by the start.
     pub room: Option<Box<protocol::Room>>,
-    /// Keeps its image from being evicted.
+    /// Keeps the attempt's image from being evicted.
     pub image: Option<Arc<image::Entry>>,
     /// The preparation or the stage-out that is under way.
     pub working: Option<AbortHandle>,
-    /// Saves its checkpoint while its process runs.
+    /// Saves the attempt's checkpoint while its process runs.
     pub saver: Option<Saver>,
     /// Uploads outputs while its process runs; taken by the stage-out.
     pub streamer: Option<Streamer>,
-    /// Where its logs are.
+    /// The upload state of the logs.
     pub logs: Logs,
     /// The bundle that the logs go into; 0: none.
     pub bundle: u32,
-    /// Bytes of its standard output and error that were handed to CloudWatch Logs, or skipped.
+    /// Bytes of the attempt's standard output and error that were handed to CloudWatch Logs, or skipped.
     pub forwarded: [u64; 2],
-    /// It has a scratch directory.
+    /// The attempt has a scratch directory.
     pub scratch: bool,
-    /// Calls of its own to the grid.
+    /// The attempt's own calls to the grid.
     pub calls: Calls,
     /// The offset of the standard input that the process waits for.
     pub reads_from: Option<u64>,
@@ -46,11 +46,11 @@ pub struct Record {
 /// The state of an attempt's own calls to the grid.
 #[derive(Debug)]
 pub enum Calls {
-    /// It has made none yet.
+    /// The attempt has made no call yet.
     None,
     /// Each open call holds a receiver, and ends when this sender is dropped.
     Made(watch::Sender<()>),
-    /// Its process has ended: it makes no more.
+    /// The process has ended; no further call is admitted.
     Over,
 }
 
@@ -91,24 +91,24 @@ impl Record {
 /// The upload state of an attempt's logs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Logs {
-    /// In the spools alone.
+    /// The logs are in the spools alone.
     Spooled,
-    /// To be uploaded; the spools must stay.
+    /// The logs are to be uploaded; the spools must stay.
     Leaving,
-    /// On S3, or there is nothing of them: the spools may go.
+    /// The logs are on S3, or empty: the spools may go.
     Safe,
 }
 
-/// Kept by the keeper beside the process.
+/// Facts about an attempt that the keeper stores with its process, for a restarted agent.
 #[derive(Clone, PartialEq, Message)]
 pub struct Memo {
-    /// What it occupies.
+    /// The resources that the attempt occupies.
     #[prost(message, optional, tag = "1")]
     pub resources: Option<v1::Resources>,
     /// The task's index.
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// The SHA-256 of its image; empty without one.
+    /// The SHA-256 of the attempt's image; empty without one.
     #[prost(bytes = "bytes", tag = "300")]
     pub image_digest: Bytes,
     /// The name of that image's root in the store.
@@ -126,10 +126,10 @@ pub struct Memo {
     /// See [`crate::prepare::Ready::reuse_key`].
     #[prost(bytes = "bytes", tag = "320")]
     pub reuse_key: Bytes,
-    /// As in the job's spec.
+    /// The checkpoint settings from the job's spec.
     #[prost(message, optional, tag = "240")]
     pub checkpoint: Option<v1::Checkpoint>,
-    /// As in the job's spec.
+    /// The exit code that asks for a requeue, from the job's spec.
     #[prost(uint32, tag = "241")]
     pub requeue_exit: u32,
     /// The user that owns the attempt's processes and files; 0: the worker's own.
@@ -138,7 +138,7 @@ pub struct Memo {
     /// Whether the standard output is a function's result: reported with the attempt's end, and kept from CloudWatch.
     #[prost(bool, tag = "6")]
     pub answers: bool,
-    /// The positions of its GPUs among the worker's; they are free again when its process has ended.
+    /// The positions of the attempt's GPUs among the worker's; they are free again when its process has ended.
     #[prost(uint32, repeated, tag = "360")]
     pub gpus: Vec<u32>,
 }

@@ -22,27 +22,27 @@ use crate::{
     vault::Vault,
 };
 
-/// What the look-up for one attempt needs.
+/// The inputs of one attempt's look-up.
 pub struct Lookup {
     /// The attempt.
     pub task: Arc<Task>,
-    /// Of its job.
+    /// The plan of the attempt's job.
     pub plan: Arc<Plan>,
     /// The job's image, shared with the preparation.
     pub image: Option<Arc<Wanted>>,
     /// Access to S3; the look-up narrows it to the owner's rights.
     pub stage: Stage,
-    /// Knows the outputs of other jobs, and who may have which secret.
+    /// The coordinators, which know the outputs of other jobs, and who may have which secret.
     pub grid: Arc<Coordinators>,
-    /// Has the values of secrets, which are part of the environment.
+    /// The source of the values of secrets, which are part of the environment.
     pub vault: Vault,
-    /// For the copies of outputs.
+    /// The labels for the copies of outputs.
     pub labels: UploadLabels,
-    /// Where the grid's own objects are, and whether owners are limited to their folders.
+    /// The location of the grid's own objects, and whether owners are limited to their folders.
     pub grounds: Grounds,
 }
 
-/// All that a task reads and that may change while its spec stays the same.
+/// The versions of a task's inputs that may change while its spec stays the same.
 #[derive(Default, PartialEq, Eq)]
 struct Versions {
     inputs: Vec<InputVersion>,

@@ -84,7 +84,7 @@ impl Room {
         Self { user, home: homes::of(state_dir, user), is_own: false }
     }
 
-    /// The number of its user.
+    /// The room's user id.
     pub fn user(&self) -> u32 {
         self.user
     }
@@ -172,7 +172,7 @@ pub fn is_unused(directory: &Path) -> bool {
         let folder = rustix::fs::open(directory.join(name), flags, Mode::empty())?;
         Ok(fstat(&folder)?.st_mode & 0o7777 == 0o700
             && flistxattr(&folder, &mut [0_u8; 0])? == 0
-            // The first two are `.` and `..`.
+            // The first two entries are `.` and `..`.
             && Dir::new(folder)?.take(3).collect::<Result<Vec<_>, _>>()?.len() == 2)
     };
     [HOME, WORK].into_iter().all(|name| is_unused(name).unwrap_or(false))

@@ -47,12 +47,12 @@ pub enum Network {
     None,
 }
 
-/// What the configuration says about the sandbox.
+/// The configuration of the sandbox.
 #[derive(Debug, Clone)]
 pub struct Wanted {
     /// Whether tasks run in a sandbox.
     pub mode: Mode,
-    /// Absent: without the metadata addresses, where the machine allows it.
+    /// The network; absent: without the metadata addresses, where the machine allows it.
     pub network: Option<Network>,
     /// Paths of the machine that stay writable; canonical.
     pub writable: Vec<PathBuf>,
@@ -71,7 +71,7 @@ impl Wanted {
     }
 }
 
-/// Where an attempt writes, and how much it may.
+/// The directories that an attempt writes to, and their limits.
 pub fn disk(config: &Config, key: Key, directory: &Path, user: u32, scratch_gib: u64) -> protocol::Disk {
     protocol::Disk {
         directory: text(directory),

@@ -15,12 +15,12 @@ use crate::{
     staging::{self, Works},
 };
 
-/// What `explain` says of a save that takes long, or fails.
+/// The activity that `explain` shows for a slow or failing save.
 pub const ACTIVITY: &str = "saves its checkpoint";
 /// The first delay after a failed save; it doubles up to the interval.
 const FIRST_PAUSE: Duration = Duration::from_millis(200);
 
-/// Saves until it is stopped or dropped.
+/// A background job that saves until it is stopped or dropped.
 #[derive(Debug)]
 pub struct Saver {
     work: AbortHandle,

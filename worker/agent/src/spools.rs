@@ -145,7 +145,7 @@ impl Spools {
     }
 
     fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<Found> {
-        // Before the length is read: what is whole now doesn't grow any more.
+        // The state is read before the length: a spool that is complete now doesn't grow any more.
         let Some(stage) = self.lock().get(&key).copied() else { return Ok(Found::Gone) };
         let file = match files::open(&self.path(key, request.stream())) {
             Ok(file) => file,
@@ -169,7 +169,7 @@ impl Spools {
         }
         let mut data = vec![0; wanted as usize];
         file.read_exact_at(&mut data, offset)?;
-        // Forgotten meanwhile: the file may be another attempt's by now.
+        // The spool was forgotten meanwhile: the file may be another attempt's by now.
         if !self.lock().contains_key(&key) {
             return Ok(Found::Gone);
         }
@@ -182,7 +182,7 @@ impl Spools {
     }
 }
 
-/// When a spool was written: the keeper's marks, and one for its last write. What can't be read is left out.
+/// The time index of a spool: the keeper's marks, and one for its last write. What can't be read is left out.
 pub fn time_index(spool: &Path) -> Vec<Mark> {
     let mut marks = times::parse(&files::read(&spool.with_added_extension("times")).unwrap_or_default());
     let last = || {

@@ -1,9 +1,9 @@
 //! The notice that this machine is about to be taken back.
 //!
-//! It is a file, `STATE_DIR/spot-notice.json`, in the words in which EC2's instance metadata announces a reclaim
-//! (docs.aws.amazon.com/AWSEC2/latest/UserGuide/spot-instance-termination-notices.html, `spot/instance-action`):
-//! `{"action": "terminate", "time": "2026-11-22T18:40:00Z"}`. Whoever learns of it puts it there, under another name
-//! first, and an agent that is restarted meanwhile finds it.
+//! The notice is a file, `STATE_DIR/spot-notice.json`, in the words in which EC2's instance metadata announces a
+//! reclaim (docs.aws.amazon.com/AWSEC2/latest/UserGuide/spot-instance-termination-notices.html,
+//! `spot/instance-action`): `{"action": "terminate", "time": "2026-11-22T18:40:00Z"}`. Whoever learns of it puts it
+//! there, under another name first, and an agent that is restarted meanwhile finds it.
 //!
 //! Once the worker has nothing left it says so in `STATE_DIR/spot-notice.done`: a machine that may wait needn't do so any
 //! longer.
@@ -22,7 +22,7 @@ const DONE: &str = "spot-notice.done";
 /// The buffer size for inotify events, whose content is ignored.
 const CHANGES: usize = 4 << 10;
 
-/// What the file says. All of AWS's actions (`hibernate`, `stop`, `terminate`) end what runs.
+/// The content of the notice file. All of AWS's actions (`hibernate`, `stop`, `terminate`) end what runs.
 #[derive(Debug, Deserialize)]
 struct InstanceAction {
     time: String,
@@ -36,7 +36,7 @@ pub fn watch(state_dir: &Path, events: mpsc::UnboundedSender<Event>) -> io::Resu
     let path = state_dir.join(FILE);
     thread::Builder::new().name("spot".to_owned()).spawn(move || {
         let mut changes = [0; CHANGES];
-        // Read first, and then after every change that came since: none is missed.
+        // The file is read at once and after every change: none is missed.
         loop {
             if let Some(gone_ms) = read(&path)
                 && events.send(Event::SpotNotice { gone_ms }).is_err()
@@ -52,7 +52,7 @@ pub fn watch(state_dir: &Path, events: mpsc::UnboundedSender<Event>) -> io::Resu
     Ok(())
 }
 
-/// When the machine is gone, in milliseconds since the Unix epoch.
+/// The time when the machine is gone, in milliseconds since the Unix epoch.
 fn read(path: &Path) -> Option<i64> {
     let text = match files::read(path) {
         Ok(text) => text,

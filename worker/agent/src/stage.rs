@@ -60,27 +60,27 @@ pub use reuse::InputVersion;
 
 /// Bytes of a part of an object, in either direction.
 const PART_LEN: u64 = 8 << 20;
-/// Parts of one object under way at once.
+/// The most parts of one object under way at once.
 const MAX_TRANSFERS: usize = 8;
 /// Memory for the transfers of all tasks, in both directions. Each takes 1 MiB at least, so this bounds their connections too.
 const TRANSFER_MIB: u64 = 64;
-/// So few bytes are read or written sooner than another thread wakes up for them.
+/// File I/O up to this size is done inline, which is faster than waking another thread.
 const QUICK_BYTES: u64 = 128 << 10;
-/// Objects under way at once, for each call.
+/// The most objects under way at once, for each call.
 const MAX_REQUESTS: usize = 32;
 /// Requests of all tasks of the worker that wait for their answers at once; each has a connection.
 const WORKER_REQUESTS: usize = 64;
-/// How often the SDK tries a request in all.
+/// The SDK's total number of tries per request.
 const SDK_ATTEMPTS: u32 = 4;
 /// The timeout of each try, up to the response's headers.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How staging reaches S3, and where it may put things.
+/// The S3 endpoint and the local folders of staging.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// An S3 endpoint other than AWS's own; buckets are then in the path.
     pub s3_endpoint: Option<String>,
-    /// Absent: what the environment, the profile or the machine says.
+    /// The region; absent: what the environment, the profile or the machine says.
     pub region: Option<String>,
     /// The folder for cached objects and temporary files; best on the file system of the tasks' directories.
     pub cache_dir: PathBuf,
@@ -93,7 +93,7 @@ pub struct Settings {
 pub struct ResolvedInput {
     /// `s3://bucket/key`, a prefix when it ends in `/`, or a source of [`proto::web`].
     pub source: String,
-    /// Relative to the task's directory; of a prefix, the folder.
+    /// The destination, relative to the task's directory; of a prefix, the folder.
     pub path: String,
     /// The ETag that the object must have, if it is pinned.
     pub etag: Option<String>,
@@ -102,7 +102,7 @@ pub struct ResolvedInput {
 /// Files that a task leaves for others.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ResolvedOutput {
-    /// Relative to the task's directory; `*` stays within one folder, `**` doesn't.
+    /// The pattern, relative to the task's directory; `*` stays within one folder, `**` doesn't.
     pub glob: String,
     /// `s3://bucket/prefix`, to which the path below the glob's literal folder is appended.
     pub prefix: String,
@@ -127,13 +127,13 @@ pub struct UploadLabels {
 #[derive(Clone)]
 pub struct Stage {
     inner: Arc<Inner>,
-    /// Absent: it acts with the worker's own rights.
+    /// The owner whose rights apply; absent: the worker's own rights.
     owner: Option<Arc<owner::Owner>>,
 }
 
 struct Inner {
     access: Access,
-    /// Created on first use, since the region may have to come from the instance metadata.
+    /// The S3 client, created on first use, since the region may have to come from the instance metadata.
     client: OnceCell<Client>,
     direct: OnceCell<storage::direct::Direct>,
     placer: place::Placer,

@@ -11,9 +11,9 @@ use std::{
 use proto::v1;
 use worker_core::Key;
 
-/// What takes no longer is nobody's concern.
+/// Work that is shorter than this is not reported.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// Between two words in the log about the same.
+/// The interval between two log lines about the same work.
 const REMINDER: Duration = Duration::from_secs(30);
 /// Attempts that the leader is told of at once, the oldest first.
 const TOLD: usize = 16;
@@ -22,7 +22,7 @@ tokio::task_local! {
     static WORK: Arc<Work>;
 }
 
-/// All that is under way; cheap to clone.
+/// All staging work that is under way; cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Works(Arc<Mutex<Vec<Weak<Work>>>>);
 
@@ -40,7 +40,7 @@ struct Work {
 
 #[derive(Debug, Default)]
 struct Trouble {
-    /// Why the last try of a request failed.
+    /// The reason why the last try of a request failed.
     why: Option<String>,
     logged: Option<Instant>,
 }

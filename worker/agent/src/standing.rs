@@ -11,7 +11,7 @@ const FILE: &str = "session.json";
 /// The identity and the storage location of the current or latest session.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Grounds {
-    /// Its number.
+    /// The session's number.
     pub session: u64,
     /// The grid's id.
     pub cluster_id: String,

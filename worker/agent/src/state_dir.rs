@@ -20,11 +20,11 @@ use crate::files;
 
 const MACHINE: &str = "machine.json";
 const LOCK: &str = "agent.lock";
-/// How long to wait for a previous agent to release the lock.
+/// The time to wait for a previous agent to release the lock.
 const PREDECESSOR: Duration = Duration::from_secs(5);
 const LOOK: Duration = Duration::from_millis(20);
 
-/// What is known of the machine that used the directory last.
+/// The identity of the machine that used the directory last.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Record {
     id: String,
@@ -56,7 +56,7 @@ pub fn lock(state_dir: &Path) -> io::Result<File> {
     }
 }
 
-/// Which machine this is.
+/// The identity of this machine.
 pub fn machine(state_dir: &Path) -> io::Result<Machine> {
     let boot = fs::read_to_string("/proc/sys/kernel/random/boot_id")?.trim().to_owned();
     let id = id_on(state_dir, &boot, &hardware())?;

@@ -27,7 +27,7 @@ const MAX_MESSAGE_BYTES: usize = 64 << 20;
 /// The newest stream. Dropping it closes it.
 #[derive(Debug)]
 pub struct Stream {
-    /// Its number, as the core counts.
+    /// The stream's number, as the core counts.
     pub number: u64,
     messages: mpsc::UnboundedSender<WorkerMessage>,
     task: AbortHandle,
@@ -36,7 +36,7 @@ pub struct Stream {
 impl Stream {
     /// Begins to open a stream; what comes of it arrives as events.
     pub fn open(number: u64, elsewhere: bool, grid: Arc<Coordinators>, events: mpsc::UnboundedSender<Event>) -> Self {
-        // Bounded by what the core has to say: reports wait for acknowledgements, and log data is asked for.
+        // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
         let task = tokio::spawn(async move {
             let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
@@ -80,7 +80,7 @@ impl Drop for Stream {
     }
 }
 
-/// How a stream ends.
+/// The ways in which a stream ends.
 enum End {
     NotConnected(Failure),
     /// The stream is given up for a direct connection to the leader.

@@ -66,23 +66,23 @@ pub struct Sweeper {
 #[derive(Debug)]
 struct Spare {
     path: PathBuf,
-    /// Its working directory and its home still belong to the user of the last task.
+    /// The spare's working directory and its home still belong to the user of the last task.
     is_handed_over: bool,
 }
 
 impl Spare {
-    /// Whether it still has the name of an attempt.
+    /// Whether the spare still has the name of an attempt.
     fn is_used(&self) -> bool {
         !self.path.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(SPARE.as_bytes()))
     }
 }
 
-/// What is to be deleted.
+/// An item to be deleted.
 #[derive(Debug)]
 enum Dirt {
     /// A directory with all that is in it.
     Directory(PathBuf),
-    /// What is in a folder of an attempt whose spools are still needed.
+    /// The files in a folder of an attempt whose spools are still needed.
     Files(PathBuf),
 }
 
@@ -184,7 +184,7 @@ impl Sweeper {
             return Ok(());
         }
         fs::create_dir(directory).or_else(|error| match error.kind() {
-            // Left by an agent that died while it prepared the same attempt: begin anew.
+            // The directory was left by an agent that died while it prepared the same attempt: begin anew.
             io::ErrorKind::AlreadyExists => remove(directory).and_then(|()| fs::create_dir(directory)),
             _ => Err(error),
         })?;

@@ -33,7 +33,7 @@ pub use range::{Range, TaskUsers};
 const FILE: &str = "users.json";
 /// Below the state directory: the homes of owners' users.
 pub const HOMES: &str = "homes";
-/// Where everybody may leave files, on most machines.
+/// The world-writable folders of most machines.
 const OPEN_PLACES: [&str; 5] = ["/tmp", "/var/tmp", "/dev/shm", "/dev/mqueue", "/run/lock"];
 /// The tables of System V IPC objects, which outlive processes; each has a `uid` column.
 const SHARED: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
@@ -43,20 +43,20 @@ const SHARED: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysv
 pub struct Users {
     state_dir: PathBuf,
     scratch: PathBuf,
-    /// Those of [`OPEN_PLACES`] that tasks can write to.
+    /// The folders of [`OPEN_PLACES`] that tasks can write to.
     open_places: Vec<PathBuf>,
     owners: Owners,
     /// False while [`FILE`] may name a user that was retired.
     is_saved: bool,
     /// The next candidate id.
     next: u32,
-    /// How many candidates were tried since `taken` was computed.
+    /// The number of candidates tried since `taken` was computed.
     looked_at: u32,
     /// The ids that had files, IPC objects or an owner at the last scan.
     taken: BTreeSet<u32>,
 }
 
-/// What must outlive the agent: an owner's user keeps its files.
+/// The state that must outlive the agent: an owner's user keeps its files.
 #[derive(Debug, Serialize, Deserialize)]
 struct Owners {
     range: Range,

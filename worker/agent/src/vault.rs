@@ -24,7 +24,7 @@ const THROTTLED: &str = "ThrottlingException";
 /// The timeout of a request to AWS.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// Where this worker finds secrets.
+/// The sources of this worker's secrets.
 #[derive(Debug, Clone)]
 pub struct Vault {
     directory: PathBuf,

@@ -1,5 +1,4 @@
-//! What the process says of a configuration that it can't use, word for word. Whose value is refused shows which source
-//! wins.
+//! The exact error messages for invalid configurations. The value that is refused shows which source of settings wins.
 
 #![allow(clippy::unwrap_used)]
 

@@ -28,9 +28,9 @@ use crate::{
 /// attempt at an earlier stage is granted again by the coordinator.
 #[derive(Debug)]
 enum AttemptState {
-    /// Granted; entered by an instruction, left when there is room, by a return or by a kill.
+    /// The attempt is granted; entered by an instruction, left when there is room, by a return or by a kill.
     Waiting { task: Arc<Task> },
-    /// Its directory and its inputs are being made.
+    /// The attempt's directory and its inputs are being made.
     Preparing { task: Arc<Task> },
     /// Like `Preparing`, while the attempt waits for the slot of `after`.
     PreparingAhead { task: Arc<Task>, after: Key },
@@ -38,16 +38,16 @@ enum AttemptState {
     Ordered { after: Key },
     /// The order was withdrawn. If that came too late, the exit of `after` arrives first and the attempt starts.
     Withdrawn { after: Key },
-    /// The keeper was asked to start it, or starts it by itself.
+    /// The keeper was asked to start the attempt, or starts it by itself.
     Spawning,
-    /// It runs.
+    /// The attempt runs.
     Running { start_time_ms: i64 },
-    /// It succeeded and its outputs are being uploaded.
+    /// The attempt succeeded and its outputs are being uploaded.
     StagingOut { exit: Exit },
-    /// It ended without success and its last checkpoint is being saved; `kill` is why it was told to stop. Left when the
-    /// save ends, or the machine goes.
+    /// The attempt ended without success and its last checkpoint is being saved; `kill` is why it was told to stop. Left
+    /// when the save ends, or the machine goes.
     Saving { exit: Exit, kill: Option<Cause> },
-    /// Its end or its return is in the upstream; left by the acknowledgement.
+    /// The attempt's end or its return is in the upstream; left by the acknowledgement.
     Reported,
 }
 
@@ -58,11 +58,11 @@ struct Attempt {
     outputs: bool,
     checkpoint: Option<Checkpointing>,
     limit: Limit,
-    /// Why the attempt was told to stop; reported as the cause of its end.
+    /// The reason why the attempt was told to stop; reported as the cause of its end.
     kill: Option<Cause>,
     /// Whether the keeper has an entry for the attempt.
     kept: bool,
-    /// It has a directory.
+    /// The attempt has a directory.
     directory: bool,
 }
 
@@ -121,7 +121,7 @@ impl Attempts {
         self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Spawning))
     }
 
-    /// Whether the keeper was asked not to start it after all.
+    /// Whether the keeper was asked not to start the attempt after all.
     pub(crate) fn withdrawn(&self, key: &Key) -> bool {
         self.all.get(key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Withdrawn { .. }))
     }
@@ -268,7 +268,7 @@ impl Core {
         }
     }
 
-    /// False when there is no room.
+    /// Begins an attempt; false when there is no room.
     fn begin(&mut self, key: Key) -> bool {
         let waits = self.attempts.waits(&key);
         let Some(attempt) = self.attempts.all.get_mut(&key).filter(|_| waits) else { return true };

@@ -6,12 +6,12 @@ use proto::{locality::CACHED_INPUTS, v1::CachedInput};
 
 use crate::Core;
 
-/// The longest unused comes first.
+/// The cached inputs, least recently used first.
 #[derive(Debug, Default)]
 pub(crate) struct CachedInputs(VecDeque<CachedInput>);
 
 impl CachedInputs {
-    /// Sorted, so that the leader sees at a glance when nothing has changed.
+    /// The inputs, sorted, so that the leader sees at a glance when nothing has changed.
     pub(crate) fn list(&self) -> Vec<CachedInput> {
         let mut inputs = Vec::from(self.0.clone());
         inputs.sort_unstable_by_key(|input| input.fingerprint);

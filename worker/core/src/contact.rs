@@ -13,9 +13,9 @@ use crate::{
 pub(crate) enum Contact {
     /// This agent has not connected yet: whatever the keeper holds comes from the previous agent.
     NotYet,
-    /// Connected.
+    /// The keeper is connected.
     Here {
-        /// How many processes the keeper can hold behind a running one.
+        /// The number of processes the keeper can hold behind a running one.
         follows: usize,
     },
     /// The connection was lost; the agent waits for the same keeper or a new one.

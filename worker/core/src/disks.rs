@@ -4,9 +4,9 @@ use proto::v1::{Cause, Ended};
 
 use crate::{Core, attempts::clip, timing::FULL_DISK_RETURN_MS};
 
-/// How the detail of an exit begins when the keeper has killed the task for what it wrote.
+/// The prefix of an exit's detail when the keeper has killed the task for what it wrote.
 pub const OVER_LIMIT: &str = "killed: ";
-/// How the detail begins when a task has failed by itself on a disk that it had filled.
+/// The prefix of the detail when a task has failed by itself on a disk that it had filled.
 pub const FILLED_DISK: &str = "out of space: ";
 
 /// The bytes that are to stay free on a disk of this size: a twentieth, 1 GiB at most. Below that the keeper kills a task.
@@ -17,7 +17,7 @@ pub fn disk_reserve(disk_bytes: u64) -> u64 {
 /// The driver's latest report on the disks. A restarted agent measures again.
 #[derive(Debug, Default)]
 pub(crate) struct Disks {
-    /// Which disk is full, and how much is left on it; empty: none.
+    /// The full disk and its free space; empty: none.
     full: String,
     /// The earliest time at which waiting attempts are returned again.
     return_ms: u64,

@@ -1,4 +1,4 @@
-//! What the core wants done.
+//! The effects that the core asks its driver to carry out.
 
 use std::sync::Arc;
 
@@ -39,29 +39,29 @@ pub enum Effect {
     },
     /// Make the attempt's directory with its files and inputs; answered by `Prepared`.
     Prepare {
-        /// What is to be started.
+        /// The task to start.
         task: Arc<Task>,
     },
     /// Have the keeper start the process; answered by `Started` and `Exited`, or by `Exited` alone.
     Spawn {
-        /// What to start.
+        /// The task to start.
         task: Arc<Task>,
         /// The session that holds the attempt.
         session: u64,
-        /// How long it may run from its start; 0: for ever.
+        /// The time limit, from the start of the process; 0: none.
         time_limit_ms: u64,
         /// The predecessor whose end to wait for; if the keeper no longer knows it, the process starts now.
         after: Option<Key>,
     },
-    /// Have the keeper start now what it was to start when another has ended; nothing if it was started already.
+    /// Have the keeper start now a process that was ordered ahead; nothing if it was started already.
     SpawnNow {
         /// The attempt.
         key: Key,
         /// The session that holds the attempt.
         session: u64,
     },
-    /// Have the keeper not start what it was to start when another has ended: answered by `Exited` with
-    /// `End::NotStarted`. Nothing if it was started already.
+    /// Have the keeper drop a process that was ordered ahead: answered by `Exited` with `End::NotStarted`. Nothing if
+    /// it was started already.
     Withdraw {
         /// The attempt.
         key: Key,
@@ -70,7 +70,7 @@ pub enum Effect {
     SetTimeLimit {
         /// The attempt.
         key: Key,
-        /// 0: for ever.
+        /// The time limit; 0: none.
         time_limit_ms: u64,
     },
     /// Have the keeper stop the process; answered by `Exited`.
@@ -95,13 +95,13 @@ pub enum Effect {
         /// The attempt.
         key: Key,
     },
-    /// Compute what proves the logs of an attempt that has ended; answered by `LogsProven`. Its end is told after that.
+    /// Compute the proof of the logs of an ended attempt; answered by `LogsProven`. Its end is told after that.
     ProveLogs {
         /// The attempt.
         key: Key,
-        /// Length of its standard output.
+        /// Length of the attempt's standard output.
         stdout_bytes: u64,
-        /// Length of its standard error.
+        /// Length of the attempt's standard error.
         stderr_bytes: u64,
     },
     /// Break off `Prepare`, `StageOut` or `SaveCheckpoint`; no answer is wanted any more, a late one is ignored.
@@ -132,14 +132,14 @@ pub enum Effect {
     Discard {
         /// The attempt.
         key: Key,
-        /// Whether its logs are worth being uploaded: false when it wasn't this session's any more.
+        /// Whether the attempt's logs are worth being uploaded: false when it wasn't this session's any more.
         logs: bool,
     },
     /// Answer a request for bytes of a spooled log, on this stream.
     ReadLog {
-        /// On which stream.
+        /// The stream to answer on.
         stream: u64,
-        /// What is asked.
+        /// The request.
         request: ReadLog,
     },
     /// Have the keeper write the next chunk to a process's standard input.
@@ -152,11 +152,11 @@ pub enum Effect {
         /// The step.
         order: ExecOrder,
     },
-    /// A session stands, new or resumed.
+    /// A session is open, new or resumed.
     SessionOpened {
         /// The number in `Connect`.
         stream: u64,
-        /// Its number.
+        /// The session's number.
         session: u64,
         /// The grid's id.
         cluster_id: String,
@@ -174,7 +174,7 @@ pub enum Effect {
     },
     /// The session is over and everything of it was ordered to be killed.
     SessionLost {
-        /// Its number.
+        /// The session's number.
         session: u64,
         /// A human-readable explanation.
         reason: String,
@@ -183,17 +183,17 @@ pub enum Effect {
     Leave,
 }
 
-/// What a grant asks for.
+/// The task that a grant asks to run.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Task {
     /// The attempt.
     pub key: Key,
     /// The task's index, as its submitter wrote it.
     pub index: u64,
-    /// Its row of the sweep, JSON; empty when there is none.
+    /// The task's row of the sweep, JSON; empty when there is none.
     pub row: String,
-    /// What it occupies: its job's resources, an alternative of these, or with more memory.
+    /// The resources that the attempt occupies: its job's resources, an alternative of these, or with more memory.
     pub resources: Resources,
-    /// Its job.
+    /// The attempt's job.
     pub job: Arc<GrantedJob>,
 }

@@ -1,4 +1,4 @@
-//! What the core is told.
+//! The inputs of the core.
 
 use bytes::Bytes;
 use proto::v1::{Capacity, CoordinatorMessage, Machine, Manifest, Resources};
@@ -8,22 +8,21 @@ use crate::{Checkpointing, Key};
 /// A worker's settings, fixed for the lifetime of its agent.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// The pool it belongs to.
+    /// The pool the worker belongs to.
     pub pool: String,
-    /// For people and for constraints.
+    /// The worker's labels, for display and for constraints.
     pub labels: Vec<(String, String)>,
-    /// What its tasks may use in all.
+    /// The total resources available to tasks.
     pub capacity: Capacity,
     /// The release, e.g. `0.1.0`.
     pub version: String,
-    /// Where it runs: a session belongs to one machine.
+    /// The worker's machine: a session belongs to one machine.
     pub machine: Machine,
     /// Any number that other workers don't have: it spreads reconnections.
     pub jitter: u64,
 }
 
-/// Something that happened. Everything that waits may be stepped before the outputs are taken: that is what makes
-/// batches.
+/// An event for the core. All waiting inputs may be stepped before the effects are taken, which batches them.
 #[derive(Debug, Clone)]
 pub enum Input {
     /// Time has passed; due when [`crate::Core::next_timer_ms`] says so, harmless at any other time.
@@ -34,7 +33,7 @@ pub enum Input {
         standing: Option<KeptSession>,
         /// Every process that the keeper hasn't been told to forget.
         processes: Vec<Adopted>,
-        /// How many processes the keeper can hold behind a running one: [`crate::keeper::CHAIN`], or fewer in older releases.
+        /// The most processes the keeper can hold behind a running one: [`crate::keeper::CHAIN`], or fewer in older releases.
         follows: usize,
     },
     /// The connection to the keeper broke; another `KeeperConnected` follows.
@@ -50,7 +49,7 @@ pub enum Input {
     Exited {
         /// The attempt.
         key: Key,
-        /// How the process ended.
+        /// The process's exit.
         exit: Exit,
     },
     /// The keeper's own timer fired and it has killed everything.
@@ -69,9 +68,9 @@ pub enum Input {
     },
     /// A message from a coordinator.
     Received {
-        /// On which stream; messages of any but the newest are ignored.
+        /// The stream's number; messages of any but the newest are ignored.
         stream: u64,
-        /// What it said.
+        /// The message.
         message: CoordinatorMessage,
     },
     /// `Effect::Prepare` is done.
@@ -104,19 +103,19 @@ pub enum Input {
     },
     /// `Effect::Prepare` has found the outputs of an earlier task: this one succeeds without a process.
     Reused {
-        /// Whose.
+        /// The attempt.
         key: Key,
-        /// What is to be published.
+        /// The outputs to publish.
         manifest: Manifest,
     },
     /// Large inputs of a task are in the cache.
     Cached {
-        /// Which.
+        /// The inputs.
         inputs: Vec<proto::v1::CachedInput>,
-        /// How much the cache holds at most.
+        /// The capacity of the cache.
         cache_mib: u64,
     },
-    /// What staging is in the middle of, for people; in place of what was said before.
+    /// The progress of staging, for display; replaces the previous report.
     Staging {
         /// The transfers of the current session.
         staging: Vec<proto::v1::Staging>,
@@ -130,22 +129,22 @@ pub enum Input {
     },
     /// The machine is taken back. A repeat changes nothing; a restarted agent needs one again.
     SpotNotice {
-        /// When it is gone: `CLOCK_BOOTTIME`, milliseconds.
+        /// The machine's termination time: `CLOCK_BOOTTIME`, milliseconds.
         ends_ms: u64,
     },
-    /// How much memory the machine has free, for people.
+    /// The machine's free memory, for display.
     FreeMemory {
-        /// In MiB.
+        /// The amount, in MiB.
         mib: u64,
     },
     /// A disk that tasks write to is full, or none is any more. A repeat changes nothing.
     FullDisk {
-        /// Which disk, and how much is left on it, for display; empty: none.
+        /// The disk and its free space, for display; empty: none.
         which: String,
     },
 }
 
-/// What the keeper holds of a session.
+/// The session state that the keeper holds.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct KeptSession {
     /// The session, from 1.
@@ -161,28 +160,28 @@ pub struct KeptSession {
 pub struct Adopted {
     /// The attempt.
     pub key: Key,
-    /// What it occupies.
+    /// The resources that the attempt occupies.
     pub resources: Resources,
     /// Whether a success is followed by a stage-out.
     pub outputs: bool,
-    /// Present when its job has a checkpoint.
+    /// The checkpoint settings, if the job has any.
     pub checkpoint: Option<Checkpointing>,
     /// Milliseconds since the Unix epoch; 0 when it isn't known.
     pub start_time_ms: i64,
     /// The predecessor whose end the process waits for, if any.
     pub after: Option<Key>,
-    /// Present when it has ended.
+    /// The exit, once the process has ended.
     pub exit: Option<Exit>,
 }
 
-/// How a process ended, and what it used.
+/// The end of a process, and its resource usage.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Exit {
     /// The kind of end.
     pub end: End,
     /// The exit code, for `End::ExitCode`.
     pub exit_code: i32,
-    /// The signal that ended it, or 0.
+    /// The signal that ended the process, or 0.
     pub signal: i32,
     /// Whether the keeper sent SIGKILL, perhaps only to what outlived the main process and its grace.
     pub killed: bool,
@@ -196,21 +195,21 @@ pub struct Exit {
     pub cpu_ms: u64,
     /// The largest resident set.
     pub max_memory_kib: u64,
-    /// The SHA-256 of the image that it ran in; empty without one.
+    /// The SHA-256 of the image that the attempt ran in; empty without one.
     pub image_digest: Bytes,
     /// A human-readable explanation.
     pub detail: String,
     /// Bytes of output that could not be stored. Any loss fails the attempt, whatever its exit code.
     pub lost_bytes: u64,
-    /// Length of its standard output.
+    /// Length of the process's standard output.
     pub stdout_bytes: u64,
-    /// Length of its standard error.
+    /// Length of the process's standard error.
     pub stderr_bytes: u64,
-    /// The bundle that its logs will be in; 0: objects of their own, or none.
+    /// The bundle that the process's logs will be in; 0: objects of their own, or none.
     pub log_bundle: u32,
     /// The standard output, if the job wants it reported as the task's answer.
     pub answer: Option<Bytes>,
-    /// What proves that its logs are the ones it wrote; empty when there are none.
+    /// The proof that the logs are the ones that the process wrote; empty when there are none.
     pub log_proof: Bytes,
     /// Whether the logs are long and their proof is still to be computed, by `Effect::ProveLogs`.
     pub unproven: bool,
@@ -219,12 +218,12 @@ pub struct Exit {
 /// The kinds of end that a keeper tells apart.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum End {
-    /// It ended by itself.
+    /// The process ended by itself.
     #[default]
     ExitCode,
-    /// A signal that we didn't send.
+    /// A signal that the keeper didn't send.
     Signal,
-    /// Its time limit.
+    /// The time limit was exceeded.
     TimeLimit,
     /// The machine or its limit ran out of memory.
     OutOfMemory,
@@ -232,18 +231,18 @@ pub enum End {
     CommandNotFound,
     /// A program that can't be executed.
     CommandNotExecutable,
-    /// We stopped it.
+    /// The keeper stopped the process at the agent's request.
     Stopped,
     /// The session's deadline passed.
     Expired,
-    /// It was not started, for a reason of the machine.
+    /// The process was not started, for a reason of the machine.
     NotStarted,
 }
 
-/// Why an attempt could not be prepared, or its outputs not be uploaded.
+/// The reason why an attempt could not be prepared, or its outputs not be uploaded.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Failure {
-    /// What it is reported as.
+    /// The cause that is reported.
     pub cause: proto::v1::Cause,
     /// One line for people that names the thing, e.g. the key that was missing.
     pub detail: String,
@@ -251,7 +250,7 @@ pub struct Failure {
     pub retryable: bool,
 }
 
-/// Why uploads could not be completed.
+/// The reason why uploads could not be completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum PublishFailure {
     /// S3 is unreachable or throttles: the core tries again later.
@@ -259,9 +258,9 @@ pub enum PublishFailure {
         /// A human-readable explanation.
         detail: String,
     },
-    /// It will never work: the attempt ends with `stage_out`.
+    /// The failure is permanent: the attempt ends with `stage_out`.
     Final {
-        /// For people; names the key.
+        /// A human-readable explanation; names the key.
         detail: String,
         /// Whether another attempt may go better.
         retryable: bool,

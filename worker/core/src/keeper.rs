@@ -1,4 +1,4 @@
-//! What a keeper decides: which processes are made, which are to end, when, and what the agent is told of them.
+//! The keeper's decisions: which processes are made, which are to end, when, and what the agent is told of them.
 //!
 //! Pure, as [`crate::Core`] is: the keeper is one driver, the simulator another. A driver calls a method for whatever
 //! happens, and then carries out what [`Table::next_deed`] gives, before anything else happens. It makes processes as
@@ -44,7 +44,7 @@ pub struct Order<T> {
     pub after: Option<Key>,
     /// The longest run time, from the start of the process; 0: no limit.
     pub time_limit_ms: u64,
-    /// Between SIGTERM and SIGKILL.
+    /// The time between SIGTERM and SIGKILL.
     pub grace_ms: u64,
     /// Bytes that the order occupies in the table until its end is acknowledged.
     pub weight: usize,
@@ -52,7 +52,7 @@ pub struct Order<T> {
     pub what: T,
 }
 
-/// How a process is told to end.
+/// The signals that end a process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Signal {
     /// SIGTERM, to all that descends from it.
@@ -61,7 +61,7 @@ pub enum Signal {
     Kill,
 }
 
-/// Something for the driver to do.
+/// An action for the driver.
 #[derive(Debug, Clone)]
 pub enum Deed {
     /// Send a signal. If the process has ended by itself, and waits to be reaped, send none; and if this was to be the first,
@@ -100,25 +100,25 @@ pub struct Process<T> {
     /// Milliseconds since the Unix epoch; 0: not started.
     pub start_time_ms: i64,
     start_boot_ms: u64,
-    /// Why it was made to end; the first reason stays.
+    /// The reason why the process was made to end; the first reason stays.
     reason: Option<End>,
     /// The strongest signal sent so far.
     signal: Option<Signal>,
-    /// When its time limit, or its grace, is over.
+    /// The end of the time limit or of the grace period.
     timer: Option<u64>,
 }
 
 #[derive(Debug)]
 enum Phase {
-    /// Ordered.
+    /// The process is ordered and not started yet.
     Waiting,
-    /// The driver is making it.
+    /// The driver is making the process.
     Starting,
-    /// The driver has given it this number.
+    /// The driver has given the process this number.
     Running(u32),
     /// The main process has exited or finished its task; descendants may still be alive.
     Leaving,
-    /// Kept until the agent says that its end was acknowledged.
+    /// The exit, kept until the agent says that its end was acknowledged.
     Ended(Exit),
 }
 
@@ -128,7 +128,7 @@ pub struct Table<T> {
     standing: Option<KeptSession>,
     /// The deadline passed and was acted on.
     expired: bool,
-    /// Nothing is started any more.
+    /// Whether the keeper is shutting down, and starts no more processes.
     ending: bool,
     processes: BTreeMap<Key, Process<T>>,
     waiting: VecDeque<Key>,
@@ -161,12 +161,12 @@ impl<T> Table<T> {
         }
     }
 
-    /// The next thing to do.
+    /// The driver's next action.
     pub fn next_deed(&mut self) -> Option<Deed> {
         self.deeds.pop_front()
     }
 
-    // What the agent asks.
+    // Requests of the agent.
 
     /// The session as the agent last set it; a restarted agent resumes it.
     pub fn standing(&self) -> Option<KeptSession> {
@@ -276,9 +276,9 @@ impl<T> Table<T> {
         self.ending
     }
 
-    // What the driver does.
+    // Calls of the driver.
 
-    /// How many processes wait to be made.
+    /// The number of processes that wait to be made.
     pub fn orders(&self) -> usize {
         self.waiting.len()
     }
@@ -293,7 +293,7 @@ impl<T> Table<T> {
     pub fn next_order(&mut self, now: Now) -> Option<(Key, &mut T)> {
         let key = loop {
             let key = self.waiting.pop_front()?;
-            // Stopped meanwhile, or even forgotten.
+            // The order was stopped meanwhile, or even forgotten.
             if !matches!(self.processes.get(&key), Some(Process { phase: Phase::Waiting, .. })) {
                 continue;
             }
@@ -310,7 +310,7 @@ impl<T> Table<T> {
 
     /// Records that the process could not be created, and reports that as its end.
     pub fn not_made(&mut self, key: Key, end: End, detail: String, now: Now) {
-        // Its end may have been asked for while it was tried; the reason it failed is the better answer.
+        // The process's end may have been asked for while it was tried; the reason it failed is the better answer.
         self.finish(key, Exit { end, detail, ..Exit::default() }, now);
     }
 
@@ -370,14 +370,14 @@ impl<T> Table<T> {
         self.finish(key, exit, now);
     }
 
-    /// How many processes live, or are about to.
+    /// The number of processes that live, or are about to.
     pub fn alive(&self) -> usize {
         self.keys(|process| !matches!(process.phase, Phase::Waiting)).len()
     }
 
     // Time.
 
-    /// When [`Table::on_time`] has something to do, by `CLOCK_BOOTTIME`.
+    /// The time when [`Table::on_time`] has something to do, by `CLOCK_BOOTTIME`.
     pub fn next_due_ms(&self) -> Option<u64> {
         let deadline = self.standing.filter(|_| !self.expired).map(|standing| standing.deadline_ms);
         let timer = self.timers.first().map(|(due, _)| *due);
@@ -457,17 +457,17 @@ impl<T> Table<T> {
 }
 
 impl<T> Process<T> {
-    /// The driver's number of it, while it runs.
+    /// The driver's number of the process, while it runs.
     pub fn number(&self) -> Option<u32> {
         if let Phase::Running(number) = self.phase { Some(number) } else { None }
     }
 
-    /// How it ended, if it has.
+    /// The exit, once the process has ended.
     pub fn exit(&self) -> Option<&Exit> {
         if let Phase::Ended(exit) = &self.phase { Some(exit) } else { None }
     }
 
-    /// When its time limit is over, if it has one.
+    /// The end of the process's time limit, if it has one.
     fn limit_due_ms(&self) -> Option<u64> {
         let limit_ms = self.order.time_limit_ms;
         (limit_ms > 0).then(|| self.start_boot_ms.saturating_add(limit_ms))

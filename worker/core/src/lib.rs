@@ -1,5 +1,5 @@
-//! What a worker's agent decides: its session with the grid, which tasks start when, and what is reported. What its keeper
-//! decides is in [`keeper`].
+//! The decisions of a worker's agent: its session with the grid, which tasks start when, and what is reported. The
+//! keeper's decisions are in [`keeper`].
 //!
 //! Pure: a function of its inputs and of the time passed in. A driver steps [`Core`] with what happened, takes its
 //! outputs and carries them out; the agent is one driver, the simulator another.
@@ -56,7 +56,7 @@ pub struct Core {
     link: Link,
     /// The current session, whether or not a stream is open.
     session: Option<Session>,
-    /// How many sessions in a row the grid ended soon after they opened.
+    /// The number of sessions in a row that the grid ended soon after they opened.
     short_sessions: u32,
     nonce: u64,
     free_memory_mib: u64,
@@ -106,7 +106,7 @@ impl Core {
         }
     }
 
-    /// Takes in what happened.
+    /// Handles one input.
     ///
     /// `now_ms` is `CLOCK_BOOTTIME`, never going back; `wall_ms` milliseconds since the Unix epoch, for people alone.
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
@@ -148,8 +148,8 @@ impl Core {
         }
     }
 
-    /// What is to be done, in order. To be called once everything that was waiting has been stepped: it does what
-    /// time asks for, and joins what can go together.
+    /// The effects to carry out, in order. Call it after stepping all waiting inputs: it runs due timers and batches
+    /// effects.
     pub fn effects(&mut self, now_ms: u64) -> Vec<Effect> {
         self.now_ms = self.now_ms.max(now_ms);
         self.fence_if_due();
@@ -174,7 +174,7 @@ impl Core {
         std::mem::take(&mut self.effects)
     }
 
-    /// When `Input::Tick` is due; `None`: never, as things stand.
+    /// The time when `Input::Tick` is due; `None`: never, as things stand.
     pub fn next_timer_ms(&self) -> Option<u64> {
         let link = self.keeper.here().then(|| self.link.timer_ms()).flatten();
         let session = self.session.as_ref().map(|session| session.timer_ms(self.link.open().is_some()));
@@ -218,7 +218,7 @@ impl Core {
             match message {
                 Message::Opened(opened) => self.session_opened(stream, sent_ms, opened),
                 Message::Ended(ended) => self.session_refused(ended),
-                // Nothing else has a meaning before the session stands.
+                // Other messages are ignored until the session is open.
                 Message::Renewed(_)
                 | Message::Acknowledged(_)
                 | Message::Instructions(_)

@@ -2,16 +2,16 @@
 
 use crate::timing::{RECONNECT_LEAST_MS, RECONNECT_MOST_MS, UNANSWERED_MS};
 
-/// Where the newest stream stands. A crash of the agent leaves nothing of it: the next one starts at `Idle`.
+/// The state of the newest stream. A crash of the agent leaves nothing of it: the next one starts at `Idle`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LinkState {
-    /// There is none; one is opened at `at_ms`.
+    /// No stream exists; one is opened at `at_ms`.
     Idle { at_ms: u64 },
     /// The driver connects; left when it says how that went, or when it takes too long.
     Connecting { stream: u64, since_ms: u64 },
     /// `OpenSession` was sent; left by `SessionOpened`.
     Opening { stream: u64, sent_ms: u64 },
-    /// The session goes on over it.
+    /// The session is open on this stream.
     Open { stream: u64 },
 }
 
@@ -83,7 +83,7 @@ impl Link {
         base + mixed % (base / 2 + 1)
     }
 
-    /// Whether opening it takes too long.
+    /// Whether opening the stream takes too long.
     pub(crate) fn overdue(&self, now_ms: u64) -> bool {
         self.give_up_ms().is_some_and(|at_ms| at_ms <= now_ms)
     }

@@ -1,4 +1,4 @@
-//! Which files of a task's directory an output names, as far as their paths tell.
+//! Globs that select outputs among a task's files, by path alone.
 
 use std::path::{Component, Path};
 

@@ -9,15 +9,15 @@ use crate::{
     timing::{PUBLISH_AGAIN_LEAST_MS, PUBLISH_AGAIN_MOST_MS},
 };
 
-/// Entered by an instruction; left when the report of its end is acknowledged, or with the session. After a crash of
-/// the agent the coordinator asks again, and completing again changes nothing.
+/// A publication is entered by an instruction; left when the report of its end is acknowledged, or with the session.
+/// After a crash of the agent the coordinator asks again, and completing again changes nothing.
 #[derive(Debug)]
 enum PublicationState {
     /// The driver is completing the uploads.
     Working,
     /// A transient failure occurred; a retry is scheduled.
     Waiting,
-    /// Its end is in the upstream.
+    /// The publication's end is in the upstream.
     Reported,
 }
 
@@ -33,7 +33,7 @@ struct Publication {
 #[derive(Debug, Default)]
 pub(crate) struct Publications {
     all: BTreeMap<Key, Publication>,
-    /// Those at [`PublicationState::Waiting`], by the time of their next try.
+    /// The publications in [`PublicationState::Waiting`], by the time of their next try.
     again: BTreeSet<(u64, Key)>,
 }
 

@@ -13,7 +13,7 @@ use crate::{
     timing::{ENDED_REMEMBERED, SPEC_BYTES, SPECS},
 };
 
-/// Specs received; that which came longest ago is forgotten first.
+/// Specs received; the oldest is forgotten first.
 #[derive(Debug, Default)]
 pub(crate) struct Specs {
     jobs: BTreeMap<u64, Spec>,

@@ -14,11 +14,11 @@ use crate::{
 /// orders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ReclaimState {
-    /// What runs goes on.
+    /// Running attempts go on.
     Noticed,
-    /// What runs was asked to stop.
+    /// Running attempts were asked to stop.
     Stopping,
-    /// What ran was killed.
+    /// The remaining attempts were killed.
     Killed,
     /// The driver was told to end.
     Left,
@@ -74,7 +74,7 @@ impl Core {
         let (open, now_ms) = (self.link.open(), self.now_ms);
         let Some(reclaim) = &mut self.reclaim else { return };
         let before = reclaim.stage;
-        // One step after another, so that one that was slept through is made up for.
+        // The stages run in order, so that one that was missed is made up for.
         for (stage, at_ms) in [(ReclaimState::Stopping, reclaim.stop_ms), (ReclaimState::Killed, reclaim.kill_ms)] {
             if reclaim.stage < stage && at_ms <= now_ms {
                 reclaim.stage = stage;
@@ -84,7 +84,7 @@ impl Core {
         if untold {
             self.tell_of_reclaim();
         }
-        // Before anything ends, so that no slot that comes free is taken.
+        // This precedes any end, so that no freed slot is taken again.
         for key in self.attempts.take_unstarted() {
             self.give_back(key);
         }

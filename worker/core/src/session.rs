@@ -1,8 +1,8 @@
 //! The session: opened, resumed, renewed, and lost.
 //!
-//! It alone has a deadline: `lifetime` after the last renewal that was answered was *sent*. It is entered by
-//! `SessionOpened`, left by `SessionEnded` or by its deadline; a crash of the agent leaves it to the keeper, from
-//! which the next agent takes it over.
+//! The session alone has a deadline: `lifetime` after the last renewal that was answered was *sent*. It is entered by
+//! `SessionOpened`, left by `SessionEnded` or by its deadline; a crash of the agent leaves it to the keeper, from which
+//! the next agent takes it over.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -75,7 +75,7 @@ impl Core {
     /// Kills everything of the session and forgets it; a new one is opened `least_ms` from now or later.
     pub(crate) fn lose_session(&mut self, reason: &str, least_ms: u64) {
         let Some(session) = self.session.take() else { return };
-        // First, so that the keeper kills what runs even if we die in the middle of this.
+        // This comes first, so that the keeper kills what runs even if we die in the middle of this.
         self.effects.push(Effect::SetSession { session: 0, connection: 0, deadline_ms: 0 });
         for key in self.attempts.keys().collect::<Vec<_>>() {
             self.abandon(key);
@@ -255,7 +255,7 @@ impl Core {
         }
     }
 
-    /// Everything up to `sequence` was applied.
+    /// Settles the report items up to `sequence`, which the grid has applied.
     fn settle(&mut self, sequence: u64, verdicts: &BTreeMap<u64, Outcome>) {
         for (number, item) in self.upstream.acknowledge(sequence, self.now_ms) {
             let Some(key) = item.attempt.map(Key::from) else { continue };

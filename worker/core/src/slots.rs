@@ -1,4 +1,4 @@
-//! What the running tasks occupy of the machine.
+//! The resources that running tasks occupy.
 
 use proto::v1::{Capacity, Resources};
 
@@ -28,7 +28,7 @@ impl Slots {
                 && self.scratch_gib + wanted.scratch_gib <= self.capacity.scratch_gib)
     }
 
-    /// How many attempts hold a slot.
+    /// The number of attempts that hold a slot.
     pub(crate) fn taken(&self) -> usize {
         usize::try_from(self.tasks).unwrap_or(usize::MAX)
     }

@@ -13,13 +13,13 @@ use crate::timing::{REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIG
 pub(crate) struct Upstream {
     acknowledged: u64,
     items: VecDeque<ReportItem>,
-    /// How many of `items` were sent on the present stream.
+    /// The number of `items` that were sent on the present stream.
     sent: usize,
     /// The last number of each report that is on its way.
     in_flight: VecDeque<u64>,
-    /// When the oldest unsent item was added.
+    /// The time when the oldest unsent item was added.
     waiting_since_ms: u64,
-    /// When something was last sent or acknowledged.
+    /// The time when a report was last sent or acknowledged.
     progress_ms: u64,
 }
 
@@ -53,7 +53,7 @@ impl Upstream {
         self.send_again(now_ms);
     }
 
-    /// Everything unacknowledged is to be sent again.
+    /// Marks all unacknowledged items for resending.
     pub(crate) fn send_again(&mut self, now_ms: u64) {
         self.sent = 0;
         self.in_flight.clear();
@@ -61,7 +61,7 @@ impl Upstream {
         self.progress_ms = now_ms;
     }
 
-    /// Drops items that are nobody's concern any more. Only right after [`Self::restart`]: it renumbers.
+    /// Drops items that are obsolete. Only right after [`Self::restart`]: it renumbers.
     pub(crate) fn retain(&mut self, keep: impl FnMut(&ReportItem) -> bool) {
         debug_assert_eq!(self.sent, 0, "numbers that were sent may not change");
         self.items.retain(keep);

@@ -1,4 +1,4 @@
-//! What a keeper decides, moment by moment.
+//! The keeper's decisions, step by step.
 
 use worker_core::{
     End, Exit, KeptSession, Key,

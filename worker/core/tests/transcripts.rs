@@ -118,7 +118,7 @@ impl Player {
         let indexed = Instructions { index: number("index"), ..Default::default() };
         match words[0] {
             "tick" => Input::Tick,
-            // With `follows` it knows how to start one process after another.
+            // With `follows` the keeper knows how to start one process after another.
             "keeper" => Input::KeeperConnected {
                 standing: named.contains_key("session").then(|| KeptSession {
                     session: number("session"),

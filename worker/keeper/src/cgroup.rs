@@ -21,7 +21,7 @@ pub use hierarchy::delegated_service;
 
 use crate::protocol::{SavedCgroup, Spawn};
 
-/// What a task may use; 0: no limit.
+/// The resource limits of a task; 0: no limit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Limits {
     memory_mib: u64,
@@ -58,7 +58,7 @@ pub(crate) struct Slot {
     was_killed: AtomicBool,
 }
 
-/// What a cgroup knows of a task that has ended.
+/// A cgroup's accounting of a task that has ended.
 #[derive(Debug, Default)]
 pub(crate) struct Account {
     pub out_of_memory: bool,
@@ -81,7 +81,7 @@ impl Limits {
 }
 
 impl Cgroups {
-    /// `None` where limits can't be set this way.
+    /// Finds the keeper's cgroups; `None` where limits can't be set this way.
     pub fn find() -> Option<Arc<Cgroups>> {
         let hierarchy = Hierarchy::find()?;
         hierarchy.delegate().ok()?;
@@ -154,7 +154,7 @@ impl Cgroups {
 }
 
 impl Slot {
-    /// Its state, for an upgrade.
+    /// The cgroup's state, for an upgrade.
     pub fn save(&self) -> SavedCgroup {
         SavedCgroup {
             name: self.group.name.clone(),
@@ -183,7 +183,7 @@ impl Slot {
         self.group.oom_kills() > self.oom_kills.load(Relaxed)
     }
 
-    /// Kills the processes that are left in it.
+    /// Kills the processes that are left in the cgroup.
     pub fn kill(&self) {
         if !self.group.is_empty() {
             self.was_killed.store(true, Relaxed);

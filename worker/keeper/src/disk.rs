@@ -28,7 +28,7 @@ use crate::{
 
 /// The interval between two checks.
 const INTERVAL: Duration = Duration::from_millis(250);
-/// Between two removals of unused sandboxes and cgroups.
+/// The time between two removals of unused sandboxes and cgroups.
 const TIDY_INTERVAL: Duration = Duration::from_secs(2);
 /// After a walk through folders, the next one waits this many times as long as the walk took.
 const PACE: u32 = 20;

@@ -34,13 +34,13 @@ const PATIENCE: Duration = Duration::from_secs(30);
 /// The agent's end of a guest. None of its descriptors blocks.
 #[derive(Debug)]
 pub struct Guest {
-    /// Readable when the guest has ended; see [`end`].
+    /// The connection, readable when the guest has ended; see [`end`].
     pub control: UnixStream,
-    /// Its standard input.
+    /// The guest's standard input.
     pub stdin: OwnedFd,
-    /// Its standard output, or its terminal.
+    /// The guest's standard output, or its terminal.
     pub stdout: OwnedFd,
-    /// Its standard error; none with a terminal.
+    /// The guest's standard error; none with a terminal.
     pub stderr: Option<OwnedFd>,
 }
 

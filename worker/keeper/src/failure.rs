@@ -1,8 +1,8 @@
-//! What keeps a keeper from running.
+//! Failures that keep a keeper from running.
 
 use std::{io, path::PathBuf};
 
-/// Why the keeper could not start, or had to end.
+/// The reason why the keeper could not start, or had to end.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// Another keeper, or a task of one that died a moment ago, still holds the directory.
@@ -16,15 +16,15 @@ pub enum Failure {
     File {
         /// The file.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The system refused something that is not about a file.
     #[error("cannot {what}: {source}")]
     System {
-        /// What was tried, e.g. `start a thread`.
+        /// The failed operation, e.g. `start a thread`.
         what: &'static str,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }

@@ -57,7 +57,7 @@ impl Orphans {
         found
     }
 
-    /// Leaves these out until each is [`Orphans::reaped`].
+    /// Leaves these processes out until each is [`Orphans::reaped`].
     pub fn except(self, adopted: Vec<i32>) -> Orphans {
         Orphans { adopted, ..self }
     }
@@ -130,7 +130,7 @@ pub(crate) fn children(pid: i32) -> Vec<i32> {
     for thread in threads.flatten() {
         match fs::read(thread.path().join("children")) {
             Ok(text) => found.extend(pids(&text)),
-            // It ended meanwhile, or this kernel doesn't say (`CONFIG_PROC_CHILDREN`).
+            // The process ended meanwhile, or this kernel doesn't say (`CONFIG_PROC_CHILDREN`).
             Err(_) if thread.path().exists() => return scanned(pid),
             Err(_) => {}
         }
@@ -147,7 +147,7 @@ fn scanned(parent: i32) -> Vec<i32> {
     all().into_iter().filter(|(_, process)| process.parent == parent).map(|(pid, _)| pid).collect()
 }
 
-/// What the process table says of a process.
+/// A process's entry in the process table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Stat {
     pub parent: i32,

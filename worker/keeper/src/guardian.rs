@@ -15,7 +15,7 @@ use std::{
 
 use crate::{cgroup::Hierarchy, family, process};
 
-/// How long the guardian waits for what it killed: a process may hang in the kernel.
+/// The guardian's timeout for killed processes to exit: a process may hang in the kernel.
 const PATIENCE: Duration = Duration::from_secs(2);
 const POLL: Duration = Duration::from_millis(1);
 
@@ -77,7 +77,7 @@ fn watch(keeper: i32) -> ! {
         while libc::waitid(libc::P_PID, keeper as libc::id_t, &mut found, ended) != 0
             && io::Error::last_os_error().kind() == io::ErrorKind::Interrupted
         {}
-        // Cleared before reaping, after which the id may be reused.
+        // The id is cleared before reaping, after which the id may be reused.
         KEEPER.store(0, Ordering::SeqCst);
         let mut status = 0;
         libc::waitpid(keeper, &mut status, 0);

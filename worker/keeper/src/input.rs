@@ -1,4 +1,4 @@
-//! What a task reads from its standard input: a pipe that the agent has filled piece by piece.
+//! A task's standard input: a pipe that the agent has filled piece by piece.
 //!
 //! The keeper owns the pipe, so that an agent restart doesn't close it. Only the keeper knows how many bytes were
 //! written; it reports that offset to whichever agent is connected.
@@ -30,7 +30,7 @@ pub(crate) struct Input {
     reader: Option<OwnedFd>,
     /// The epoll set that signals when a full pipe is writable again.
     rooms: Arc<OwnedFd>,
-    /// Bytes that went in.
+    /// The bytes written so far.
     offset: u64,
     /// The unwritten part of the latest piece.
     rest: Bytes,
@@ -38,14 +38,14 @@ pub(crate) struct Input {
     last: bool,
 }
 
-/// What a pipe is ready for.
+/// The readiness of a pipe for more input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Ready {
-    /// The piece that begins here.
+    /// The pipe wants the piece at this offset.
     For(u64),
-    /// Nothing now: there is no room (see [`Input::new`]), or the next piece was asked for already.
+    /// No piece is wanted now: there is no room (see [`Input::new`]), or the next piece was asked for already.
     Later,
-    /// Nothing more: it has had the last piece, or nobody reads it any more.
+    /// No more pieces are wanted: the last one was written, or the reader is gone.
     Never,
 }
 
@@ -59,7 +59,7 @@ impl Input {
         Ok(Input { writer, reader: Some(reader), rooms, offset: 0, rest: Bytes::new(), last: false })
     }
 
-    /// Its state, for an upgrade.
+    /// The input's state, for an upgrade.
     pub fn save(&self, passed: &mut Passed) -> SavedInput {
         SavedInput {
             writer_fd: passed.add(&self.writer),
@@ -76,7 +76,7 @@ impl Input {
         Ok(Input { writer, reader: None, rooms, offset: saved.offset, rest: saved.rest, last: saved.last })
     }
 
-    /// What its process gets as its descriptor 0.
+    /// The pipe end that the process gets as its descriptor 0.
     pub fn descriptor(&self) -> Option<RawFd> {
         self.reader.as_ref().map(AsRawFd::as_raw_fd)
     }

@@ -1,4 +1,4 @@
-//! Why a program that is there "was not found": the system looks for what its first line, or its header, names.
+//! Explains "not found" for a program that exists: the interpreter in its first line or its header is missing.
 
 use std::{
     fs::File,
@@ -10,7 +10,7 @@ use std::{
 /// The system reads no more of a first line.
 const LINE_BYTES: u64 = 256;
 
-/// What is missing besides the program itself; `None` if that is missing, or can't be read.
+/// Describes the missing interpreter; `None` if the program itself is missing or unreadable.
 ///
 /// Tasks can put anything there, so that only regular files are read.
 pub fn missing(command: &str, directory: &str) -> Option<String> {

@@ -48,7 +48,7 @@ const PATIENCE_FOR_UPGRADE_MS: u64 = 3_000;
 const UPGRADE_LOOK_MS: u64 = 10;
 /// Stack of a thread; none calls deep.
 const STACK_LEN: usize = 128 << 10;
-/// Read from the agent at once, bytes.
+/// The most bytes read from the agent at once.
 const CHUNK: usize = 64 << 10;
 /// Spawning threads: one per processor up to this.
 const MAX_SPAWNERS: usize = 8;
@@ -106,7 +106,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
     let (visited, accepting) = (shared.clone(), guests.try_clone().map_err(file(directory, socket::EXEC))?);
     start("guests", move || exec::run(&visited, &accepting))?;
 
-    // Last, as the sign that the keeper is there.
+    // This comes last, as the sign that the keeper is there.
     if is_new {
         write_pid(directory)?;
     }
@@ -127,9 +127,9 @@ struct Keeper<'a> {
     listener: UnixListener,
     guests: UnixListener,
     connection: Option<Connection>,
-    /// Of `CLOCK_BOOTTIME`, absolute.
+    /// A timer on `CLOCK_BOOTTIME`, absolute.
     timer: OwnedFd,
-    /// What the timer is set to.
+    /// The timer's due time.
     due_ms: Option<u64>,
 }
 
@@ -202,7 +202,7 @@ impl Keeper<'_> {
         Ok(())
     }
 
-    /// Waits for anything and takes what came in.
+    /// Waits for any event and handles it.
     fn wait(&mut self) -> io::Result<()> {
         let (wake, soon, lent) = (self.shared.wake_fd(), self.shared.soon_fd(), self.shared.lent_fd());
         let rooms = &*self.shared.rooms;
@@ -334,7 +334,7 @@ fn lock(directory: &Path) -> Result<File, Failure> {
         .create(true)
         .truncate(false)
         .write(true)
-        // Whoever can open it can hold the lock.
+        // Any user who can open the file can hold the lock.
         .mode(0o600)
         .open(directory.join("keeper.lock"))
         .map_err(file_failure())?;
@@ -361,7 +361,7 @@ fn detach() -> Result<(), Failure> {
         // Half a keeper would be worse than none: the tasks die with it, and the agent starts another.
         std::process::abort();
     }));
-    // Fails only when it leads a group already, which is as good.
+    // The call fails only when this process leads a group already, which is as good.
     let _ = rustix::process::setsid();
     descriptors::empty_stdin().map_err(Failure::system("replace the standard input"))?;
     descriptors::keep_from_programs();

@@ -10,10 +10,10 @@ use std::{
     sync::atomic::{AtomicU64, Ordering},
 };
 
-/// More than a process will ever compute: 146,000 years.
+/// The highest mark, more cpu time than any process will use: 146,000 years.
 const HIGHEST: u64 = 1 << 62;
 
-/// What the processes of one task have in common.
+/// The value that all processes of one task share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) struct Mark(pub u64);
 
@@ -66,7 +66,7 @@ fn limit(pid: i32) -> Option<u64> {
 fn written_limit(pid: i32) -> Option<u64> {
     let limits = fs::read_to_string(format!("/proc/{pid}/limits")).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix("Max realtime timeout"))?;
-    // The soft one comes first.
+    // The soft limit comes first.
     line.split_whitespace().nth(1)?.parse().ok()
 }
 

@@ -1,6 +1,6 @@
 //! Memory limits where the machine has no cgroup for them: a thread that looks a few times a second.
 //!
-//! It also ends the rest of a task of which a cgroup has killed one process, since version 1 kills no more than that.
+//! The thread also ends a task in which a cgroup has killed one process, since version 1 kills no more than that.
 
 use std::{collections::HashMap, fs, thread, time::Duration};
 
@@ -58,7 +58,7 @@ fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
         owners.extend(task.orphans().into_iter().map(|pid| (pid, Some(number))));
     }
     for (pid, stat) in &all {
-        // Its task's main process, or one that lost its parents and came to the keeper.
+        // The task's main process, or an orphan that was reparented to the keeper.
         let Some(top) = ancestor(&all, *pid, |pid| {
             owners.contains_key(&pid) || all.get(&pid).is_some_and(|stat| stat.parent == keeper)
         }) else {

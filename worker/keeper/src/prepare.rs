@@ -7,7 +7,7 @@ use worker_core::End;
 
 use crate::{alias::Alias, protocol::Spawn, room::Room};
 
-/// Where a program without a slash is looked for when the task's environment has no PATH.
+/// The search path for a program without a slash when the task's environment has no PATH.
 const DEFAULT_PATH: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
 
 /// A `Spawn` as the system wants it.
@@ -19,7 +19,7 @@ pub(crate) struct Prepared {
     pub directory: CString,
     pub room: Room,
     pub alias: Option<Alias>,
-    /// Its standard output is a terminal, whose session it is to lead.
+    /// The process's standard output is a terminal, whose session it is to lead.
     pub has_terminal: bool,
 }
 

@@ -2,11 +2,11 @@
 
 use std::{io, mem, ptr, time::Duration};
 
-/// How a reaped process ended and what it used.
+/// The exit status and resource usage of a reaped process.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Reaped {
     pub exit_code: i32,
-    /// 0: it exited by itself.
+    /// The signal that ended the process; 0: it exited by itself.
     pub signal: i32,
     pub cpu_ms: u64,
     pub max_memory_kib: u64,

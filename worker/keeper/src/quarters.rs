@@ -1,4 +1,4 @@
-//! Where the processes of a task or a fork server live: a sandbox and a cgroup, either of which may be absent.
+//! The confinement of a task's or a fork server's processes: a sandbox and a cgroup, either of which may be absent.
 
 use std::{io, os::fd::RawFd, sync::Arc};
 
@@ -10,7 +10,7 @@ use crate::{
     spawn::{Spawned, Stack, spawn},
 };
 
-/// Keeps both in place for as long as any copy of it lives.
+/// A sandbox and a cgroup, kept in place for as long as any copy of this value lives.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Quarters {
     pub cell: Option<Arc<Cell>>,

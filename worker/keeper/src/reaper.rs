@@ -65,7 +65,7 @@ struct Reaper<'a> {
     leaving: Vec<(Leaving, Option<u64>)>,
     /// The keeper's own mark, shared by processes that belong to no task yet.
     unmarked: Option<Mark>,
-    /// When to search for strays; set if a task has ended since the last search, or there are suspects.
+    /// The time of the next search for strays; set if a task has ended since the last search, or there are suspects.
     strays_due: Option<Instant>,
     /// The number of the latest spawn that had begun when the suspects were found.
     suspected: u64,

@@ -16,13 +16,13 @@ const MASK: libc::mode_t = 0o022;
 /// See `Room` of the protocol.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
-    /// None: the keeper's own.
+    /// The user id; none: the keeper's own.
     user: Option<u32>,
     is_sandboxed: bool,
 }
 
 impl protocol::Spawn {
-    /// The sandbox of its room.
+    /// The sandbox of the order's room.
     pub(crate) fn sandbox(&self) -> Option<&protocol::Sandbox> {
         self.room.as_ref()?.sandbox.as_ref()
     }
@@ -42,7 +42,7 @@ impl Room {
         if self.is_sandboxed { 0 } else { std::process::id() as i32 }
     }
 
-    /// Whether its processes are those of another user, who can't reach into the keeper.
+    /// Whether the room's processes are those of another user, who can't reach into the keeper.
     pub fn is_apart(&self) -> bool {
         self.user.is_some()
     }

@@ -40,7 +40,7 @@ pub struct Support {
     pub landlock: bool,
     /// The version of the cgroups that enforce limits; none: the keeper only watches memory.
     pub cgroups: Option<u8>,
-    /// Why the metadata addresses can't be closed, if that was asked for.
+    /// The reason why the metadata addresses can't be closed, if that was asked for.
     pub firewall: io::Result<()>,
 }
 
@@ -58,7 +58,7 @@ pub fn probe(sandbox: &Sandbox) -> io::Result<Support> {
 #[derive(Default)]
 pub(crate) struct Cells {
     idle: Mutex<Vec<(Arc<Cell>, Instant)>>,
-    /// Shared by the cells that need it, and removed with the last of them.
+    /// The firewall, shared by the cells that need it, and removed with the last of them.
     firewall: Mutex<Weak<Firewall>>,
 }
 

@@ -43,12 +43,12 @@ use crate::{
     shared::Shared,
 };
 
-/// Where a server finds its socket.
+/// The descriptor of a server's socket.
 pub(crate) const CONTROL: i32 = 3;
-/// In a server's environment: the number of that descriptor.
+/// The variable that gives a server the number of that descriptor.
 const VARIABLE: &str = "MILLGRID_FORK_SERVER";
 
-/// Servers known at once; of more, the one used longest ago is forgotten.
+/// The most servers known at once; of more, the one used longest ago is forgotten.
 const MAX_SERVERS: usize = 16;
 /// A server that nobody used for so long is ended.
 const IDLE_MS: u64 = 10 * 60_000;
@@ -66,12 +66,12 @@ const PATIENCE_FOR_SPARE: Duration = Duration::from_millis(250);
 const RETURN_MS: u64 = 10;
 /// A server keeps one used spare per processor, up to this many.
 const MAX_SPARES: usize = 8;
-/// How long a dismissed server or spare may take to exit before it is killed.
+/// The time that a dismissed server or spare may take to exit before it is killed.
 const PATIENCE_FOR_END_MS: u64 = 10_000;
 /// Used spares are dismissed after this idle time, since they may hold much memory.
 const IDLE_SPARE_MS: u64 = 10_000;
 
-/// What a spawning thread that wants a spare is told.
+/// The answer to a spawning thread that asks for a spare.
 pub(crate) enum Offer {
     /// A spare is ready.
     Spare(Spare),
@@ -81,7 +81,7 @@ pub(crate) enum Offer {
     None,
 }
 
-/// What the servers' thread is to do next.
+/// An action for the servers' thread.
 pub(crate) enum Deed {
     /// Start this server's program.
     Start(Bytes),
@@ -102,7 +102,7 @@ struct Server {
 enum State {
     /// The server doesn't run, and isn't started before `until_ms`.
     Down { until_ms: u64 },
-    /// Its program is being started by the servers' thread.
+    /// The server's program is being started by the servers' thread.
     Starting,
     Up {
         process: Process,
@@ -111,7 +111,7 @@ enum State {
         coming: Option<Coming>,
         /// The most recently used spare comes last and is preferred, since its CPU caches are warm.
         spares: Vec<Spare>,
-        /// When a fresh spare is to be forked, if there is none.
+        /// The time when a fresh spare is to be forked, if there is none.
         wanted_ms: u64,
         warm: bool,
     },
@@ -123,7 +123,7 @@ struct Process {
     pid: i32,
     reaped: bool,
     quarters: Quarters,
-    /// Kept open, since a restarted agent removes its name.
+    /// The server's log, kept open, since a restarted agent removes its name.
     log: Arc<File>,
 }
 
@@ -224,7 +224,7 @@ impl Servers {
         self.lent.get(&pid)
     }
 
-    /// There is something to read on the stream of a spare that became a task's.
+    /// Reads the message of a spare that became a task's process.
     pub fn hear(&self, pid: i32) -> Word {
         self.lent.get(&pid).map_or(Word::Nothing, Lent::hear)
     }
@@ -280,9 +280,9 @@ impl Servers {
         }
     }
 
-    // What the servers' thread does.
+    // Calls of the servers' thread.
 
-    /// What has to be done now.
+    /// The actions that are due now.
     pub fn deeds(&mut self, now_ms: u64) -> Vec<Deed> {
         let mut deeds = Vec::new();
         for (id, server) in &mut self.all {
@@ -326,7 +326,7 @@ impl Servers {
         }
     }
 
-    /// When [`Self::deeds`] should be asked again at the latest.
+    /// The latest time for the next call of [`Self::deeds`].
     pub fn next_due_ms(&self) -> Option<u64> {
         let due = |server: &Server| match &server.state {
             State::Down { until_ms } => server.wanted.then_some(*until_ms),
@@ -341,7 +341,7 @@ impl Servers {
         self.all.values().filter_map(due).chain(self.leaving.values().copied().filter(|due| *due < u64::MAX)).min()
     }
 
-    /// What a server is to be started with.
+    /// The definition from which a server is started.
     pub fn definition(&self, id: &Bytes) -> Option<SetForkServer> {
         self.all.get(id).map(|server| server.definition.clone())
     }
@@ -361,7 +361,7 @@ impl Servers {
         process.quarters.cell.clone()
     }
 
-    /// Its program was started, or could not be.
+    /// Records the result of starting a server's program.
     pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters, Arc<File>)>, now_ms: u64) {
         match (started, self.all.get_mut(id)) {
             (Ok((pid, control, quarters, log)), Some(server)) => {
@@ -370,7 +370,7 @@ impl Servers {
                 server.state =
                     State::Up { process, control, coming: None, spares: Vec::new(), wanted_ms: now_ms, warm: false };
             }
-            // Forgotten meanwhile.
+            // The server was forgotten meanwhile.
             (Ok((pid, _, quarters, log)), None) => {
                 self.pids.insert(pid, Bytes::new());
                 drop(Process { pid, reaped: false, quarters, log });

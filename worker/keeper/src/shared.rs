@@ -28,12 +28,12 @@ use crate::{
     table::{Leaving, Left, Table},
 };
 
-/// What all threads of a keeper have in common.
+/// The state that all threads of a keeper share.
 pub(crate) struct Shared {
     table: Mutex<Table>,
-    /// What tasks write.
+    /// The output pipes of tasks.
     pub streams: Streams,
-    /// Ready when the pipe of a task that reads has room again.
+    /// An epoll set, ready when the pipe of a task that reads has room again.
     pub rooms: Arc<OwnedFd>,
     pub marks: Option<Marks>,
     /// Sandboxes that wait for tasks.
@@ -132,17 +132,17 @@ impl Shared {
         left.into_iter().for_each(|left| table.ended(left, now));
         let orders = table.core.orders();
         drop(table);
-        // First: a processor without a task is worse than an end that is told a little later.
+        // Spawning comes first: a processor without a task is worse than an end that is told a little later.
         spawn(orders);
         if can_wait { self.wake_soon() } else { self.wake() }
     }
 
-    /// Readable after [`Shared::wake`].
+    /// A descriptor that is readable after [`Shared::wake`].
     pub fn wake_fd(&self) -> impl AsFd {
         &self.wake
     }
 
-    /// Readable a little after [`Shared::wake_soon`].
+    /// A descriptor that is readable a little after [`Shared::wake_soon`].
     pub fn soon_fd(&self) -> impl AsFd {
         &self.soon
     }
@@ -150,7 +150,7 @@ impl Shared {
     /// Makes the main thread look at the table.
     pub fn wake(&self) {
         if !self.woken.swap(true, Ordering::SeqCst) {
-            // Fails only when it was woken 2^64 times already.
+            // The write fails only when the thread was woken 2^64 times already.
             let _ = rustix::io::write(&self.wake, &1u64.to_ne_bytes());
         }
     }
@@ -188,7 +188,7 @@ impl Shared {
         }
     }
 
-    /// Readable when [`Shared::heard`] has something to tell.
+    /// A descriptor that is readable when [`Shared::heard`] has something to tell.
     pub fn lent_fd(&self) -> impl AsFd {
         &self.lent
     }
@@ -208,7 +208,7 @@ impl Shared {
         let _ = epoll::wait(&*self.rooms, spare_capacity(&mut events), Some(&Timespec { tv_sec: 0, tv_nsec: 0 }));
     }
 
-    /// Readable after [`Shared::wake_servers`].
+    /// A descriptor that is readable after [`Shared::wake_servers`].
     pub fn servers_fd(&self) -> impl AsFd {
         &self.servers
     }

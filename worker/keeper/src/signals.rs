@@ -1,6 +1,6 @@
 //! The keeper's own signals.
 //!
-//! SIGTERM and SIGINT end it; SIGHUP and SIGPIPE do nothing. They are *handled*, not ignored, since an ignored
+//! SIGTERM and SIGINT end the keeper; SIGHUP and SIGPIPE do nothing. They are *handled*, not ignored, since an ignored
 //! signal would stay ignored in every task, while a handled one becomes default when the task's program loads.
 #![allow(unsafe_code)]
 
@@ -21,7 +21,7 @@ static KEEPER: AtomicI32 = AtomicI32::new(0);
 pub(crate) fn install(wake: impl AsFd) {
     WAKE.store(wake.as_fd().as_raw_fd(), Ordering::SeqCst);
     KEEPER.store(std::process::id() as i32, Ordering::SeqCst);
-    // Whatever the keeper's parent ignored must not be ignored by tasks.
+    // Signals that the keeper's parent ignored must not be ignored by tasks.
     for signal in 1..=libc::SIGRTMAX() {
         handle(signal, libc::SIG_DFL);
     }

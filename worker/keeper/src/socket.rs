@@ -12,9 +12,9 @@ use std::{
 
 use rustix::fs::Mode;
 
-/// For the agent's one connection.
+/// The socket for the agent's one connection.
 pub(crate) const AGENT: &str = "keeper.sock";
-/// For [`crate::exec`].
+/// The socket for [`crate::exec`].
 pub(crate) const EXEC: &str = "exec.sock";
 
 /// Connects an agent to the keeper of a directory.

@@ -1,8 +1,8 @@
 //! Makes a process: a clone that shares memory until its program is loaded, as posix_spawn does it.
 //!
-//! Not posix_spawn itself, because the new process must ask to die with the keeper (`PR_SET_PDEATHSIG`) and bear its
-//! task's [`Mark`] before its program runs, and must say which step failed. The signal of the parent's death follows the
-//! *thread* that made the process, so that thread must outlive it.
+//! posix_spawn itself won't do, because the new process must ask to die with the keeper (`PR_SET_PDEATHSIG`) and bear
+//! its task's [`Mark`] before its program runs, and must say which step failed. The signal of the parent's death follows
+//! the *thread* that made the process, so that thread must outlive it.
 #![allow(unsafe_code)]
 
 use std::{
@@ -18,7 +18,7 @@ use crate::{descriptors, interpreter, marks::Mark, prepare::Prepared, servers::C
 
 /// Bytes of the stack on which the new process prepares itself; it needs about 1 KiB.
 const STACK_LEN: usize = 64 << 10;
-/// How many bytes of an unloadable program are searched for a zero byte before it is run by `/bin/sh`.
+/// The bytes of an unloadable program that are searched for a zero byte before it is run by `/bin/sh`.
 const SNIFFED: usize = 128;
 /// The most arguments of a script without an interpreter line.
 const MAX_SCRIPT_ARGUMENTS: usize = 4096;
@@ -58,7 +58,7 @@ impl Drop for Stack {
 /// The outcome of a clone: there is a process to reap in either case.
 pub(crate) struct Spawned {
     pub pid: i32,
-    /// Why the program could not be executed; the process has then exited.
+    /// The reason why the program could not be executed; the process has then exited.
     pub failure: Option<(End, String)>,
 }
 
@@ -197,8 +197,8 @@ unsafe fn prepare_and_run(birth: &Birth<'_>) -> (Step, c_int) {
         if !bind_to(birth.parent) {
             return (Step::Orphaned, errno());
         }
-        // Closing them at exec is too late: a directory or a program below `/proc/self/fd` would reach the folders that the
-        // keeper has open, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
+        // Closing descriptors at exec is too late: a directory or a program below `/proc/self/fd` would reach the keeper's
+        // open folders, those of other sandboxes among them. Every kernel that can build a sandbox has this call.
         let last_own = if birth.control.is_some() { CONTROL } else { libc::STDERR_FILENO };
         libc::syscall(libc::SYS_close_range, last_own + 1, libc::c_uint::MAX, 0);
         if libc::chdir(prepared.directory.as_ptr()) != 0 {

@@ -97,7 +97,7 @@ fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, Order { key, spawn, num
     });
 }
 
-/// All that a task needs besides its process; that too, if a fork server has made it.
+/// Prepares a task's start, and takes its process from a fork server if one offers it.
 fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, Made, Option<Lent>), (End, String)> {
     let prepared = Prepared::new(&spawn)?;
     let input = spawn.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));

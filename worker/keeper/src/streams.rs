@@ -1,7 +1,7 @@
-//! What tasks write: a pipe for each stream, emptied into the file from which the agent reads it.
+//! The output of tasks: a pipe for each stream, emptied into the file from which the agent reads it.
 //!
-//! A pipe, because a file can be truncated by whoever writes to it: `echo b > /dev/stderr` would take away what was
-//! written before. The files stay in the keeper's hands, and what came through a pipe is at the end of one for good.
+//! Pipes are used because a file can be truncated by any writer: `echo b > /dev/stderr` would erase what was written
+//! before. The files stay in the keeper's hands, and what came through a pipe is at the end of one for good.
 //!
 //! A fork server's process opens its pipes by path. Only the keeper's user can open `/proc/PID/fd/N`, so tasks of other
 //! users get named pipes beside the files.
@@ -79,7 +79,7 @@ struct Pipe {
 
 struct Spool {
     path: PathBuf,
-    /// None until there is something to write.
+    /// The log file; none until there is something to write.
     file: Option<File>,
     lost: Option<Lost>,
     times: times::Times,
@@ -169,12 +169,12 @@ impl Streams {
 }
 
 impl Written {
-    /// What a process that the keeper makes gets as its descriptors 1 and 2.
+    /// The pipe ends that a spawned process gets as its descriptors 1 and 2.
     pub fn descriptors(&self) -> [RawFd; 2] {
         self.pipes.each_ref().map(|(_, pipe)| pipe.writer.as_raw_fd())
     }
 
-    /// What any other process of the task's user can open for writing.
+    /// The paths by which any other process of the task's user can open the pipes for writing.
     pub fn paths(&self) -> [String; 2] {
         self.pipes.each_ref().map(|(_, pipe)| match &pipe.name {
             Some(name) => name.to_string_lossy().into_owned(),

@@ -45,7 +45,7 @@ pub(crate) use ends::{Leaving, Left};
 const MAX_KEPT: usize = frames::MAX_LEN - (1 << 20);
 /// Unsent bytes at which an agent that doesn't read is given up; it learns everything anew when it returns.
 const MAX_UNSENT: usize = 64 << 20;
-/// What a listed process takes in a welcome beside its memo and its end's detail, at most.
+/// The most bytes that a listed process takes in a welcome, beside its memo and its end's detail.
 const LISTED_LEN: usize = 128;
 
 /// A process to be made, taken by a spawning thread.
@@ -67,27 +67,27 @@ pub(crate) struct Tried {
 /// The main process of a task.
 struct Main {
     key: Key,
-    /// Why the process could not run the task's program.
+    /// The reason why the process could not run the task's program.
     failure: Option<(End, String)>,
     made: Made,
 }
 
-/// What belongs to a running process.
+/// The resources of a running process.
 pub(crate) struct Made {
     pub quarters: Quarters,
     pub disk: Option<Arc<Disk>>,
-    /// Why the keeper killed the task, as a message for its owner.
+    /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
-    /// The pipe of its standard input, while more may be written to it.
+    /// The pipe of the task's standard input, while more may be written to it.
     pub input: Option<Input>,
     pub written: Written,
     /// The mark of the task's processes.
     pub mark: Option<Mark>,
     /// The memory limit; 0: none.
     pub memory_mib: u64,
-    /// Its order, from which guests get their room and environment.
+    /// The task's order, from which guests get their room and environment.
     pub spawn: Spawn,
-    /// Shared with each [`guests::Visit`]; none if there never was one.
+    /// A token shared with each [`guests::Visit`]; none if there never was one.
     pub visits: Option<Arc<()>>,
 }
 
@@ -110,19 +110,19 @@ pub(crate) struct Watched {
 }
 
 impl Watched {
-    /// Its processes that the init of its sandbox has adopted.
+    /// The task's processes that the init of its sandbox has adopted.
     pub fn orphans(&self) -> Vec<i32> {
         self.quarters.orphans(self.mark)
     }
 }
 
-/// See the module.
+/// The keeper's shared state; see the module.
 pub(crate) struct Table {
     /// The pure core, driven through [`Table::decide`]. Once a thread has taken an order, only its memo stays here.
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, Main>,
     guests: HashMap<i32, guests::Guest>,
-    /// Of tasks whose main processes live.
+    /// The marks of tasks whose main processes live.
     marks: HashSet<Mark>,
     /// The fork servers and their spares.
     pub servers: Servers,
@@ -137,7 +137,7 @@ pub(crate) struct Table {
     pub suspects: HashMap<i32, Option<Mark>>,
     /// The processes whose standard input the agent feeds.
     reading: BTreeSet<i32>,
-    /// What the present agent has asked for, and when.
+    /// The upgrade that the present agent has requested, and when.
     pub upgrade: Option<(Upgrade, u64)>,
     /// Framed messages for the agent; `None` when there is no agent.
     unsent: Option<Vec<u8>>,
@@ -161,7 +161,7 @@ impl Table {
         }
     }
 
-    // What the agent asks.
+    // Requests of the agent.
 
     /// Sends a new agent the whole state, and queues all further events for it.
     pub fn welcome(&mut self) {
@@ -230,7 +230,7 @@ impl Table {
         self.settle();
     }
 
-    // What the threads do.
+    // Calls of the keeper's threads.
 
     /// The next process to make.
     pub fn next_order(&mut self, now: Now) -> Option<Order> {
@@ -323,7 +323,7 @@ impl Table {
         }
     }
 
-    // What is to be sent.
+    // Messages for the agent.
 
     /// Takes the framed messages for the agent; `None` when it has to be given up.
     pub fn take_unsent(&mut self, emptied: Vec<u8>) -> Option<Vec<u8>> {
@@ -338,7 +338,7 @@ impl Table {
         self.unsent.as_ref().is_some_and(|unsent| !unsent.is_empty())
     }
 
-    /// Carries out what was decided.
+    /// Carries out the core's deeds.
     fn settle(&mut self) {
         while let Some(deed) = self.core.next_deed() {
             match deed {
@@ -355,7 +355,7 @@ impl Table {
     fn signal(&mut self, key: Key, pid: i32, signal: Signal, first: bool) {
         match signal {
             _ if process::has_ended(pid) => {
-                // What has ended by itself was not ended by us.
+                // A process that has already exited must not be reported as stopped.
                 if first {
                     self.core.ended_before(key);
                 }
@@ -365,7 +365,7 @@ impl Table {
                 let adopted = made.map(|made| made.quarters.orphans(made.mark)).unwrap_or_default();
                 family::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
             }
-            // When it has ended, the reaping thread kills what it leaves.
+            // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {
                 process::signal_group(pid, libc::SIGKILL);
                 // The process may have joined the group of one of its children.

@@ -1,7 +1,7 @@
 //! An upgrade in place: the keeper executes another program, and so stays the parent of its tasks.
 //!
-//! It writes its state into a file in memory (`proto/handover.proto`), and leaves the descriptors named there open. Saving
-//! changes nothing, so after a failed `execve` the keeper goes on as it was. See `docs/decisions/2026-12-25-upgrade-in-place.md`.
+//! The keeper writes its state to a memory file (`proto/handover.proto`), leaving the listed descriptors open. Saving changes
+//! nothing, so after a failed `execve` the keeper goes on as it was. See `docs/decisions/2026-12-25-upgrade-in-place.md`.
 
 #![allow(unsafe_code)]
 
@@ -40,7 +40,7 @@ pub const HANDOVER_VERSION: u32 = 1;
 /// In the new program's environment: the descriptor of the handover.
 const VARIABLE: &str = "MILLGRID_KEEPER_HANDOVER";
 
-/// Why the keeper is still the old program.
+/// The reason why the keeper is still the old program.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Obstacle {
     #[error("a task is starting or ending")]
@@ -150,7 +150,7 @@ fn replace(path: &[u8], handover: &Handover, mut passed: Passed, has_tasks: bool
     Err(error)
 }
 
-/// What the program before this one has left; none if this is a new keeper. To be called once.
+/// The state that the previous program has handed over; none if this is a new keeper. To be called once.
 pub(crate) fn handover() -> io::Result<Option<(Handover, Inherited)>> {
     let Ok(number) = env::var(VARIABLE) else { return Ok(None) };
     // SAFETY: the previous program has left these descriptors open, and nothing else here knows them.

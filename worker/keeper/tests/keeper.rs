@@ -168,7 +168,7 @@ fn a_running_process_is_given_another_time_limit() {
     assert!(shortened.run_ms < 5_000, "{shortened:?}");
     let mut codes = [0; 2];
     for job in [1, 2] {
-        // They end together, in any order.
+        // The processes end together, in any order.
         let from_keeper::Message::Exited(exited) = keeper.receive() else { panic!("expected the end of {job}") };
         codes[exited.key.unwrap().job_id as usize - 1] = exited.exit_code;
     }
@@ -282,7 +282,7 @@ fn a_returning_agent_finds_everything_until_it_forgets() {
     assert_eq!((ended.key, &ended.memo[..]), (Some(key(2)), &b"memo"[..]));
     assert_eq!(ended.exited.unwrap().exit_code, 4);
 
-    // Only what has ended can be forgotten.
+    // Only ended processes can be forgotten.
     keeper.send([Message::Forget(Forget { keys: vec![key(1), key(2), key(3)] })]);
     keeper.settle();
     let welcome = keeper.connect();
@@ -419,7 +419,7 @@ fn keeper_process() {
 fn keeper_command(directory: &Path) -> Command {
     let mut command = Command::new(std::env::current_exe().unwrap());
     command.args(["--exact", "keeper_process", "--nocapture"]).env("KEEPER_DIRECTORY", directory);
-    // As the agent starts it: a group of its own.
+    // The keeper gets a group of its own, as when the agent starts it.
     command.process_group(0);
     let ignore_children = || {
         // SAFETY: a plain system call.

@@ -1,7 +1,7 @@
-//! What a machine meets on EC2, on loopback: its metadata service, and the few calls of EC2, Auto Scaling and Systems
-//! Manager that it makes. As there, what was asked for takes a while: each look finds it one state further.
+//! A fake of AWS on loopback: a machine's metadata service, and the few calls of EC2, Auto Scaling and Systems Manager
+//! that it makes. As there, what was asked for takes a while: each look finds it one state further.
 //!
-//! It is shared by the tests inside of the program and by those that run it.
+//! The fake is shared by the tests inside of the program and by those that run it.
 #![allow(clippy::unwrap_used, dead_code, reason = "each of those who share it uses a part")]
 
 mod groups;
@@ -20,7 +20,7 @@ pub use volumes::FakeVolume;
 
 /// This machine.
 pub const ME: &str = "i-me";
-/// Its zone.
+/// The machine's zone.
 pub const ZONE: &str = "eu-central-1a";
 
 /// All fake services, behind one address.
@@ -30,10 +30,10 @@ pub struct Aws {
     state: Arc<Mutex<State>>,
 }
 
-/// What there is, and what was asked.
+/// The fake's resources, and the calls that it has received.
 #[derive(Default)]
 pub struct State {
-    /// What the metadata service has, by path below `/latest/`.
+    /// The instance metadata, by path below `/latest/`.
     pub metadata: BTreeMap<String, String>,
     /// Volumes of EBS.
     pub volumes: Vec<FakeVolume>,
@@ -45,7 +45,7 @@ pub struct State {
     pub lifecycle: String,
     /// The actions that were carried out, except read-only ones.
     pub calls: Vec<String>,
-    /// How many more EC2 calls succeed; later ones fail.
+    /// The number of further EC2 calls that succeed; later ones fail.
     pub calls_left: Option<usize>,
     tokens: BTreeMap<String, String>,
 }
@@ -77,7 +77,7 @@ impl Aws {
         Self { url, state }
     }
 
-    /// Looks at, or changes, what there is.
+    /// Locks the fake's state.
     pub fn state(&self) -> MutexGuard<'_, State> {
         self.state.lock().unwrap()
     }
@@ -117,7 +117,7 @@ impl Request {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Whether the role that the metadata service names has signed it for this service.
+    /// Whether the role that the metadata service names has signed the request for this service.
     fn is_signed_for(&self, service: &str) -> bool {
         let scope = format!("/eu-central-1/{service}/aws4_request");
         self.header("authorization").is_some_and(|signed| signed.contains("of-the-role/") && signed.contains(&scope))

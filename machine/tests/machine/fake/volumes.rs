@@ -15,7 +15,7 @@ pub struct FakeVolume {
     pub state: String,
     /// Instance, device, state and whether it ends with the instance.
     pub attachment: Option<(String, String, String, bool)>,
-    /// Its tags.
+    /// The volume's tags.
     pub tags: BTreeMap<String, String>,
 }
 

@@ -55,15 +55,15 @@ class Call:
     arguments: bytes
     #: The key of its arguments on S3, if they are too large to travel along.
     key: str = ""
-    #: Large parts of them that other calls have, too.
+    #: Large parts of the arguments that are shared with other calls.
     shared: tuple[str, ...] = ()
     task: Task | None = None
     executor: GridExecutor | None = None
-    #: How often its result was lost with a worker.
+    #: The number of times that the result was lost with a worker.
     lost: int = 0
-    #: It is being submitted just now, and will have a task in a moment.
+    #: The call is being submitted just now, and will have a task in a moment.
     sending: bool = False
-    #: It is being cancelled: it isn't sent any more, nor sent again when its task is cancelled.
+    #: The call is being cancelled: it isn't sent any more, nor sent again when its task is cancelled.
     dropped: bool = False
 
 
@@ -78,7 +78,7 @@ class Task:
     attempt: int = 0
     ended: bool = False
     running: bool = False
-    #: This side has cancelled it, since some of its calls were cancelled; the others are sent again.
+    #: The client has cancelled the task, since some of its calls were cancelled; the others are sent again.
     recalled: bool = False
 
 
@@ -89,7 +89,7 @@ class Job:
     line: Line
     tasks: list[Task]
     job_id: int = 0
-    #: How many of its tasks have not ended.
+    #: The number of the job's tasks that have not ended.
     open: int = 0
     subscription: Subscription | None = None
 
@@ -104,13 +104,13 @@ class Line:
     #: The function's name as people know it.
     name: str
     calls: deque[Call] = field(default_factory=deque)
-    #: How long one call takes; none: not known yet.
+    #: The duration of one call; none: not known yet.
     seconds: float | None = None
-    #: When the first calls were sent, to learn how long they take.
+    #: The time when the first calls were sent, to learn how long they take.
     probing_since: float | None = None
 
     def ready_at(self) -> float | None:
-        """When what waits may be sent; none: nothing waits."""
+        """The time from which the waiting calls may be sent; none: no call waits."""
         if not self.calls:
             return None
         if self.chunk or self.seconds is not None or self.probing_since is None:
@@ -125,7 +125,7 @@ def set_running(future: GridFuture[Any]) -> None:
 
 
 def settle(future: GridFuture[Any], outcome: results.Outcome) -> None:
-    """Sets what came of a call, unless it was cancelled or settled before."""
+    """Sets a call's outcome, unless it was cancelled or settled before."""
     set_running(future)
     if future.done():
         return

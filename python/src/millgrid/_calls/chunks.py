@@ -1,4 +1,4 @@
-"""How many calls a task has: as many as take about a second."""
+"""The number of calls per task: as many as take about a second."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from collections import deque
 from . import payload
 from .calls import Call, Line
 
-#: How long a task of small calls may take: starting an interpreter takes a tenth of it.
+#: The target duration of a task of small calls: starting an interpreter takes a tenth of it.
 TASK_SECONDS = 1.0
-#: Tasks of one job.
+#: The most tasks of one job.
 TASKS_IN_A_JOB = 10_000
 
 

@@ -44,7 +44,7 @@ T = TypeVar("T")
 
 #: Calls of one `map` that are on their way at once, unless its caller says otherwise.
 WINDOW = 20_000
-#: How long what is known about workers holds.
+#: The time for which facts about workers are cached.
 WORKERS_SECONDS = 10.0
 #: A label of all jobs of an executor.
 LABEL = "millgrid.executor"
@@ -55,12 +55,12 @@ EARLY_SECONDS = 1.0 if sys.version_info[:2] == (3, 12) else 0.0
 
 #: All executors of this process, which doesn't exit before their calls have ended.
 _EXECUTORS: weakref.WeakSet[GridExecutor] = weakref.WeakSet()
-#: Its `executor` is the one whose callbacks the present thread runs.
+#: The attribute `executor` names the executor whose callbacks the present thread runs.
 _SETTLING = threading.local()
 
 
 class GridExecutor(Executor):
-    """Made by `Client.executor`. Safe to use from any thread."""
+    """An executor whose calls run on the grid, made by `Client.executor`. Safe to use from any thread."""
 
     def __init__(self, client: Client, options: CallOptions) -> None:
         self._client = client
@@ -73,7 +73,7 @@ class GridExecutor(Executor):
         self._dispatcher: threading.Thread | None = None
         self._readers = ThreadPoolExecutor(results.READERS, "millgrid-results")
         self._slots = (0.0, 1)
-        #: The label of its jobs.
+        #: The label of the executor's jobs.
         self.id = request_id()[:16]
         self._watch = Group(client._hub, (LABEL, self.id))
         # With these options each task has one call: they are meant for a call, and hold for a task.
@@ -92,7 +92,7 @@ class GridExecutor(Executor):
         options = escape(", ".join(f"{name}={value!r}" for name, value in self._options.items()))
         return f"<b>millgrid executor</b>({options}){shut}: {waiting} calls waiting, {running} running"
 
-    # What Python documents for executors
+    # The interface of `concurrent.futures.Executor`
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
         """Sends a call to the grid; returns its future.
@@ -203,7 +203,7 @@ class GridExecutor(Executor):
         self._readers.shutdown()
 
     def _leave(self) -> None:
-        """Has nobody wait for the calls any more, not even the end of the program."""
+        """Abandons the calls, so that not even the program's exit waits for them."""
         _EXECUTORS.discard(self)
         with self._changed:
             # Calls that are being taken back end soon.
@@ -218,7 +218,7 @@ class GridExecutor(Executor):
             self._changed.wait_for(lambda: not self._open_calls)
 
     def usable(self) -> bool:
-        """Whether it takes calls in this process."""
+        """Whether the executor takes calls in this process."""
         return not self._shutdown and self._pid == os.getpid()
 
     # Calls on their way to the grid
@@ -312,7 +312,7 @@ class GridExecutor(Executor):
         return tasks
 
     def _known_slots(self) -> int:
-        """How many calls the grid can run at once."""
+        """The number of calls that the grid can run at once."""
         at, slots = self._slots
         if at < time.monotonic():
             asked = needs(self._options, "", {}).resources
@@ -423,7 +423,7 @@ class GridExecutor(Executor):
                 again += self._left_by_recall(task, task.calls[number:])
                 break
             if outcome is None:
-                # The first without an answer ended the interpreter; those behind it did not begin.
+                # The first call without an answer ended the interpreter; those behind it did not begin.
                 outcome = results.Outcome(error=results.died(news, name, number if len(task.calls) > 1 else 0))
                 again = task.calls[number + 1 :] if news.cause != jobs.CAUSE_CANCELLED else []
                 ended += [(call, outcome)] + [(one, outcome) for one in task.calls[number + 1 :] if one not in again]
@@ -436,7 +436,7 @@ class GridExecutor(Executor):
         self._finish(task, ended, again, quickly=plain is not None)
 
     def _left_by_recall(self, task: Task, calls: list[Call]) -> list[Call]:
-        """Of the calls of a task that was taken back those that nobody wanted to cancel."""
+        """The calls of a recalled task that were not cancelled themselves."""
         return [call for call in calls if not (call.dropped and call.future._cancel_here())]
 
     def _once(self) -> bool:
@@ -502,7 +502,7 @@ class GridExecutor(Executor):
         self._elsewhere(self._settle, ended)
 
     def _elsewhere(self, work: Callable[..., None], *arguments: object) -> None:
-        """Does what takes time on a thread for that; here, where the interpreter is going down and starts none."""
+        """Runs slow work on a reader thread; on this thread if the interpreter is exiting and starts no more."""
         taken = threading.Lock()
 
         def once() -> None:
@@ -512,7 +512,7 @@ class GridExecutor(Executor):
         try:
             self._readers.submit(once)
         except RuntimeError:
-            # The readers may have taken it nevertheless: `once` does it a single time.
+            # The readers may have taken the work nevertheless: `once` does it a single time.
             once()
 
     def _fail(self, calls: list[Call], error: BaseException) -> None:
@@ -571,9 +571,9 @@ class GridExecutor(Executor):
 
 
 def _aside(work: Callable[..., None], *arguments: object) -> None:
-    """Does what speaks to the grid on a thread that no Ctrl-C comes to, and waits for it.
+    """Runs work that calls the grid on a thread that Ctrl-C can't interrupt, and waits for it.
 
-    One in the middle of a call leaves the channel locked, and the program would never end.
+    An interrupt in the middle of a call leaves the channel locked, and the program would never end.
     """
     thread = threading.Thread(target=work, args=arguments, name="millgrid-cancel")
     try:
@@ -594,5 +594,5 @@ def _at_exit() -> None:
             executor._drain()
 
 
-# Before those of `concurrent.futures.thread`, which were registered first: results are read on its threads.
+# This hook runs before that of `concurrent.futures.thread`, whose threads read the results.
 threading._register_atexit(_at_exit)  # type: ignore[attr-defined]

@@ -1,4 +1,4 @@
-"""What a call raised, for the client, whatever it is: nothing about an exception may end the interpreter.
+"""Serializes any exception of a call for the client: nothing about an exception may end the interpreter.
 
 A part of the program that tasks run (see `runner.py`).
 """
@@ -16,11 +16,11 @@ if TYPE_CHECKING:
 
     from .pickles import dumps
 
-#: How many frames of a traceback travel, from its beginning and from its end. A recursion has a thousand alike.
+#: The frames of a traceback that travel, from its beginning and from its end. A recursion has a thousand alike.
 FIRST_FRAMES, LAST_FRAMES = 20, 80
 #: The largest pickled exception that travels as itself, and the longest text beside it.
 MAX_BYTES, MAX_CHARACTERS = 4 << 20, 64 << 10
-#: How many parts travel of a list that an exception has and that can't be pickled as a whole.
+#: The most items sent of an exception's list that can't be pickled as a whole.
 MAX_PARTS = 100
 #: The attribute with which an exception travels whole, whatever its size: the next attempt goes on from it.
 CHECKPOINT = "millgrid_checkpoint"
@@ -37,7 +37,7 @@ def raised(error: BaseException, own_file: str) -> bytes:
         inner = inner.tb_next
     error = error.with_traceback(inner)
     text = told(error)
-    # For those who read the log.
+    # The traceback also goes into the task's log.
     complain(text)
     return pickle.dumps((pickled(error), described(inner), text), 4)
 
@@ -130,7 +130,7 @@ class Attributes:
 
 
 def sendable(value: Any) -> Any:
-    """The value if it can be pickled, and isn't large, else what it says of itself."""
+    """The value if it can be pickled, and isn't large, else a text that describes it."""
     if isinstance(value, str):
         return value[:MAX_CHARACTERS]
     try:
@@ -141,7 +141,7 @@ def sendable(value: Any) -> Any:
     if isinstance(value, BaseException):
         return Attributes(value, sendable)
     if type(value) in (list, tuple):
-        # Of an `ExceptionGroup`, say.
+        # The members of an `ExceptionGroup`, for example.
         return type(value)(map(sendable, value[:MAX_PARTS]))
     try:
         return repr(value)[:MAX_CHARACTERS]

@@ -1,4 +1,4 @@
-"""Whether any worker could run calls at all, as far as workers say it: asked before a job is submitted."""
+"""Checks before a submit whether any worker has a Python for the calls, going by the workers' labels."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def refuse_if_nowhere(client: Client, environment: Env) -> None:
     yet, or one that doesn't say, or where the interpreter may be there for another reason, nothing is refused.
 
     Raises:
-        EnvMismatch: None of them has it.
+        EnvMismatch: No worker has the needed version.
     """
     wanted = _wanted(client, environment)
     if not wanted:
@@ -28,7 +28,7 @@ def refuse_if_nowhere(client: Client, environment: Env) -> None:
     have = _have(client, 10.0)
     if have is None or wanted in have:
         return
-    # A worker that has it may have come a moment ago: the grid is asked again.
+    # A worker that has the version may have come a moment ago: the grid is asked again.
     have = _have(client, 0.0)
     if have is None or wanted in have:
         return

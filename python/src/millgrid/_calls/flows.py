@@ -78,7 +78,7 @@ def _pickled(
         raise Unpicklable(f"an argument of `{name}` can't be pickled: {error}") from error
     pickled = Pickled(file.getvalue(), tuple(buffers))
     if buffers and pickled.size <= payload.INLINE_BYTES:
-        # Small ones are copied, so that all of it is one row.
+        # Small buffers are copied, so that the arguments make one row.
         whole = io.BytesIO()
         _Pickler(whole, flow, None).dump((args, kwargs))
         return Pickled(whole.getvalue()), pickler.used

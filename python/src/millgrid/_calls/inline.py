@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def outcome(function: Callable[..., Any], args: Iterable[Any], kwargs: dict[str, Any]) -> results.Outcome:
-    """Calls a copy of the function with copies of the arguments; a copy of what comes of it."""
+    """Calls a copy of the function with copies of the arguments; a copy of the outcome."""
     name = payload.function_name(function)
     try:
         copy = pickle.loads(payload.pickled_function(function))
@@ -68,7 +68,7 @@ class InlineExecutor(Executor):
 
 
 class InlineCalls:
-    """Stands for an array job of calls; all of them have been made when this is."""
+    """Stands for an array job of calls; all calls have ended once this object exists."""
 
     def __init__(
         self, function: Callable[..., Any], calls: Iterable[tuple[tuple[Any, ...], dict[str, Any]]]
@@ -91,24 +91,24 @@ class InlineCalls:
         return self
 
     def __iter__(self) -> Iterator[Any]:
-        """What the calls returned; raises what a call raised where it stands."""
+        """The calls' return values; raises what a call raised where it stands."""
         return (one.get() for one in self._outcomes)
 
     def as_completed(
         self, timeout: float | None = None, *, return_exceptions: bool = False
     ) -> Iterator[tuple[int, Any]]:
-        """What the calls returned, with their numbers."""
+        """The calls' return values, with their numbers."""
         for number, one in enumerate(self._outcomes):
             yield number, one.error if one.error is not None and return_exceptions else one.get()
 
     def outcomes(self, timeout: float | None = None) -> list[results.Outcome]:
-        """What each call returned or raised."""
+        """Each call's return value or exception."""
         return list(self._outcomes)
 
     def results(self, timeout: float | None = None) -> list[Any]:
-        """What the calls returned; raises what the first that failed raised."""
+        """The calls' return values; raises what the first that failed raised."""
         return [one.get() for one in self._outcomes]
 
     def successful(self, timeout: float | None = None) -> list[Any]:
-        """What those calls returned that raised nothing."""
+        """The return values of the successful calls."""
         return [one.value for one in self._outcomes if one.error is None]

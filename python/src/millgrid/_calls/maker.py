@@ -1,8 +1,8 @@
 """Makes the Python environment of a task on its worker, once, and goes on in it. It travels along, and stands alone.
 
 Any Python from 3.8 on runs it, with interpreters to build upon as arguments. `MILLGRID_ENV_DIR` is where the
-environment belongs: environments can't be moved, so it is made there, and counts when the file `made` is in it. Who
-makes it holds a lock; others wait. A failure is told as a frame, see `runner.py`, and to those who waited, too.
+environment belongs: environments can't be moved, so it is made there, and counts when the file `made` is in it. Its
+maker holds a lock; others wait. A failure is told as a frame, see `runner.py`, and to those who waited, too.
 """
 
 import contextlib
@@ -21,9 +21,9 @@ if TYPE_CHECKING:
 
 #: An environment that no task used for so long is removed by whoever makes another.
 UNUSED_SECONDS = 14 * 86_400
-#: How long a failure is told to others instead of trying again: an array's tasks all want the same environment.
+#: A failure is reported for this long instead of retried: an array's tasks all want the same environment.
 FAILED_SECONDS = 30
-#: How much of the end of what the installer said goes to the client, in characters.
+#: The length of the tail of the installer's output that goes to the client, in characters.
 TAIL = 800
 
 
@@ -55,7 +55,7 @@ def say(text: str) -> None:
 
 
 def provide(directory: str, lock: "Dict[str, Any]", bases: "List[str]") -> None:
-    """Sees to it that the environment is there."""
+    """Ensures that the environment exists."""
     with held(directory, wait=True):
         if not os.path.exists(os.path.join(directory, "made")):
             tell_failure_again(directory)
@@ -122,7 +122,7 @@ def make(directory: str, lock: "Dict[str, Any]", bases: "List[str]") -> None:
             with open(path, "w") as file:
                 file.write("\n".join(lock[name]) + "\n")
             run(install + options + ["-r", path], "the installer failed", lock[name])
-    # The last thing that is written: what lacks it was never whole.
+    # The marker is written last: an environment without it is incomplete.
     touch(os.path.join(directory, "made"))
 
 
@@ -135,7 +135,7 @@ def version_of(python: str) -> "Optional[str]":
 
 
 def find_uv(base: "Optional[str]") -> "Optional[List[str]]":
-    """On the PATH, else as a module of one of the interpreters."""
+    """Finds uv on the PATH, else as a module of one of the interpreters."""
     found = shutil.which("uv")
     tried = [[found]] if found else [[python, "-m", "uv"] for python in (base, sys.executable) if python]
     for uv in tried:
@@ -149,7 +149,7 @@ def run(command: "List[str]", failed: str, wanted: "Optional[List[str]]" = None)
     """Runs a part of the making.
 
     Raises:
-        Failed: It failed; the text has what it said last, and which of the wanted packages it named.
+        Failed: The command failed; the text has its last output, and which of the wanted packages it named.
     """
     # uv uses the system's certificates, as pip does: companies that have their own install them there.
     environment = dict(os.environ, UV_SYSTEM_CERTS=os.environ.get("UV_SYSTEM_CERTS", "1"))
@@ -184,7 +184,7 @@ def sweep(kept: str) -> None:
         with held(directory, wait=False) as free:
             if free and is_old(directory):
                 shutil.rmtree(directory, ignore_errors=True)
-                # Its lock stays: somebody may be about to hold it.
+                # The environment's lock stays: somebody may be about to hold it.
                 forget_failure(directory)
 
 

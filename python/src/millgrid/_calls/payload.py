@@ -1,4 +1,4 @@
-"""What goes along with a job of functions: the function, a description of this Python, and the arguments."""
+"""The payload of a job of functions: the function, a description of this Python, and the arguments."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ if TYPE_CHECKING:
 
 #: Arguments up to this size travel in the row of their task.
 INLINE_BYTES = pickles.INLINE_BYTES
-#: Most that the arguments of all calls of one task may have to travel in its row: that is a variable of its
-#: environment, which has at most 128 KiB, and base64 takes a third more.
+#: The most bytes of one task's arguments that travel in its row: that is a variable of its environment, which has at
+#: most 128 KiB, and base64 takes a third more.
 ROW_BYTES = 92 << 10
-#: Most that the arguments of a job's only task may have, in base64, to travel in the job's own environment.
+#: The most bytes, in base64, of the arguments of a job's only task that travel in the job's own environment.
 ALONE_BYTES = 4 << 10
 #: A pickled function up to this size lies in the head of its calls.
 SMALL_FUNCTION_BYTES = 16 << 10
@@ -53,7 +53,7 @@ _FILE = "millgrid_call.py"
 
 
 class CallOptions(Needs, ImageOptions, total=False):
-    """What calls of functions need; besides what jobs of programs do."""
+    """Options of calls of functions, in addition to those shared with jobs of programs."""
 
     #: Variables of the tasks; or the Python environment that calls run in, see `Env`.
     env: Env | Mapping[str, str]
@@ -72,9 +72,9 @@ class Pickled:
 
     data: bytes
     buffers: tuple[memoryview, ...] = ()
-    #: Their key, if they are on S3 already.
+    #: The arguments' key, if they are on S3 already.
     key: str = ""
-    #: The names of large buffers that lie there for all calls that have them.
+    #: The names of large buffers that lie on S3 for all calls that have them.
     shared: tuple[str, ...] = ()
 
     @property
@@ -89,7 +89,7 @@ def pickled(args: tuple[Any, ...], kwargs: Mapping[str, Any], name: str, shared:
     Args:
         shared: Where large buffers go that other calls may have, too.
     Raises:
-        Unpicklable: They can't be.
+        Unpicklable: The arguments can't be pickled.
     """
     buffers: list[memoryview] = []
     try:
@@ -133,7 +133,7 @@ def pickled_function(function: Callable[..., Any]) -> bytes:
     """Pickles a function: by its name where workers can import it, else by value.
 
     Raises:
-        Unpicklable: It can't be.
+        Unpicklable: The function can't be pickled.
     """
     try:
         data: bytes = cloudpickle.dumps(function, protocol=5)
@@ -179,7 +179,7 @@ def make_spec(client: Client, function: Callable[..., Any], options: CallOptions
         alone: Each task has one call, and fails as its function does.
         value: The result is for other jobs, too.
         code: The pickled function, if it was pickled before.
-        name: What it is called, if it only stands for another one.
+        name: The function's name, if it only stands for another one.
     """
     store = client._blobs.store
     spec = check(client, options)

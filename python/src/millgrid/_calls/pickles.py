@@ -48,13 +48,13 @@ def store_file(path: str, data: bytes, buffers: Sequence[memoryview]) -> None:
 
 
 def head_of(parts: Sequence[bytes | memoryview]) -> list[bytes]:
-    """What stands before the parts of a value in a file: how many there are, and the length of each."""
+    """The header of a value's file: how many there are, and the length of each."""
     lengths = [memoryview(part).nbytes.to_bytes(8, "little") for part in parts]
     return [MAGIC, len(lengths).to_bytes(4, "little"), *lengths]
 
 
 def load_file(path: str) -> Any:
-    """What `store_file` has written; buffers are writable."""
+    """Reads a value that `store_file` has written; buffers are writable."""
     with open(path, "rb") as file:
         return load(file)
 

@@ -10,10 +10,10 @@ from .._wire import CANCEL_JOB, jobs, request_id
 
 
 def recall(grid: Grid, job_id: int, indexes: list[int], cancelling: Callable[[set[int]], None]) -> set[int]:
-    """Cancels those tasks of a job that have not begun; the indexes of those that never will.
+    """Cancels those tasks of a job that have not begun; returns the indexes of those that never will.
 
     Args:
-        indexes: Of the tasks, in their order.
+        indexes: The tasks' indexes, in their order.
         cancelling: Is told which are about to be cancelled.
     """
     asked = jobs.ListTasksRequest(job_id=job_id, ranges=_ranges(indexes))
@@ -32,7 +32,7 @@ def recall(grid: Grid, job_id: int, indexes: list[int], cancelling: Callable[[se
 
 
 def _ranges(indexes: list[int]) -> list[jobs.IndexRange]:
-    """The ranges that indexes make up, which are in their order."""
+    """Compresses sorted indexes into ranges."""
     ranges: list[jobs.IndexRange] = []
     for index in indexes:
         if ranges and ranges[-1].last == index - 1:

@@ -39,7 +39,7 @@ class Calls(Job, Generic[T]):
     """One array job of calls; task N has the calls from N x `chunksize` on."""
 
     def results(self, timeout: float | None = None) -> list[T]:
-        """What the calls returned, in their order; waits for them.
+        """The calls' return values, in their order; waits for them.
 
         Args:
             timeout: Seconds to wait in all; none: for ever.
@@ -51,7 +51,7 @@ class Calls(Job, Generic[T]):
         return values
 
     def __iter__(self) -> Iterator[T]:
-        """What the calls returned, in their order, each as soon as it and those before it have ended.
+        """The calls' return values, in their order, each as soon as it and those before it have ended.
 
         Raises:
             Whatever a call raised, where it stands.
@@ -68,7 +68,7 @@ class Calls(Job, Generic[T]):
     def as_completed(
         self, timeout: float | None = None, *, return_exceptions: bool = False
     ) -> Iterator[tuple[int, T]]:
-        """What the calls returned as they end, each with its number, from 0 on in the order of the arguments.
+        """The calls' return values as they end, each with its number, from 0 on in the order of the arguments.
 
         Args:
             timeout: Seconds from the first one that is asked for on; none: for ever.
@@ -86,11 +86,11 @@ class Calls(Job, Generic[T]):
                     yield number, outcome.get()
 
     def outcomes(self, timeout: float | None = None) -> list[answers.Outcome]:
-        """What each call returned or raised, in their order; waits for them."""
+        """Each call's return value or exception, in their order; waits for them."""
         return answers.outcomes(self._client, self, timeout)
 
     def successful(self, timeout: float | None = None) -> list[T]:
-        """What those calls returned that raised nothing, in their order; waits for all."""
+        """The return values of the successful calls, in their order; waits for all."""
         return [outcome.value for outcome in self.outcomes(timeout) if outcome.error is None]
 
 
@@ -107,7 +107,7 @@ class RemoteFunction(Generic[P, T]):
         self._executors: dict[int, GridExecutor] = {}
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> T:
-        """Calls it here."""
+        """Calls the function here."""
         return self.function(*args, **kwargs)
 
     def __reduce__(self) -> str | tuple[object, ...]:
@@ -125,7 +125,7 @@ class RemoteFunction(Generic[P, T]):
         return RemoteFunction(self.function, self._client, cast(CallOptions, {**self.options, **options}))
 
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> GridFuture[T]:
-        """Calls it on the grid; a `concurrent.futures.Future` of its result.
+        """Calls the function on the grid; a `concurrent.futures.Future` of its result.
 
         Raises:
             Unpicklable: The arguments can't be sent.
@@ -142,7 +142,7 @@ class RemoteFunction(Generic[P, T]):
         chunksize: int = 1,
         **named: Iterable[Any],
     ) -> Calls[T]:
-        """Calls it for each of the arguments, as one array job: one task for each call.
+        """Calls the function for each of the arguments, as one array job: one task for each call.
 
         Args:
             iterables: Of positional arguments.
@@ -207,7 +207,7 @@ class RemoteFunction(Generic[P, T]):
                 hint = "use a smaller `chunksize`; with 1, what is larger goes through S3"
                 raise Unpicklable(f"arguments of `{name}` have {size} bytes, 92 KiB at most in one task", hint=hint)
             if not large:
-                # Told before anything is sent, if there is no place for them.
+                # Without a store for large arguments, this raises before anything is sent.
                 payload.add_large(client, spec)
                 large = True
             # Large arguments go to S3 at once, and don't stay in memory.

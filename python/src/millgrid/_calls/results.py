@@ -1,4 +1,4 @@
-"""Reads what a task wrote, and makes of it what its calls returned or raised."""
+"""Decodes a task's output into the return values and exceptions of its calls."""
 
 from __future__ import annotations
 
@@ -42,13 +42,13 @@ if TYPE_CHECKING:
 READERS = 8
 #: Largest answer that is read on the thread of a watch, which may not be held up.
 PLAIN_BYTES = 4 << 10
-#: How often a task is run again whose result died with its worker.
+#: The most reruns of a task whose result was lost with its worker.
 LOST_RETRIES = 3
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """What a call returned, or the exception that it raised."""
+    """A call's return value or exception."""
 
     value: Any = None
     error: BaseException | None = None
@@ -62,14 +62,14 @@ class Outcome:
 
 @dataclass
 class Answers:
-    """What one attempt answered; `outcomes` by the number of each call in its task."""
+    """The answers of one attempt; `outcomes` by the number of each call in its task."""
 
     outcomes: dict[int, Outcome] = field(default_factory=dict)
-    #: How many calls the task had, once all were answered; else none.
+    #: The number of the task's calls, once all were answered; else none.
     count: int | None = None
-    #: How long all of them took.
+    #: The total duration of the calls.
     seconds: float = 0.0
-    #: Why no call was tried.
+    #: The reason why no call was tried.
     refused: Outcome | None = None
     #: Some of the answers died with their worker.
     lost: bool = False
@@ -89,7 +89,7 @@ def _load_plain(data: bytes) -> Any:
 
 
 def plain_answers(client: Client, task: jobs.Task, name: str) -> Answers | None:
-    """What `answers` gives, if all calls have returned small plain data: reading that takes no time. Else nothing."""
+    """Like `answers`, if all calls have returned small plain data: reading that takes no time. Else nothing."""
     if task.state != jobs.TASK_STATE_SUCCEEDED or not task.HasField("answer") or len(task.answer) > PLAIN_BYTES:
         return None
     try:
@@ -102,7 +102,7 @@ def plain_answers(client: Client, task: jobs.Task, name: str) -> Answers | None:
 
 
 def answers(client: Client, task: jobs.Task, name: str, load: Callable[[bytes], Any] = pickle.loads) -> Answers:
-    """What the last attempt of a task that has ended answered: told with its end, or else in its log."""
+    """The answers of an ended task's last attempt: told with its end, or else in its log."""
     if task.HasField("answer"):
         data, lost = task.answer, 0
     else:
@@ -189,7 +189,7 @@ def _raised(data: bytes) -> BaseException:
         try:
             error = pickle.loads(pickled)
             if isinstance(error, BaseException):
-                # Its own cause stays in the text.
+                # The exception's own cause stays in the text.
                 error.__cause__ = remote
                 return error.with_traceback(tblib.Traceback.from_dict(trace).as_traceback() if trace else None)
         except Exception:
@@ -200,7 +200,7 @@ def _raised(data: bytes) -> BaseException:
 
 
 def _last_of(text: str) -> str:
-    """What a traceback ends with: the exception's class, and the beginning of what it says."""
+    """The end of a traceback: the exception's class, and the beginning of what it says."""
     # An exception group's own lines have this prefix, those of its members a longer one.
     lines = [line.removeprefix("  | ") for line in text.splitlines()]
     frames = [at for at, line in enumerate(lines) if line.lstrip().startswith('File "')]
@@ -236,7 +236,7 @@ def _refused(word: str, text: str, name: str, worker: str) -> CallFailed:
 
 
 def died(task: jobs.Task, name: str, number: int) -> CallFailed:
-    """Why a call has no answer although its task has ended."""
+    """The reason why a call has no answer although its task has ended."""
     call = f"call {number} of `{name}`" if number else f"`{name}`"
     cause = _views.word(jobs.Cause, task.cause) or ""
     where = f"on {task.worker} (task {task.job_id}.{task.index}, attempt {task.attempt})"
@@ -259,7 +259,7 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
 
 
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
-    """What each call of a job of functions returned or raised, in their order; waits for them."""
+    """The outcomes of all calls of a job of functions, in their order; waits for them."""
     known = job._get()
     if MARK not in known.spec.env:
         hint = "its output is in `logs()` and `outputs()`"
@@ -338,7 +338,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
 
 
 def _of_task(client: Client, task: jobs.Task, name: str) -> list[Outcome] | None:
-    """What the calls of a task returned or raised, in their order; none when it succeeded and its answers are lost."""
+    """The outcomes of a task's calls, in their order; none when it succeeded and its answers are lost."""
     found = answers(client, task, name) if task.attempt else Answers()
     if found.count is None and found.lost and task.state == jobs.TASK_STATE_SUCCEEDED:
         return None

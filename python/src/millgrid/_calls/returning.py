@@ -17,17 +17,17 @@ if TYPE_CHECKING:
     from .runner import end
     from .traces import Memory, Traces, read_file, write_file
 
-#: Tasks of one process.
+#: The most tasks of one process.
 MAX_TASKS = 1_000
-#: A process ends with its task when it has grown by more than the first, but for modules, or to more than the second.
+#: A process isn't reused once its growth (modules aside) or its total memory exceeds these limits.
 MAX_GROWTH_KIB, MAX_MEMORY_KIB = 16 << 10, 512 << 10
 #: The memory limit of tasks that have none.
 NO_LIMIT_KIB = 1 << 50
-#: How long the exit functions of modules may take.
+#: The time limit for the exit functions of modules.
 END_SECONDS = 5
 #: The folder of Python's own modules.
 LIBRARY = os.path.join(os.path.dirname(os.__file__), "")
-#: How the part of a path ends that installed modules have in common.
+#: The path components that mark installed modules.
 INSTALLED = "/site-packages/", "/dist-packages/"
 #: The first number that a process tells its keeper: its task is over, or it can't begin, for want of the file for its
 #: output or of its directory.
@@ -58,7 +58,7 @@ class Tasks:
         self.sources: dict[str, tuple[int, int]] = {}
         #: A class of the last task lives on, and could be met by the next.
         self.stale = False
-        #: The memory limit of each of its tasks.
+        #: The memory limit of each of the process's tasks.
         self.limit_kib = NO_LIMIT_KIB
         #: The functions that were called here, and the memory of the modules that the first of them needed.
         self.called: set[str] = set()
@@ -71,7 +71,7 @@ class Tasks:
         except Exception:
             pass
         self.modules = set(sys.modules)
-        #: How many modules there were when all objects were last exempted from garbage collection.
+        #: The number of modules when all objects were last exempted from garbage collection.
         self.settled = len(self.modules)
 
     def become_next(self) -> str:
@@ -154,7 +154,7 @@ class Tasks:
             write_file("/proc/self/clear_refs", b"5")
             self.say(OVER, -(-(spent_ns() - self.begun_cpu) // 1_000_000), highest)
         except Exception:
-            # Something couldn't be looked at: no failure of the task, which ends with the process now.
+            # A check has failed, not the task: the task now ends with the process.
             return False
         for descriptor in (1, 2):
             os.dup2(self.nowhere, descriptor)
@@ -236,7 +236,7 @@ def spent_ns() -> int:
 
 
 def version(source: str) -> tuple[int, int]:
-    """When a file or folder was last changed, in nanoseconds, and its size; zeros if it isn't there."""
+    """The time of a file's or folder's last change, in nanoseconds, and its size; zeros if it isn't there."""
     try:
         found = os.stat(source)
     except OSError:
@@ -245,7 +245,7 @@ def version(source: str) -> tuple[int, int]:
 
 
 def give_back(system: Any) -> Memory:
-    """Has libraries give back the memory that they keep for later; what the process has then."""
+    """Has libraries give back the memory that they keep for later; returns the process's memory then."""
     import gc
 
     gc.collect()

@@ -4,7 +4,7 @@ This and the files beside it that `payload.py` names are the program that tasks 
 job of functions, as one file, and stands alone there: what one part uses of another is simply there, and is imported
 for type checkers only. It loads nothing that isn't needed, so that a task starts as fast as its interpreter.
 
-What it writes to standard output are frames, a line each; what the functions write goes to standard error:
+The program writes frames to standard output, a line each; what the functions write goes to standard error:
 
     N ok BASE64               the pickled result of call N of this task
     N stored NAME SIZE        the result is in the file NAME, which is published on S3
@@ -135,10 +135,10 @@ class Runner:
         return Values(call, self.folder).load()
 
     def run(self) -> bool:
-        """Every call in turn; whether any of them raised."""
+        """Runs every call in turn; returns whether any raised."""
         calls = self.calls()
         any_raised = False
-        # What is unpickled may import anything, and that may say `sys.exit()`.
+        # Unpickling may import any module, which may call `sys.exit()`.
         try:
             self.prepare()
         except BaseException as error:
@@ -204,7 +204,7 @@ class Runner:
 
 
 class Values(pickle.Unpickler):
-    """Arguments; what stands for another job's result is read from the file that was staged for it."""
+    """Unpickles arguments; a reference to another job's result is read from the file staged for it."""
 
     def __init__(self, data: bytes | bytearray, folder: str, buffers: Sequence[bytearray] = ()) -> None:
         import io
@@ -277,7 +277,7 @@ def run_task(task: Runner) -> bool:
 
 
 def flush() -> None:
-    """Writes what Python has kept back, to streams that a call may have closed."""
+    """Flushes the standard streams, which a call may have closed."""
     for stream in (sys.stdout, sys.stderr):
         try:
             stream.flush()

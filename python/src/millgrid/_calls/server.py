@@ -48,7 +48,7 @@ def run_next(tasks: Tasks) -> bool:
 def serve(control_fd: int) -> Tasks | None:
     """Makes a process for each request on a socket. Returns in each of these, with its tasks; and in the server, with
     nothing, once it is no longer wanted."""
-    # What calls and their ends need is loaded here, once for all.
+    # The modules that calls need are loaded once, in the server.
     import atexit  # noqa: F401
     import ctypes
     import gc
@@ -87,13 +87,13 @@ def serve(control_fd: int) -> Tasks | None:
             return None
     os.setpgid(0, 0)
     system.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
-    # Whatever descends from a call is seen as a child of this process, until there is nothing left of it.
+    # As a subreaper, this process sees a call's orphaned descendants as its own children.
     system.prctl(PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
     stream = descriptors[0]
     os.write(stream, os.getpid().to_bytes(4, "little"))
     nowhere = os.open(os.devnull, os.O_WRONLY)
-    # Memory is shared with the server until it is written to. A call that means nothing has most of it copied now, and
-    # not during the first call; unless a task waits already, which would wait for this, too.
+    # Memory is shared with the server until it is written to. A warm-up call has most of it copied now, and not during
+    # the first call; unless a task waits already, which would wait for this, too.
     if not select.select([stream], [], [], 0)[0]:
         os.environb[b"MILLGRID_ENTRY"] = entry
         Runner("", head, nowhere).run()
@@ -116,8 +116,8 @@ def fork_sibling(system: Any, clone: int) -> int:
 
 
 def rehearsal() -> tuple[bytes, bytes]:
-    """A call that means nothing: what `Runner` is given for it, and its entry."""
-    # As `payload.make_spec` has it for a call that asks for nothing.
+    """A warm-up call: what `Runner` is given for it, and its entry."""
+    # The head matches that of `payload.make_spec` for a call without options.
     asked = "cloudpickle", "modules", "path", "archives", "compiled", "chdir", "value", "file"
     head: dict[str, Any] = dict.fromkeys(asked, ())
     head["python"] = "%s %d.%d" % (sys.implementation.name, *sys.version_info[:2])

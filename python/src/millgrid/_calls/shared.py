@@ -45,7 +45,7 @@ class Shared:
         self._folder = f"arguments/{request_id()}/"
 
     def url(self, name: str) -> str:
-        """Where the buffer of this name lies."""
+        """The URL of the buffer of this name."""
         return f"{self._storage.prefix}{self._folder}{name}"
 
     def put(self, buffer: memoryview) -> str:
@@ -60,7 +60,7 @@ class Shared:
             if len(self._stored) > 10_000:
                 self._stored = {name: one for name, one in self._stored.items() if one.until > now}
             stored = self._stored.setdefault(name, _Stored())
-        # Two threads that have the same one send it once.
+        # Two threads that have the same buffer send it once.
         with stored.lock:
             if stored.until < now:
                 self._storage.put(self.url(name), [*pickles.head_of([_BUFFER, buffer]), _BUFFER, buffer])
@@ -68,7 +68,7 @@ class Shared:
         return name
 
     def pickled(self, value: Any) -> tuple[bytes, list[memoryview], tuple[str, ...]]:
-        """Pickles a value: that, the buffers beside it, and the names of what was stored."""
+        """Pickles a value; returns the pickle, its out-of-band buffers, and the names of the stored buffers."""
         file, buffers = io.BytesIO(), list[memoryview]()
         pickler = _Pickler(file, self, buffers)
         pickler.dump(value)

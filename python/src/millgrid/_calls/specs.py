@@ -1,4 +1,4 @@
-"""Jobs of one executor's functions: one that was made is used again while nothing has changed that it depends on."""
+"""A cache of one executor's job specs: a spec is reused while nothing that it depends on has changed."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from .payload import CallOptions
 if TYPE_CHECKING:
     from .._client import Client
 
-#: How long a job that was made is used again: it depends on what the grid's workers said, and on files that it stores.
+#: The lifetime of a cached spec: it depends on what the grid's workers said, and on files that it stores.
 KEPT_SECONDS = 60.0
 #: Most jobs that are kept.
 KEPT = 16
@@ -39,7 +39,7 @@ class Specs:
 
         Args:
             alone: Each task has one call, and fails as its function does.
-            name: What it is called: it may only stand for another one.
+            name: The function's name: it may only stand for another one.
         """
         code = payload.pickled_function(function)
         key = (code, name, alone, len(sys.modules), tuple(sys.path), os.getcwd())

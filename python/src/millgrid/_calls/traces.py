@@ -1,7 +1,7 @@
 """Finds out what a call has left behind in its process, so that the next call meets none of it.
 
-What modules leave when they are imported doesn't count: it stays with them, as if they had been there from the start.
-A part of the program that tasks run (see `runner.py`), which is used where they come from a fork server.
+Side effects of imports don't count: they stay with their modules, as if these had been there from the start. A part of
+the program that tasks run (see `runner.py`), which is used where they come from a fork server.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
     from typing import Any
 
-#: How long after a call its own threads may take to end, and those that a library made to be at rest.
+#: The time after a call for its own threads to end, and for a library's threads to become idle.
 END_OF_THREADS_SECONDS, REST_SECONDS = 0.005, 0.05
 #: System calls in which a thread waits for others of its process, each with the argument that is its time limit, and
 #: what that is where there is none: futex, epoll_wait and epoll_pwait.
@@ -44,7 +44,7 @@ class Traces:
         weakref.finalize(look, look).detach()
         #: Variables of the context in which calls are made: each has a copy.
         self.context = contextvars.copy_context()
-        #: What may be there after a call, and how much memory, in KiB, doesn't count as left by one.
+        #: The state that is allowed after a call, and the memory, in KiB, that doesn't count as left by one.
         self.kept, memory = look()
         self.private_kib = memory.private
         #: Modules that were imported since `Tasks` has looked at them.
@@ -128,7 +128,7 @@ class Traces:
             self.spoiled = True
 
     def begin(self, path: list[str]) -> None:
-        """Makes a process that had calls what a new one is for the next, whose variables are set."""
+        """Resets a used process for the next task, whose variables are already set."""
         find: Any = sys.modules.get
         for variable, value in self.variables.items():
             if value is None:
@@ -150,7 +150,7 @@ class Traces:
             find("warnings")._filters_mutated()
 
     def restore(self) -> Memory | None:
-        """Puts back what can be put back. Returns the memory of the process, or none where something else is left."""
+        """Restores all restorable state. Returns the memory of the process, or none where something else is left."""
         if self.spoiled or has_children():
             return None
         now, memory = look()
@@ -200,7 +200,7 @@ class Memory:
 
 
 def look() -> tuple[dict[str, Any], Memory]:
-    """All that can be seen, each kind under its name."""
+    """A snapshot of the process's observable state, each kind under its name."""
     import _locale
     import _thread
     import atexit
@@ -213,21 +213,21 @@ def look() -> tuple[dict[str, Any], Memory]:
     status = read_file("/proc/self/status")
     caught = status.index(b"SigCgt:")
     seen: dict[str, Any] = {
-        # What can't be put back: a change ends the process with its task.
+        # State that can't be restored: a change ends the process with its task.
         "Python's threads": _thread._count(),
         "threads": int(read_field(status, b"Threads:")),
         "blocked and ignored signals": status[status.index(b"SigBlk:") : caught],
         "handled signals": int(status[caught + 7 : caught + 25], 16) & ~OWN_SIGNALS,
         "rights and processors": status[status.index(b"CapInh:") : status.index(b"voluntary_ctxt")],
         "files": open_files(),
-        # The last is a worker's mark of the process, which it may get after the first look.
+        # The last limit is a worker's mark of the process, which it may get after the first look.
         "limits": read_file("/proc/self/limits").partition(b"Max realtime timeout")[0],
         "priority and group": (os.getpriority(os.PRIO_PROCESS, 0), os.getpgrp()),
         "timer": signal.getitimer(signal.ITIMER_REAL),
         "streams": (sys.stdin, sys.stdout, sys.stderr, sys.stdout.closed, sys.stderr.closed),
         "hooks": (sys.excepthook, sys.displayhook, sys.gettrace(), sys.getprofile(), len(sys.meta_path)),
         "exit functions": (atexit._ncallbacks(), *finalizers(find)),
-        # What `PUTS` puts back.
+        # State that `PUTS` restores.
         "umask": int(read_field(status, b"Umask:"), 8),
         "name": status[len(b"Name:\t") : status.index(b"\n")],
         "handlers": list(map(signal.getsignal, SIGNALS)),
@@ -255,7 +255,7 @@ def variables_now() -> dict[bytes, bytes]:
 
 
 def merged(kept: Any, before: Any, now: Any) -> Any:
-    """What may be there after a call, with the changes from `before` to `now` added."""
+    """The state that is allowed after a call, with the changes from `before` to `now` added."""
     if kept == before or before == now:
         return now if kept == before else kept
     if isinstance(kept, frozenset):
@@ -265,7 +265,7 @@ def merged(kept: Any, before: Any, now: Any) -> Any:
         others = {name: value for name, value in kept.items() if name not in changed}
         return others | {name: value for name, value in now.items() if name in changed}
     if isinstance(kept, list) and len(now) > len(before):
-        # New ones are put in front.
+        # New entries are put in front.
         return [one for one in now if one not in before] + kept
     # A call had changed this before the module was imported: nobody knows what the module alone would have made of it.
     return kept
@@ -306,7 +306,7 @@ def is_resting(thread: str) -> bool:
 
 def open_files() -> frozenset[str]:
     """The numbers of all open files, as text."""
-    # The lowest that is free is that of the file through which they are listed.
+    # The listing itself uses the lowest free descriptor.
     free = os.dup(2)
     os.close(free)
     return frozenset(os.listdir("/proc/self/fd")) - {str(free)}
@@ -320,7 +320,7 @@ def is_waker(file: str) -> bool:
 
 
 def finalizers(find: Any) -> tuple[int, int]:
-    """How many objects wait for the end of the process to be tidied up."""
+    """The number of finalizers that wait for the end of the process."""
     processes = find("multiprocessing.util")
     return len(find("weakref").finalize._registry), len(processes._finalizer_registry) if processes else 0
 
@@ -382,7 +382,7 @@ def put_decimal_context(kept: Any) -> None:
 
 
 def numpy_settings(numpy: Any) -> Any:
-    """What numpy does with floating-point errors, and how it prints arrays."""
+    """The settings of numpy for floating-point errors and for printing arrays."""
     if not hasattr(numpy, "get_printoptions"):
         return None
     return numpy.geterr(), numpy.geterrcall(), numpy.get_printoptions()
@@ -402,7 +402,7 @@ def put_handlers(kept: list[Any]) -> None:
     import signal
 
     for number, handler in zip(SIGNALS, kept):
-        # None: it isn't Python's.
+        # None: the handler isn't Python's.
         if handler is not None and signal.getsignal(number) != handler:
             signal.signal(number, handler)
 

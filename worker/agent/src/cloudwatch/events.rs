@@ -9,21 +9,21 @@ use worker_core::Key;
 
 /// A longer line becomes several events. Escaped, it is still far below the limit of one.
 pub const LINE_BYTES: usize = 16 << 10;
-/// Lines of one piece; of more, the newest are taken.
+/// The most lines of one piece; of more, the newest are taken.
 const PIECE_LINES: usize = 2_000;
 const BATCH_EVENTS: usize = 10_000;
 const BATCH_BYTES: usize = 1 << 20;
 /// CloudWatch counts so many bytes for an event beside its message.
 const EVENT_OVERHEAD: usize = 26;
 
-/// What one stream of an attempt has grown by.
+/// New output of one stream of an attempt.
 pub struct Piece {
     pub key: Key,
     pub index: u64,
     pub stream: &'static str,
-    /// When it was read, since the Unix epoch.
+    /// The time of the read, since the Unix epoch.
     pub time_ms: i64,
-    /// Bytes before it that are left out.
+    /// Bytes before the piece that are left out.
     pub skipped: u64,
     pub bytes: Vec<u8>,
 }

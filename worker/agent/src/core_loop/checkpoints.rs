@@ -14,9 +14,9 @@ use crate::{
     sweeper::WORK,
 };
 
-/// Between two saves, unless the job says otherwise.
+/// The time between two saves, unless the job says otherwise.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// For the last save of a small checkpoint. It outlasts a minute of `SlowDown`.
+/// The timeout for the last save of a small checkpoint. It outlasts a minute of `SlowDown`.
 const LAST_SAVE: Duration = Duration::from_secs(90);
 
 impl Agent {
@@ -33,7 +33,7 @@ impl Agent {
         record.saver = Some(saver);
     }
 
-    /// Saves what all running tasks have: the time between their SIGTERM and the machine's end may be too short for it.
+    /// Saves the checkpoints of all running tasks now: the time after their SIGTERM may be too short.
     pub(super) fn hurry_saves(&self) {
         self.records.values().filter_map(|record| record.saver.as_ref()).for_each(Saver::hurry);
     }

@@ -74,7 +74,7 @@ impl Agent {
             }
             from_keeper::Message::Exited(exited) => {
                 if let Some(key) = keeper::core_key(exited.key) {
-                    // Whether what the process left is worth saving, the core decides.
+                    // The core decides whether a last checkpoint is saved.
                     if let Some(saver) = self.records.get(&key).and_then(|record| record.saver.as_ref()) {
                         saver.stop();
                     }
@@ -95,7 +95,7 @@ impl Agent {
         }
     }
 
-    /// Says so in the exit of a sandboxed task that has failed on a disk which it had filled.
+    /// Adds the cause to the exit of a sandboxed task that has failed on a disk which it had filled.
     fn blame_for_disk(&self, key: Key, exit: &mut Exit) {
         let is_unexplained = matches!(exit.end, End::ExitCode | End::Signal) && !exit.detail.starts_with(OVER_LIMIT);
         let Some(record) = self.records.get(&key).filter(|_| is_unexplained && self.sandbox.is_some()) else { return };

@@ -1,4 +1,4 @@
-//! Which attempts have their logs copied to S3 while they run, and when these copies go.
+//! Starts, stops and deletes the copies of running attempts' logs on S3.
 
 use stored_logs::copies;
 use tokio::task::AbortHandle;
@@ -11,7 +11,7 @@ use crate::{
     sweeper::{STDERR, STDOUT},
 };
 
-/// How far the copying of one attempt's logs is. A restarted agent begins anew, under the same names.
+/// The state of copying one attempt's logs. A restarted agent begins anew, under the same names.
 #[derive(Debug)]
 pub(super) enum Copying {
     /// The attempt was there at the last look. Tasks that are shorter than two looks apart cost no request.
@@ -56,7 +56,7 @@ impl Agent {
         self.grounds.grid_prefix.clone() + &copies::folder(self.grounds.session, &key.into())
     }
 
-    /// Copies no more of an attempt; what is there stays.
+    /// Stops copying an attempt's logs; existing copies stay.
     pub(super) fn stop_copies(&self, key: Key) {
         if let Some(Copying::Begun { work, .. }) = self.copying.get(&key) {
             work.abort();

@@ -1,4 +1,4 @@
-//! What tasks read from their standard input, on its way from the grid to the keeper, which has their pipes.
+//! The standard input of tasks, on its way from the grid to the keeper, which has their pipes.
 //!
 //! The keeper says how much a process has had, and the agent asks the grid for what comes next. So an agent that is
 //! restarted, or a stream that breaks, loses nothing: both are asked again.

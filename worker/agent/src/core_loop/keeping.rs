@@ -153,7 +153,7 @@ impl Agent {
     }
 }
 
-/// Empty for an attempt that wrote nothing: what isn't there needs no proof, and no room in the grid's state.
+/// The proof of an attempt's logs; empty if it wrote nothing, which saves room in the grid's state.
 fn log_proof(key: Key, stdout_bytes: u64, stderr_bytes: u64, hashes: &[u8]) -> Bytes {
     match stdout_bytes + stderr_bytes {
         0 => Bytes::new(),

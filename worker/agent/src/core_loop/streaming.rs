@@ -1,4 +1,4 @@
-//! Which attempts have outputs uploaded while they run.
+//! Starts the upload of outputs while their attempts run.
 
 use std::sync::Arc;
 

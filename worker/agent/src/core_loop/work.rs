@@ -1,4 +1,4 @@
-//! What is done for one attempt: its directory and inputs, its process, its outputs, and what it leaves.
+//! The agent's work for one attempt: its directory and inputs, its process, its outputs, and what it leaves.
 
 use std::{
     sync::Arc,
@@ -257,7 +257,7 @@ impl Agent {
         let (stage, events, works) = (self.stage.clone(), self.events.clone(), self.works.clone());
         let (labels, grid, grounds) = (self.labels(key, index), Arc::clone(&self.grid), self.grounds.clone());
         let working = self.staging.spawn(async move {
-            // It goes on by itself for as long as S3 has trouble; what fails then has failed for good.
+            // `publish` retries transient S3 errors itself, so a failure here is final.
             let published = async {
                 let stage = loop {
                     match stage.for_owner(&grid, &grounds, key).await {

@@ -35,7 +35,7 @@ const END_OF_TERMINAL_INPUT: &[u8] = b"\x04\x04";
 pub struct Process {
     control: AsyncFd<UnixStream>,
     stdout: AsyncFd<OwnedFd>,
-    /// None with a terminal.
+    /// Standard error; none with a terminal.
     stderr: Option<AsyncFd<OwnedFd>>,
     reading: Mutex<Reading>,
     writing: Mutex<Writing>,
@@ -61,7 +61,7 @@ struct Latest {
 }
 
 impl Process {
-    /// Has the keeper start it beside this attempt.
+    /// Has the keeper start the command beside this attempt.
     pub async fn start(state_dir: PathBuf, key: Key, start: ExecStart) -> io::Result<Self> {
         let order =
             Exec { key: Some(key.into()), argv: start.command, terminal: start.terminal.map(window), term: start.term };
@@ -115,12 +115,12 @@ impl Process {
         Ok(writing.latest.answer.clone())
     }
 
-    /// Sets the size of its terminal; fails if it has none.
+    /// Sets the size of the command's terminal; fails if it has none.
     pub fn resize(&self, size: TerminalSize) -> io::Result<()> {
         exec::resize(self.stdout.get_ref(), window(size))
     }
 
-    /// Has the keeper kill it now, though steps may still refer to it.
+    /// Has the keeper kill the command now, though steps may still refer to it.
     pub fn kill(&self) {
         let _ = self.control.get_ref().shutdown(Shutdown::Write);
     }
@@ -142,7 +142,7 @@ fn register<T: AsRawFd + Into<OwnedFd>>(file: T) -> io::Result<AsyncFd<T>> {
     Ok(unsafe { AsyncFd::register(file) }?)
 }
 
-/// What can be read without waiting. A terminal gives a few kilobytes at a time.
+/// The output that can be read without waiting. A terminal gives a few kilobytes at a time.
 fn piece(output: &AsyncFd<OwnedFd>) -> Bytes {
     let mut data = Vec::with_capacity(EXEC_PIECE_BYTES);
     while data.len() < EXEC_PIECE_BYTES && matches!(rustix::io::read(output, spare_capacity(&mut data)), Ok(1..)) {}

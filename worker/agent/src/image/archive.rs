@@ -65,7 +65,7 @@ fn decompressed<'a>(archive: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
     })
 }
 
-/// What an entry does; `None` for one that is left out.
+/// The change that an entry makes; `None` for one that is left out.
 fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> {
     let path = normalized(&entry.path_bytes())?;
     let (link, (parent, name)) = (entry.link_name_bytes().unwrap_or_default(), split(&path));

@@ -1,4 +1,4 @@
-//! Why a task doesn't get its image.
+//! Failures to provide a task's image.
 
 use std::io;
 
@@ -28,7 +28,7 @@ pub enum Failure {
         "can't read `{name:.25}` on the worker: {error}; name an OCI layout that tasks can read; a sandbox hides /tmp"
     )]
     Layout { name: String, error: io::Error },
-    /// Without the parser's message, which would quote a file that the job's owner may have no other way to read.
+    /// An invalid document. The parser's message is left out: it could quote a file that the job's owner can't read.
     #[error("its {what} is malformed (line {line}, column {column})")]
     Document { what: &'static str, line: usize, column: usize },
     #[error("it has nothing for {wanted}, only for: {found}")]

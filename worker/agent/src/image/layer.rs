@@ -37,7 +37,7 @@ pub struct Change {
     /// See [`normalized`].
     #[prost(bytes, tag = "2")]
     pub path: Vec<u8>,
-    /// Of a file, its name in the layer's folder; of a link, where it leads.
+    /// A file's name in the layer's folder, or a link's target.
     #[prost(bytes, tag = "3")]
     pub target: Vec<u8>,
 }
@@ -69,7 +69,7 @@ pub struct Frame {
     pub modified_seconds: u32,
     #[prost(bytes = "bytes", tag = "5")]
     pub content: Bytes,
-    /// Why the archive is refused; any frame may say that.
+    /// The reason why the archive is refused; any frame may say that.
     #[prost(string, tag = "6")]
     pub refusal: String,
 }

@@ -1,5 +1,5 @@
-//! From a reference to layers and a configuration. The documents are those of the OCI image specification; Docker's schema 2
-//! has the same fields.
+//! Resolves a reference to layers and a configuration. The documents are those of the OCI image specification; Docker's
+//! schema 2 has the same fields.
 
 use proto::image::{Digest, Reference};
 use serde::{Deserialize, Deserializer, de};
@@ -19,12 +19,12 @@ const MAX_WORD_BYTES: usize = 128 << 10;
 pub struct Resolved {
     /// The digest of the manifest or index that the reference names.
     pub digest: Digest,
-    /// Lowest first, each with its size in bytes.
+    /// The layers, lowest first, each with its size in bytes.
     pub layers: Vec<(Digest, u64)>,
     pub config: Config,
 }
 
-/// How the image wants its process started.
+/// The image's settings for its process.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Config {
@@ -166,12 +166,12 @@ impl Config {
         Ok(config)
     }
 
-    /// Empty when the image names none.
+    /// The image's user; empty when the image names none.
     pub fn user(&self) -> &str {
         self.user.as_deref().unwrap_or_default()
     }
 
-    /// Relative to the root. Empty when the image names none; builders write `/` for that.
+    /// The working directory, relative to the root. Empty when the image names none; builders write `/` for that.
     pub fn directory(&self) -> &str {
         self.working_dir.as_deref().unwrap_or_default().trim_start_matches('/')
     }

@@ -29,7 +29,7 @@ use crate::{files, removal::remove_tree};
 
 /// The root's name in its entry of the store.
 pub const TREE: &str = "tree";
-/// What a name takes in its folder at most, in bytes.
+/// The most space that a name takes in its folder, in bytes.
 const NAME_BYTES: u64 = 264;
 /// The kernel gives up on a `..` in a link when anything on the machine is renamed or mounted meanwhile.
 const LOOKUPS: usize = 1_000;

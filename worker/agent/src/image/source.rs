@@ -27,13 +27,13 @@ const SILENCE: Duration = Duration::from_secs(60);
 
 pub enum Source<'a> {
     Registry(Registry<'a>),
-    /// Read with the rights of the job's owner.
+    /// A layout, read with the rights of the job's owner.
     S3 {
         folder: &'a str,
         stage: Stage,
         grid_prefix: &'a str,
     },
-    /// Read with the rights of the task's user, as far as the sandbox of a task without an image shows it.
+    /// A layout, read with the rights of the task's user, as far as the sandbox of a task without an image shows it.
     Disk {
         folder: &'a str,
         user: u32,

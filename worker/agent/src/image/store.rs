@@ -24,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::{Failure, lock};
 use crate::{files, removal::remove_tree};
 
-/// What a file or a folder takes at least, in bytes.
+/// The least space that a file or a folder takes, in bytes.
 pub const BLOCK: u64 = 4_096;
 const RECORD: &str = "record.json";
 
@@ -184,7 +184,7 @@ impl Draft {
         }
     }
 
-    /// Makes it an entry; if the store has one of this name already, returns that one.
+    /// Makes the draft an entry; if the store has one of this name already, returns that one.
     pub fn finish(mut self, layers: Vec<Arc<Entry>>) -> Result<Arc<Entry>, Failure> {
         self.reserve(3 * BLOCK)?;
         let (name, bytes, boot) = (self.name.clone(), self.bytes, self.store.boot.clone());

@@ -28,7 +28,7 @@ pub struct Wanted {
 }
 
 impl Wanted {
-    /// `None` if the job has no image.
+    /// The attempt's image; `None` if the job has no image.
     pub fn of(
         images: &Arc<Images>,
         task: &Arc<Task>,

@@ -67,7 +67,7 @@ impl http_body::Body for Answer {
 
 fn trailers(status: &Status) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    // What can't be a header's value is left out; the code always can.
+    // Text that can't be a header's value is left out; the code always can.
     let _ = status.add_header(&mut headers);
     headers
 }

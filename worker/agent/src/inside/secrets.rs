@@ -35,7 +35,7 @@ impl Secrets {
         Ok(Self(key))
     }
 
-    /// What the task finds in its environment: `JOB.ORDINAL.ATTEMPT.SECRET`.
+    /// The token in the task's environment: `JOB.ORDINAL.ATTEMPT.SECRET`.
     pub fn token(&self, key: Key) -> String {
         let name = key.to_string();
         format!("{name}.{}", self.secret(&name).to_hex())
@@ -44,7 +44,7 @@ impl Secrets {
     /// The attempt that a token was made for, if it was made here.
     pub fn attempt_of(&self, token: &str) -> Option<Key> {
         let (name, secret) = token.rsplit_once('.')?;
-        // Compared in constant time.
+        // The secret is compared in constant time.
         let known = blake3::Hash::from_hex(secret).is_ok_and(|secret| secret == self.secret(name));
         read_attempt(name).filter(|_| known).map(Key::from)
     }

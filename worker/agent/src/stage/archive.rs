@@ -29,11 +29,11 @@ use worker_core::outputs::parts;
 use super::sparse;
 use crate::files;
 
-/// Files, folders and links of one archive.
+/// The most files, folders and links of one archive.
 const MAX_ENTRIES: usize = 100_000;
-/// Bytes of all their paths and of the targets of links, which are kept in memory.
+/// The most bytes of all their paths and of the targets of links, which are kept in memory.
 const MAX_NAME_BYTES: usize = 8 << 20;
-/// Bytes of one path; it has to fit into `PATH_MAX` below any worker's directory.
+/// The most bytes of one path; it has to fit into `PATH_MAX` below any worker's directory.
 const MAX_PATH_BYTES: usize = 1_024;
 /// Bytes of an archive: with S3's 10,000 parts, a part in memory has 27 MiB at most.
 const MAX_BYTES: u64 = 256 << 30;
@@ -48,7 +48,7 @@ pub(super) const BLOCK: u64 = 512;
 /// A file system's clock is coarse: a file younger than this may change again without a new time.
 const SETTLED: Duration = Duration::from_millis(100);
 
-/// Why a folder can't be archived.
+/// The reason why a folder can't be archived.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unfit {
     #[error("the folder changed while it was read; write files elsewhere and rename them into it")]
@@ -76,15 +76,15 @@ impl From<rustix::io::Errno> for Unfit {
 /// A folder at one moment, read part by part as an archive; no copy of it is made on the disk.
 pub(super) struct Snapshot {
     root: PathBuf,
-    /// What is still to be read, last first.
+    /// The entries still to be read, last first.
     entries: Vec<(Entry, Option<File>)>,
-    /// Where the files with holes have their data, by path.
+    /// The data extents of sparse files, by path.
     extents: HashMap<String, Vec<Range<u64>>>,
     /// The file whose content comes next.
     reading: Option<Reading>,
     /// The archive has no more bytes than this.
     pub most_bytes: u64,
-    /// Equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
+    /// A hash, equal for two snapshots of a folder that hasn't changed; absent when it changed too recently to tell.
     pub fingerprint: Option<u64>,
 }
 
@@ -111,7 +111,7 @@ enum Kind {
     Link(PathBuf),
 }
 
-/// What changes when a file is written or replaced, and stays when it is renamed or deleted.
+/// Metadata that changes when a file is written or replaced, and stays when it is renamed or deleted.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 struct Version {
     inode: u64,
@@ -215,7 +215,7 @@ impl Snapshot {
 }
 
 impl Entry {
-    /// What stands in front of its content; `extents` are those of a file with holes.
+    /// The tar headers in front of the entry's content; `extents` are those of a file with holes.
     fn header(&self, extents: Option<&[Range<u64>]>) -> io::Result<Vec<u8>> {
         let (mut header, mut builder) = (Header::new_gnu(), tar::Builder::new(Vec::new()));
         header.set_size(self.version.size);
@@ -235,7 +235,7 @@ impl Entry {
     }
 }
 
-/// All that is below a folder, largest first. It is read from the end: small files change most often.
+/// All entries below a folder, largest first. They are read from the end: small files change most often.
 fn scan(root: &Path) -> Result<Vec<Entry>, Unfit> {
     let (mut entries, mut folders) = (Vec::new(), vec![String::new()]);
     let (mut seen, mut name_bytes) = (0, 0);

@@ -21,7 +21,7 @@ const SHARE: u64 = 4;
 /// The modification time of cached files. Any other time shows that a task wrote to the file through its link.
 const STAMP: Duration = Duration::from_secs(1_000_000_000);
 
-/// Drawn by the kernel at each boot.
+/// An id drawn by the kernel at each boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const PARTIAL: &str = ".partial";
 /// The suffix of a file whose content is on the disk.
@@ -72,7 +72,7 @@ pub(super) struct Claim<'a> {
     cache: &'a Cache,
     name: String,
     fetching: bool,
-    /// `None` while the lock is awaited.
+    /// The lock's guard; `None` while the lock is awaited.
     held: Option<OwnedMutexGuard<()>>,
 }
 

@@ -26,7 +26,7 @@ use super::{
 use crate::{files, room::Rights, standing::Grounds};
 
 const SUBJECT: &str = "checkpoint";
-/// A last save has one second more for so many bytes.
+/// The assumed upload rate, by which the timeout of a last save grows with its size.
 const BYTES_A_SECOND: u64 = 4 << 20;
 /// No last save takes longer, whatever its size.
 const LONGEST_SAVE: Duration = Duration::from_secs(3_600);
@@ -165,7 +165,7 @@ impl Checkpoints {
         }
     }
 
-    /// What can't be deleted is left to the next save, if there is one.
+    /// A checkpoint that can't be deleted is left to the next save, if there is one.
     async fn delete_before(&self, name: &str) {
         if let Err(failure) = async { self.stage.delete(self.before(name).await?).await }.await {
             tracing::warn!(%failure, "cannot delete old checkpoints");

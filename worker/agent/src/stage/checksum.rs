@@ -1,4 +1,4 @@
-//! The checksum that S3 has of a whole object, against what has arrived.
+//! Verifies a download against S3's checksum of the whole object.
 
 use std::{fs::File, sync::Arc};
 
@@ -11,7 +11,7 @@ use crc_fast::{CrcAlgorithm, Digest};
 
 use super::{StageFailure, download::digest, on_disk};
 
-/// With their headers; the first that an object has is taken.
+/// The algorithms with their headers; the first that an object has is taken.
 const ALGORITHMS: [(ChecksumAlgorithm, &str); 5] = [
     (Crc64Nvme, "x-amz-checksum-crc64nvme"),
     (Crc32c, "x-amz-checksum-crc32c"),
@@ -23,7 +23,7 @@ const ALGORITHMS: [(ChecksumAlgorithm, &str); 5] = [
 #[derive(Clone)]
 pub(super) struct Checksum {
     algorithm: ChecksumAlgorithm,
-    /// In base64.
+    /// S3's checksum, in base64.
     expected: String,
 }
 

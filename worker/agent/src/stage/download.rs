@@ -1,4 +1,4 @@
-//! One object into the cache: its parts side by side, then its checksum.
+//! Downloads one object into the cache: its parts side by side, then its checksum.
 
 use std::{
     fs::File,
@@ -38,13 +38,13 @@ const BATCH_BYTES: u64 = 1 << 20;
 /// Bytes of one system call. Longer writes make the page cache ask for large blocks of memory, which virtual machines are slow
 /// to provide.
 const WRITE_BYTES: usize = 64 << 10;
-/// Chunks of one write. A short chunk may keep a long buffer of its connection alive.
+/// The most chunks of one write. A short chunk may keep a long buffer of its connection alive.
 const BATCH_CHUNKS: usize = 32;
 
 pub(super) struct Head {
     pub size: u64,
     pub etag: String,
-    /// Absent where S3 has none, and in a list.
+    /// The object's checksum; absent where S3 has none, and in a list.
     pub checksum: Option<Checksum>,
 }
 
@@ -52,11 +52,11 @@ pub(super) struct Head {
 struct Part {
     /// The bytes of the object that aren't written yet.
     missing: Range<u64>,
-    /// Of the whole object.
+    /// The checksum of the whole object.
     checksum: Option<Checksum>,
-    /// Of what is written.
+    /// The CRC of the bytes written so far.
     crc: Option<Digest>,
-    /// Held during a write. A file takes one write at a time, and the kernel lets the other writers spin.
+    /// A lock held during a write. A file takes one write at a time, and the kernel lets the other writers spin.
     turn: Arc<Mutex<()>>,
 }
 
@@ -70,7 +70,7 @@ impl Stage {
         self.fetch_listed(object, etag, None).await
     }
 
-    /// The same for an object that a list has told of, and whose size the progress counts already. A small one costs one
+    /// Like `fetch`, for an object from a listing, and whose size the progress counts already. A small one costs one
     /// request.
     pub(super) async fn fetch_listed(
         &self,
@@ -108,7 +108,7 @@ impl Stage {
                     return Ok((claim, path));
                 }
                 Err(Broken::Failed(failure)) => return Err(failure),
-                // Replaced between two requests; unless it was pinned, the newer one will do.
+                // The object was replaced between two requests; unless it was pinned, the newer one will do.
                 Err(Broken::Changed) if etag.is_some() => {
                     return Err(StageFailure::permanent(&url, "the object was replaced since"));
                 }

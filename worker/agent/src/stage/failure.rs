@@ -1,4 +1,4 @@
-//! What goes wrong with S3, as a task's end tells it.
+//! Failures of S3, as a task's end reports them.
 
 use std::error::Error;
 
@@ -7,7 +7,7 @@ use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
 };
 
-/// Staging did not do what it should.
+/// A failure of staging.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{detail}")]
 pub struct StageFailure {
@@ -17,7 +17,7 @@ pub struct StageFailure {
     pub retryable: bool,
 }
 
-/// What an error of S3 means to us.
+/// The kinds of S3 errors.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Trouble {
     /// No such bucket, key or upload.
@@ -32,12 +32,12 @@ pub(super) enum Trouble {
 }
 
 impl StageFailure {
-    /// Trying again can't help.
+    /// A failure that a retry can't fix.
     pub(super) fn permanent(subject: &str, what: impl std::fmt::Display) -> StageFailure {
         StageFailure { detail: one_line(format!("{subject}: {what}")), retryable: false }
     }
 
-    /// Trying again may help.
+    /// A failure that a retry may fix.
     pub(super) fn transient(subject: &str, what: impl std::fmt::Display) -> StageFailure {
         StageFailure { detail: one_line(format!("{subject}: {what}")), retryable: true }
     }

@@ -1,4 +1,4 @@
-//! Inputs into a task's directory.
+//! Stages inputs into a task's directory.
 
 use std::path::Path;
 
@@ -48,7 +48,7 @@ impl Stage {
         }
         let mut found = Vec::new();
         for (object, head) in self.list_with_heads(&input.source).await? {
-            // What ends in a slash is a mark that stands for a folder; and a prefix may be around the grid's own folder.
+            // A key that ends in a slash only marks a folder; and a prefix may contain the grid's own folder.
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                 self.check_folder(Use::Read, &object)?;
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
@@ -74,7 +74,7 @@ impl Stage {
             return Ok(());
         }
         let (stage, directory, target) = (self.clone(), directory.to_owned(), path.clone());
-        // The claim is held so long: nobody evicts what is being placed.
+        // The claim is held meanwhile, so that the file isn't evicted while it is placed.
         let placed = tokio::task::spawn_blocking(move || stage.inner.placer.place(&cached, &directory, &target)).await;
         drop(claim);
         match placed {
@@ -96,7 +96,7 @@ struct Wanted {
 enum Source {
     /// An S3 object, with its ETag if the version is pinned.
     Object(ObjectUrl, Option<String>),
-    /// Found below a prefix.
+    /// An object found below a prefix.
     Listed(ObjectUrl, Option<Head>),
     Web(String),
 }

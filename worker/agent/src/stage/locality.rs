@@ -1,4 +1,4 @@
-//! Which inputs of a task are large enough for the leader to know that this worker holds them.
+//! The inputs of a task that are large enough for the leader to know that this worker holds them.
 
 use std::path::PathBuf;
 
@@ -43,7 +43,7 @@ impl Stage {
         }
     }
 
-    /// What an earlier agent has noted. The list only guides placement, so an unreadable one counts as empty.
+    /// The large inputs noted by an earlier agent. The list only guides placement, so an unreadable one is empty.
     pub fn noted_large_inputs(&self) -> Input {
         let text = files::read(&self.inner.cache_dir.join(LARGE_INPUTS)).unwrap_or_default();
         let pairs: Vec<(u64, u32)> = serde_json::from_slice(&text).unwrap_or_default();

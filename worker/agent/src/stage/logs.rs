@@ -40,11 +40,11 @@ const BUNDLE_LEN: u64 = 4 << 20;
 const BUNDLE_AGE: Duration = Duration::from_secs(1);
 /// Replaces [`BUNDLE_AGE`] after a Spot notice.
 const HURRIED_AGE: Duration = Duration::from_millis(100);
-/// Uploads under way at once.
+/// The most uploads under way at once.
 const MAX_UPLOADS: usize = 4;
 /// The first and the longest delay of the exponential backoff.
 const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
-/// How many bundle numbers are reserved on disk at once.
+/// The count of bundle numbers that are reserved on disk at once.
 const RESERVE: u32 = 1_000;
 
 /// The logs of attempts that ran so long are stored with a time index; for shorter ones their end is exact enough.
@@ -270,7 +270,7 @@ impl Inner {
     async fn upload_alone(&self, spools: Vec<Spools>, session: u64, note: Note) {
         let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
         for Spools { key, streams, is_timed } in &spools {
-            // First: whoever finds a log finds what proves it.
+            // The hashes are stored first, so that a reader who finds a log can verify it.
             self.store_hashes(&self.url(&hashes_key(session, key)), streams).await;
             for (stream, path, length) in streams.iter().filter(|(_, _, length)| *length > 0) {
                 if *is_timed {

@@ -1,4 +1,4 @@
-//! Which logs were promised to be in which bundle: a file for each bundle, until that is on S3.
+//! The assignment of logs to bundles: a file for each bundle, until that is on S3.
 //!
 //! An agent crash loses the open bundle, whose number was already reported with the ends of tasks. The next agent
 //! rebuilds it from these notes and the spools. Nothing is synced: the notes need only survive the agent, since the
@@ -24,7 +24,7 @@ const FOLDER: &str = "log-notes";
 /// A log upload that a previous agent had assigned and not finished.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Leftover {
-    /// The session that promised it.
+    /// The session that promised the upload.
     pub session: u64,
     /// The bundle; 0: objects of its own.
     pub bundle: u32,
@@ -61,7 +61,7 @@ impl Notes {
     pub fn open(cache_dir: &Path, session: u64) -> Notes {
         let all = cache_dir.join(FOLDER);
         for other in fs::read_dir(&all).into_iter().flatten().flatten() {
-            // Fails while there is something in it.
+            // The removal fails, as intended, while the folder has notes.
             let _ = fs::remove_dir(other.path());
         }
         let directory = all.join(session.to_string());
@@ -118,7 +118,7 @@ impl Note {
     }
 }
 
-/// Everything that agents before this one have promised and not stored. To be called once, before anything is promised.
+/// The logs that earlier agents have promised and not stored. To be called once, before anything is promised.
 pub fn leftovers(cache_dir: &Path) -> Vec<Leftover> {
     let mut found = Vec::new();
     for folder in fs::read_dir(cache_dir.join(FOLDER)).into_iter().flatten().flatten() {

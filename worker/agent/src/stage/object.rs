@@ -8,7 +8,7 @@ use super::StageFailure;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct ObjectUrl {
     pub bucket: String,
-    /// Empty only for a prefix.
+    /// The key; empty only for a prefix.
     pub key: String,
 }
 

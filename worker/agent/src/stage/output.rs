@@ -17,13 +17,13 @@ pub struct Earlier {
     /// The prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
     /// left half done is aborted. None for a first attempt, but see [`crate::record::Memo::taken_over`].
     pub former: Vec<String>,
-    /// What this attempt has sent while it ran.
+    /// The uploads that this attempt began while it ran.
     pub streamed: Streamed,
 }
 
 impl Stage {
     /// Uploads what the task left and returns what [`Stage::publish`] needs to make it visible. When one upload fails the
-    /// others are taken back. What `user` can't read, whose the task was, is refused; 0: the worker's own.
+    /// others are taken back. A file that the task's `user` can't read is refused; 0: the worker's own.
     pub async fn stage_out(
         &self,
         directory: &Path,

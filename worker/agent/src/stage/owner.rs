@@ -24,7 +24,7 @@ use crate::{connection::Coordinators, standing::Grounds};
 
 /// An answer is used for all tasks of its job for so long. Its credentials live for half an hour at least.
 const REUSE: Duration = Duration::from_secs(60);
-/// Jobs whose answers are kept.
+/// The most jobs whose answers are kept.
 const MOST_JOBS: usize = 1_024;
 
 /// Recent answers, by session and job: another session may be with another grid.
@@ -33,7 +33,7 @@ pub(super) type Answers = Mutex<HashMap<(u64, u64), (Instant, Arc<Folders>)>>;
 /// The rights of one attempt.
 pub(super) struct Owner {
     folders: Arc<Folders>,
-    /// Absent where the grid hands out no credentials.
+    /// The source of credentials; absent where the grid hands out no credentials.
     source: Option<Source>,
     client: OnceLock<Client>,
 }
@@ -55,7 +55,7 @@ impl Stage {
         grounds: &Grounds,
         attempt: Key,
     ) -> Result<Stage, StageFailure> {
-        // Without a session on record it isn't known whether the grid does.
+        // Without a session on record it isn't known whether the grid limits folders.
         if !grounds.limits_folders && grounds.session != 0 {
             return Ok(self.clone());
         }

@@ -37,7 +37,7 @@ impl Placer {
     }
 }
 
-/// How a file was placed.
+/// The method by which a file was placed.
 #[derive(Debug, PartialEq, Eq)]
 enum Way {
     Reflink,
@@ -147,7 +147,7 @@ mod tests {
         place(&root.path().join("source"), &task, "link/c").unwrap_err();
         assert_eq!(fs::read_dir(root.path().join("outside")).unwrap().count(), 0);
         open_beneath(&task, "file").unwrap_err();
-        // What is a link is replaced, not written through.
+        // A link is replaced, not written through.
         symlink("../outside/x", task.join("x")).unwrap();
         place(&root.path().join("source"), &task, "x").unwrap();
         assert!(!root.path().join("outside/x").exists());

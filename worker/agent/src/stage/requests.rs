@@ -15,7 +15,7 @@ use super::{MAX_REQUESTS, Stage, StageFailure, TRANSFER_MIB, download::Head, obj
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 /// The most pauses of one request; together they last about a minute.
 const PAUSES: u32 = 8;
-/// Objects below one prefix; more are refused.
+/// The most objects below one prefix; more are refused.
 const MAX_LISTED: usize = 100_000;
 
 impl Stage {
@@ -51,7 +51,7 @@ impl Stage {
         Ok(self.list_with_heads(url).await?.into_iter().map(|(object, _)| object).collect())
     }
 
-    /// The same, with size and ETag where the list has both.
+    /// Like `list`, with size and ETag where the list has both.
     pub(super) async fn list_with_heads(&self, url: &str) -> Result<Vec<(ObjectUrl, Option<Head>)>, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);

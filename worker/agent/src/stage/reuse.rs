@@ -17,28 +17,28 @@ use super::{MAX_REQUESTS, ResolvedInput, Stage, StageFailure, UploadLabels, obje
 const RECORD_BYTES: usize = 16 << 20;
 /// A task with more objects as its inputs is not reused.
 const INPUT_OBJECTS: usize = 100_000;
-/// How long the success of a task waits for its record to be stored.
+/// The longest that the success of a task waits for its record to be stored.
 const PATIENCE: Duration = Duration::from_secs(20);
 
 /// One object that a task reads, as it is now.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct InputVersion {
-    /// Where the task finds it.
+    /// The object's path in the task's directory.
     pub path: String,
-    /// Its address; empty for the output of a job, whose address may hold that job's number.
+    /// The object's address; empty for the output of a job, whose address may hold that job's number.
     pub source: String,
-    /// Empty for a file from the web, whose address holds its checksum.
+    /// The ETag; empty for a file from the web, whose address holds its checksum.
     pub etag: String,
     /// Time and version id: they tell when an object was replaced and put back.
     pub written: (Option<DateTime>, Option<String>),
 }
 
-/// What a task has published. A record without objects is void.
+/// The outputs that a task has published. A record without objects is void.
 #[derive(Message)]
 struct Record {
     #[prost(uint64, tag = "1")]
     job: u64,
-    /// Without an upload, and with the object's ETag alone in `part_etags`.
+    /// The entries: without an upload, and with the object's ETag alone in `part_etags`.
     #[prost(message, repeated, tag = "2")]
     objects: Vec<ManifestEntry>,
 }

@@ -1,4 +1,4 @@
-//! Which files of a task's directory are outputs, and what their keys are.
+//! Selects the outputs among a task's files, and derives their keys.
 //!
 //! A link stands for what it points to, as long as that is in the task's directory; one that leads elsewhere is refused
 //! by its name.
@@ -13,16 +13,16 @@ use worker_core::outputs::{self, Glob};
 
 use super::{ResolvedOutput, StageFailure, object::ObjectUrl, place};
 
-/// Files that one attempt may leave; more are refused.
+/// The most files that one attempt may leave; more are refused.
 const MAX_FILES: usize = 100_000;
 
 /// A file that is to become an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Selected {
-    /// Relative to the task's directory.
+    /// The path, relative to the task's directory.
     pub path: String,
     pub object: ObjectUrl,
-    /// Bytes when it was found.
+    /// The file's size when it was found, in bytes.
     pub size: u64,
 }
 

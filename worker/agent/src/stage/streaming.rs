@@ -29,28 +29,28 @@ use super::{
 };
 use crate::{room::Rights, staging};
 
-/// Between two looks at the task's directory, at least.
+/// The time between two looks at the task's directory, at least.
 const PERIOD: Duration = Duration::from_secs(1);
 /// A pause is at least so many times as long as the look before it took.
 const REST: u32 = 20;
 /// The pause after a failed request.
 const AFTER_FAILURE: Duration = Duration::from_secs(30);
-/// Files of one attempt that are streamed; the others wait for its end.
+/// The most files of one attempt that are streamed; the others wait for its end.
 const MAX_FILES: usize = 10_000;
 /// An older upload may have been aborted by the bucket's lifecycle rule, which counts in days.
 const SURELY_ALIVE: Duration = Duration::from_secs(3_600);
 
-/// What is streamed, and from where.
+/// The outputs to stream, and their location.
 pub struct Source {
     /// The task's directory.
     pub directory: PathBuf,
-    /// Whose rights it is read with; 0: the worker's own.
+    /// The user with whose rights the directory is read; 0: the worker's own.
     pub user: u32,
-    /// All optional, since no file need be there yet.
+    /// The outputs, all optional, since no file need be there yet.
     pub outputs: Vec<ResolvedOutput>,
-    /// Of the attempt.
+    /// The labels of the attempt.
     pub labels: UploadLabels,
-    /// Nothing is written below it.
+    /// The prefix of the grid's own objects, below which no output is written.
     pub grid_prefix: String,
 }
 
@@ -73,7 +73,7 @@ struct Seen {
 pub(super) struct Begun {
     upload: Upload,
     since: Instant,
-    /// From the first on. A CRC wouldn't do for the hash: it is the same for all records that end in their own CRC.
+    /// The parts sent, in order. A CRC won't do as hash: it is the same for all records that end in their own CRC.
     parts: Vec<(Part, blake3::Hash)>,
 }
 
@@ -142,10 +142,10 @@ impl Stage {
             let (began, walked) = (Instant::now(), Arc::clone(&source));
             let files = spawn_blocking(move || walked.files()).await;
             pause = PERIOD.max(began.elapsed() * REST);
-            // The task may have renamed something during the walk. What lasts is reported at its end.
+            // The task may have renamed something during the walk. A lasting error is reported at its end.
             let Ok(Some(files)) = files else { continue };
             let (stage, source, stopped) = (&self, &*source, &stopped);
-            // What remains of these belongs to files that are gone.
+            // The entries that remain in this map belong to deleted files.
             let mut before = std::mem::take(&mut streamed.0);
             let advance = move |file: Selected| {
                 let url = file.object.to_string();

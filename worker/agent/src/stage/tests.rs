@@ -230,7 +230,7 @@ async fn outputs_appear_when_they_are_published_and_not_before() {
 
     // Publishing again, as another worker would, gives the same ETags.
     assert_eq!(grid.stage.publish(&manifest, &labels(1), PREFIX).await.unwrap(), etags);
-    // What was published can be an input, pinned and checked.
+    // A published output can be an input, pinned and checked.
     let input =
         ResolvedInput { source: "s3://dev/out/long.bin".into(), path: "x".into(), etag: Some(etags[1].clone()) };
     grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap();

@@ -99,7 +99,7 @@ impl Stage {
 pub(super) struct Upload {
     stage: Stage,
     object: ObjectUrl,
-    /// Empty once the upload is kept.
+    /// The upload's id; empty once the upload is kept.
     id: String,
 }
 
@@ -164,7 +164,7 @@ impl Upload {
         Ok((permit, bytes.into(), digest))
     }
 
-    /// What S3 calls it.
+    /// The upload's id on S3.
     pub fn id(&self) -> &str {
         &self.id
     }

@@ -1,4 +1,4 @@
-//! Which worker of a machine has which users: a folder with a link for each, from its users to its state directory.
+//! The user ranges of a machine's workers: a folder with a link for each, from its users to its state directory.
 
 use std::{
     fs::{self, DirBuilder, File},

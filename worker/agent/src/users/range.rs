@@ -10,12 +10,12 @@ const LEAST: u32 = 1_000;
 /// The highest id, since some programs treat user ids as signed.
 const HIGHEST: u32 = i32::MAX as u32;
 
-/// As whom tasks run.
+/// The users that tasks run as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskUsers {
-    /// As the worker itself.
+    /// Tasks run as the worker itself.
     Worker,
-    /// Each as a user of its own: one of these, or of a range that the agent finds.
+    /// Each task runs as a user of its own: one of these, or of a range that the agent finds.
     Own(Option<Range>),
 }
 
@@ -29,7 +29,7 @@ pub struct Range {
 }
 
 impl TaskUsers {
-    /// What the key `task_users` says. Only root can have other users, and has them by default.
+    /// Parses the key `task_users`. Only root can have other users, and has them by default.
     pub fn read(written: Option<&str>) -> Result<Self, String> {
         match written {
             Some("none") => Ok(Self::Worker),

@@ -28,7 +28,7 @@ use tonic::{
     transport::{Certificate, Identity, Server, ServerTlsConfig},
 };
 
-/// Anything that is awaited comes within this, even on a machine that is busy with other things.
+/// The timeout of every wait; long enough for a busy machine.
 pub const PATIENCE: Duration = Duration::from_secs(20);
 
 const S3_ACCESS_KEY: &str = "test";
@@ -45,7 +45,7 @@ pub struct Grid {
 pub struct Connection {
     pub up: Streaming<WorkerMessage>,
     pub down: UnboundedSender<Result<CoordinatorMessage, Status>>,
-    /// Which of the coordinators it reached.
+    /// The index of the coordinator that the stream reached.
     pub at: usize,
     /// Renewals are answered while this holds.
     pub renews: bool,
@@ -235,7 +235,7 @@ impl Grid {
         connection
     }
 
-    /// What agent and keeper have logged, for a test that fails.
+    /// The logs of agent and keeper, for a test that fails.
     pub fn log(&self) -> String {
         let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
         read(self.folder.path().join("agent.log")) + &read(self.state_dir().join("keeper.log"))
@@ -417,7 +417,7 @@ pub fn command(words: &[&str]) -> JobSpec {
     JobSpec { command: words.iter().map(|word| word.to_string()).collect(), ..Default::default() }
 }
 
-/// What a test says of an end.
+/// The fields of an end that tests compare.
 pub fn summary(ended: &Ended) -> (Cause, i32, i32) {
     (ended.cause(), ended.exit_code, ended.signal)
 }

@@ -12,7 +12,7 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
-/// What a task finds in its environment: the socket and its secret.
+/// The values in a task's environment: the socket and its secret.
 fn told(grid: &Grid, key: AttemptKey) -> (String, String) {
     let spool = grid.directory(key).join("stdout");
     await_true(|| std::fs::read_to_string(&spool).is_ok_and(|text| text.ends_with('\n')));

@@ -71,7 +71,7 @@ async fn a_task_sees_its_environment_and_its_directory() {
     }));
     let (_, key, item) = session.item().await;
     let Item::Ended(ended) = item else { panic!("{item:?}") };
-    // Not acknowledged yet: the spools are there.
+    // The end is not acknowledged yet: the spools are there.
     let (stdout, stderr) = (read(&grid.directory(key).join("stdout")), read(&grid.directory(key).join("stderr")));
     assert_eq!(summary(&ended), (Cause::ExitCode, 0, 0), "{stderr}");
     for line in [
@@ -103,7 +103,7 @@ async fn a_piece_of_input_that_was_handed_over_is_not_asked_for_again() {
     let script = format!("while ! [ -e {} ]; do sleep 0.01; done; cat", go_on.display());
     session.grant(1, JobSpec { takes_input: true, ..command(&["sh", "-c", &script]) }, &[key(1, 0)]);
     assert_eq!(session.wanted().await, 0);
-    // More than a pipe holds, so that the keeper answers when the task reads.
+    // The input is more than a pipe holds, so that the keeper answers when the task reads.
     let data = vec![b'x'; 200_000].into();
     session.send(Down::Input(InputData { attempt: Some(key(1, 0)), offset: 0, data, end: false }));
     session.log(key(1, 0), LogStream::Stdout, 0, false).await;
@@ -219,7 +219,7 @@ async fn a_restarted_agent_goes_on_with_what_runs() {
     let pid = session.log(key(1, 0), LogStream::Stdout, 0, true).await.data;
     let (sequence, ended_key, _) = session.item().await;
     assert_eq!((sequence, ended_key), (1, key(2, 0)));
-    // Its end was applied, but the agent never hears of it.
+    // The task's end was applied, but the agent never hears of it.
     agent.kill();
     let _agent = grid.start_worker("");
     let (mut session, open) = grid.connection().await;

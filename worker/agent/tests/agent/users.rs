@@ -74,7 +74,7 @@ async fn the_agent_reads_no_output_that_its_task_could_not_read() {
     let outputs = vec![Output { glob: "res/*".into(), prefix: "s3://dev/out/".into(), optional: false, stream: false }];
     for (job, script, cause) in [
         (1, "mkdir res; echo x > res/file", Cause::ExitCode),
-        // Unreadable, as a link to another user's file would be.
+        // The file is unreadable, as a link to another user's file would be.
         (2, "mkdir res; echo x > res/file; chmod 0 res/file", Cause::StageOut),
     ] {
         session.grant(job, JobSpec { outputs: outputs.clone(), ..command(&["sh", "-c", script]) }, &[key(job, 0)]);

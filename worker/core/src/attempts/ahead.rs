@@ -12,14 +12,14 @@ use proto::v1::{Resources, Returned, report_item::Item};
 use super::{Attempt, AttemptState, Attempts};
 use crate::{Core, Effect, Key, Task};
 
-/// What an attempt occupies of the machine.
+/// An attempt's share of the machine.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Room {
-    /// Nothing.
+    /// No resources.
     None,
     /// The resources that the attempt asks for.
     Held,
-    /// Nothing yet: the attempt inherits this predecessor's room when the predecessor ends.
+    /// No resources yet: the attempt inherits this predecessor's room when the predecessor ends.
     Awaited(Key),
 }
 
@@ -77,7 +77,7 @@ impl Attempt {
             // An order names the task's GPUs, which must be free by then.
             && self.resources.gpus == 0
             && task.job.spec.as_ref().is_none_or(|spec| {
-                // Whether it was started must never be in doubt.
+                // Whether the attempt was started must never be in doubt.
                 spec.inputs.is_empty()
                     && spec.files.is_empty()
                     && spec.image.is_none()

@@ -1,4 +1,4 @@
-//! When an attempt saves its last checkpoint, and when a task's checkpoints are deleted.
+//! The last save of an attempt's checkpoint, and the deletion of a task's checkpoints.
 //!
 //! *Invariant*: an end is reported after the last save, so that the next attempt finds it; and checkpoints are deleted only
 //! after the grid has accepted the task's success.
@@ -9,10 +9,10 @@ use super::AttemptState;
 use crate::{Core, Effect, End, Exit, Failure, Key};
 
 const SIGTERM: i32 = 15;
-/// How a shell ends whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
+/// The exit codes of a shell whose program died of SIGILL, SIGABRT, SIGBUS, SIGFPE, SIGKILL or SIGSEGV.
 const CRASH_CODES: [i32; 6] = [132, 134, 135, 136, 137, 139];
 
-/// What the core knows of a job that has a checkpoint.
+/// The core's view of a job's checkpoint settings.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Checkpointing {
     /// The exit code by which a task asks to go on from its checkpoint; 0: none.
@@ -20,7 +20,7 @@ pub struct Checkpointing {
 }
 
 impl Checkpointing {
-    /// `None` for a job without a checkpoint.
+    /// The job's settings; `None` for a job without a checkpoint.
     pub fn of(spec: &JobSpec) -> Option<Self> {
         spec.checkpoint.is_some().then_some(Self { requeue_exit: spec.requeue_exit })
     }

@@ -1,4 +1,4 @@
-//! How attempts end, and how their ends are reported.
+//! The ends of attempts, and their reports.
 
 use bytes::Bytes;
 use proto::v1::{Cause, Ended, Manifest, ReportItem, Returned, report_item::Item};
@@ -210,7 +210,7 @@ impl Core {
                     self.forget.push(key);
                 }
                 if attempt.directory {
-                    // Its end may have been accepted, and then somebody may want to read its logs.
+                    // The attempt's end may have been accepted, and then somebody may want to read its logs.
                     self.effects.push(Effect::Discard { key, logs: true });
                 }
             }
@@ -218,7 +218,7 @@ impl Core {
     }
 }
 
-/// What is reported of a process that ended, or could not be started; `kill` is why it was told to stop.
+/// The report of a process that ended, or could not be started; `kill` is why it was told to stop.
 fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
     let (cause, retryable) = match (kill, exit.end) {
         (Some(cause), _) => (cause, may_be_retried(cause)),

@@ -5,10 +5,10 @@ use proto::v1::TimeLimit;
 
 use crate::{Core, Effect, Key};
 
-/// How long an attempt may run, counted from its start.
+/// An attempt's time limit, counted from its start.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Limit {
-    /// 0: for ever.
+    /// The time limit; 0: none.
     pub(super) milliseconds: u64,
     /// Whether the limit changed since the grant; if so, it is sent again when the keeper reconnects.
     changed: bool,
@@ -21,7 +21,7 @@ impl Limit {
 }
 
 impl Core {
-    /// Holds for all attempts of the job from now on: those that run, those that wait, and those to come.
+    /// Sets the limit for all attempts of the job from now on: those that run, those that wait, and those to come.
     pub(super) fn set_time_limit(&mut self, limit: TimeLimit) {
         let TimeLimit { job_id: job, time_limit_ms } = limit;
         self.specs.set_time_limit(job, time_limit_ms);

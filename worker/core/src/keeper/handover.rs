@@ -3,25 +3,25 @@
 use super::{Order, Phase, Process, Signal, Table};
 use crate::{End, Exit};
 
-/// What has become of an order. Without a number and an exit it waits.
+/// The progress of an order. Without a number and an exit it waits.
 #[derive(Debug)]
 pub struct Course {
     /// The driver's number of the process, while that runs.
     pub number: Option<u32>,
-    /// How it has ended.
+    /// The exit, once the process has ended.
     pub exit: Option<Exit>,
-    /// Its start, in milliseconds since the Unix epoch.
+    /// The process's start, in milliseconds since the Unix epoch.
     pub start_time_ms: i64,
-    /// Its start by `CLOCK_BOOTTIME`.
+    /// The process's start by `CLOCK_BOOTTIME`.
     pub start_boot_ms: u64,
-    /// Why it was told to end, and the strongest signal.
+    /// The reason why the process was told to end, and the strongest signal.
     pub told: Option<(End, Signal)>,
-    /// When its time limit or its grace is over.
+    /// The end of the time limit or of the grace period.
     pub timer: Option<u64>,
 }
 
 impl<T> Process<T> {
-    /// None while it is being made or cleared away: part of its state is then with the driver.
+    /// The order's progress; none while its process is starting or ending: part of its state is then with the driver.
     pub fn course(&self) -> Option<Course> {
         let Self { order: _, ref phase, start_time_ms, start_boot_ms, reason, signal, timer } = *self;
         let (number, exit, told) = (self.number(), self.exit().cloned(), reason.zip(signal));

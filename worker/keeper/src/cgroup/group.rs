@@ -23,7 +23,7 @@ pub(super) struct Group {
     pub limits: Limits,
     pub name: String,
     is_unified: bool,
-    /// The folder of each controller that it has; all the same in version 2.
+    /// The folder of each controller that the cgroup has; all the same in version 2.
     memory: Option<PathBuf>,
     cpu: Option<PathBuf>,
     pids: Option<PathBuf>,
@@ -37,13 +37,13 @@ impl Group {
     /// Makes a cgroup without limits. In version 1 it has the memory controller only if that is asked for.
     pub fn make(hierarchy: &Hierarchy, name: &str, with_memory: bool) -> io::Result<Group> {
         for root in hierarchy.roots() {
-            // An earlier keeper with the same process id may have left it.
+            // An earlier keeper with the same process id may have left the cgroup.
             let _ = fs::remove_dir(root.join(name));
         }
         Group::open(hierarchy, name, with_memory)
     }
 
-    /// The same, but a cgroup that exists keeps its limits and its counts.
+    /// Like `make`, but a cgroup that exists keeps its limits and its counts.
     pub fn open(hierarchy: &Hierarchy, name: &str, with_memory: bool) -> io::Result<Group> {
         let below = |root: &PathBuf, is_wanted: bool| is_wanted.then(|| root.join(name));
         let mut group = Group::default();
@@ -112,7 +112,7 @@ impl Group {
         read(&self.population, self.either("", "populated ")) == Some(0)
     }
 
-    /// Kills its processes. In version 1 nothing can fork in it afterwards.
+    /// Kills the cgroup's processes. In version 1 nothing can fork in it afterwards.
     pub fn kill(&self) {
         if self.is_unified && write(&self.memory, "cgroup.kill", "1").is_ok() {
             return;
@@ -124,17 +124,17 @@ impl Group {
         }
     }
 
-    /// How many processes the kernel has killed here for want of memory.
+    /// The number of processes that the kernel has killed here for want of memory.
     pub fn oom_kills(&self) -> u64 {
         read(&self.memory_events, "oom_kill ").unwrap_or(0)
     }
 
-    /// How many forks the kernel has refused here.
+    /// The number of forks that the kernel has refused here.
     pub fn refused_forks(&self) -> u64 {
         read(&self.pids_events, "max ").unwrap_or(0)
     }
 
-    /// The most memory that it has had, less the files that it has in the page cache now.
+    /// The most memory that the cgroup has had, less the files that it has in the page cache now.
     pub fn peak_kib(&self) -> Option<u64> {
         let text = |name| fs::read_to_string(self.memory.as_ref()?.join(name)).ok();
         let peak = field(&text(self.either("memory.max_usage_in_bytes", "memory.peak"))?, "")?;

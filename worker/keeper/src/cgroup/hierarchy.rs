@@ -1,4 +1,4 @@
-//! Where a keeper may make cgroups: always below its own, so that the limits of the worker hold for its tasks too.
+//! The place of a keeper's cgroups: always below its own, so that the limits of the worker hold for its tasks too.
 
 use std::{
     collections::BTreeSet,
@@ -23,7 +23,7 @@ pub(crate) enum Hierarchy {
 }
 
 impl Hierarchy {
-    /// None where this process can't set limits. Changes nothing.
+    /// Finds the hierarchy; none where this process can't set limits. Changes nothing.
     pub fn find() -> Option<Hierarchy> {
         let mounts = fs::read_to_string("/proc/self/mountinfo").ok()?;
         let memberships = fs::read_to_string("/proc/self/cgroup").ok()?;

@@ -1,4 +1,4 @@
-//! What a disk lacks, and how much of it a folder holds.
+//! Disk shortages, and the usage of folders.
 
 use std::{
     fs,
@@ -23,7 +23,7 @@ const BRIEF_ENTRIES: usize = 10_000;
 /// A twentieth of a disk's inodes is to stay free, and at most so many.
 const RESERVED_FILES: u64 = 100_000;
 
-/// What a disk can run out of.
+/// The resources that a disk can run out of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Unit {
     Bytes,
@@ -31,7 +31,7 @@ pub(super) enum Unit {
 }
 
 impl Unit {
-    /// What a file of this size counts.
+    /// The usage of a file of this size, in this unit.
     pub fn of_file(self, bytes: u64) -> u64 {
         match self {
             Self::Bytes => bytes,
@@ -40,7 +40,7 @@ impl Unit {
     }
 }
 
-/// How far a folder is measured.
+/// The extent to which a folder is measured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Walk {
     Whole,
@@ -76,13 +76,13 @@ impl Shortage {
         [&disk.directory, &disk.scratch].into_iter().flat_map(|path| Self::at(Path::new(path))).collect()
     }
 
-    /// What a folder holds of this disk; 0 if it is missing or on another.
+    /// A folder's usage of this disk; 0 if it is missing or on another.
     pub fn held(&self, folder: impl AsRef<Path>, walk: Walk) -> u64 {
         let folder = folder.as_ref();
         if device_of(folder) == Some(self.device) { measure(folder, self.unit, walk) } else { 0 }
     }
 
-    /// What a task's own folders and its `deleted` files hold beyond its reservation.
+    /// The usage of a task's own folders and its `deleted` files beyond its reservation.
     pub fn unreserved(&self, disk: &Disk, deleted: u64, walk: Walk) -> u64 {
         let has_reserved = self.unit == Unit::Bytes && device_of(&disk.scratch) == Some(self.device);
         let reserved = if has_reserved { disk.scratch_mib.saturating_mul(1 << 20) } else { 0 };
@@ -108,7 +108,7 @@ pub(super) fn device_of(path: impl AsRef<Path>) -> Option<u64> {
     Some(fs::metadata(path).ok()?.dev())
 }
 
-/// What a folder holds. No link is followed, whatever the task renames meanwhile.
+/// A folder's usage. No link is followed, whatever the task renames meanwhile.
 pub(super) fn measure(folder: &Path, unit: Unit, walk: Walk) -> u64 {
     let mut path: Vec<Dir> = open(CWD, folder).into_iter().collect();
     let mut sum = 0u64;

@@ -31,7 +31,7 @@ use crate::{
     table::guests::{Visit, tell},
 };
 
-/// After a failed accept, e.g. for want of descriptors.
+/// The pause after a failed accept, e.g. for want of descriptors.
 const PAUSE: Duration = Duration::from_millis(100);
 
 /// Both ends of a guest's standard input, output and error.

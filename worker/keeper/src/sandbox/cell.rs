@@ -27,7 +27,7 @@ use crate::{
 /// Bytes of the thread's stack.
 const STACK_LEN: usize = 256 << 10;
 
-/// What a cell is for.
+/// The kind of occupant of a cell.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Tenant {
     /// One task at a time: every process in the cell is that task's.
@@ -38,18 +38,18 @@ pub(crate) enum Tenant {
 
 type Work = Box<dyn FnOnce(&mut Stack) + Send>;
 
-/// See the module. Dropping it kills all processes in it, and the kernel removes the rest.
+/// One sandbox. Dropping it kills all processes in it, and the kernel removes the rest.
 #[derive(Debug)]
 pub(crate) struct Cell {
     sandbox: Sandbox,
     tenant: Tenant,
     init: Init,
-    /// None after an upgrade: such a cell is not used again.
+    /// The probes for leftovers; none after an upgrade: such a cell is not used again.
     traces: Option<Traces>,
     firewall: Option<Arc<Firewall>>,
-    /// Nor is a cell that has had a guest.
+    /// Whether the cell has had a guest; such a cell is not used again.
     had_guest: AtomicBool,
-    /// An error: no thread could enter it after an upgrade, so nothing can be run in it.
+    /// An error: no thread could enter the cell after an upgrade, so nothing can be run in it.
     entered: io::Result<()>,
     work: mpsc::Sender<Work>,
 }
@@ -91,7 +91,7 @@ impl Cell {
         done.recv().expect("the thread lives as long as its cell")
     }
 
-    /// The same, without waiting for the function.
+    /// Like `run`, without waiting for the function.
     pub fn begin(&self, work: impl FnOnce(&mut Stack) + Send + 'static) {
         self.work.send(Box::new(work)).expect("the thread lives as long as its cell");
     }
@@ -125,7 +125,7 @@ impl Cell {
         self.init.kill();
     }
 
-    /// Whether its init has ended, and with it every other process.
+    /// Whether the cell's init has ended, and with it every other process.
     pub(super) fn has_ended(&self) -> bool {
         self.init.has_ended()
     }

@@ -23,7 +23,7 @@ pub(super) fn shown<'a>(names: &'a [String], gpus: &[u32]) -> Vec<&'a str> {
     names.iter().map(String::as_str).filter(is_shown).collect()
 }
 
-/// How many GPUs have a node `nvidiaN` in this folder of devices.
+/// The number of GPUs that have a node `nvidiaN` in this folder of devices.
 pub fn count_gpus(devices: &Path) -> u32 {
     let entries = fs::read_dir(devices).into_iter().flatten().flatten();
     entries.filter_map(|entry| card(entry.file_name().to_str()?)).count() as u32

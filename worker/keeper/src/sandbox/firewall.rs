@@ -23,7 +23,7 @@ const ADDRESSES: [IpAddr; 5] = [
 ];
 const CHAIN: &str = "tasks";
 const TABLE_IS_OWNED: i32 = 2;
-/// Before destinations are translated (-100), as proxies of the metadata service do it.
+/// The rules run before destinations are translated (-100), as proxies of the metadata service do it.
 const PRIORITY: i32 = -150;
 const REGISTER: i32 = libc::NFT_REG_1;
 /// Bytes of `struct nlmsghdr`.
@@ -89,7 +89,7 @@ fn rule(address: IpAddr, users: &RangeInclusive<u32>) -> Vec<Vec<u8>> {
         plain("byteorder", &[REGISTER, REGISTER, libc::NFT_BYTEORDER_HTON, 4, 4]),
         compare(libc::NFT_CMP_GTE, &users.start().to_be_bytes()),
         compare(libc::NFT_CMP_LTE, &users.end().to_be_bytes()),
-        // Rejected, not dropped: an SDK that looks for credentials goes on at once.
+        // Packets are rejected, not dropped: an SDK that looks for credentials goes on at once.
         expression(
             "reject",
             &[number(1, libc::NFT_REJECT_ICMPX_UNREACH), attribute(2, &[libc::NFT_REJECT_ICMPX_PORT_UNREACH as u8])],

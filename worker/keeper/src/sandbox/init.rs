@@ -70,14 +70,14 @@ impl Init {
         })
     }
 
-    /// Its children, by the ids that the keeper sees.
+    /// The init's children, by the ids that the keeper sees.
     pub fn children(&self) -> Vec<i32> {
         self.children.lock().expect("a panic ends the process").look()
     }
 
     pub fn kill(&self) {
         self.killed.store(true, Ordering::SeqCst);
-        // It may be gone already.
+        // The init may be gone already.
         let _ = pidfd_send_signal(&self.pidfd, Signal::KILL);
     }
 
@@ -93,7 +93,7 @@ impl Init {
         End(Arc::clone(&self.pidfd))
     }
 
-    /// Kills and reaps it.
+    /// Kills and reaps the init.
     pub fn reap(&self) {
         self.kill();
         let _ = retry_on_intr(|| waitid(WaitId::PidFd(self.pidfd.as_fd()), WaitIdOptions::EXITED));

@@ -23,10 +23,10 @@ use crate::protocol::Sandbox;
 
 /// The folders that are empty and private in each sandbox. They share one tmpfs.
 pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
-/// Where the POSIX message queues of the sandbox are listed.
+/// The folder that lists the sandbox's POSIX message queues.
 pub(super) const QUEUES: &str = "/dev/mqueue";
 
-/// What an image gets of the machine in any case. The sandbox's init mounts its own `/proc` on top.
+/// The machine's mounts that every image gets. The sandbox's init mounts its own `/proc` on top.
 const KERNEL: [&str; 2] = ["/proc", "/sys"];
 const LINKS: [(&str, &str); 5] = [
     ("/dev/fd", "/proc/self/fd"),
@@ -44,7 +44,7 @@ const OPEN_TREE_CLONE: c_int = 1;
 const MOVE_MOUNT_F_EMPTY_PATH: c_int = 4;
 const MOVE_MOUNT_T_SYMLINKS: c_int = 0x10;
 
-/// What is mounted at a path.
+/// The mount at a path.
 enum Layer {
     /// A detached copy of a mount.
     Tree(File),

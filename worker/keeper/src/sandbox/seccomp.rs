@@ -8,7 +8,7 @@ use libc::{BPF_JEQ, BPF_JGE, BPF_JSET, sock_filter};
 
 use super::checked;
 
-/// Refused with `EPERM`.
+/// Calls refused with `EPERM`.
 const FORBIDDEN: &[c_long] = &[
     libc::SYS_setns,
     libc::SYS_mount,
@@ -37,7 +37,7 @@ const FORBIDDEN: &[c_long] = &[
     libc::SYS_kexec_load,
     libc::SYS_reboot,
 ];
-/// Refused with `ENOSYS`, on which libraries fall back to older calls. A filter can't see what these are asked to do.
+/// Calls refused with `ENOSYS`, on which libraries fall back to older calls. A filter can't see what they request.
 const ABSENT: [c_long; 2] = [libc::SYS_clone3, libc::SYS_io_uring_setup];
 /// Other families of sockets pass by the firewall (vsock), or have the kernel load rarely used modules.
 const FAMILIES: [i32; 4] = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];

@@ -1,4 +1,4 @@
-//! What a task can leave in a sandbox besides processes: temporary files, and objects of System V and POSIX IPC.
+//! A task's leftovers in a sandbox besides processes: temporary files, and objects of System V and POSIX IPC.
 
 use std::{fs::File, io, os::unix::fs::FileExt};
 
@@ -6,7 +6,7 @@ use rustix::fs::fstatvfs;
 
 use super::mounts::QUEUES;
 
-/// Each stays bound to the IPC namespace in which it was opened.
+/// Each table stays bound to the IPC namespace in which it was opened.
 const TABLES: [&str; 3] = ["/proc/sysvipc/shm", "/proc/sysvipc/sem", "/proc/sysvipc/msg"];
 
 /// Descriptors through which any thread can look at these places.
@@ -19,7 +19,7 @@ pub(super) struct Traces {
 }
 
 impl Traces {
-    /// To be called in the new sandbox. `temporary` is on the file system of its temporary folders.
+    /// Opens the descriptors; call it in the new sandbox. `temporary` is on the file system of its temporary folders.
     pub fn open(temporary: File) -> io::Result<Traces> {
         let tables = TABLES.iter().map(File::open).collect::<io::Result<_>>()?;
         let traces = Traces { temporary, queues: File::open(QUEUES)?, tables, when_new: [0; 3] };

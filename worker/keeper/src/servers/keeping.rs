@@ -84,7 +84,7 @@ fn wait(shared: &Shared, coming: &[(bytes::Bytes, OwnedFd)], due_ms: Option<u64>
     ready
 }
 
-/// Starts a server's program; its process, our end of its socket, where it lives, and its log.
+/// Starts a server's program; returns its process, our end of its socket, where it lives, and its log.
 fn start(
     shared: &Shared,
     definition: SetForkServer,

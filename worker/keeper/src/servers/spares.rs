@@ -55,9 +55,9 @@ pub(crate) struct Spare {
     /// The group of the spare's earlier tasks; empty if it had none, or may not be reused.
     pub group: Bytes,
     stream: UnixStream,
-    /// When it began to wait.
+    /// The time when the spare became idle.
     pub since_ms: u64,
-    /// Cpu time of the tasks that it had.
+    /// Cpu time of the tasks that the spare had.
     spent_ms: u64,
 }
 
@@ -139,7 +139,7 @@ impl Spare {
         }
     }
 
-    /// Whether it had no task yet.
+    /// Whether the spare had no task yet.
     pub fn is_new(&self) -> bool {
         self.group.is_empty()
     }
@@ -164,7 +164,7 @@ impl Spare {
 }
 
 impl Lent {
-    /// Its state, for an upgrade.
+    /// The process's state, for an upgrade.
     pub fn save(&self, passed: &mut Passed) -> SavedLent {
         SavedLent { stream_fd: passed.add(self.stream()), spent_ms: self.spent_ms() }
     }
@@ -192,7 +192,7 @@ impl Lent {
         &self.spare.server
     }
 
-    /// Readable when it has something to say, or will say nothing more.
+    /// The stream, readable when the process has something to say, or will say nothing more.
     pub fn stream(&self) -> BorrowedFd<'_> {
         self.spare.stream.as_fd()
     }
@@ -230,7 +230,7 @@ impl Lent {
         !self.spare.group.is_empty()
     }
 
-    /// What the tasks before this one have used of its process's cpu time.
+    /// The cpu time that earlier tasks have used in this process.
     pub fn spent_ms(&self) -> u64 {
         self.spare.spent_ms
     }

@@ -19,7 +19,7 @@ const SEARCHED_BYTES: usize = 4 << 10;
 #[derive(Default)]
 pub(super) struct Times {
     length: u64,
-    /// Where the last line that is known begins, and when the line before it was finished.
+    /// The offset of the last known line, and when the line before it was finished.
     line_start: u64,
     line_ms: u64,
     /// Offset of the last mark, and when it was made; before the first, when output began.

@@ -1,5 +1,5 @@
-//! How running tasks end: the main process exits, or a forked process reports its task as finished. Leftover processes
-//! are then killed, outside the table's lock, and finally the agent is told.
+//! The end of running tasks: the main process exits, or a forked process reports its task as finished. Leftover
+//! processes are then killed, outside the table's lock, and finally the agent is told.
 
 use std::{io, sync::Arc};
 
@@ -26,7 +26,7 @@ pub(crate) struct Leaving {
     pub used: Reaped,
     failure: Option<(End, String)>,
     made: Made,
-    /// Its process lives on, as a spare.
+    /// The task's process lives on, as a spare.
     has_returned: bool,
 }
 
@@ -46,17 +46,17 @@ impl Leaving {
         self.made.mark
     }
 
-    /// Whether a guest of it is being made, or has not been reaped.
+    /// Whether a guest of the task is being made, or has not been reaped.
     pub fn has_guests(&self) -> bool {
         self.made.visits.as_ref().is_some_and(|visits| Arc::strong_count(visits) > 1)
     }
 
-    /// Its sandbox.
+    /// The task's sandbox.
     pub fn cell(&self) -> Option<&Cell> {
         self.made.quarters.cell.as_deref()
     }
 
-    /// Closes its pipes and gives its cgroup and its sandbox back. Not under the table's lock: it writes to the disk.
+    /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
     pub fn settle(self, streams: &Streams, cells: &Cells) -> Left {
         let Leaving { key, used, failure, made, has_returned } = self;
         let Quarters { cell, slot } = made.quarters;

@@ -1,4 +1,4 @@
-//! What tasks read, on its way from the agent into their pipes.
+//! The standard input of tasks, on its way from the agent into their pipes.
 
 use super::{Main, Table};
 use crate::{

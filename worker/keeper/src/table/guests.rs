@@ -8,7 +8,7 @@ use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 use super::Table;
 use crate::{family, marks::Mark, process::Reaped, protocol::Spawn, quarters::Quarters, spawn::Spawned, words};
 
-/// What a guest shares with its task. The task's end waits for as long as this lives.
+/// The state that a guest shares with its task. The task's end waits for as long as this lives.
 pub(crate) struct Visit {
     key: Key,
     pub spawn: Spawn,

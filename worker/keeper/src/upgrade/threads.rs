@@ -19,9 +19,9 @@ use std::{
 
 use crate::{guardian, process, sandbox::checked};
 
-/// Reserved by distributions, and within the 65,536 users that a container has.
+/// A user id reserved by distributions, and within the 65,536 users that a container has.
 const STRANGER: libc::uid_t = 65_533;
-/// For each step of the trial.
+/// The timeout for each step of the trial.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// While this lives, all threads but the calling one are another user's.
@@ -47,7 +47,7 @@ impl Drop for Powerless {
     fn drop(&mut self) {
         // SAFETY: plain numbers.
         assert_eq!(unsafe { libc::setresuid(0, 0, 0) }, 0, "the saved user of every thread is root");
-        // A change of user has undone the bond.
+        // A change of user has cleared the parent-death signal.
         if guardian::bind_to(self.guardian).is_err() {
             process::signal(std::process::id() as i32, libc::SIGTERM);
         }
@@ -68,8 +68,8 @@ impl Drop for Dumpable {
     }
 }
 
-/// Tries it on a process made for the purpose, since no manual promises it. Under the table's lock, which keeps the reaping
-/// thread from killing that process as an orphan.
+/// Tests the method on a process made for the purpose, since no manual promises it. Under the table's lock, which keeps the
+/// reaping thread from killing that process as an orphan.
 pub(super) fn can_end_harmlessly() -> bool {
     let _dumpable = Dumpable::note();
     rustix::process::geteuid().is_root() && trial().is_ok()

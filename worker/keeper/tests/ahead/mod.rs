@@ -17,7 +17,7 @@ fn stop(job: u64) -> Message {
     Message::Stop(Stop { key: Some(key(job)), immediately: true })
 }
 
-/// What the keeper says next: `+1` is the start of job 1, `-1` its end.
+/// The keeper's next message: `+1` is the start of job 1, `-1` its end.
 fn heard(keeper: &mut Keeper) -> String {
     match keeper.receive() {
         from_keeper::Message::Started(started) => format!("+{}", started.key.unwrap().job_id),
@@ -158,7 +158,7 @@ fn a_returning_agent_finds_what_waits_and_for_whom() {
     assert!(welcome.follows);
     let waiting = welcome.processes.iter().find(|process| process.key == Some(key(2))).unwrap();
     assert_eq!((waiting.after, waiting.pid, &waiting.exited), (Some(key(1)), 0, &None));
-    // It starts when no agent is there, and has the limit that was set while it waited.
+    // The successor starts when no agent is there, and has the limit that was set while it waited.
     keeper.disconnect();
     rustix::process::kill_process(rustix::process::Pid::from_raw(pid as i32).unwrap(), rustix::process::Signal::KILL)
         .unwrap();

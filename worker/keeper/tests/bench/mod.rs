@@ -1,4 +1,4 @@
-//! How many processes a second, against the machine's own limit.
+//! The spawn rate, against the machine's own limit.
 
 use std::{
     ffi::CString,

@@ -27,7 +27,7 @@ while tasks:
 "#;
 const RUNNER: &str = concat!("RUNNER=", env!("CARGO_MANIFEST_DIR"), "/../../python/src/millgrid/_calls");
 pub const PATH: &str = "PATH=/usr/local/bin:/usr/bin:/bin";
-/// What a task does whose server is the one above.
+/// The body of a task that the server above forks.
 pub const FORKED: &str = "print('forked', os.getppid(), os.getpid(), os.getpgid(0), os.getcwd(), os.environ['A'])";
 
 fn set(keeper: &mut Keeper, program: &'static str) -> u32 {
@@ -136,7 +136,7 @@ fn tasks_go_on_when_a_server_or_its_spare_is_killed() {
     set(&mut keeper, PROGRAM);
     let mut job = warm(&mut keeper, 1) + 1;
     for _ in 0..2 {
-        // The first time both are killed, the second time whatever is there then.
+        // The first time server and spare are killed, the second time whatever is there then.
         let killed = processes_of(&keeper);
         killed.iter().for_each(|pid| signal(*pid, libc::SIGKILL));
         until("they are dead", || !killed.iter().any(|pid| exists(*pid)));
@@ -178,7 +178,7 @@ fn a_server_that_hangs_is_killed_when_it_is_given_up() {
     until("its program is there", || !processes_of(&keeper).is_empty());
     let used_ms = worker_keeper::boottime_ms();
     until("the keeper's clock can tell which server is older", || worker_keeper::boottime_ms() > used_ms);
-    // A keeper knows 16: those that are newer take its place.
+    // A keeper holds 16 servers, so these newer ones evict the first.
     let others = (0..16).map(|number: u8| SetForkServer {
         id: vec![number].into(),
         argv: vec!["true".into()],
@@ -394,7 +394,7 @@ fn a_task_that_is_stopped_when_it_is_over_ends_once() {
         assert!(matches!(exited.end(), End::Stopped | End::ExitCode), "{exited:?}");
         let next = order_with_another(&keeper, job + 1_000, "mine", "");
         keeper.send([Message::Spawn(next)]);
-        // Everything that is told until then.
+        // No second end of the stopped task may arrive before the next task's end.
         loop {
             match keeper.receive() {
                 from_keeper::Message::Exited(other) if other.key == Some(key(job + 1_000)) => {
@@ -463,7 +463,7 @@ fn many_short_tasks_share_a_few_processes() {
     warm(&mut keeper, 1);
     let (first, count) = (20_000, 300);
     let body = "print(os.getpid())";
-    // Two at a time, each started by the end of one before.
+    // Two tasks run at a time, each started by the end of one before.
     let orders: Vec<Message> = (first..first + count)
         .map(|job| {
             let after = (job >= first + 2).then(|| key(job - 2));

@@ -181,7 +181,7 @@ pub fn key(job_id: u64) -> Key {
     Key { job_id, ordinal: 0, attempt: 1 }
 }
 
-/// What a task of [`spawn`] has written to standard output so far.
+/// The standard output so far of a task of [`spawn`].
 pub fn stdout(keeper: &Keeper, job: u64) -> String {
     fs::read_to_string(keeper.directory().join(format!("{job}.stdout"))).unwrap_or_default()
 }

@@ -29,12 +29,12 @@ fn order(job: u64, script: &'static str) -> Exec {
 fn finish(guest: Guest) -> (Exited, String) {
     ioctl_fionbio(&guest.control, false).unwrap();
     let (exited, mut told) = (exec::end(&guest.control).expect("it ends in time"), Vec::new());
-    // It ends with an error, since the keeper holds the other end.
+    // The read ends with an error, since the keeper holds the other end.
     let _ = File::from(guest.stdout).read_to_end(&mut told);
     (exited, String::from_utf8(told).unwrap())
 }
 
-/// What a script prints beside a task.
+/// The output of a script that runs beside a task.
 pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
     finish(Guest::start(keeper.directory(), &order(job, script)).unwrap()).1
 }

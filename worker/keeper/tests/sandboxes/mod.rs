@@ -123,7 +123,7 @@ fn the_processes_of_a_fork_server_return_and_keep_their_limits() {
     let left = forked("import subprocess; subprocess.Popen(['sleep', '100'], start_new_session=True)");
     assert_eq!((left.0, sleepers(USER + 4)), (End::ExitCode, 0));
     let log = fs::File::options().write(true).open(keeper.directory().join("server.log")).unwrap();
-    // As an agent does when it starts.
+    // An agent removes this file when it starts.
     fs::remove_file(keeper.directory().join("server.log")).unwrap();
     log.set_len(17 << 20).unwrap();
     until("the server's long log is emptied", || log.metadata().unwrap().len() == 0);

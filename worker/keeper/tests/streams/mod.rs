@@ -1,4 +1,4 @@
-//! What tasks write arrives whole, however they write it; and what they read.
+//! The streams of tasks: output arrives whole, however it is written, and so does input.
 
 use std::fs;
 
@@ -102,7 +102,7 @@ fn a_process_asks_once_for_a_piece_whatever_the_others_read() {
         keeper.send([Message::Spawn(order)]);
         assert_eq!(keeper.wants(key(job)), 0);
     }
-    // More than a pipe holds.
+    // The input is more than a pipe holds.
     keeper.send([Message::Feed(Feed { key: Some(key(2)), offset: 0, data: vec![0; 1_000_000].into(), end: true })]);
     match keeper.receive() {
         from_keeper::Message::Exited(exited) => assert_eq!((exited.key, exited.exit_code), (Some(key(2)), 0)),

@@ -17,7 +17,7 @@ fn systemctl(verb: &str) {
     assert!(Command::new("systemctl").args([verb, "millgrid-worker"]).status().unwrap().success(), "{verb}");
 }
 
-/// It takes over its machine, so `cargo xtask test --only cgroup2` runs it in a virtual one.
+/// The test takes over its machine, so `cargo xtask test --only cgroup2` runs it in a virtual one.
 #[test]
 fn systemd_restarts_and_upgrades_the_worker_while_a_task_runs() {
     if std::env::var_os("MILLGRID_TEST_GUEST").is_none() {

@@ -20,7 +20,7 @@ use super::{
 const USER: u32 = 2_000_999_400;
 const GATE: &str = "until [ -e go ]; do sleep 0.1; done";
 
-/// Why the keeper has refused, if it has.
+/// The reason why the keeper has refused, if it has.
 fn try_upgrade(keeper: &mut Keeper, path: PathBuf) -> Option<String> {
     let program = fs::metadata(&path).map(|file| format!("{}:{}", file.dev(), file.ino())).unwrap();
     keeper.send([Message::Upgrade(Upgrade { path: path.into_os_string().into_vec().into(), program })]);
@@ -32,7 +32,7 @@ fn try_upgrade(keeper: &mut Keeper, path: PathBuf) -> Option<String> {
     }
 }
 
-/// Upgrades it to the same program, and connects again.
+/// Upgrades the keeper to the same program, and connects again.
 pub fn upgrade(keeper: &mut Keeper) -> Welcome {
     assert_eq!(try_upgrade(keeper, std::env::current_exe().unwrap()), None);
     let welcome = keeper.connect();
@@ -56,7 +56,7 @@ fn output_input_ends_and_orders_ahead_are_kept() {
     ];
     keeper.send(orders.map(Message::Spawn));
     assert_eq!(keeper.wants(key(4)), 0);
-    // More than a pipe holds.
+    // The input is more than a pipe holds.
     keeper.send([Message::Feed(Feed { key: Some(key(4)), offset: 0, data: vec![0; 200_000].into(), end: true })]);
     until("it writes", || !stdout(&keeper, 2).is_empty());
     for _ in 0..2 {

@@ -1,4 +1,4 @@
-//! What crosses the wire, counted and disturbed by a relay in front of the endpoint.
+//! The traffic to S3, counted and disturbed by a relay in front of the endpoint.
 
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
@@ -11,7 +11,7 @@ use tokio::{
 use super::*;
 
 const SIZE: usize = 1 << 20;
-/// More than the heads of all responses of a test.
+/// An upper bound on the bytes of all response headers in a test.
 const HEADS: usize = 64 << 10;
 const SLOW_DOWN: &[u8] = b"HTTP/1.1 503 Slow Down\r\nconnection: close\r\ncontent-length: 0\r\n\r\n";
 

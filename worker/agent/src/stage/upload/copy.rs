@@ -8,7 +8,7 @@ use proto::v1::ManifestEntry;
 use super::{Upload, part_len};
 use crate::stage::{MAX_REQUESTS, Stage, StageFailure, UploadLabels, object::ObjectUrl};
 
-/// What is escaped in the header `x-amz-copy-source`.
+/// The characters that are escaped in the header `x-amz-copy-source`.
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.');
 
 impl Stage {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 impl Cell {
-    /// The process id of its init.
+    /// The process id of the cell's init.
     pub fn init_pid(&self) -> i32 {
         self.init.pid
     }
