@@ -1,30 +1,30 @@
-//! A measured figure and what it must be.
+//! A measured figure and its bounds.
 
 use serde::Serialize;
 
-/// Everything that was measured.
+/// All figures of one run.
 #[derive(Debug, Serialize)]
 pub struct Report {
-    /// In the order of measuring.
+    /// The figures, in the order of measuring.
     pub figures: Vec<Figure>,
 }
 
 /// One figure.
 #[derive(Debug, Clone, Serialize)]
 pub struct Figure {
-    /// What it is called in the README.
+    /// The figure's name in the README.
     pub name: &'static str,
-    /// What was measured; absent when it could not be.
+    /// The measured value; absent if the measurement failed.
     pub value: Option<f64>,
     /// The unit of `value`, `reference` and `spread`.
     pub unit: &'static str,
     /// The spread of the samples behind the value.
     pub spread: Option<Spread>,
-    /// What the machine can do, measured in the same run.
+    /// The machine's baseline, measured in the same run.
     pub reference: Option<f64>,
     /// `value` divided by `reference`.
     pub ratio: Option<f64>,
-    /// Which side of `must` and `aim` is good.
+    /// The direction of the bounds `must` and `aim`.
     pub bound: Bound,
     /// The bound: of `ratio` where there is a reference, else of `value`.
     pub must: f64,
@@ -34,7 +34,7 @@ pub struct Figure {
     pub ok: bool,
 }
 
-/// Which side of a bound is good.
+/// The direction of a bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Bound {
@@ -47,9 +47,9 @@ pub enum Bound {
 /// The samples behind a value.
 #[derive(Debug, Clone, Copy, PartialEq, Serialize)]
 pub struct Spread {
-    /// The lowest.
+    /// The lowest sample.
     pub low: f64,
-    /// The highest.
+    /// The highest sample.
     pub high: f64,
     /// The 99th percentile; with fewer than 100 samples, the highest.
     pub p99: f64,
@@ -68,7 +68,7 @@ impl Spread {
     }
 }
 
-/// What a figure must be, before it is measured.
+/// The name, unit and bounds of a figure.
 #[derive(Debug, Clone, Copy)]
 pub struct Bar {
     /// The figure's name.
@@ -80,12 +80,12 @@ pub struct Bar {
 }
 
 impl Bar {
-    /// More is better.
+    /// A bar with a lower bound.
     pub const fn at_least(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
         Self { name, unit, bound: Bound::AtLeast, must, aim }
     }
 
-    /// Less is better.
+    /// A bar with an upper bound.
     pub const fn at_most(name: &'static str, unit: &'static str, must: f64, aim: f64) -> Self {
         Self { name, unit, bound: Bound::AtMost, must, aim }
     }
@@ -122,7 +122,7 @@ impl Figure {
 }
 
 impl Report {
-    /// Aligned, with a header.
+    /// The figures as an aligned table with a header.
     pub fn table(&self) -> String {
         let number = |value: f64| match value.abs() {
             tiny if tiny < 0.095 && tiny > 0.0 => format!("{value:.4}"),

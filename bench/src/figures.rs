@@ -1,4 +1,4 @@
-//! What is measured; `bench/README.md` says it for people.
+//! The list of measurements; `bench/README.md` describes them.
 
 mod array;
 mod command_line;
@@ -26,16 +26,16 @@ use crate::{
 
 /// Figures that are measured together.
 pub struct Measurement {
-    /// Their names, and what they must be.
+    /// The names and bounds of the figures.
     pub bars: &'static [Bar],
-    /// Starts what it needs and stops it again.
+    /// The measuring function, which starts and stops its own processes.
     pub measure: fn() -> anyhow::Result<Vec<Figure>>,
 }
 
-/// Measured only when it is asked for, since it needs other programs to compare with.
+/// This measurement runs only on request, since it needs other programs to compare with.
 pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: staging::measure };
 
-/// All others.
+/// The measurements that run by default.
 pub const MEASUREMENTS: [Measurement; 13] = [
     Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
     Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },

@@ -63,8 +63,8 @@ fn main() -> anyhow::Result<ExitCode> {
     Ok(if report.figures.iter().all(|figure| figure.ok) { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// The figures of one measurement, each of them: those that could not be measured have no value, and the reason goes
-/// to stderr. What the other measurements find is told all the same.
+/// Runs one measurement and returns all its figures. After a failure they have no value and the reason goes to stderr,
+/// so that the other measurements are still reported.
 fn measure(measurement: &figures::Measurement) -> Vec<Figure> {
     let names: Vec<&str> = measurement.bars.iter().map(|bar| bar.name).collect();
     eprintln!("measuring {}", names.join(", "));

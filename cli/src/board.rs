@@ -21,12 +21,12 @@ pub struct Board {
     jobs: BTreeMap<u64, Job>,
     /// Older jobs match too.
     pub more: bool,
-    /// Set by each change, cleared by whoever draws.
+    /// Whether the screen needs a redraw: each change sets the flag, and drawing clears it.
     pub changed: bool,
 }
 
 impl Board {
-    /// Newest first.
+    /// The jobs, newest first.
     pub fn jobs(&self) -> impl Iterator<Item = &Job> {
         self.jobs.values().rev()
     }
@@ -108,7 +108,7 @@ pub fn is_outage(error: &client::Error) -> bool {
     matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded)
 }
 
-/// A watch that `--timeout` ended has not gone unanswered, and says so.
+/// Reports a watch that `--timeout` ended as a timeout, and not as a grid that did not answer.
 pub fn ended_by_timeout(failure: Failure, grid: &client::Grid) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) if grid.deadline().is_some() => {

@@ -1,4 +1,4 @@
-//! Which grid to talk to: flag, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order.
+//! The choice of the grid: flag, environment, `./.millgrid.toml`, `~/.config/millgrid/config.toml`, in this order.
 
 pub mod contexts;
 pub mod origins;
@@ -26,7 +26,7 @@ pub const DEV_CONTEXT: &str = "dev";
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct File {
-    /// Where it was read from.
+    /// The file's path.
     #[serde(skip)]
     path: PathBuf,
     current: Option<String>,
@@ -34,7 +34,7 @@ struct File {
     context: BTreeMap<String, Context>,
 }
 
-/// A grid, and how its user likes it.
+/// A grid's connection settings, and the user's defaults for it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Context {
@@ -47,7 +47,7 @@ struct Context {
 }
 
 impl Context {
-    /// This one, with `other`'s where it says nothing.
+    /// Merges two contexts; this one takes precedence over `other`.
     fn over(self, other: Self) -> Self {
         Self {
             endpoints: self.endpoints.or(other.endpoints),
@@ -60,7 +60,7 @@ impl Context {
     }
 }
 
-/// What the configuration comes to.
+/// The effective configuration.
 #[derive(Debug, Clone, Default)]
 pub struct Config {
     /// Coordinators; may be empty.
@@ -73,17 +73,17 @@ pub struct Config {
     pub key: Option<PathBuf>,
     /// The queue to submit to.
     pub queue: Option<String>,
-    /// How to write results.
+    /// The output format.
     pub output: Option<Format>,
     /// Whether this grid is one of `millgrid dev`, whose tasks see the caller's files.
     pub dev: bool,
-    /// Whether it is the one that `millgrid dev` keeps where none is named.
+    /// Whether this is the default grid of `millgrid dev`.
     pub default_dev: bool,
     /// The context that is used, whether there is one of this name or not.
     pub context: String,
-    /// Why it isn't known which grid is meant: the project's file would choose it, and isn't trusted.
+    /// The reason for distrusting the project's file, if that file would choose the grid.
     doubt: Option<project::Doubt>,
-    /// The files that are followed, the stronger one first.
+    /// The configuration files in effect, highest precedence first.
     files: Vec<File>,
 }
 
@@ -100,7 +100,7 @@ pub fn load(globals: &Globals) -> Result<Config, Failure> {
     Ok(Config { doubt, ..resolve(globals, &files, in_dev)? })
 }
 
-/// The files that are followed, the stronger one first.
+/// The configuration files in effect, highest precedence first.
 fn files(globals: &Globals) -> Result<(Vec<File>, Option<project::Doubt>), Failure> {
     let own = user_file().map(|path| read(&path)).transpose()?;
     let (project, doubt) = project(globals)?;
@@ -114,11 +114,11 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Doubt>), 
     let file = match parse(&text, project::FILE) {
         Ok(file) => file,
         Err(failure) if project::is_own(path) => return Err(failure),
-        // What a stranger can't spell is no reason to fail.
+        // A syntax error in an untrusted file must not fail the command.
         Err(_) => File::default(),
     };
     let claims = project::Claims::of(&file);
-    // Whoever names a grid by hand has no use for what the file says of grids.
+    // An explicitly chosen grid makes the file's choice irrelevant.
     let chosen = given(&globals.endpoint).is_some() || given(&globals.context).is_some();
     match project::doubt(path, &claims) {
         None => Ok((Some(beside(file, path)), None)),
@@ -130,7 +130,7 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Doubt>), 
     }
 }
 
-/// From now on the project's file is followed, as long as it claims no more.
+/// Trusts the project's file from now on, until its claims change.
 pub fn trust(path: &Path) -> Result<(), Failure> {
     let text = project::read(path)?;
     let text = text.ok_or_else(|| {
@@ -140,7 +140,7 @@ pub fn trust(path: &Path) -> Result<(), Failure> {
     project::trust(path, project::Claims::of(&parse(&text, &path.display().to_string())?))
 }
 
-/// A file that isn't there says nothing.
+/// Reads a configuration file; a missing file counts as empty.
 fn read(path: &Path) -> Result<File, Failure> {
     match fs::read_to_string(path) {
         Ok(text) => Ok(beside(parse(&text, &path.display().to_string())?, path)),
@@ -149,7 +149,7 @@ fn read(path: &Path) -> Result<File, Failure> {
     }
 }
 
-/// The file with its paths, which are relative to it, as seen from here.
+/// Resolves the file's relative paths against its folder.
 fn beside(mut file: File, path: &Path) -> File {
     file.path = path.to_owned();
     let folder = path.parent().unwrap_or(Path::new(""));
@@ -201,7 +201,7 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
         key: given(&globals.key).cloned().or(context.key),
         queue: context.queue,
         output: globals.output.or(context.output),
-        // The variable stands beside that of an endpoint, and says nothing of a context.
+        // The variable applies only to an explicit endpoint, never to a context.
         dev: (in_dev && endpoint.is_some()) || default_dev,
         default_dev,
         context: name.to_owned(),
@@ -237,7 +237,7 @@ impl Config {
         self.endpoints.first().is_some_and(|endpoint| is_socket(endpoint))
     }
 
-    /// What the client needs; the files are read here.
+    /// The client's settings; certificates and keys are read here.
     pub fn settings(&self) -> Result<client::Settings, Failure> {
         if let Some(doubt) = self.doubt {
             return Err(doubt.failure(Path::new(project::FILE)));

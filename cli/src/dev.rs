@@ -1,4 +1,4 @@
-//! `millgrid dev`: a whole grid on this machine, and what one does to it.
+//! `millgrid dev`: a whole grid on this machine, and the commands that control it.
 //!
 //! Each process of the grid is a process of its own, in a session of its own; this program starts them, writes down
 //! who they are, and is not needed any more. Nothing restarts anything by itself.
@@ -168,13 +168,13 @@ enum Command {
     S3Server(s3_server::ServerArgs),
 }
 
-/// Whether the grid that is meant where none is named was stopped, and not started again.
+/// Whether the default local grid was stopped, and not started again.
 pub fn default_is_stopped() -> bool {
     let record = State::existing(None).and_then(|state| state.started());
     record.is_ok_and(|record| record.stopped && !record.is_alive())
 }
 
-/// Where the context `dev` keeps its objects, when such a grid was started.
+/// The S3 access of the context `dev`, if its grid was ever started.
 pub fn s3_access() -> Option<storage::Access> {
     let state = State::existing(None).ok()?;
     let record = state.started().ok()?;

@@ -1,4 +1,4 @@
-//! What is wrong with a command line, in one line, and the way out in another.
+//! Usage errors as a one-line message and a one-line hint.
 
 use clap::{
     Command,

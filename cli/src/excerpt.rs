@@ -11,7 +11,7 @@ const SHOWN: usize = 110;
 pub fn of(number: u64, text: &str, span: Range<usize>) -> Vec<String> {
     let line = text.lines().next().unwrap_or_default();
     let [start, end] = [span.start, span.end].map(|at| line[..line.floor_char_boundary(at)].chars().count());
-    // Of a long line, what is around the place.
+    // A long line is cut to the part around the error.
     let skipped = start.saturating_sub(SHOWN / 2) * usize::from(line.chars().count() > SHOWN);
     let shown = || line.chars().skip(skipped).take(SHOWN).map(|letter| if letter == '\t' { ' ' } else { letter });
     let [start, end] = [start, end].map(|at| shown().take(at.saturating_sub(skipped)).collect::<String>().width());
@@ -22,7 +22,7 @@ pub fn of(number: u64, text: &str, span: Range<usize>) -> Vec<String> {
     ]
 }
 
-/// The same for a line of options: marks the word that `message` names, or else all behind the first word.
+/// An excerpt of a line of options: marks the word that `message` names, or else all behind the first word.
 pub fn of_options(number: usize, line: &str, message: &str) -> Vec<String> {
     let named = message.split([' ', '`', '\'', ':']).filter(|word| word.starts_with('-'));
     let found = named.filter_map(|word| line.find(&format!(" {word}")).map(|at| at + 1..at + 1 + word.len())).next();

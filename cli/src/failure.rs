@@ -1,4 +1,4 @@
-//! What a verb ends with when it didn't do what was asked: one or two lines on stderr, and an exit code.
+//! The failure of a verb: one or two lines on stderr, and an exit code.
 
 use std::{fmt, io, path::Path};
 
@@ -16,7 +16,7 @@ pub enum Failure {
     Grid(client::Error),
     /// The user pressed Ctrl-C.
     Interrupted {
-        /// What goes on, and how to stop it.
+        /// A hint that names the work that continues, and how to stop it.
         hint: String,
     },
     /// Nobody reads our output any more: no error.
@@ -52,7 +52,7 @@ struct Body<'a> {
 }
 
 impl Failure {
-    /// A command line that can't be meant; `option` is the flag without its dashes, `command` for what tasks run, or empty.
+    /// A usage error; `option` is the flag without its dashes, `command` for what tasks run, or empty.
     pub fn usage(option: &str, message: impl fmt::Display) -> Self {
         Self::said(Code::InvalidArgument, "USAGE", message.to_string()).of_option(option)
     }
@@ -62,17 +62,17 @@ impl Failure {
         Self::said(Code::Unknown, "LOCAL", message.into())
     }
 
-    /// A thing that isn't there.
+    /// A failure because an object doesn't exist.
     pub fn not_found(message: impl Into<String>) -> Self {
         Self::said(Code::NotFound, "NOT_FOUND", message.into())
     }
 
-    /// Something that this caller may not do.
+    /// A failure because the caller lacks permission.
     pub fn denied(message: impl Into<String>) -> Self {
         Self::said(Code::PermissionDenied, "DENIED", message.into())
     }
 
-    /// A grid that isn't there now.
+    /// A failure because the grid is unavailable.
     pub fn unavailable(message: impl Into<String>) -> Self {
         Self::said(Code::Unavailable, "UNAVAILABLE", message.into())
     }
@@ -164,7 +164,7 @@ impl Failure {
         }
     }
 
-    /// Writes it to stderr, as `error:` and `hint:` or as JSON. `verb` is what was called, e.g. `millgrid job rm`.
+    /// Writes the failure to stderr, as `error:` and `hint:` or as JSON. `verb` is e.g. `millgrid job rm`.
     pub fn report(&self, json: bool, verb: &str) {
         if let Self::BrokenPipe = self {
             return;
@@ -191,7 +191,7 @@ impl Failure {
         tell!("hint: {}", terminal::one_line(&hint));
     }
 
-    /// Its own hint, or else the one for its kind: no error is reported without a next step.
+    /// The failure's own hint, or else the one for its kind: no error is reported without a next step.
     fn way_out(&self, verb: &str) -> String {
         let specific = some(self.hint_text()).unwrap_or(match self.reason() {
             "JOB_ENDED" => "`millgrid retry JOB` gives an ended job new attempts",
@@ -233,7 +233,7 @@ impl Failure {
         }
     }
 
-    /// The way out; empty where there is none.
+    /// The hint; empty if there is none.
     pub fn hint_text(&self) -> &str {
         match self {
             Self::Said(said) => &said.hint,
@@ -314,7 +314,7 @@ impl std::error::Error for Failure {}
 impl From<client::Error> for Failure {
     fn from(error: client::Error) -> Self {
         match error {
-            // What the user would have to change is the command line.
+            // Bad client settings are a usage error.
             client::Error::Settings { field, problem } => Self::usage("", format!("{field}: {problem}"))
                 .hint("`millgrid config explain` shows where this setting comes from"),
             other => Self::Grid(other),

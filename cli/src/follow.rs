@@ -26,23 +26,23 @@ const PARALLEL: usize = 16;
 /// When a job has ended and nothing came of its logs for so many rounds in which the grid answered, nothing more will.
 const QUIET_ROUNDS: u32 = 5;
 const ROUND: Duration = Duration::from_secs(1);
-/// Of several tasks each line is held until it is whole. One longer than this is written in pieces, and that is said.
+/// Lines of several tasks are buffered until complete. A line longer than this is split, with a warning.
 const MAX_LINE_BYTES: usize = 16 << 20;
 
-/// Which logs, and how to show them.
+/// The choice of logs, and the options for showing them.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
     /// One stream, or both.
     pub stream: LogStream,
     /// Number of the attempt; 0: the latest.
     pub attempt: u32,
-    /// Both streams to stderr, where stdout is for something else.
+    /// Whether both streams go to stderr, to keep stdout free.
     pub all_to_stderr: bool,
-    /// No remarks.
+    /// Whether remarks are suppressed.
     pub quiet: bool,
     /// Only lines that match.
     pub grep: Option<Pattern>,
-    /// Only lines that were written since.
+    /// The time before which lines are left out.
     pub since: Moment,
     /// Lines begin with the name of their task even if its job has no other.
     pub named: bool,

@@ -16,7 +16,7 @@ pub mod staging;
 pub mod sweep;
 pub mod words;
 
-/// Why a word isn't what it should be: one sentence, with the way out.
+/// A parse error: one sentence that says how to correct the word.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct Malformed(String);

@@ -42,7 +42,7 @@ pub enum Role {
     Renewer,
 }
 
-/// Why the authority can't do what it was asked for.
+/// A failure of the certificate authority.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// The text is none of the roles.
@@ -56,7 +56,7 @@ pub enum Problem {
     /// The host is neither an address nor a DNS name.
     #[error("the host `{0}` is neither an IP address nor a DNS name")]
     Host(String),
-    /// Nothing is ever overwritten: a key that is lost is lost.
+    /// The file exists, and is never overwritten: a lost key can't be recovered.
     #[error("`{0}` exists already; remove it or choose another folder")]
     Exists(PathBuf),
     /// There is no authority in that folder.
@@ -65,9 +65,9 @@ pub enum Problem {
     /// The authority's files are not what this program wrote.
     #[error("the certificate authority in `{path}` can't be read: {source}")]
     Authority {
-        /// Its folder.
+        /// The authority's folder.
         path: PathBuf,
-        /// What is wrong with it.
+        /// The underlying error.
         source: rcgen::Error,
     },
     /// No certificate could be made.
@@ -76,11 +76,11 @@ pub enum Problem {
     /// A file can't be read or written.
     #[error("can't {what} `{path}`: {source}")]
     File {
-        /// To read or to write.
+        /// The operation: read or write.
         what: &'static str,
-        /// Which file.
+        /// The file's path.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
 }
@@ -97,12 +97,12 @@ impl Problem {
     }
 }
 
-/// Where a certificate and its key were written.
+/// The paths of a certificate and its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Files {
     /// The certificate, PEM.
     pub cert: PathBuf,
-    /// Its key, PEM, readable by its owner alone.
+    /// The private key, PEM, readable by its owner alone.
     pub key: PathBuf,
 }
 
@@ -130,7 +130,7 @@ impl FromStr for Role {
     }
 }
 
-/// Makes a certificate authority in `dir`: `ca.pem`, and `ca.key`, which whoever holds it can be anyone with.
+/// Makes a certificate authority in `dir`: `ca.pem`, and `ca.key`, whose holder can impersonate anyone.
 ///
 /// # Errors
 ///
@@ -140,7 +140,7 @@ pub fn init_ca(dir: &Path) -> Result<Files, Problem> {
     refuse_existing(&files)?;
     let mut params = CertificateParams::default();
     params.distinguished_name = subject("authority", "millgrid certificate authority");
-    // Below it are issuers and renewers, and below them nothing that signs.
+    // The chain has at most one intermediate authority: an issuer or a renewer.
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(1));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     validity(&mut params, AUTHORITY_DAYS);
@@ -195,7 +195,7 @@ fn issue(
         Role::Coordinator | Role::Renewer => {
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
         }
-        // What an issuer signs is good for callers alone: nobody takes it for a coordinator.
+        // An issuer's certificates authenticate clients only, so none can pass for a coordinator's.
         Role::Worker | Role::Client | Role::Issuer => vec![ExtendedKeyUsagePurpose::ClientAuth],
     };
     params.use_authority_key_identifier_extension = true;
@@ -295,7 +295,7 @@ fn refuse_existing(files: &Files) -> Result<(), Problem> {
     }
 }
 
-/// The key first: a certificate without its key is of no use to anyone.
+/// Writes the key first: a certificate without its key is useless.
 fn write(dir: &Path, files: &Files, certificate: &str, key: &KeyPair) -> Result<(), Problem> {
     let failure = |path: &Path| {
         let path = path.to_owned();

@@ -1,7 +1,7 @@
-//! What `run` reads from its own standard input, on its way to the task's.
+//! Forwarding of the standard input of `run` to the task.
 //!
-//! The grid says from which byte on the task wants something. A task whose worker was lost begins anew, and wants all of it
-//! again. A file has it still; a pipe, which can be read only once, is kept in one without a name as far as there is room.
+//! The grid names the offset from which the task needs input. A task that restarts after a lost worker needs all of it
+//! again. A file is read again; a pipe is copied to an unnamed temporary file, as far as there is room.
 
 use std::{
     fs::File,
@@ -28,7 +28,7 @@ const PIECE_BYTES: usize = proto::limits::INPUT_PIECE_BYTES;
 const FULL: Duration = Duration::from_secs(1);
 /// No job takes longer than a century.
 const FOR_EVER: Duration = Duration::from_secs(100 * 365 * 86_400);
-/// So much of a pipe is kept for a task that begins anew.
+/// The most bytes of a pipe that are kept for a restarted task.
 const KEPT_BYTES: u64 = 1 << 30;
 
 /// Whether standard input is a pipe, a socket or a file: something that somebody may have meant for the task.
@@ -48,7 +48,7 @@ fn regular_file() -> Option<(File, u64)> {
 /// Forwards standard input for as long as the task may need it. If forwarding fails, the job is cancelled with the
 /// reason: its task would otherwise wait for ever, or take a part of the input for the whole.
 pub async fn send(grid: client::Grid, job_id: u64, quiet: bool) {
-    // Like the job's watch, it has no time limit.
+    // Like the job's watch, forwarding has no time limit.
     let grid = grid.until(Instant::now() + FOR_EVER);
     let Err(failure) = copy(&grid, job_id).await else { return };
     if let Failure::Grid(error) = &failure {
@@ -104,9 +104,9 @@ struct Source {
     /// A copy of the input, beginning at offset `kept_from`; `None` if no file could be created.
     kept: Option<File>,
     kept_from: u64,
-    /// So much of standard input is in the file.
+    /// The offset up to which standard input is in the file.
     kept_to: u64,
-    /// Where the newest piece begins; it is at hand whatever was kept.
+    /// The offset of the newest piece, which is available even if it could not be stored.
     newest_at: u64,
     newest: Bytes,
     ended: bool,

@@ -11,7 +11,7 @@ mod board;
 mod colour;
 mod config;
 mod destination;
-// All that needs Linux is behind this module.
+// All code that needs Linux is behind this module.
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
 mod diagnosis;

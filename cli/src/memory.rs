@@ -1,4 +1,4 @@
-//! What the command line remembers for its user from one call to the next: `~/.local/state/millgrid`.
+//! Per-user state that persists between commands: `~/.local/state/millgrid`.
 
 use std::{
     env,
@@ -17,12 +17,12 @@ pub fn folder() -> Option<PathBuf> {
     Some(base.or_else(|| set("HOME").map(|home| home.join(".local/state")))?.join("millgrid"))
 }
 
-/// Which cluster is behind which endpoint.
+/// The path where the cluster behind each endpoint is recorded.
 pub fn clusters() -> Option<PathBuf> {
     folder().map(|folder| folder.join("clusters"))
 }
 
-/// Which project files may say where jobs go.
+/// The path of the list of trusted project files.
 pub fn trusted() -> Option<PathBuf> {
     folder().map(|folder| folder.join("trusted.json"))
 }

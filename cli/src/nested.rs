@@ -1,4 +1,4 @@
-//! Jobs that a task submits and waits for: where that can never end, the task's log says so.
+//! A warning in a task's log when the task deadlocks by waiting for jobs that it submitted.
 
 use std::{convert::Infallible, future::pending, time::Duration};
 

@@ -1,8 +1,8 @@
 //! Signing in at a provider of identities (OpenID Connect): in a browser of this machine, or of another.
 //!
-//! What comes of it is an id token whose nonce names the key that a certificate is wanted for. The two ways to one are two
-//! requests each, and stand here as such: the crates for them bring URLs, dates and random numbers of their own along,
-//! and leave the part that takes care, who is listened to on this machine, to whoever uses them.
+//! The result is an id token whose nonce names the key to be certified. Both flows take two requests, and are written
+//! out here: the existing crates bring their own URL, date and random-number dependencies, and still leave the delicate
+//! part, the local listener, to their users.
 
 use std::{env, ffi::OsString};
 
@@ -18,12 +18,12 @@ use crate::{
 mod code;
 mod device;
 
-/// Where people sign in.
+/// The browser in which the user signs in.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Browser {
-    /// On this machine: this program opens an address.
+    /// A browser on this machine: this program opens an address.
     Here(OsString),
-    /// On another one, or on a telephone.
+    /// A browser on another machine or a phone.
     Elsewhere,
 }
 
@@ -77,7 +77,7 @@ async fn sign_in(
     code::token(&login, &browser).await
 }
 
-/// What a provider says of itself: OpenID Connect Discovery 1.0, section 3, and RFC 8628, section 4.
+/// A provider's metadata: OpenID Connect Discovery 1.0, section 3, and RFC 8628, section 4.
 #[derive(Debug, Deserialize)]
 struct Provider {
     issuer: String,
@@ -97,7 +97,7 @@ struct Login<'a> {
     tell: Tell<'a>,
 }
 
-/// Why the provider gives no token.
+/// The reason why the provider gave no token.
 #[derive(Debug)]
 enum NoToken {
     Said(Problem),

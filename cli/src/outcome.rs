@@ -1,13 +1,13 @@
-//! What a job's end means for the exit code (interfaces, section 2: the first column of the table).
+//! The exit code for an ended job (interfaces, section 2: the first column of the table).
 
 use proto::v1::{Cause, Job, JobState, Task, TaskState};
 
-/// How something ended, for the one who waited.
+/// The outcome of an awaited job or task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Outcome {
     /// Everything succeeded.
     Succeeded,
-    /// The grid failed, or somebody stopped it: nothing failed by itself.
+    /// The grid failed or the work was stopped; no task failed by itself.
     Grid,
     /// A task failed by itself, with this exit code.
     Own(u8),
@@ -136,7 +136,7 @@ mod tests {
             ..job(JobState::Failed, Cause::WorkerLost, None, 0)
         };
         check(&lost, 125);
-        // Cancelled while its first tasks had succeeded.
+        // The job was cancelled after its first tasks had succeeded.
         check(&job(JobState::Cancelled, Cause::ExitCode, Some(0), 0), 125);
     }
 

@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::{colour, failure::Failure, globals::Format, table::Table, terminal, view::Row};
 
-/// Where results go, and how.
+/// The writer of results in the chosen format.
 #[derive(Debug, Clone, Copy)]
 pub struct Formatter {
     format: Option<Format>,
@@ -16,7 +16,7 @@ pub struct Formatter {
 }
 
 impl Formatter {
-    /// With the format that was asked for; none: a table.
+    /// A formatter for the requested format; a table by default.
     pub fn new(format: Option<Format>) -> Self {
         Self { format, cost: false }
     }
@@ -31,7 +31,7 @@ impl Formatter {
         self.format.unwrap_or(Format::Table)
     }
 
-    /// Whether people read stdout.
+    /// Whether stdout is a terminal.
     pub fn on_terminal(self) -> bool {
         io::stdout().is_terminal()
     }
@@ -51,7 +51,7 @@ impl Formatter {
         }
     }
 
-    /// One thing that is a row: an object in JSON, a list of one elsewhere.
+    /// Writes one row: an object in JSON, a list of one in other formats.
     pub fn row<T: Row>(self, row: &T, screen: impl FnOnce() -> String) -> Result<(), Failure> {
         match self.format() {
             Format::Csv => self.rows(std::slice::from_ref(row)),
@@ -59,7 +59,7 @@ impl Formatter {
         }
     }
 
-    /// Things that the command line named: in JSON a single one is an object, not a list of one.
+    /// Writes objects that the command line named: in JSON a single one is an object, not a list of one.
     pub fn named<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match (self.format(), rows) {
             (Format::Json, [only]) => line(&json(only)?),
@@ -67,12 +67,12 @@ impl Formatter {
         }
     }
 
-    /// Things that a verb has changed: as [`Self::named`], but only if a format was asked for.
+    /// Writes objects that a verb has changed: as [`Self::named`], but only if a format was asked for.
     pub fn changed<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         if self.asked().is_some() { self.named(rows) } else { Ok(()) }
     }
 
-    /// A list.
+    /// Writes a list.
     pub fn rows<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match self.format() {
             Format::Json => line(&json(&rows)?),
@@ -107,7 +107,7 @@ pub struct Part {
 }
 
 impl Part {
-    /// Nothing is written yet.
+    /// Begins a list, without writing anything yet.
     pub fn new(output: Formatter) -> Self {
         Self { output, begun: false, widths: Vec::new() }
     }

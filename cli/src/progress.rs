@@ -1,4 +1,4 @@
-//! A bar on stderr while something is waited for, when people look at it.
+//! A progress bar on stderr, if that is a terminal.
 
 use std::{collections::BTreeMap, io::IsTerminal};
 
@@ -12,7 +12,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// Hidden when stderr is no terminal, or when nobody wants it.
+    /// A bar, which is hidden unless it is wanted and stderr is a terminal.
     pub fn new(wanted: bool) -> Self {
         let shown = wanted && has_terminal();
         let target = if shown { ProgressDrawTarget::stderr() } else { ProgressDrawTarget::hidden() };
@@ -23,7 +23,7 @@ impl Progress {
         Self { bar, jobs: BTreeMap::new() }
     }
 
-    /// A job has changed.
+    /// Updates the bar for a changed job.
     pub fn see(&mut self, job: &Job) {
         let counts = job.tasks.unwrap_or_default();
         let ended = counts.succeeded + counts.failed + counts.cancelled + counts.skipped;

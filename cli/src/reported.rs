@@ -1,5 +1,5 @@
-//! What running tasks have reported by `progress` and `notify`, for the verbs that show it. It is an extra: where the leader
-//! doesn't tell it in time, they go on without.
+//! The reports that running tasks make by `progress` and `notify`. Reports are optional: if the leader doesn't answer
+//! in time, verbs go on without them.
 
 use std::{convert::Infallible, future::pending, io::Write, time::Duration};
 
@@ -28,7 +28,7 @@ pub async fn fill(grid: &client::Grid, jobs: &mut [Job]) {
     }
 }
 
-/// What one task has reported, in words.
+/// One task's report, as text.
 pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
     if outcome::task_ended(task) {
         return None;

@@ -25,7 +25,7 @@ const SAMPLE_BYTES: usize = 2048;
 /// A sample that takes longer is left out.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Use and samples of logs. A log that the caller may not read, or that is out of reach, has no sample.
+/// Fetches usage and log samples. A log that the caller may not read, or that is out of reach, has no sample.
 pub async fn gather(grid: &client::Grid, job: &Job) -> Result<Review, Failure> {
     let indexes =
         review::largest_first(job).into_iter().take(SAMPLES).filter_map(|group| group.indexes.first().copied());

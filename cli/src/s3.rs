@@ -29,7 +29,7 @@ pub struct Location {
 }
 
 impl Location {
-    /// None for what is not on S3.
+    /// Parses an S3 URL; `None` for any other location.
     pub fn parse(text: &str) -> Result<Option<Self>, Failure> {
         let Some(rest) = text.strip_prefix("s3://") else { return Ok(None) };
         let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
@@ -39,7 +39,7 @@ impl Location {
         Ok(Some(Self { bucket: bucket.to_owned(), key: key.to_owned() }))
     }
 
-    /// Whether it stands for all below it.
+    /// Whether the location is a prefix rather than one object.
     pub fn is_prefix(&self) -> bool {
         self.key.is_empty() || self.key.ends_with('/')
     }
@@ -63,8 +63,8 @@ pub struct Store {
 }
 
 impl Store {
-    /// Configured by the environment, else, with the context `dev`, by the grid that it stands for; connects when it is
-    /// used.
+    /// A client configured by the environment, or else by the local grid of the context `dev`; it connects on first
+    /// use.
     pub async fn connect(dev: bool) -> Self {
         let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
         let access = if dev && !own { crate::dev::s3_access() } else { None };

@@ -1,4 +1,4 @@
-//! What every verb works with: the options, the configuration, and a way to the grid.
+//! The context of every verb: the options, the configuration, and the grid's client.
 
 mod renewal;
 
@@ -20,16 +20,16 @@ use crate::{
     view::times,
 };
 
-/// In the place of no limit.
+/// A timeout that stands for no limit.
 const YEARS: Duration = Duration::from_secs(10 * 365 * 86_400);
 
 /// The surroundings of one verb.
 pub struct Scope {
-    /// As given.
+    /// The global options, as given.
     pub globals: Globals,
-    /// Joined from all sources.
+    /// The configuration, merged from all sources.
     pub config: Config,
-    /// Where results go.
+    /// The writer of results in the chosen format.
     pub output: Formatter,
     started: Instant,
 }

@@ -1,7 +1,7 @@
-//! The commands of Slurm, for tools and fingers that know them: one program that acts by the name it is called by.
+//! The commands of Slurm, for tools and users that know them: one program that acts by the name it is called by.
 //!
-//! What such a command says on stdout, and how it exits, is what Slurm's own does; `e2e/slurm/` has its answers. Options
-//! without a meaning here are named on stderr.
+//! Stdout and exit codes match those of Slurm's own commands, recorded in `e2e/slurm/`. Options without a meaning here
+//! are named on stderr.
 
 mod accounting;
 mod accounts;
@@ -84,7 +84,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     if let Some(syntax) = all.iter().find(|syntax| wants_help && syntax.program == name) {
         return crate::output::line(&syntax.help()).map(|()| 0);
     }
-    // A step of a job becomes its program, for which threads would be in the way.
+    // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {
         "srun" => match step::inside(words)? {
             step::Ran::Ended(code) => return Ok(code),
@@ -109,7 +109,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     })
 }
 
-/// What the caller is called on this machine: tools ask for the jobs of that name.
+/// The caller's local user name: tools ask for the jobs of that name.
 pub fn own_name() -> String {
     let named =
         ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
@@ -124,7 +124,7 @@ fn listed_name() -> Option<String> {
     fields.find(|fields| fields.get(2) == Some(&own.as_str())).map(|fields| fields[0].to_owned())
 }
 
-/// Which grid is meant: from the environment and the configuration alone, since Slurm's options don't say it.
+/// The global options, from the environment and the configuration alone: Slurm's options don't name a grid.
 fn globals() -> Result<Globals, Failure> {
     let parser = Globals::augment_args(clap::Command::new("slurm").no_binary_name(true));
     let matches = parser.try_get_matches_from(Vec::<OsString>::new());

@@ -21,9 +21,9 @@ const STATE_WIDTH: usize = "succeeded".len();
 /// Cells without control characters.
 #[derive(Debug, Clone, Default)]
 pub struct Table {
-    /// One for each column.
+    /// The header of each column.
     pub headers: Vec<&'static str>,
-    /// Each has a cell for each header.
+    /// Each row has a cell for each header.
     pub rows: Vec<Vec<String>>,
 }
 

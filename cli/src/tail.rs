@@ -37,7 +37,7 @@ pub struct Tail {
     /// Whole lines, but for the last one perhaps.
     pub content: Vec<u8>,
     lost_bytes: u64,
-    /// The offset behind them.
+    /// The offset behind the lines.
     end: i64,
 }
 
@@ -74,7 +74,7 @@ pub async fn read(
     }
 }
 
-/// Where the last lines begin; a last line without a newline is one.
+/// The offset of the last lines; a final line without a newline counts.
 fn cut(content: &[u8], lines: usize) -> usize {
     let body = content.strip_suffix(b"\n").unwrap_or(content);
     if lines == 0 {

@@ -48,7 +48,7 @@ pub struct Targets {
     yes: bool,
 }
 
-/// The jobs that were meant.
+/// The selected jobs.
 pub struct Chosen {
     /// Numbers with the tasks of each (none: all). Selectors keep their order; filters give the newest first, so that
     /// dependents come before what they depend on.
@@ -134,8 +134,8 @@ fn confirm(verb: &str, listed: &[Job], count: usize) -> Result<(), Failure> {
 impl Chosen {
     /// Changes each job, writes the results for programs that asked for them, and returns the exit code.
     ///
-    /// The first failure ends it, unless filters found the jobs: any of those may have changed since, so a refusal is reported,
-    /// decides the exit code, and keeps no other job from being changed.
+    /// The first failure ends the command, unless filters found the jobs: any of those may have changed since, so a
+    /// refusal is reported, decides the exit code, and keeps no other job from being changed.
     pub async fn change(
         self,
         scope: &Scope,

@@ -11,9 +11,9 @@ use unicode_width::UnicodeWidthStr;
 /// The size of a terminal, in characters.
 #[derive(Debug, Clone, Copy)]
 pub struct Size {
-    /// At least 1.
+    /// The width, at least 1.
     pub columns: usize,
-    /// At least 1.
+    /// The height, at least 1.
     pub lines: usize,
 }
 

@@ -1,4 +1,4 @@
-//! What JSON, tables and CSV show: hand-written views of the API's messages, with the names and the order of
+//! The data of JSON, tables and CSV: hand-written views of the API's messages, with the names and the order of
 //! interfaces.md, section 2. Every field is always there; what isn't known is null.
 
 use serde::Serialize;
@@ -37,7 +37,7 @@ mod tests;
 /// A column of a table: its header, and the cell of a row.
 pub type Column<T> = (&'static str, fn(&T) -> String);
 
-/// Something that stands in a list.
+/// A view that can be a row of a list.
 pub trait Row: Serialize + Sized + 'static {
     /// The columns of the usual table.
     const TABLE: &'static [Column<Self>];
@@ -52,12 +52,12 @@ pub trait Row: Serialize + Sized + 'static {
     }
 }
 
-/// None for what the API leaves empty.
+/// The text, or `None` if the API leaves it empty.
 pub fn text(value: &str) -> Option<String> {
     (!value.is_empty()).then(|| value.to_owned())
 }
 
-/// None for zero, which means that there is no limit.
+/// The value, or `None` for zero, which means that there is no limit.
 pub fn some<T: PartialEq + Default>(value: T) -> Option<T> {
     (value != T::default()).then_some(value)
 }
@@ -82,7 +82,7 @@ pub fn pairs(labels: &std::collections::BTreeMap<String, String>) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
 
-/// A dash for what isn't known.
+/// A dash for an unknown value.
 pub fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or("-".to_owned(), |value| value.to_string())
 }

@@ -16,7 +16,7 @@ const MAX_SIZE: usize = 8;
 /// An instance is listed as pending for so long after its launch, and as terminating after its end.
 const TRANSITION: Duration = Duration::from_secs(12);
 
-/// What has happened to an instance since the last look.
+/// A change of an instance since the last poll.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Change {
     /// The instance with this id boots.
@@ -29,9 +29,9 @@ pub enum Change {
 struct Groups {
     /// The group of each running instance, by instance id.
     instances: BTreeMap<String, String>,
-    /// By id: its group, its last passing state, and when that began.
+    /// By instance id: the group, the last transitional state, and the time at which that began.
     transitions: BTreeMap<String, (String, &'static str, Instant)>,
-    /// By client token: what a launch gave.
+    /// The answer to each launch, by client token.
     launches: BTreeMap<String, String>,
     desired: BTreeMap<String, usize>,
     /// The groups that have no capacity.
@@ -75,7 +75,7 @@ impl AutoScaling {
         self.groups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A group has no capacity, or has some again.
+    /// Sets whether a group is out of capacity.
     pub fn empty(&self, group: &str, is_empty: bool) {
         let mut groups = self.groups();
         if is_empty {
@@ -94,17 +94,17 @@ impl AutoScaling {
         groups.begin(&group);
     }
 
-    /// What has happened since the last call.
+    /// The changes since the last call.
     pub fn changes(&self) -> Vec<Change> {
         std::mem::take(&mut self.groups().changes)
     }
 
-    /// How many launches were asked for by `LaunchInstances`.
+    /// The number of launches requested by `LaunchInstances`.
     pub fn launches(&self) -> usize {
         self.groups().launches.len()
     }
 
-    /// The instances that run, and how many there are to be.
+    /// The numbers of running and of desired instances.
     pub fn counts(&self) -> (usize, usize) {
         let groups = self.groups();
         (groups.instances.len(), groups.desired.values().sum())
@@ -199,7 +199,7 @@ impl Groups {
         if self.desired[group] >= MAX_SIZE {
             return Err(format!("the requested capacity would exceed the group's max size of {MAX_SIZE}"));
         }
-        // One zone never has any: the next is to be asked.
+        // One zone never has capacity, so the caller must try the next.
         let answer = if self.empty.contains(group) || zone == ZONES[1] {
             let code = "<ErrorCode>InsufficientInstanceCapacity</ErrorCode>";
             format!("<Errors><member><AvailabilityZone>{zone}</AvailabilityZone>{code}</member></Errors>")

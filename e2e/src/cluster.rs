@@ -32,14 +32,14 @@ use crate::{
 /// The worker of every cluster.
 const WORKER: &str = "worker-1";
 
-/// Where each coordinator serves, on an address of its own: clients and workers, peers, metrics, load balancers.
+/// Each coordinator's ports, on an address of its own: clients and workers, peers, metrics, load balancers.
 const PORTS: [u16; 4] = [23_070, 23_170, 23_270, 23_370];
 
-/// Where the processes of a cluster are.
+/// The network that a cluster's processes run on.
 pub enum Hosting {
-    /// On the loopback interface, each coordinator with an address of its own.
+    /// Processes run on the loopback interface, each coordinator with an address of its own.
     Loopback,
-    /// On hosts `c1`, `c2`, `c3`, `worker-1` and `client`, and others that have nothing but `millgrid`.
+    /// Processes run on hosts `c1`, `c2`, `c3`, `worker-1` and `client`, and others that have nothing but `millgrid`.
     Network(Network),
 }
 
@@ -110,12 +110,12 @@ impl Cluster {
         }
     }
 
-    /// A variable of one program's environment, from its next start on.
+    /// Sets a variable of one program's environment, from its next start on.
     pub fn set(&mut self, name: &str, variable: &str, value: impl Into<String>) {
         self.environments.entry(name.to_owned()).or_default().push((variable.to_owned(), value.into()));
     }
 
-    /// The same for a key of the three coordinators, named without `MILLGRID_COORDINATOR_`.
+    /// Sets a key of the three coordinators, named without `MILLGRID_COORDINATOR_`.
     pub fn set_all(&mut self, key: &str, value: &str) {
         COORDINATORS.iter().for_each(|name| self.set(name, &format!("MILLGRID_COORDINATOR_{key}"), value));
     }
@@ -158,7 +158,7 @@ impl Cluster {
     #[track_caller]
     pub fn start(&mut self) {
         COORDINATORS.iter().for_each(|name| self.start_one(name));
-        // Repeated until all three listen, which is safe.
+        // The bootstrap is safely repeated until all three coordinators listen.
         until("the cluster is bootstrapped", ELECTED, || self.millgrid(["cluster", "bootstrap"]).code == 0);
         self.leader();
     }
@@ -210,7 +210,7 @@ impl Cluster {
         kill_process(Pid::from_child(child), Signal::TERM).unwrap();
     }
 
-    /// What a coordinator answers to a load balancer that asks for `path`: the status and the text; none if it doesn't.
+    /// The status and text of a coordinator's answer to a health check of `path`; `None` without an answer.
     pub fn health(&self, name: &str, path: &str) -> Option<(u16, String)> {
         let mut stream =
             self.place.on(name, || TcpStream::connect((self.addresses[name], self.ports(name)[3]))).ok()?;
@@ -239,7 +239,7 @@ impl Cluster {
         status.code().or(status.signal().map(|signal| 128 + signal)).unwrap()
     }
 
-    /// What a process wrote on stdout and stderr, since the cluster began.
+    /// A process's stdout and stderr since the cluster began.
     pub fn log(&self, name: &str) -> String {
         fs::read_to_string(self.log_file(name)).unwrap_or_default()
     }
@@ -249,7 +249,7 @@ impl Cluster {
         self.folder().join(name)
     }
 
-    /// The network that it is on.
+    /// The cluster's network.
     #[track_caller]
     pub fn network(&self) -> &Network {
         match &self.place {
@@ -373,7 +373,7 @@ impl Drop for Cluster {
             }
         }
         for child in self.processes.values_mut() {
-            // An error means that it has ended.
+            // An error means that the process has ended.
             let _ = child.kill();
             let _ = child.wait();
         }

@@ -1,4 +1,4 @@
-//! What a test does and asks through `millgrid`, however its grid was set up.
+//! Test helpers that call `millgrid`, however the grid was set up.
 
 use std::{
     ffi::OsStr,
@@ -16,10 +16,10 @@ use crate::{Finished, bare_millgrid, eventually, text, until};
 /// The coordinators that every grid begins with.
 pub const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 
-/// By then members that can reach each other have a leader.
+/// The timeout for connected members to elect a leader.
 pub(crate) const ELECTED: Duration = Duration::from_secs(15);
 
-/// By then replicas that can reach each other have applied the same.
+/// The timeout for connected replicas to apply the same entries.
 const AGREE: Duration = Duration::from_secs(15);
 
 /// A grid as its user sees it: the command line, and the folder that it works in.
@@ -40,7 +40,7 @@ pub trait CommandLine {
         command
     }
 
-    /// Where commands run.
+    /// The working directory of commands.
     fn work(&self) -> PathBuf {
         self.folder().join("work")
     }
@@ -116,7 +116,7 @@ pub trait CommandLine {
         self.millgrid(["logs", &id.to_string()]).ok().stdout
     }
 
-    /// Why a job waits: the names of the reasons that `explain` gives.
+    /// The names of the reasons that `explain` gives for a job's wait.
     #[track_caller]
     fn reasons(&self, id: u64) -> Vec<String> {
         let explanation = self.json(&["explain", &id.to_string()]);
@@ -129,7 +129,7 @@ pub trait CommandLine {
         self.json(&["worker", "show", name])
     }
 
-    /// What `cluster status` says of each coordinator; empty while no coordinator answers.
+    /// The members in `cluster status`; empty while no coordinator answers.
     fn members(&self) -> Vec<Value> {
         let status = self.millgrid(["cluster", "status", "-o", "json", "--timeout", "10s"]);
         if status.code == 0 { status.json()["members"].as_array().unwrap().clone() } else { Vec::new() }

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::{Value, json};
 
-/// What the service has seen, and how it answers.
+/// The requests that the service has received, and its failure mode.
 #[derive(Debug, Default)]
 pub struct Received {
     /// Whether every request for events is refused. Otherwise every third entry is throttled.
@@ -26,7 +26,7 @@ pub struct EventBridge {
 }
 
 impl EventBridge {
-    /// The one bus that it has.
+    /// The service's only event bus.
     pub const BUS: &str = "arn:aws:events:eu-west-3:123456789012:event-bus/lab";
 
     /// Serves until the test's process ends.
@@ -42,7 +42,7 @@ impl EventBridge {
         Self { url, received }
     }
 
-    /// Where it listens.
+    /// The service's URL.
     pub fn url(&self) -> &str {
         &self.url
     }

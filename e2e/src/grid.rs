@@ -23,7 +23,7 @@ use crate::{
     programs::Environment,
 };
 
-/// What `down` may take, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
+/// The timeout of `down`, with room for a busy machine; the promise is 3 s and is tested where nothing else runs.
 const DOWN: Duration = Duration::from_secs(10);
 
 /// Tests that measure wait here until they are alone.
@@ -32,7 +32,7 @@ static ROOM: RwLock<()> = RwLock::new(());
 /// The grid that several tests use at a time; it ends with the last of them.
 static SHARED: Mutex<Weak<Grid>> = Mutex::new(Weak::new());
 
-/// How a grid is started.
+/// The options for starting a grid.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// `--workers`.

@@ -1,4 +1,4 @@
-//! As much of an HTTP server as the stand-ins for AWS's services need.
+//! A minimal HTTP server for the stand-ins of AWS's services.
 
 use std::{
     io::{BufRead, BufReader, Read, Write},

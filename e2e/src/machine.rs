@@ -11,7 +11,7 @@ use std::{
 
 use crate::{CommandLine, Grid, Running, bare, disk::Disk, processes::kill_processes_of, until};
 
-/// A worker has joined by then.
+/// The timeout for a worker to join.
 const JOINED: Duration = Duration::from_secs(30);
 /// Tasks see the files of the test.
 const AS_WORKER: &str = "task_users = 'none'\n";
@@ -21,7 +21,7 @@ pub struct Machine {
     folder: PathBuf,
     environment: Vec<(&'static str, String)>,
     agent: Option<Child>,
-    /// Unmounted after the processes have ended.
+    /// The disk, which is unmounted after the processes have ended.
     _disk: Option<Disk>,
     /// See [`Self::start_sandboxed_after`]; empty: the agent is started directly.
     prelude: String,
@@ -47,14 +47,14 @@ impl Machine {
         Some(machine)
     }
 
-    /// Starts one that requires the sandbox, beside a [`Grid::start_sandboxed`], and waits until it has joined. It has the
-    /// label `machine=NAME` and perhaps a small disk, as above.
+    /// Starts a machine that requires the sandbox, beside a [`Grid::start_sandboxed`], and waits until it has joined.
+    /// It has the label `machine=NAME` and perhaps a small disk, as above.
     #[track_caller]
     pub fn start_sandboxed(grid: &Grid, name: &str, extra: &str, disk_mib: Option<u64>) -> Option<Self> {
         Self::start_sandboxed_after("", grid, name, extra, disk_mib)
     }
 
-    /// The same from a shell that runs `prelude` first, in a mount namespace of its own.
+    /// Like `start_sandboxed`, from a shell that runs `prelude` first, in a mount namespace of its own.
     #[track_caller]
     pub fn start_sandboxed_after(
         prelude: &str,
@@ -97,7 +97,7 @@ impl Machine {
         self.start_agent();
     }
 
-    /// The same with a new copy of the worker's program, as after an upgrade; the path of that copy.
+    /// Restarts the agent from a new copy of its program, as after an upgrade; returns the path of that copy.
     #[track_caller]
     pub fn upgrade(&mut self) -> PathBuf {
         let copy = self.folder.join("millgrid-worker");
@@ -154,7 +154,7 @@ impl Machine {
         self.agent = Some(command.spawn().unwrap());
     }
 
-    /// Its worker's state directory.
+    /// The worker's state directory.
     pub fn state(&self) -> PathBuf {
         self.folder.join("state")
     }
@@ -169,7 +169,7 @@ impl Machine {
         fs::read_to_string(self.state().join("keeper.pid")).unwrap().trim().parse().unwrap()
     }
 
-    /// What its worker wrote on stderr.
+    /// The worker's stderr.
     pub fn log(&self) -> String {
         fs::read_to_string(self.folder.join("worker.log")).unwrap_or_default()
     }
@@ -181,7 +181,7 @@ impl Drop for Machine {
             eprintln!("--- {}\n{}", self.folder.display(), self.log());
         }
         if let Some(agent) = &mut self.agent {
-            // An error means that it has ended.
+            // An error means that the process has ended.
             let _ = agent.kill();
             let _ = agent.wait();
         }

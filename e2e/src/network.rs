@@ -1,6 +1,6 @@
 //! Machines on a network of their own: namespaces that a test makes, joined by one switch, with cuts between them.
 //!
-//! Nothing of it is in the system's own namespace, and all of it goes with the [`Network`].
+//! The system's own namespace is untouched, and dropping the [`Network`] removes all the others.
 
 use std::{
     collections::BTreeSet,
@@ -19,7 +19,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::permission::skip;
 
-/// Where `ip netns` keeps its names.
+/// The folder in which `ip netns` keeps its names.
 const NAMES: &str = "/run/netns";
 
 /// The prefix of namespace names; the test's pid follows it.
@@ -37,7 +37,7 @@ const NOBODY: &str = "02:00:00:00:de:ad";
 /// A probe that has not arrived within this time counts as lost.
 const ARRIVAL: Duration = Duration::from_millis(100);
 
-/// By then a network that is whole lets everything through.
+/// The timeout for a network without cuts to deliver all probes.
 const WHOLE: Duration = Duration::from_secs(5);
 
 /// Hosts on one switch that see each other and nothing else.
@@ -107,8 +107,8 @@ impl Network {
         inside(&self.namespace(name), act)
     }
 
-    /// From now on nothing that one of `from` sends to one of `to` arrives. No sender is told, as it is when a cable
-    /// is pulled behind the next switch; what goes the other way arrives as before.
+    /// Silently drops all packets from the hosts `from` to the hosts `to`, as when a cable is pulled behind the next
+    /// switch. The other direction is not affected.
     #[track_caller]
     pub fn cut(&self, from: &[&str], to: &[&str]) {
         let mut pairs = Vec::new();
@@ -177,7 +177,7 @@ impl Network {
         }
     }
 
-    /// From whom to whom datagrams arrived.
+    /// The senders and receivers of the datagrams that arrived.
     fn arrived(&self) -> BTreeSet<(Ipv4Addr, Ipv4Addr)> {
         let mut pairs = BTreeSet::new();
         for to in &self.hosts {

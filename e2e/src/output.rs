@@ -1,4 +1,4 @@
-//! What a command said and how it ended.
+//! The output and exit code of a command.
 
 use std::{
     io::Read,
@@ -14,13 +14,13 @@ use serde_json::Value;
 
 use crate::wait;
 
-/// No command is waited for longer; then it is killed.
+/// The timeout after which a command is killed.
 const LIMIT: Duration = Duration::from_secs(180);
 
 /// A command that ended.
 #[derive(Debug, Clone)]
 pub struct Finished {
-    /// As a shell says it: the exit code, or 128 and the signal.
+    /// The exit code as a shell reports it: 128 plus the signal, if one ended the command.
     pub code: i32,
     /// The whole standard output.
     pub stdout: String,
@@ -105,7 +105,7 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts it; whatever of its output is piped is collected.
+    /// Starts the command, and collects its piped output.
     pub fn start(command: &mut Command) -> Self {
         let arguments: Vec<_> = command.get_args().map(|argument| argument.to_string_lossy()).collect();
         let text = format!("millgrid {}", arguments.join(" "));
@@ -116,7 +116,7 @@ impl Running {
         Self { child, command: text, start, stdout, stderr }
     }
 
-    /// Whether it has not ended.
+    /// Whether the command has not ended.
     pub fn is_running(&mut self) -> bool {
         self.child.try_wait().unwrap().is_none()
     }
@@ -126,7 +126,7 @@ impl Running {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits until it ended by itself.
+    /// Waits until the command ended by itself.
     #[track_caller]
     pub fn ends_within(&mut self, limit: Duration) {
         let command = self.command.clone();

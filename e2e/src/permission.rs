@@ -1,4 +1,4 @@
-//! What some tests need and not every machine permits.
+//! Skipping tests that need privileges which the machine doesn't grant.
 
 /// Says that a test is skipped, and why; under `CI=true`, where everything is tested, it fails instead.
 #[track_caller]

@@ -21,7 +21,7 @@ pub fn kill_processes_of(folder: &Path) {
     loop {
         let found = find(folder);
         for pid in found.iter().filter_map(|(pid, _)| Pid::from_raw(i32::try_from(*pid).ok()?)) {
-            // An error means that it ended meanwhile.
+            // An error means that the process ended meanwhile.
             let _ = kill_process(pid, Signal::KILL);
         }
         if found.is_empty() || start.elapsed() >= Duration::from_secs(5) {

@@ -7,7 +7,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// What `dev env` says: how to reach a grid.
+/// The variables from `dev env`, by which a grid is reached.
 #[derive(Debug, Clone, Default)]
 pub struct Environment(BTreeMap<String, String>);
 

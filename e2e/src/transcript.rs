@@ -5,14 +5,14 @@
 pub struct Block {
     /// The line of its fence in the file, from 1.
     pub line: usize,
-    /// Its commands, in order.
+    /// The block's commands, in order.
     pub steps: Vec<Step>,
 }
 
 /// A command and what it prints.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Step {
-    /// Without the prompt.
+    /// The command, without the prompt.
     pub command: String,
     /// Lines; `...` stands for any number of them, and inside a line for any text.
     pub expected: Vec<String>,

@@ -1,5 +1,5 @@
-//! What a stranger can send to a coordinator: a load balancer's header, a certificate, a chain of them, and a request
-//! for one with any proof. The first byte says which.
+//! Unauthenticated input to a coordinator: a load balancer's header, a certificate, a chain of them, and a request for
+//! one with any proof. The first byte says which.
 
 use std::{
     sync::LazyLock,

@@ -1,4 +1,4 @@
-//! What arrives on the keeper's socket, and on the agent's end of it.
+//! Messages on both ends of the keeper's socket.
 
 use prost::Message;
 use worker_keeper::{

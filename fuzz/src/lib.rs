@@ -1,7 +1,7 @@
-//! What comes from outside, as a fuzzer sees it: a target takes any bytes, and may neither panic nor take long.
+//! Fuzz targets for external input: a target takes any bytes, and may neither panic nor take long.
 //!
-//! `cargo xtask fuzz` runs one for as long as it is told, led by the ways that bytes find through the code; the tests of
-//! this crate run each for a moment without that.
+//! `cargo xtask fuzz` runs a target for a given time, guided by coverage; the tests of this crate run each target
+//! briefly without that guidance.
 
 mod calls;
 mod door;
@@ -14,9 +14,9 @@ mod texts;
 /// A fuzz target: code that reads untrusted bytes.
 #[derive(Clone, Copy)]
 pub struct Target {
-    /// As for `cargo xtask fuzz NAME`.
+    /// The name for `cargo xtask fuzz NAME`.
     pub name: &'static str,
-    /// Reads the bytes, and panics where what came of them is wrong.
+    /// Processes the bytes, and panics if the result is wrong.
     pub run: fn(&[u8]),
     /// Bytes to begin with: well-formed ones, which random changes spoil in interesting places.
     pub seeds: fn() -> Vec<Vec<u8>>,

@@ -5,10 +5,10 @@ use std::{path::Path, sync::LazyLock};
 
 use fuzz::{TARGETS, Target};
 
-/// Which target.
+/// The variable that names the target.
 const VARIABLE: &str = "FUZZ_TARGET";
 
-/// Where the target's first inputs go.
+/// The variable that names the folder for the seed corpus.
 const CORPUS: &str = "FUZZ_CORPUS";
 
 static TARGET: LazyLock<Target> = LazyLock::new(|| {

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use mutatis::Session;
 
-/// How long each target runs.
+/// The run time of each target.
 const TIME: Duration = Duration::from_secs(3);
 /// No input may take longer.
 const SLOW: Duration = Duration::from_secs(1);

@@ -11,12 +11,12 @@ pub const VERSION: u8 = 1;
 /// An entry never exceeds this many bytes, so that one command can't delay heartbeats.
 pub const MAX_BYTES: usize = 1 << 20;
 
-/// Why an entry can't be read. A replica stops at such an entry: skipping it would make the replica's state diverge.
+/// An error in reading an entry. A replica stops there: skipping the entry would make its state diverge.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unreadable {
-    /// Written by a release with another format.
+    /// The entry was written by a release with another format.
     Version(u8),
-    /// Not an entry at all.
+    /// The bytes are not an entry.
     Malformed,
     /// A command or a field that this release doesn't know.
     Unknown,

@@ -2,23 +2,23 @@
 
 use crate::{reserved::decoded, v1::Folders};
 
-/// What is done with an object.
+/// The kind of access to an object.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Use {
-    /// It is an input.
+    /// The object is an input.
     Read,
-    /// It is an output.
+    /// The object is an output.
     Write,
 }
 
 impl Folders {
-    /// The folders in which this is allowed.
+    /// The folders in which this access is allowed.
     pub fn open_to(&self, wanted: Use) -> impl Iterator<Item = &str> {
         let read_only = self.read.iter().filter(move |_| wanted == Use::Read);
         self.write.iter().chain(read_only).map(String::as_str)
     }
 
-    /// Whether this is allowed for an object, or for all objects below a prefix.
+    /// Whether this access is allowed for an object, or for all objects below a prefix.
     pub fn allow(&self, wanted: Use, url: &str) -> bool {
         // Amazon takes `..` literally, but other stores and proxies follow it.
         let stays = |rest: &str| decoded(rest).split(|byte| b"/\\".contains(byte)).all(|part| part != b"..");

@@ -10,7 +10,7 @@ pub const ORGANIZATION: &str = "millgrid";
 /// The organizational unit of an authority that signs the certificates of one coordinator.
 pub const RENEWER: &str = "renewer";
 
-/// What the SHA-256 is taken of that binds a proof to one grid and one public key, so that it is good for nothing else.
+/// The bytes whose SHA-256 binds a proof to one grid and one public key, so that it is valid for nothing else.
 pub fn bound_to(cluster_id: &str, public_key: &[u8]) -> Vec<u8> {
     [cluster_id.as_bytes(), &[0], public_key].concat()
 }

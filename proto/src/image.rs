@@ -16,11 +16,11 @@ const DOCKER_HUB: &str = "registry-1.docker.io";
 /// A parsed reference.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Reference {
-    /// Where the image is kept.
+    /// The image's repository.
     pub location: Location,
-    /// Ignored when there is a digest.
+    /// The tag, ignored when there is a digest.
     pub tag: Option<String>,
-    /// Present when the reference is pinned.
+    /// The digest, present when the reference is pinned.
     pub digest: Option<Digest>,
 }
 
@@ -31,7 +31,7 @@ pub enum Location {
     Registry {
         /// The host name, with its port if the reference gives one.
         host: String,
-        /// E.g. `library/debian`.
+        /// The repository's name, e.g. `library/debian`.
         name: String,
     },
     /// An image layout on S3: `s3://bucket/folder`, without a slash at the end.

@@ -1,4 +1,4 @@
-//! Which labels a worker may give itself, and which its certificate has to name.
+//! The labels that a worker may give itself, and those that its certificate has to name.
 
 use std::collections::BTreeMap;
 

@@ -30,7 +30,7 @@ pub const LABEL_BYTES: usize = 256;
 pub const REQUEST_ID_BYTES: usize = 256;
 /// Request ids that are kept (interfaces, section 2).
 pub const REQUEST_IDS: usize = 16_000_000;
-/// How long a request id is kept, in milliseconds of log time: 24 h.
+/// The retention of a request id, in milliseconds of log time: 24 h.
 pub const REQUEST_ID_MS: u64 = 24 * 3_600_000;
 /// Submit streams that are remembered, each for [`REQUEST_ID_MS`] after its last use.
 pub const STREAMS: usize = 10_000;
@@ -58,7 +58,7 @@ pub const BLOBS_OF_A_JOB: usize = 4_096;
 pub const BLOB_BYTES: usize = 256 << 10;
 /// Bytes of all blobs together, 2 GiB.
 pub const BLOBS_BYTES: u64 = 2 << 30;
-/// How long a blob is kept that no job refers to, in milliseconds of log time.
+/// The retention of a blob that no job refers to, in milliseconds of log time.
 pub const UNUSED_BLOB_MS: u64 = 3_600_000;
 /// Lowest and highest priority.
 pub const PRIORITY: std::ops::RangeInclusive<i32> = -1_000..=1_000;
@@ -74,7 +74,7 @@ pub const REQUEUES: u16 = 1_000;
 pub const RETRY_RULES: usize = 16;
 /// Exit codes that one rule or one dependency names.
 pub const EXIT_CODES: usize = 64;
-/// By how much memory may grow from one attempt to the next, in thousandths.
+/// The factor by which memory may grow from one attempt to the next, in thousandths.
 pub const MEMORY_FACTOR_MILLI: std::ops::RangeInclusive<u32> = 1_001..=100_000;
 /// Alternative resource requests of one job.
 pub const ALTERNATIVES: usize = 7;
@@ -90,7 +90,7 @@ pub const LICENSES: usize = 1_000;
 pub const LICENSE_TOTAL: u64 = 1_000_000_000;
 /// Tokens that have not expired.
 pub const TOKENS: usize = 10_000;
-/// How long a token lives, in milliseconds of log time: 365 days.
+/// The longest lifetime of a token, in milliseconds of log time: 365 days.
 pub const LONGEST_TOKEN_MS: u64 = 365 * 24 * 3_600_000;
 /// Roles that are bound to names and groups.
 pub const ROLES: usize = 10_000;
@@ -180,11 +180,11 @@ pub const ATTEMPTS: u32 = 32;
 pub const FAILURE_GROUPS: usize = 64;
 /// Indexes that are kept for each group of failures.
 pub const FAILURE_INDEXES: usize = 10;
-/// How long ended jobs stay in the state by default: 7 days.
+/// The default retention of ended jobs in the state: 7 days.
 pub const KEEP_MS: u64 = 7 * 86_400_000;
 /// The longest retention of ended jobs that may be set: 10 years.
 pub const LONGEST_KEEP_MS: u64 = 3_652 * 86_400_000;
-/// How many ended jobs stay in the state at most, by default.
+/// The default limit on the number of ended jobs in the state.
 pub const KEEP_JOBS: u64 = 1_000_000;
 /// Ends that wait in the outbox, 32 bytes each; further ones are dropped and counted.
 pub const UNSENT_ENDS: usize = 2_000_000;

@@ -1,4 +1,4 @@
-//! How a worker and the leader name an input when they speak of the worker's cache.
+//! The fingerprints by which workers and the leader name cached inputs.
 
 use crate::template;
 

@@ -27,14 +27,14 @@ const FOUND: u64 = 4;
 /// Most tasks that are listed one by one where stepped ranges can't be used.
 const SINGLES: u64 = 100_000;
 
-/// What is wrong with the ranges of an array.
+/// An error in the ranges of an array.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Malformed {
     /// No task at all.
     Empty,
-    /// More than [`MAX_ARRAY_TASKS`].
+    /// More tasks than [`MAX_ARRAY_TASKS`].
     TooManyTasks(u64),
-    /// More than [`MAX_ARRAY_RANGES`].
+    /// More ranges than [`MAX_ARRAY_RANGES`].
     TooManyRanges(usize),
     /// A range whose last index is below its first.
     Backwards { first: u64, last: u64 },
@@ -78,7 +78,7 @@ impl IndexRange {
         self.step.max(1)
     }
 
-    /// How many indexes it has; 0 when it runs backwards.
+    /// The number of indexes; 0 if the range runs backwards.
     pub fn count(&self) -> u64 {
         if self.last < self.first { 0 } else { (self.last - self.first) / self.stride() + 1 }
     }
@@ -211,7 +211,7 @@ pub fn index_of(ranges: &[IndexRange], ordinal: u32) -> Option<u64> {
     None
 }
 
-/// Why tasks can't be selected.
+/// An error in a selection of tasks.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Unselected {
     /// A selected range, which starts at this index, matches no task of the array.
@@ -422,7 +422,7 @@ mod tests {
         assert_eq!(without_steps(&[stepped(0, 1_500_000, 2)]), None);
     }
 
-    /// The most that each bound lets through, and how long it takes, which `--nocapture` shows.
+    /// The worst case that each bound admits; `--nocapture` shows the times.
     #[test]
     fn the_worst_ranges_are_compared_in_milliseconds_or_refused() {
         let timed = |what: &str, work: &dyn Fn() -> bool| {

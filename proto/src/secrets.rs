@@ -3,7 +3,7 @@
 /// Secrets of one job.
 pub const MOST: usize = 32;
 
-/// Where a value is kept.
+/// The location of a secret's value.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Source<'a> {
     /// `file:NAME`: a file in the directory for secrets that each worker has.

@@ -3,7 +3,7 @@
 /// The largest size that is well-formed: 4096T.
 pub const MAX_BYTES: u64 = 4096 << 40;
 
-/// Why a text is no size.
+/// An error in parsing a size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Malformed {
     /// A number alone.
@@ -14,7 +14,7 @@ pub enum Malformed {
     Number,
     /// A size of zero.
     Zero,
-    /// Above [`MAX_BYTES`].
+    /// A size above [`MAX_BYTES`].
     TooLarge,
 }
 

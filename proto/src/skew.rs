@@ -16,7 +16,7 @@ pub const NEWEST_FIELD_RULES: u32 = NEWEST_FIRST[0].1;
 /// A field of a job that older releases don't know.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct NewField {
-    /// Its path in [`JobSpec`].
+    /// The field's path in [`JobSpec`].
     pub name: &'static str,
     /// The first version of the rules that knows it.
     pub rules: u32,

@@ -1,4 +1,4 @@
-//! What the rules keep of a queued job of one task: resident bytes, less the encoded spec.
+//! The memory of a queued job of one task: resident bytes, less the encoded spec.
 #![allow(clippy::unwrap_used)]
 
 use prost::Message;

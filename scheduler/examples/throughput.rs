@@ -1,4 +1,4 @@
-//! What a task costs the rules: `cargo run --release -p scheduler --example throughput [TASKS]`.
+//! The rules' cost per task: `cargo run --release -p scheduler --example throughput [TASKS]`.
 //!
 //! Two workers of one cpu run a flood of short tasks; printed are microseconds a task of planning, granting and
 //! ending, and the bytes of the snapshot afterwards.

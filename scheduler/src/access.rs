@@ -21,12 +21,12 @@ pub const TOKEN: &str = "token:";
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Access {
-    /// By id.
+    /// The tokens, by id.
     pub tokens: OrdMap<Arc<str>, Arc<Token>>,
     /// Subject, queue (empty: all), role.
     pub roles: OrdSet<(Arc<str>, Arc<str>, i32)>,
     pub revocations: OrdMap<Arc<str>, Revocation>,
-    /// Who may have which secret: source, owner (empty: all), queue (empty: all).
+    /// The grants of secrets: source, owner (empty: all), queue (empty: all).
     pub secrets: OrdSet<(Arc<str>, Arc<str>, Arc<str>)>,
 }
 
@@ -40,7 +40,7 @@ pub(crate) struct Token {
     pub queue: String,
     pub labels: BTreeMap<String, String>,
     pub uses_left: Option<u32>,
-    /// When the token expires, in log time.
+    /// The token's expiry, in log time.
     pub until_ms: u64,
     /// Wall-clock time, for display only.
     pub created_ms: i64,
@@ -52,7 +52,7 @@ pub(crate) struct Token {
 pub(crate) struct Revocation {
     /// Wall-clock time, for display only.
     pub created_ms: i64,
-    /// When the revocation may be forgotten, in log time; 0 means never.
+    /// The log time at which the revocation may be forgotten; 0 means never.
     pub until_ms: u64,
 }
 
@@ -149,7 +149,7 @@ impl State {
         Some(v1::Revocation { subject: subject.to_owned(), create_time: Some(timestamp(known.created_ms)) })
     }
 
-    /// Who may have which secret, by source.
+    /// The grants of secrets, by source.
     pub fn secrets(&self) -> Vec<SecretGrant> {
         self.access.secrets.iter().map(secret_grant).collect()
     }

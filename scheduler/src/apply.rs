@@ -1,5 +1,5 @@
-//! What each command does: the table of contents of the rules. A file for each group of commands; in each, what
-//! is refused stands apart (`admit_...`, which reads) from what is done (which can't fail any more).
+//! The dispatch of commands, and so the table of contents of the rules. Each group of commands has a file, in which
+//! validation (`admit_...`, read-only) is separate from application (which can't fail).
 
 mod access;
 mod anew;
@@ -83,7 +83,7 @@ macro_rules! commands {
                 })
             }
 
-            /// Refuses what the present rules don't know, and what the command's own check refuses.
+            /// Refuses a command that the active rules don't know, or that fails its own validation.
             fn admit_new(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_kind(command)?;
                 match command {
@@ -93,7 +93,7 @@ macro_rules! commands {
         }
 
         impl Step<'_> {
-            /// Does what was admitted.
+            /// Applies an admitted command.
             fn carry_out(&mut self, command: &Command) -> Outcome {
                 match command {
                     $(Command::$command(asked) => self.$obey(asked),)*

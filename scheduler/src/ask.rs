@@ -12,7 +12,7 @@ pub(crate) struct Ask {
     /// The alternative resource requests, at least one, in the order in which they are tried.
     pub shapes: Box<[Shape]>,
     pub constraints: Box<[Constraint]>,
-    /// What each task takes of the grid's licenses.
+    /// The licenses that each task holds.
     pub licenses: BTreeMap<Box<str>, u32>,
     /// The time limit of each attempt; 0 means none.
     pub time_limit_ms: u64,
@@ -21,7 +21,7 @@ pub(crate) struct Ask {
     pub queue: Box<str>,
 }
 
-/// Why a worker is not eligible for a task.
+/// The reason why a worker is not eligible for a task.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unmet<'a> {
     /// The first constraint that the worker doesn't meet.
@@ -46,7 +46,7 @@ pub(crate) const POOL: &str = "pool";
 pub const QUEUE_LABEL: &str = "millgrid/queue";
 
 impl Ask {
-    /// What a task needs by default.
+    /// The first choice of resources for a task.
     pub fn shape(&self) -> &Shape {
         &self.shapes[0]
     }
@@ -57,19 +57,19 @@ impl Ask {
         Self { shapes: self.shapes.iter().map(grow).collect(), ..self.clone() }
     }
 
-    /// Why a worker is not eligible for these tasks, regardless of its capacity.
+    /// The reason why a worker is not eligible for these tasks, regardless of its capacity.
     pub fn unmet(&self, about: &About) -> Option<Unmet<'_>> {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
         let of_another = !about.serves(&self.queue);
         constraint.map(Unmet::Constraint).or(of_another.then_some(Unmet::Queue))
     }
 
-    /// What a task takes of this worker when it is empty; `None` if it can't run there.
+    /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.
     pub fn shape_on(&self, about: &About) -> Option<&Shape> {
         self.shapes.iter().find(|shape| shape.fits(&about.capacity)).filter(|_| self.unmet(about).is_none())
     }
 
-    /// How many of the preferred constraints a worker meets.
+    /// The number of preferred constraints that a worker meets.
     pub fn liking(&self, about: &About) -> usize {
         self.constraints.iter().filter(|one| one.preferred && one.holds(about)).count()
     }

@@ -32,7 +32,7 @@ pub(crate) struct Blob {
 impl Blobs {
     /// Stores a blob, or extends its lifetime if it is already stored.
     pub fn put(&mut self, hash: Hash, data: &Bytes, owner: &Arc<str>, time_ms: u64) {
-        // In whole minutes, so that many are forgotten by one entry.
+        // Expiry is in whole minutes, so that one entry forgets many blobs.
         let until_ms = (time_ms + limits::UNUSED_BLOB_MS).next_multiple_of(60_000);
         match self.stored.get_mut(&hash) {
             Some(blob) => {

@@ -23,7 +23,7 @@ use crate::{
 pub struct Violation {
     /// The invariant, in a few words.
     pub invariant: &'static str,
-    /// What was found.
+    /// A description of the mismatch.
     pub detail: String,
 }
 
@@ -39,11 +39,11 @@ fn holds(invariant: &'static str, condition: bool, detail: impl Fn() -> String) 
     if condition { Ok(()) } else { Err(Violation { invariant, detail: detail() }) }
 }
 
-/// What the records say, gathered job by job.
+/// Totals recomputed from the records, job by job.
 #[derive(Default)]
 struct Census {
     sessions: BTreeMap<u64, Holds>,
-    /// By queue and owner.
+    /// The loads, by queue and owner.
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
     deadlines: BTreeSet<(u64, u64, u8)>,

@@ -1,4 +1,4 @@
-//! Why a task waits, why it failed, where it runs: from the predicate by which the planner itself decides.
+//! Explanations of why a task waits, why it failed or where it runs, from the planner's own predicates.
 
 mod feasibility;
 mod parent;
@@ -19,9 +19,9 @@ use crate::{
 /// The largest instance that a pool could ever launch: configuration.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Pool {
-    /// Its name.
+    /// The pool's name.
     pub name: String,
-    /// What that instance has.
+    /// The capacity of that instance.
     pub largest: Capacity,
 }
 
@@ -88,7 +88,7 @@ impl State {
         }
     }
 
-    /// Everything that keeps the queued tasks of a job, or one of them, from being granted now.
+    /// All reasons that keep the queued tasks of a job, or one of them, from being granted now.
     fn reasons(&self, id: u64, job: &Job, ordinal: Option<u32>, pools: &[Pool]) -> Vec<Reason> {
         let mut reasons = self.reasons_of_dependencies(job, ordinal);
         if job.held {
@@ -205,7 +205,7 @@ impl State {
         Some(summary::describe_end(fact.cause, Some(fact.exit_code), fact.signal, &fact.detail))
     }
 
-    /// When a task's back-off ends. For a job without pending tasks, when its earliest back-off ends.
+    /// The end of a task's back-off. For a job without pending tasks, the end of its earliest back-off.
     fn backoff_until(&self, id: u64, job: &Job, ordinal: Option<u32>) -> Option<u64> {
         match ordinal {
             Some(ordinal) => match job.records.get(&ordinal)?.phase {

@@ -29,9 +29,9 @@ use crate::{
 pub struct Segment {
     /// Index of the entry that cut it.
     pub index: u64,
-    /// Its length.
+    /// The segment's length.
     pub bytes: u32,
-    /// BLAKE3.
+    /// The BLAKE3 of the segment.
     pub checksum: [u8; 32],
     /// The number of jobs that begin in the segment.
     pub jobs: u32,
@@ -42,12 +42,12 @@ pub type Segments = Vector<Segment>;
 
 #[derive(Debug, Clone)]
 pub(crate) struct History {
-    /// How long ended jobs stay in the state.
+    /// The retention time of ended jobs in the state.
     pub keep_ms: u64,
-    /// How many ended jobs stay in the state at most.
+    /// The most ended jobs that stay in the state.
     pub keep_jobs: u64,
     pub segments: Segments,
-    /// How many segments, from the first, are settled.
+    /// The number of leading segments that are settled.
     pub settled: u32,
     /// Jobs that were written, whole, and have not left.
     pub cuts: OrdMap<u64, Cut>,
@@ -59,14 +59,14 @@ pub(crate) struct History {
     pub free_bytes: u64,
 }
 
-/// Where a job was written to.
+/// The segments that a job was written to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Cut {
     pub first_segment: u32,
     pub segments: u32,
 }
 
-/// How far a job was written.
+/// The progress of a partly written job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Part {
     pub job: u64,
@@ -74,7 +74,7 @@ pub(crate) struct Part {
     pub next: Next,
 }
 
-/// What of a job is written next: its chunks of tasks from a number on, then its outputs from an ordinal on.
+/// The next part of a job to write: its chunks of tasks from a number on, then its outputs from an ordinal on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Next {
     Chunk(u32),
@@ -146,7 +146,7 @@ impl State {
         &self.history.segments
     }
 
-    /// How many segments, from the first, a majority was said to hold.
+    /// The number of leading segments that a majority holds.
     pub fn settled_segments(&self) -> u32 {
         self.history.settled
     }
@@ -156,7 +156,7 @@ impl State {
         self.jobs.left()
     }
 
-    /// How long ended jobs stay, in milliseconds, and how many at most.
+    /// The retention of ended jobs: the time in milliseconds, and the maximum count.
     pub fn kept_jobs(&self) -> (u64, u64) {
         (self.history.keep_ms, self.history.keep_jobs)
     }

@@ -27,7 +27,7 @@ pub(crate) struct Indexes {
     pub deadlines: OrdSet<(u64, u64, u8)>,
     /// Job, and a job that waits for it.
     pub dependents: OrdSet<(u64, u64)>,
-    /// Those of `dependents` whose second job has not ended.
+    /// The pairs of `dependents` whose second job has not ended.
     pub open_dependents: OrdSet<(u64, u64)>,
     /// Job, and a job that waits for it task by task.
     pub twins: OrdSet<(u64, u64)>,
@@ -45,11 +45,11 @@ pub(crate) struct Indexes {
     pub asks: OrdSet<Arc<Ask>>,
     /// Terms of jobs that left the state, to be dropped once no other job uses them.
     left_terms: OrdSet<Arc<Terms>>,
-    /// How often a job has changed its terms since unused ones were last dropped.
+    /// The number of changes of terms since unused ones were last dropped.
     replaced_terms: usize,
     /// Bytes of all specs.
     pub spec_bytes: u64,
-    /// What each owner has.
+    /// Each owner's holdings.
     pub owners: Owners,
 }
 
@@ -69,7 +69,7 @@ pub(crate) fn turn_of(terms: &Terms, id: u64) -> Turn {
     (-terms.priority, id)
 }
 
-/// What one job adds to its owner's holdings. Tasks are counted separately, because they end one by one.
+/// The amounts that one job adds to its owner's holdings. Tasks are counted separately, because they end one by one.
 fn one_job(job: &Job) -> Holdings {
     Holdings { jobs: 1, job_bytes: bytes_of(job), ..Holdings::default() }
 }
@@ -151,7 +151,7 @@ impl Indexes {
         }
     }
 
-    /// The one copy of what is asked for.
+    /// The shared copy of these requirements.
     pub fn intern_ask(&mut self, ask: Ask) -> Arc<Ask> {
         if let Some(known) = self.asks.get(&ask) {
             return known.clone();

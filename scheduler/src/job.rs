@@ -67,10 +67,10 @@ pub(crate) struct Job {
     pub indexed: Indexed,
 }
 
-/// How many of a job's tasks are where. Their sum is the job's size.
+/// The number of a job's tasks in each state. Their sum is the job's size.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Counts {
-    /// Queued, or waiting for the job's dependencies.
+    /// Tasks that are queued, or waiting for the job's dependencies.
     pub pending: u32,
     pub backoff: u32,
     pub leased: u32,
@@ -82,7 +82,7 @@ pub(crate) struct Counts {
     pub skipped: u32,
     /// Tasks that wait for the task at the same ordinal in another array.
     pub blocked: u32,
-    /// Queued again, with more memory than the others.
+    /// Tasks that are queued again, with more memory than the others.
     pub grown: u32,
 }
 
@@ -144,14 +144,14 @@ impl Runs {
 /// Fields that most jobs don't need, boxed to keep [`Job`] small.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Extra {
-    /// Absent for a plain job.
+    /// The array's ranges; absent for a plain job.
     pub ranges: Option<Array>,
     pub after: Vec<Edge>,
     pub blobs: Vec<[u8; 32]>,
-    /// What the canceller said, why it was skipped, which limit ended it.
+    /// The reason for a cancel, a skip or an expired limit.
     pub reason: Option<Arc<str>>,
     pub failures: Failures,
-    /// What its tasks published, by ordinal.
+    /// The tasks' published outputs, by ordinal.
     pub outputs: OrdMap<u32, Arc<Published>>,
     /// Bytes of all details among the facts of its attempts.
     pub details_bytes: u32,
@@ -163,11 +163,11 @@ pub(crate) struct Extra {
     pub released_ms: Option<u64>,
     /// Derived: the deadlines of the queue and total time limits, as entered in the index.
     pub armed: [Option<u64>; 2],
-    /// Which of the two time limits have expired and been enforced.
+    /// Whether each of the two time limits has expired and been enforced.
     pub fired: [bool; 2],
     /// The cost of the job's attempts on machines with a known price, in billionths of the currency unit.
     pub cost_nanos: u64,
-    /// How many of `outputs` are those of earlier jobs.
+    /// The number of `outputs` that were reused from earlier jobs.
     pub reused_tasks: u32,
     /// The newest of those jobs; 0: none.
     pub reused_job_id: u64,
@@ -240,11 +240,11 @@ pub(crate) struct Indexed {
     pub ready: bool,
     /// The job is in the index of jobs that have not ended.
     pub open: bool,
-    /// Its tasks that are counted as queued in its queue, back-offs included.
+    /// The job's tasks that are counted as queued in its queue, back-offs included.
     pub queued: u32,
-    /// Its tasks that are counted as not ended.
+    /// The job's tasks that are counted as not ended.
     pub unended: u32,
-    /// Its tasks that are counted as unpublished.
+    /// The job's tasks that are counted as unpublished.
     pub publishing: u32,
 }
 
@@ -320,7 +320,7 @@ impl Job {
         self.counts.unended() == 0
     }
 
-    /// How many more of its tasks may run at once.
+    /// The number of further tasks that may run at once.
     pub fn room(&self) -> u32 {
         match self.terms.max_running {
             0 => u32::MAX,

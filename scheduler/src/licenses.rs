@@ -23,7 +23,7 @@ impl License {
 }
 
 impl Licenses {
-    /// How many more tasks with these needs the free licenses allow.
+    /// Counts how many more tasks with these needs the free licenses allow.
     pub fn room(&self, needed: &BTreeMap<Box<str>, u32>) -> u64 {
         let each = needed.iter().filter(|(_, count)| **count > 0);
         each.map(|(name, count)| self.free(name) / u64::from(*count)).min().unwrap_or(u64::MAX)

@@ -36,7 +36,7 @@ pub struct Unsent {
 pub struct Outbox {
     open: bool,
     first: u64,
-    /// Each with the owner against whose share it counts; ends from rules 6 have none.
+    /// The ends, each with the owner against whose share it counts; ends from rules 6 have none.
     ends: Vector<(Unsent, Option<Arc<str>>)>,
     /// Derived: how many of `ends` each owner has.
     shares: OrdMap<Arc<str>, usize>,
@@ -61,12 +61,12 @@ impl Outbox {
         self.first
     }
 
-    /// How many ends wait.
+    /// The number of waiting ends.
     pub fn waiting(&self) -> u64 {
         self.ends.len() as u64
     }
 
-    /// How many ends found the outbox full, ever.
+    /// The total number of ends that found the outbox full.
     pub fn dropped(&self) -> u64 {
         self.dropped
     }
@@ -119,7 +119,7 @@ impl Outbox {
         }
     }
 
-    /// Its pieces of a snapshot. An outbox that was never used has none, so older releases can read that snapshot.
+    /// The outbox's snapshot pieces. A never used outbox has none, so older releases can read that snapshot.
     pub(crate) fn pieces(&self) -> impl Iterator<Item = StateOutbox> + '_ {
         let count = if *self == Self::default() { 0 } else { self.ends.len().div_ceil(ENDS_IN_A_PIECE).max(1) };
         let mut ends = self.ends.iter();
@@ -192,7 +192,7 @@ impl State {
         }
     }
 
-    /// What [`Self::post_ends_since`] compares with; absent if the ends of this job's tasks aren't sent.
+    /// The baseline that [`Self::post_ends_since`] compares with; absent if the ends of this job's tasks aren't sent.
     pub(crate) fn before_ends(&self, id: u64) -> Option<Before> {
         let job = self.jobs.get(id).filter(|job| self.shares_outbox() && wants_task_ends(job))?;
         Some(Before { job: id, tasks: job.tasks.clone(), unended: job.counts.unended() })

@@ -1,4 +1,4 @@
-//! What comes of an entry: an outcome or a rejection for each command, and the events for all who watch.
+//! The results of an entry: an outcome or a rejection for each command, and the events for all who watch.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use proto::{
 
 use crate::{Rejection, requests::Note};
 
-/// What a session is told about an item of its reports.
+/// The verdict on one item of a session's report.
 pub use proto::v1::acknowledged::Outcome as Verdict;
 
-/// What [`crate::State::apply`] made of one entry.
+/// The result of [`crate::State::apply`] for one entry.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Applied {
-    /// One for each command, in order.
+    /// One result for each command, in order.
     pub outcomes: Vec<Result<Outcome, Rejection>>,
-    /// What happened, in order. `JobChanged` comes last, once for each job, by number.
+    /// The events, in order. `JobChanged` comes last, once for each job, by number.
     pub events: Vec<Event>,
 }
 
@@ -42,7 +42,7 @@ pub enum Outcome {
         job: u64,
         /// The number of tasks that this request stopped.
         count: u32,
-        /// Why the request stopped no task, or not all.
+        /// The reason why the request stopped no task, or not all.
         note: Note,
     },
     /// This job was retried, held, released, changed or removed.
@@ -108,19 +108,19 @@ pub enum Decided {
     },
     /// A job was refused.
     Refused {
-        /// Its number in the stream.
+        /// The job's sequence number in the stream.
         sequence: u64,
-        /// Why the job was refused.
+        /// The reason why the job was refused.
         refusal: Arc<Refusal>,
     },
 }
 
-/// Something that happened. Its canonical bytes go into the digest.
+/// A change of the state. Its canonical bytes go into the digest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// A job's state, counts or other fields changed. Emitted at most once per job and entry.
     JobChanged {
-        /// Its number.
+        /// The job's number.
         job: u64,
     },
     /// Tasks in this range may have changed.
@@ -136,7 +136,7 @@ pub enum Event {
         session: u64,
         /// The attempt.
         key: AttemptKey,
-        /// Whether it holds no capacity yet: to be started when there is room.
+        /// Whether the lease holds no capacity yet: to be started when there is room.
         ahead: bool,
         /// The attempt's resources, if they differ from the job's first choice.
         resources: Option<proto::v1::Resources>,
@@ -161,20 +161,20 @@ pub enum Event {
         session: u64,
         /// The attempt.
         key: AttemptKey,
-        /// Why the attempt ended.
+        /// The cause of the attempt's end.
         cause: Cause,
-        /// Meaningful when the cause is an exit code.
+        /// The exit code, meaningful when the cause is an exit code.
         exit_code: i32,
-        /// Meaningful when the cause is a signal.
+        /// The signal, meaningful when the cause is a signal.
         signal: i32,
-        /// What it means for the task.
+        /// The consequence of an attempt's end for its task.
         end: End,
     },
     /// The time limit of a job's attempts changed. It counts from an attempt's start, also for running attempts.
     TimeLimitChanged {
         /// The job's id.
         job: u64,
-        /// Milliseconds; 0: no limit.
+        /// The limit in milliseconds; 0: no limit.
         time_limit_ms: u64,
     },
     /// A session is asked to stop an attempt.
@@ -183,7 +183,7 @@ pub enum Event {
         session: u64,
         /// The attempt.
         key: AttemptKey,
-        /// What its end will be recorded as.
+        /// The cause to record for the end of the stopped attempt.
         cause: Cause,
     },
     /// A session is to complete the uploads of an attempt.
@@ -222,22 +222,22 @@ pub enum Event {
         session: u64,
         /// The worker's name.
         worker: String,
-        /// Why the session ended.
+        /// The reason why the session ended.
         reason: SessionEnd,
     },
     /// A blob was stored.
     BlobStored {
-        /// Its BLAKE3.
+        /// The blob's BLAKE3.
         hash: [u8; 32],
     },
     /// A blob that no job refers to was dropped.
     BlobForgotten {
-        /// Its BLAKE3.
+        /// The blob's BLAKE3.
         hash: [u8; 32],
     },
     /// A segment of the history was written.
     SegmentCut {
-        /// Its number, from 1.
+        /// The segment's number, from 1.
         number: u32,
         /// The BLAKE3 of `data`, which goes into the digest in its place.
         checksum: [u8; 32],
@@ -246,7 +246,7 @@ pub enum Event {
     },
 }
 
-/// Why a session ended.
+/// The reason why a session ended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum SessionEnd {
     /// The session was ended for the given reason, usually because it wasn't renewed in time.
@@ -265,7 +265,7 @@ impl std::fmt::Display for SessionEnd {
     }
 }
 
-/// What the end of an attempt means for its task.
+/// The consequence of an attempt's end for its task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum End {
     /// The task succeeded.

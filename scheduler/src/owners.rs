@@ -16,7 +16,7 @@ use crate::{
     rules::{SHARE_RULES, UNPUBLISHED_SHARE_RULES},
 };
 
-/// What one owner, or all, have in the state.
+/// The amounts that one owner, or all owners, hold in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Holdings {
     /// Jobs, those included that have ended and not moved to the history.
@@ -88,13 +88,13 @@ impl Owners {
     }
 }
 
-/// Something that every owner has a share of.
+/// A bounded resource that every owner has a share of.
 struct Kind {
-    /// In the plural, as a refusal names it.
+    /// The resource's name in a refusal, in the plural.
     name: &'static str,
     field: &'static str,
     count: fn(&Holdings) -> u64,
-    /// What all owners together may have.
+    /// The limit for all owners together.
     most: u64,
     hint: &'static str,
 }
@@ -178,7 +178,7 @@ impl State {
             && bucket.owner.as_deref().is_some_and(|owner| self.too_many_unpublished(owner).is_some())
     }
 
-    /// Refuses what would leave an owner with more than is free.
+    /// Refuses a request that would leave an owner with more than is free.
     pub(crate) fn admit_share(&self, owner: &str, more: Holdings) -> Result<(), Rejection> {
         let (mine, all) = (self.indexes.owners.of(owner), self.indexes.owners.all);
         for Kind { name, field, count, most, hint } in KINDS {

@@ -47,14 +47,14 @@ use crate::{
     usage::Usage,
 };
 
-/// Where a plan that ran out of budget goes on.
+/// The position at which an unfinished plan is resumed.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cursor {
     /// For each queue the priority (negated) and number of the first job that was not looked at; absent: none is left.
     at: BTreeMap<Arc<str>, Option<Turn>>,
 }
 
-/// What a plan proposes.
+/// The planner's proposals.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct Plan {
     /// At most [`limits::GRANTS_IN_AN_ENTRY`] tasks.
@@ -63,7 +63,7 @@ pub struct Plan {
     pub publications: Vec<Assignment>,
     /// Reservations to make or release, for jobs that fit nowhere.
     pub reservations: Vec<Reserved>,
-    /// Where to go on when the plan isn't finished.
+    /// The position at which an unfinished plan is resumed.
     pub cursor: Cursor,
     /// Whether everything was looked at; then the cursor stands at the start.
     pub finished: bool,
@@ -121,10 +121,10 @@ const LEAST_GRANTS: usize = 64;
 
 struct Planner<'s> {
     state: &'s State,
-    /// In the order of their sessions.
+    /// The workers, in the order of their sessions.
     workers: Vec<Worker<'s>>,
     locality: Option<&'s mut dyn Locality>,
-    /// What all workers have.
+    /// The total capacity of all workers.
     capacity: Shape,
     /// Each queue's load including this plan's grants, and its recent usage.
     loads: BTreeMap<&'s str, (Load, Usage)>,
@@ -145,7 +145,7 @@ struct Planner<'s> {
     grants: Vec<GrantRun>,
 }
 
-/// What a plan grants of one job.
+/// A plan's grants for one job.
 #[derive(Debug, Clone, Copy, Default)]
 struct Taken {
     /// Tasks in all.
@@ -227,7 +227,7 @@ impl<'s> Planner<'s> {
         self.state.queues.get(&bucket.queue).expect("a bucket's queue exists")
     }
 
-    /// How many more tasks of this bucket and shape are allowed by the queue's limits, the quota and the licenses.
+    /// The number of further tasks of this bucket and shape that queue limits, quota and licenses allow.
     fn room(&self, bucket: &Bucket, shape: &Shape) -> u64 {
         let queue = self.queue(bucket);
         let by_quota = bucket.owner.as_deref().map_or(u64::MAX, |owner| {
@@ -373,12 +373,12 @@ impl<'s> Planner<'s> {
     }
 }
 
-/// What came of serving a queue.
+/// The result of serving a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Served {
-    /// Something was granted, and there may be more.
+    /// Tasks were granted, and more may follow.
     Some,
-    /// None of its jobs can be granted anything now.
+    /// No job of the queue can get a grant now.
     Nothing,
     OutOfBudget,
 }

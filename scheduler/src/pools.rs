@@ -25,13 +25,13 @@ mod views;
 
 pub use views::{GroupTerms, MachineView, PoolTerms};
 
-/// How long a machine may idle when nothing is said, before rules 7: 5 minutes.
+/// The default idle time of a machine before rules 7: 5 minutes.
 const IDLE_MS: u64 = 300_000;
-/// How long the last machine stays with an automatic idle time: about as long as starting it again would be paid for.
+/// The automatic idle time of the last machine, which costs about as much as starting it again.
 const AUTO_IDLE_MS: u64 = 60_000;
 /// Work that may be queued for each machine when nothing is said: 8 minutes (`docs/decisions/2026-12-25-waits-against-cost.md`).
 const BACKLOG_MS: u64 = 480_000;
-/// How long one takes to start when nothing is said: a minute.
+/// The default boot time of a machine: a minute.
 const BOOT_MS: u64 = 60_000;
 
 /// The assumed capacity of a group's machines until the first of them joins.
@@ -50,9 +50,9 @@ pub(crate) struct Pool {
     pub metrics: bool,
     /// Labels that workers get when they join.
     pub labels: Arc<BTreeMap<String, String>>,
-    /// Never empty, and in the order in which they are tried.
+    /// The groups: never empty, and in the order in which they are tried.
     pub groups: Vec<Group>,
-    /// By type: what a machine costs in an hour, in millionths.
+    /// The hourly price of each instance type, in millionths.
     pub prices: OrdMap<Arc<str>, u64>,
     pub machines: OrdMap<Arc<str>, Machine>,
     /// By machine: log time of its stop. A start that was still under way may have brought the machine back, so it is stopped
@@ -112,7 +112,7 @@ impl Machine {
 }
 
 impl Group {
-    /// What each machine has, as far as it is known.
+    /// Each machine's capacity, as far as it is known.
     pub fn shape(&self) -> Shape {
         self.machine.unwrap_or(LARGEST)
     }
@@ -136,7 +136,7 @@ impl Pool {
         }
     }
 
-    /// With the defaults of a version of the rules.
+    /// A pool with the defaults of a version of the rules.
     pub fn by_rules(rules: u32) -> Self {
         if rules >= AUTO_IDLE_RULES {
             Self { auto_idle: true, idle_ms: AUTO_IDLE_MS, backlog_ms: BACKLOG_MS, ..Self::new() }

@@ -40,7 +40,7 @@ pub(crate) struct Reservation {
     pub sessions: Box<[u64]>,
 }
 
-/// Derived: what is in a queue now.
+/// Derived: a queue's current load.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Load {
     /// Tasks that wait, back-offs and dependencies included.
@@ -68,7 +68,7 @@ impl Load {
         }
     }
 
-    /// How many more tasks of this shape these limits allow. A limit of zero is none.
+    /// Counts how many more tasks of this shape these limits allow. A limit of zero is none.
     pub fn room(&self, limits: &QueueLimits, shape: &Shape) -> u64 {
         let left = |most: u64, used: u64, each: u64| match (most, each) {
             (0, _) | (_, 0) => u64::MAX,
@@ -118,7 +118,7 @@ impl Queue {
         take(&mut self.placement, settings.placement.and_then(|placement| Placement::try_from(placement).ok()));
     }
 
-    /// How many more tasks of this shape the queue's limits allow at the given load.
+    /// Counts how many more tasks of this shape the queue's limits allow at the given load.
     pub fn room(&self, load: &Load, shape: &Shape) -> u64 {
         load.room(&self.limits, shape)
     }

@@ -1,4 +1,4 @@
-//! Quotas: what one owner may have in a queue at once.
+//! Quotas: the limits of one owner in a queue.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Quotas {
         self.0.get(owner).or_else(|| self.0.get("")).copied().unwrap_or_default()
     }
 
-    /// How many more tasks of this shape an owner's quota allows at the given load.
+    /// Counts how many more tasks of this shape an owner's quota allows at the given load.
     pub fn room(&self, owner: &str, load: &Load, shape: &Shape) -> u64 {
         load.room(&self.of(owner).limits, shape)
     }

@@ -1,4 +1,4 @@
-//! What the rules answer when they say no.
+//! The rules' answer to a command that they refuse.
 
 use std::{fmt::Display, ops::RangeInclusive};
 
@@ -17,7 +17,7 @@ pub enum Code {
     PermissionDenied = 7,
     /// A table is full; see the hint.
     ResourceExhausted = 8,
-    /// The thing isn't in a state in which this can be done.
+    /// The object's current state doesn't allow the command.
     FailedPrecondition = 9,
     /// The call may succeed later or elsewhere. Coordinators refuse with it; the rules never do.
     Unavailable = 14,
@@ -27,15 +27,15 @@ pub enum Code {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct Rejection {
-    /// Its kind.
+    /// The canonical code.
     pub code: Code,
-    /// UPPER_SNAKE_CASE, stable: what programs look at.
+    /// A stable code for programs, in UPPER_SNAKE_CASE.
     pub reason: &'static str,
     /// The offending field of the request, as `JobSpec` or the request names it; empty when there is none.
     pub field: &'static str,
     /// One sentence for people; lower case, without a full stop.
     pub message: String,
-    /// The way out; may be empty.
+    /// A hint on what to do next; may be empty.
     pub hint: String,
 }
 

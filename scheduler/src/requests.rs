@@ -1,4 +1,4 @@
-//! Request ids, and what came of them: a timeout at a client never makes a second job.
+//! Request ids, and their outcomes: a timeout at a client never makes a second job.
 
 use std::sync::Arc;
 
@@ -53,7 +53,7 @@ pub(crate) enum Answer {
     Pool(Arc<str>),
 }
 
-/// Why a cancel stopped nothing, or not all.
+/// The reason why a cancel stopped nothing, or not all.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Note {
     /// There is nothing to say.

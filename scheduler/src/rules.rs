@@ -48,7 +48,7 @@ const LONE_EDGE_RULES: u32 = 3;
 pub(crate) const SHARE_RULES: u32 = 3;
 /// The first version in which no decision depends on a wall clock.
 pub(crate) const LOG_TIME_RULES: u32 = 3;
-/// The first version that keeps what proves the logs of an attempt.
+/// The first version that keeps the log proof of an attempt.
 pub const PROOF_RULES: u32 = 3;
 /// The first version that knows images.
 pub const IMAGE_RULES: u32 = 7;
@@ -80,7 +80,7 @@ pub(crate) const CHANGED_PRICE_RULES: u32 = 7;
 pub(crate) const UNPUBLISHED_SHARE_RULES: u32 = 7;
 /// The first version that bounds the entries of an inline manifest, and the ETags of a publication.
 pub(crate) const BOUNDED_OUTPUT_RULES: u32 = 7;
-/// The first version that knows who may have which secret.
+/// The first version with grants of secrets.
 pub const SECRET_RULES: u32 = 5;
 
 impl State {

@@ -1,4 +1,4 @@
-//! A worker's standing with the grid, from its join.
+//! Sessions: a worker's membership in the grid, from its join.
 //!
 //! A session is opened by a worker's join and ends by an entry that expires it, or by a join of a worker of the
 //! same name. While it lives it may hold leases and publications; with its end all its leases are lost. A crash
@@ -17,9 +17,9 @@ pub(crate) struct Session {
     pub about: Arc<About>,
     /// Log time at which the worker was noted as silent for half the session's timeout.
     pub silent_since_ms: Option<u64>,
-    /// Why the worker is draining, if it is. A draining session never gets tasks again.
+    /// The reason why the worker is draining, if it is. A draining session never gets tasks again.
     pub draining: Option<Arc<str>>,
-    /// Why the worker is cordoned, if it is. It gets no tasks until it is uncordoned.
+    /// The reason why the worker is cordoned, if it is. It gets no tasks until it is uncordoned.
     pub cordoned: Option<Arc<str>>,
     /// The disk that the worker reports as full. The worker gets no tasks until it reports otherwise.
     pub full_disk: Option<Arc<str>>,
@@ -45,7 +45,7 @@ pub(crate) struct Health {
     pub succeeded_ms: Option<u64>,
     /// The streak of failures since the last success, for the first job that keeps failing.
     pub failed_row: Row,
-    /// Why the worker is quarantined, if it is. It gets no tasks until an operator uncordons it.
+    /// The reason why the worker is quarantined, if it is. It gets no tasks until an operator uncordons it.
     pub quarantined: Option<Arc<str>>,
 }
 

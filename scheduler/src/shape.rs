@@ -4,7 +4,7 @@ use proto::v1::{Capacity, Resources};
 
 use crate::limits::{CPU_MILLI, GPUS, MEMORY_MIB, SCRATCH_GIB};
 
-/// What one task needs, or what a worker has, or has left. Ordered only so that it can be a key.
+/// A task's request, or a worker's total or free capacity. Ordered only so that it can be a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub(crate) struct Shape {
     pub cpu_milli: u64,
@@ -25,7 +25,7 @@ pub(crate) enum Resource {
 impl Resource {
     pub const ALL: [Self; 4] = [Self::Cpu, Self::Memory, Self::Gpu, Self::Scratch];
 
-    /// Its name for people.
+    /// The resource's name for people.
     pub fn name(self) -> &'static str {
         match self {
             Self::Cpu => "cpu",
@@ -49,7 +49,7 @@ impl Resource {
 }
 
 impl Shape {
-    /// The most that a worker may have.
+    /// The largest capacity that a worker may have.
     pub const MOST: Self = Self { cpu_milli: CPU_MILLI, memory_mib: MEMORY_MIB, scratch_gib: SCRATCH_GIB, gpus: GPUS };
 
     pub fn amount(&self, resource: Resource) -> u64 {
@@ -82,7 +82,7 @@ impl Shape {
         Resource::ALL.into_iter().map(share).max().unwrap_or(0).min(1_000_000)
     }
 
-    /// How many tasks of this shape fit into `free` together.
+    /// The number of tasks of this shape that fit into `free` together.
     pub fn times(&self, free: &Self) -> u64 {
         Resource::ALL
             .into_iter()
@@ -108,7 +108,7 @@ impl Shape {
         self.gpus -= other.gpus;
     }
 
-    /// What is left of this when `used` is taken; nothing below zero.
+    /// The remainder after subtracting `used`, saturating at zero.
     pub fn less(&self, used: &Self) -> Self {
         Self {
             cpu_milli: self.cpu_milli.saturating_sub(used.cpu_milli),

@@ -1,6 +1,6 @@
 //! The state as bytes, and back. Canonical: equal states make equal bytes on every replica.
 //!
-//! What can be derived isn't written; `decode` makes it anew by the same functions that keep it up to date.
+//! Derived data isn't written; `decode` makes it anew by the same functions that keep it up to date.
 
 mod decode;
 mod digest;
@@ -14,7 +14,7 @@ pub(crate) use self::{
 };
 use crate::job::{Fact, Facts};
 
-/// About how many bytes a piece has.
+/// The approximate size of a piece.
 const PIECE_BYTES: usize = 1 << 20;
 
 /// A snapshot that can't be read.

@@ -25,7 +25,7 @@ use crate::{
     streams::Streams,
 };
 
-/// Everything that the grid knows. A clone shares all that doesn't change afterwards, and costs microseconds.
+/// The grid's replicated state. A clone shares all that doesn't change afterwards, and costs microseconds.
 #[derive(Debug, Clone)]
 pub struct State {
     /// The active version of the rules.
@@ -34,7 +34,7 @@ pub struct State {
     pub(crate) time_ms: u64,
     pub(crate) wall_ms: i64,
     pub(crate) chain: [u8; 32],
-    /// Oldest first, at most [`limits::MARKS`].
+    /// The marks, oldest first, at most [`limits::MARKS`].
     pub(crate) marks: Vec<(u64, [u8; 32])>,
     pub(crate) jobs: Jobs,
     /// The live sessions, by id.
@@ -158,7 +158,7 @@ impl State {
             .min()
     }
 
-    /// What `apply` would refuse if this were the next command. A repeat of an accepted request is not refused.
+    /// Refuses what `apply` would refuse if this were the next command. A repeat of an accepted request is not refused.
     pub fn check_command(&self, command: &Command) -> Result<(), Rejection> {
         match &command.command {
             None => Err(Rejection::invalid("command", "there is no command")),

@@ -20,7 +20,7 @@ pub(crate) struct Streams {
     pub order: OrdSet<(u64, Key)>,
 }
 
-/// Entered by the first jobs of a stream; left when its client closes it, or a day after it was last used.
+/// A stream's record, kept from its first jobs until its client closes it, or for a day after its last use.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Stream {
     /// The highest number that was decided.

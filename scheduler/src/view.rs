@@ -18,10 +18,10 @@ use proto::{
 
 use crate::Sight;
 
-/// Which jobs a list shows.
+/// The filter of a list of jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct JobFilter {
-    /// Whose jobs; absent: everyone's.
+    /// The owner whose jobs are listed; absent: all owners.
     pub owner: Option<String>,
     /// Only jobs that the caller may see; absent: all.
     pub sight: Option<Sight>,
@@ -33,38 +33,38 @@ pub struct JobFilter {
     pub queue: String,
     /// Only jobs that have all of these labels.
     pub labels: BTreeMap<String, String>,
-    /// Accepted at this time or later, milliseconds since the Unix epoch.
+    /// Only jobs accepted at this time or later, milliseconds since the Unix epoch.
     pub created_after_ms: Option<i64>,
 }
 
-/// Some of the jobs that a filter shows.
+/// One page of the jobs that a filter shows.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Page {
-    /// Newest first, without their failures.
+    /// The jobs, newest first, without their failures.
     pub jobs: Vec<v1::Job>,
-    /// Below which number the next page begins, if there may be more.
+    /// The job number below which the next page begins, if there may be more.
     pub next: Option<u64>,
     /// The job at which the page ends early, because it is in a segment of the history that isn't loaded.
     pub missing: Option<u64>,
 }
 
-/// What is needed to rebuild the full spec of a job and to grant its tasks.
+/// The data needed to rebuild the full spec of a job and to grant its tasks.
 #[derive(Debug, Clone, PartialEq)]
 pub struct JobSubmissionView {
     /// The job's current terms, including changes since the submit, in the format of snapshots.
     pub terms: JobTerms,
-    /// Its indexes; a plain job has the index 0 alone.
+    /// The job's indexes; a plain job has the index 0 alone.
     pub ranges: Vec<IndexRange>,
     /// The job's dependencies, met or not.
     pub after: Vec<v1::Dependency>,
-    /// Whether it is held now.
+    /// Whether the job is held now.
     pub held: bool,
 }
 
 /// A live session.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SessionView {
-    /// Its number, from 1.
+    /// The session's number, from 1.
     pub id: u64,
     /// The worker's name, as its certificate says.
     pub worker: String,
@@ -74,7 +74,7 @@ pub struct SessionView {
     pub draining: bool,
     /// Whether the worker's machine is known.
     pub on_machine: bool,
-    /// Which of its disks is full, as it was noted last.
+    /// The worker's full disk, as it was noted last.
     pub full_disk: Option<Arc<str>>,
     /// Host name of another machine that asks for its name, as it was noted last.
     pub rival: Option<Arc<str>>,
@@ -91,7 +91,7 @@ pub enum Instruction {
         key: AttemptKey,
         /// Index of the entry that granted it.
         granted_index: u64,
-        /// Whether it is to be started only when there is room.
+        /// Whether the attempt is to be started only when there is room.
         ahead: bool,
         /// The attempt's resources, if they differ from the job's first choice.
         resources: Option<Resources>,
@@ -100,7 +100,7 @@ pub enum Instruction {
     Kill {
         /// The attempt.
         key: AttemptKey,
-        /// What its end is to be reported as.
+        /// The cause to record for the end of the stopped attempt.
         cause: Cause,
         /// Index of the entry that asked for it.
         index: u64,
@@ -109,14 +109,14 @@ pub enum Instruction {
     Publish {
         /// The attempt.
         key: AttemptKey,
-        /// What was uploaded.
+        /// The uploaded outputs.
         manifest: Manifest,
         /// Index of the entry that assigned it.
         index: u64,
     },
 }
 
-/// Where an attempt's logs are found.
+/// The location of an attempt's logs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LogLocation {
     /// The attempt.
@@ -135,7 +135,7 @@ pub struct LogLocation {
     pub log_proof: Bytes,
     /// Whether its process has ended.
     pub ended: bool,
-    /// Whether it ended without its worker having measured its logs, which are then not stored.
+    /// Whether the attempt ended without its worker having measured its logs, which are then not stored.
     pub lost: bool,
 }
 

@@ -127,7 +127,7 @@ proptest! {
         for reason in &explained.reasons {
             prop_assert!(!reason.detail.is_empty(), "{:?}", explained);
         }
-        // What no pool could ever hold never starts: no worker is larger than the largest.
+        // A task that no pool could ever hold never starts: no worker is larger than the largest.
         let alternatives: Vec<Resources> = asked.other.map(resources).into_iter().collect();
         if Pool::feasible(&pools, &resources(asked.first), &alternatives).is_err() {
             prop_assert!(!starts);

@@ -24,7 +24,7 @@ struct Grid {
     /// Ends to come: time (negated, so that the first comes first), session, attempt, how long it ran.
     ends: BinaryHeap<(i64, u64, Attempt, u64)>,
     sequences: BTreeMap<u64, u64>,
-    /// What each session was granted and hasn't started, in that order, and its cpus that are free.
+    /// Each session's unstarted attempts, in the order of their grants, and its free cpus.
     waiting: BTreeMap<u64, (VecDeque<Attempt>, u64)>,
     /// Milliseconds of cpu that the tasks of each job had.
     used: BTreeMap<u64, u64>,

@@ -1,4 +1,4 @@
-//! What the planner costs and how it shares, apart from what it decides (which the transcripts show).
+//! The planner's cost and fairness; the transcripts cover its decisions.
 #![allow(clippy::unwrap_used)]
 
 #[path = "fixtures/commands.rs"]

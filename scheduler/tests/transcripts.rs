@@ -1,7 +1,7 @@
 //! Golden transcripts: every file of `transcripts/` is a scenario that people can read, a line a command, with
 //! what the rules made of it behind the arrow. `UPDATE_GOLDEN=1` rewrites them; their `README.md` explains the verbs.
 //!
-//! Each is run twice: as it is, and with the state swapped for decode(encode(state)) after every line.
+//! Each transcript is run twice: as it is, and with the state swapped for decode(encode(state)) after every line.
 #![allow(clippy::unwrap_used)]
 
 #[path = "transcripts/commands.rs"]
@@ -25,7 +25,7 @@ use world::World;
 
 /// Column at which the arrows stand.
 const ARROW: usize = 66;
-/// No line is longer: what doesn't fit goes on below, indented.
+/// The maximum line width; longer lines continue below, indented.
 const WIDTH: usize = 120;
 
 /// The lines of a transcript, each with what goes on below it.
@@ -50,7 +50,7 @@ fn asked(line: &str) -> Option<(&str, &str)> {
     Some((time, command.trim()))
 }
 
-/// How long the last line is.
+/// The length of the last line.
 fn width(out: &str) -> usize {
     out.chars().rev().take_while(|letter| *letter != '\n').count()
 }
@@ -148,7 +148,7 @@ fn a_command_goes_by_its_own_name_and_a_misspelt_word_is_noticed() {
     world.obey(0, "SetHold job=1 hodl");
 }
 
-/// Too long for a transcript. Spot reclaims of a job with a checkpoint go far beyond the infrastructure's ten attempts.
+/// This case is too long for a transcript. With a checkpoint, Spot reclaims may far exceed the usual ten attempts.
 #[test]
 fn requeues_are_bounded() {
     for (asked, end) in [("requeue-exit=85", "exit=85"), ("checkpoint", "cause=spot_reclaimed")] {

@@ -1,7 +1,7 @@
 //! `cargo xtask demo`: a replicated grid does a real job, and loses its leader in the middle.
 //!
-//! Everything goes through the `millgrid` binary, as a user would do it. The result is checked against a count
-//! made here.
+//! Every step goes through the `millgrid` binary, as a user would do it. The result is checked against a count made
+//! here.
 
 mod grid;
 mod words;

@@ -39,7 +39,7 @@ pub struct Options {
     repeat: Option<PathBuf>,
 }
 
-/// Exit code 1 when something was found; its input is kept.
+/// Runs the fuzzer. A finding gives exit code 1, and its input is kept.
 pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> anyhow::Result<ExitCode> {
     let folder = workspace.target.join("fuzz");
     let program = build(workspace, interrupt, &folder)?;

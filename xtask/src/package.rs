@@ -22,18 +22,18 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
 /// Amazon Linux 2023 and RHEL 9 have glibc 2.34; Debian 12 and Ubuntu 22.04 have newer ones.
 const PORTABLE_GLIBC_MINOR: u32 = 34;
-/// Where each shell looks for completions, below a prefix.
+/// The path at which each shell looks for completions, below a prefix.
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "share/bash-completion/completions/millgrid"),
     ("fish", "share/fish/vendor_completions.d/millgrid.fish"),
     ("zsh", "share/zsh/vendor-completions/_millgrid"),
 ];
 
-/// What [`make`] has written.
+/// The release that [`make`] has written.
 pub struct Release {
     /// The name of its folder, which is laid out as a prefix: `bin/`, `share/`.
     pub name: String,
-    /// Its files beside the folder, all of which `SHA256SUMS` names.
+    /// The release's files beside the folder, all of which `SHA256SUMS` names.
     pub files: Vec<String>,
     /// The programs need glibc 2.N.
     glibc_minor: u32,

@@ -17,10 +17,10 @@ use std::{
 use anyhow::{Context, bail};
 use rustix::process::{Pid, Signal, kill_process_group};
 
-/// How often a running program is looked at.
+/// The polling interval.
 const LOOK: Duration = Duration::from_millis(5);
 
-/// How often a build says how far it is where nobody sees cargo's bar.
+/// The interval between progress lines of a build when cargo's bar is not shown.
 const PROGRESS: Duration = Duration::from_secs(30);
 
 /// Whether the user asked to stop.
@@ -86,13 +86,13 @@ pub fn run_cargo(build: &mut Command, interrupt: &Interrupt) -> anyhow::Result<b
     Ok(ended == Ended::Success)
 }
 
-/// What cargo's bar counts: `    Building [==>      ] 12/470: serde, syn`.
+/// The counts in cargo's bar: `    Building [==>      ] 12/470: serde, syn`.
 fn progress(line: &str) -> Option<(&str, &str)> {
     let (_, counts) = line.trim_start().strip_prefix("Building [")?.split_once("] ")?;
     counts.split(':').next()?.split_once('/')
 }
 
-/// What a program said, and its exit code if no signal ended it.
+/// A program's output, and its exit code if no signal ended it.
 #[derive(Debug)]
 pub struct Captured {
     /// The exit code; `None` if a signal ended the program.
@@ -135,14 +135,14 @@ pub fn output(command: &mut Command, interrupt: &Interrupt) -> anyhow::Result<St
     Ok(captured.stdout)
 }
 
-/// How a program ended.
+/// The outcome of a program.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ended {
-    /// With exit code 0.
+    /// The program ended with exit code 0.
     Success,
-    /// With another one, or by a signal.
+    /// The program ended with another code, or by a signal.
     Failure,
-    /// It ran longer than it may and was killed.
+    /// The program exceeded its time limit and was killed.
     TimeLimit,
 }
 

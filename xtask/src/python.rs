@@ -24,7 +24,7 @@ const PEERS: [&str; 3] = ["ray", "dask", "distributed"];
 
 /// An environment with pip.
 pub struct Environment {
-    /// Its interpreter.
+    /// The environment's interpreter.
     pub python: PathBuf,
 }
 
@@ -67,14 +67,14 @@ impl Environment {
         Ok(Some(Self { python }))
     }
 
-    /// Its interpreter with these arguments.
+    /// The environment's interpreter with these arguments.
     pub fn command<const N: usize>(&self, arguments: [&str; N]) -> Command {
         let mut command = Command::new(&self.python);
         command.args(arguments);
         command
     }
 
-    /// Its pip, which says only what went wrong.
+    /// The environment's pip, which says only what went wrong.
     pub fn pip<const N: usize>(&self, arguments: [&str; N]) -> Command {
         let mut pip = self.command(["-m", "pip", "--quiet", "--disable-pip-version-check"]);
         pip.args(arguments);
@@ -119,7 +119,7 @@ pub fn aws_smoke(workspace: &Workspace, interrupt: &Interrupt, arguments: &[Stri
     process::replace(smoke)
 }
 
-/// Where a program is.
+/// Finds a program on the PATH.
 pub fn on_path(name: &str) -> Option<PathBuf> {
     let path = env::var_os("PATH")?;
     env::split_paths(&path).map(|folder| folder.join(name)).find(|file| file.is_file())

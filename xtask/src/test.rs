@@ -34,7 +34,7 @@ pub struct Options {
     filter: Option<String>,
 }
 
-/// What a step came to.
+/// The counts of a step's results.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Tally {
     /// Tests and checks that held.

@@ -20,7 +20,7 @@ use crate::workspace::Workspace;
 pub struct Finding {
     /// The rule as a sentence.
     pub rule: &'static str,
-    /// Empty if it holds.
+    /// The violations; empty if the rule holds.
     pub broken: Vec<Broken>,
 }
 
@@ -29,7 +29,7 @@ pub struct Finding {
 pub struct Broken {
     /// A file, with a line if there is one, or a crate.
     pub place: String,
-    /// What is wrong there.
+    /// A description of the violation.
     pub problem: String,
 }
 
@@ -41,7 +41,7 @@ impl fmt::Display for Broken {
 
 /// A text file of the repository.
 pub struct Source {
-    /// From the root, with `/`.
+    /// The path from the root, with `/`.
     pub path: String,
     /// The file's content.
     pub text: String,
@@ -63,7 +63,7 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
     ])
 }
 
-/// Everything that people write, which is what the rules are about.
+/// The hand-written files, to which the rules apply.
 fn sources(root: &Path) -> anyhow::Result<Vec<Source>> {
     let written = |path: &Path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();

@@ -18,7 +18,7 @@ pub const BINARIES: [&str; 3] = ["millgrid", "millgrid-coordinator", "millgrid-w
 pub struct Workspace {
     /// The folder of the root `Cargo.toml`.
     pub root: PathBuf,
-    /// Where cargo builds to.
+    /// Cargo's target folder.
     pub target: PathBuf,
     /// Every member, by name.
     pub packages: Vec<Package>,
@@ -27,9 +27,9 @@ pub struct Workspace {
 /// One member crate.
 #[derive(Debug, Clone)]
 pub struct Package {
-    /// As in its `Cargo.toml`.
+    /// The name, as in its `Cargo.toml`.
     pub name: String,
-    /// What it depends on directly.
+    /// The direct dependencies.
     pub dependencies: Vec<Dependency>,
 }
 
@@ -38,15 +38,15 @@ pub struct Package {
 pub struct Dependency {
     /// The package's name.
     pub name: String,
-    /// What it is for.
+    /// The kind of a dependency.
     pub kind: Kind,
-    /// Whether it sits behind a feature.
+    /// Whether the dependency sits behind a feature.
     pub optional: bool,
     /// The features asked for.
     pub features: Vec<String>,
 }
 
-/// What a dependency is for.
+/// The kind of a dependency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
     /// A dependency of the crate itself.
@@ -87,7 +87,7 @@ impl Workspace {
         command
     }
 
-    /// What cargo prints.
+    /// Runs cargo, and returns its standard output.
     pub fn output(&self, arguments: &[&str]) -> anyhow::Result<String> {
         let mut command = self.cargo([]);
         let output = command.args(arguments).stdin(Stdio::null()).stderr(Stdio::inherit()).output();
@@ -98,7 +98,7 @@ impl Workspace {
         String::from_utf8(output.stdout).context("cargo prints no text")
     }
 
-    /// Where a built program is.
+    /// The path of a built program.
     pub fn program(&self, name: &str) -> PathBuf {
         self.target.join("release").join(name)
     }

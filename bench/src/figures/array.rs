@@ -17,7 +17,7 @@ const TASK: Bar = Bar::at_most("array_task_bytes", "B", 1.0, 0.01);
 const MEMORY: Bar = Bar::at_most("array_memory_mib", "MiB", 20.0, 2.0);
 const CANCEL: Bar = Bar::at_most("array_cancel_ms", "ms", 300.0, 50.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 4] = [ACCEPT, TASK, MEMORY, CANCEL];
 
 /// Rounds of each measurement; times are reported as their median.
@@ -25,7 +25,7 @@ const ROUNDS: usize = 5;
 /// Tasks of one array.
 const TASKS: u64 = 10_000_000;
 
-/// Times are of the call, from a client that is connected. The tasks stay queued: there are no workers.
+/// Times the calls of a connected client. The tasks stay queued: there are no workers.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let (leader, pid) = grid.leader()?;
     let client = clients::connect(grid, 1).await?.remove(0);

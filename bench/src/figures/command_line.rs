@@ -23,14 +23,14 @@ const ALL_ROWS: Bar = Bar::at_most("cli_ls_all_s", "s", 2.0, 1.0);
 const SWEEP: Bar = Bar::at_most("cli_sweep_s", "s", 5.0, 2.0);
 const SWEEP_MEMORY: Bar = Bar::at_most("cli_sweep_mb", "MB", 100.0, 50.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 5] = [HELP, FIRST_ROW, ALL_ROWS, SWEEP, SWEEP_MEMORY];
 
 const JOBS: usize = 100_000;
 const ROWS: u64 = 1_000_000;
 const ROUNDS: usize = 3;
 
-/// A grid without workers: what is accepted stays queued.
+/// Measures on a grid without workers, so accepted jobs stay queued.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let loaded = Loaded::start(0)?;
     let grid = &loaded.grid;

@@ -15,7 +15,7 @@ const RATE: Bar = Bar::at_least("dispatch_rate", "tasks/s", 60_000.0, 200_000.0)
 const CPU: Bar = Bar::at_most("dispatch_leader_cpu_us", "us", 8.0, 3.0);
 const DEPTH: Bar = Bar::at_least("dispatch_depth_ratio", "tasks/s", 0.9, 1.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 3] = [RATE, CPU, DEPTH];
 
 /// Simulated workers, and tasks that each may run at once: 10,000 slots.
@@ -55,7 +55,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     Ok(vec![RATE.measured(&rates), CPU.measured(&cpus), DEPTH.against(&deep.rates, median(shallow.rates))])
 }
 
-/// What was measured at one depth.
+/// The measurements at one queue depth.
 struct Windows {
     rates: Vec<f64>,
     cpus: Vec<f64>,
@@ -68,7 +68,7 @@ impl std::fmt::Display for Windows {
     }
 }
 
-/// What is submitted.
+/// The submitter that keeps the queue filled.
 struct Queue {
     client: Jobs,
     arrays: u64,

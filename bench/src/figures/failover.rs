@@ -21,10 +21,10 @@ use crate::{
 const FAILOVER: Bar = Bar::at_most("failover_s", "s", 1.5, 0.6);
 const WORST: Bar = Bar::at_most("failover_worst_s", "s", 5.0, 2.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 2] = [FAILOVER, WORST];
 
-/// How often the leader dies.
+/// The number of times that the leader is killed.
 const KILLS: usize = 20;
 /// Workers that end tasks meanwhile, and their slots.
 const SESSIONS: usize = 20;
@@ -32,8 +32,8 @@ const SLOTS: u64 = 10;
 /// Tasks that are queued at each kill.
 const TASKS: u64 = 200_000;
 
-/// From the kill to the answer to a submit that began right after it and was repeated, under one request id, as the
-/// client crate does it.
+/// Measures from the kill to the answer to a submit that began right after it and was repeated, under one request id,
+/// as the client crate does it.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let fleet = Fleet::start(grid, SESSIONS, SLOTS, PATIENCE).await?;
     let client = grid.client()?;

@@ -9,13 +9,13 @@ use rustix::process::Signal;
 use super::{PATIENCE, milliseconds};
 use crate::figure::{Bar, Figure};
 
-/// What this measures.
+/// The figure's name and bounds.
 pub const START: Bar = Bar::at_most("grid_start_ms", "ms", 1500.0, 800.0);
 
 /// Rounds to measure; the median counts.
 const ROUNDS: usize = 5;
 
-/// From the start of `millgrid dev --ephemeral` to the end of the first `submit` that is accepted.
+/// Measures from the start of `millgrid dev --ephemeral` to the end of the first `submit` that is accepted.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let rounds = (0..ROUNDS).map(|_| once()).collect::<anyhow::Result<Vec<f64>>>()?;
     Ok(vec![START.measured(&rounds)])

@@ -20,7 +20,7 @@ use crate::{
 const START: Bar = Bar::at_most("start_ms", "ms", 5.0, 2.0);
 const END: Bar = Bar::at_most("end_ms", "ms", 10.0, 4.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 2] = [START, END];
 
 /// Jobs of each kind, one after the other.

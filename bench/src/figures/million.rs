@@ -21,7 +21,7 @@ const PAUSE: Bar = Bar::at_most("snapshot_pause_ms", "ms", 5.0, 1.0);
 const REPLACED: Bar = Bar::at_most("replace_s", "s", 30.0, 10.0);
 const WAIT: Bar = Bar::at_most("replace_wait_ms", "ms", 50.0, 20.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 5] = [MEMORY, RESTART, PAUSE, REPLACED, WAIT];
 
 const JOBS: u64 = 1_000_000;
@@ -67,7 +67,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
         log / 1024.0 / 1024.0
     );
 
-    // Until the next snapshot of all of them is taken, under load.
+    // The load continues until the next snapshot of all jobs is taken.
     let taken = snapshots(&leader)?;
     let start = Instant::now();
     while snapshots(&leader)? == taken {
@@ -120,7 +120,7 @@ async fn submit(clients: &[Jobs], count: u64, batch: u64) -> anyhow::Result<u64>
     calls.collect::<JoinSet<_>>().join_all().await.into_iter().sum()
 }
 
-/// What the state keeps of each job as it was submitted.
+/// The size of a job's stored spec, in bytes.
 async fn spec_bytes(mut client: Jobs) -> anyhow::Result<f64> {
     let job = client.get_job(GetJobRequest { job_id: 1, last: false }).await?.into_inner();
     let spec = job.spec.context("a job without a spec")?;

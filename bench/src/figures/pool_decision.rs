@@ -14,7 +14,7 @@ use scheduler::{NEWEST_RULES, State, limits};
 use super::milliseconds;
 use crate::figure::{Bar, Figure, median};
 
-/// What this measures.
+/// The figure's name and bounds.
 pub const DECISION: Bar = Bar::at_most("pool_decision_ms", "ms", 5.0, 2.0);
 
 const TASKS: u64 = 1_000_000;

@@ -8,14 +8,14 @@ use e2e::{CommandLine, Grid, Options};
 use super::milliseconds;
 use crate::figure::{Bar, Figure};
 
-/// What this measures.
+/// The figure's name and bounds.
 pub const START: Bar = Bar::at_most("pool_start_ms", "ms", 1000.0, 300.0);
 
-/// The one in the middle counts.
+/// Rounds to measure; the median counts.
 const ROUNDS: usize = 5;
 const BOOT: Duration = Duration::from_secs(2);
 
-/// From the start of `millgrid run` under `dev --pool cpu=0..4` until the task reads the clock, less the boot time.
+/// Times `millgrid run` under `dev --pool cpu=0..4` until the task reads the clock, less the boot time.
 pub fn measure() -> anyhow::Result<Vec<Figure>> {
     let rounds = (0..ROUNDS).map(|_| once()).collect::<anyhow::Result<Vec<f64>>>()?;
     Ok(vec![START.measured(&rounds)])

@@ -12,7 +12,7 @@ use crate::{
 const GET: Bar = Bar::at_least("get_rate", "1/s", 15_000.0, 40_000.0);
 const EXPLAIN: Bar = Bar::at_least("explain_rate", "1/s", 1_000.0, 10_000.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 2] = [GET, EXPLAIN];
 
 const CLIENTS: usize = 64;

@@ -13,7 +13,7 @@ use crate::{
 const CPU: Bar = Bar::at_most("sessions_cpu", "cores", 0.3, 0.1);
 const BACK: Bar = Bar::at_most("sessions_back_s", "s", 30.0, 10.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 2] = [CPU, BACK];
 
 const SESSIONS: u64 = 10_000;

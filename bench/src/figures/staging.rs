@@ -17,7 +17,7 @@ use crate::{
     load::{process, s3::Server},
 };
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 6] = [
     Bar::at_least("staging_small_in", "MiB/s", 0.9, 1.0),
     Bar::at_least("staging_small_out", "MiB/s", 0.9, 1.0),
@@ -140,14 +140,14 @@ impl Bench {
         command.args(options.split(' ')).args([from, to].map(place));
         command.env("S3_ENDPOINT_URL", &self.server.url).env("RCLONE_S3_ENDPOINT", &self.server.url);
         command.envs([("AWS_ACCESS_KEY_ID", "key"), ("AWS_SECRET_ACCESS_KEY", "secret"), ("AWS_REGION", "us-east-1")]);
-        // Reading certificates would cost it time that plain HTTP doesn't need.
+        // Reading certificates would cost the client time that plain HTTP doesn't need.
         command.env_remove("AWS_CA_BUNDLE");
         command
     }
 
     /// MiB a second, from the start of a command to its end. The server must have seen each byte once.
     fn rate(&self, load: Load, direction: Direction, command: &mut Command) -> anyhow::Result<f64> {
-        // What the turn before has left is not written back during this one.
+        // Dirty pages of the previous turn must not be written back during this turn.
         rustix::fs::syncfs(File::open(self.grid.folder())?)?;
         let counts = || [&self.server.bytes, &self.server.stored].map(|count| count.swap(0, Relaxed));
         counts();
@@ -184,7 +184,7 @@ impl Bench {
         Ok(())
     }
 
-    /// How often an input that 1,000 tasks share crosses the wire.
+    /// The number of downloads of an input that 1,000 tasks share.
     fn shared_fetches(&self) -> f64 {
         let input = format!("s3://dev/in/shared/1/{SHARED_BYTES}/0000:shared");
         self.grid

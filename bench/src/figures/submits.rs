@@ -16,7 +16,7 @@ const ONE: Bar = Bar::at_most("submit_one_ratio", "ms", 2.0, 1.2);
 const STREAM: Bar = Bar::at_least("submit_stream", "1/s", 50_000.0, 150_000.0);
 const MANY: Bar = Bar::at_least("submit_64", "1/s", 7_000.0, 20_000.0);
 
-/// What this measures.
+/// The bounds of this module's figures.
 pub const BARS: [Bar; 3] = [ONE, MANY, STREAM];
 
 /// Submits of one client, through each of the three coordinators in turn.
@@ -26,7 +26,7 @@ const CLIENTS: usize = 64;
 const WINDOWS: usize = 3;
 const WINDOW: Duration = Duration::from_secs(3);
 
-/// A grid without workers: what is accepted stays queued.
+/// Measures on a grid without workers, so accepted jobs stay queued.
 pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let clients = clients::connect(grid, CLIENTS).await?;
     let mut acknowledged = Vec::new();

@@ -6,8 +6,8 @@ use anyhow::Context;
 use rcgen::{CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, Issuer, KeyPair, KeyUsagePurpose};
 use tonic::transport::{Certificate, ClientTlsConfig, Identity};
 
-/// The authority of one grid. What it issues says the same as a certificate of `millgrid cluster issue-cert`; ten
-/// thousand calls of that command would take minutes.
+/// The authority of one grid. Its certificates are equivalent to those of `millgrid cluster issue-cert`; ten thousand
+/// calls of that command would take minutes.
 pub struct Authority {
     ca_pem: String,
     issuer: Issuer<'static, KeyPair>,

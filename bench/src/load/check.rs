@@ -1,4 +1,4 @@
-//! After a figure: nothing acknowledged is lost, and the replicas agree.
+//! Checks after a measurement: no acknowledged write is lost, and the replicas agree.
 
 use std::collections::HashMap;
 

@@ -16,7 +16,7 @@ use tokio::{task::JoinSet, time::sleep};
 /// A client of jobs.
 pub type Jobs = JobServiceClient<Connection>;
 
-/// So many clients, spread over the coordinators.
+/// Connects `count` clients, spread over the coordinators.
 pub async fn connect(grid: &Loaded, count: usize) -> anyhow::Result<Vec<Jobs>> {
     let mut clients = Vec::with_capacity(count);
     for number in 0..count {

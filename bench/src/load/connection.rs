@@ -61,7 +61,7 @@ impl Service<http::Request<Body>> for Connection {
         let mut requests = self.requests.clone();
         Box::pin(async move {
             let (head, body) = request.into_parts();
-            // What is sent is one message, and fits into the window.
+            // The request is one message, and fits into the window.
             let message = body.collect().await.map_err(|_| h2::Error::from(h2::Reason::CANCEL))?.to_bytes();
             std::future::poll_fn(|cx| requests.poll_ready(cx)).await?;
             let (response, mut stream) = requests.send_request(http::Request::from_parts(head, ()), false)?;

@@ -1,4 +1,4 @@
-//! The disk's own limit: what one append and fdatasync takes with nothing around it.
+//! The disk's baseline: the time of one bare append and fdatasync.
 
 use std::{fs::File, os::unix::fs::FileExt, path::Path, time::Instant};
 
@@ -8,14 +8,14 @@ use crate::figure::median;
 
 /// Appends to measure; the median counts.
 const SYNCS: usize = 300;
-/// Bytes of each: about what one submit takes in a log.
+/// The size of an append: about that of one submit in the log.
 const BYTES: usize = 512;
 
 /// The median time of an append that is made durable, in milliseconds, on the disk that this folder is on.
 pub fn median_sync_ms(folder: &Path) -> anyhow::Result<f64> {
     let path = folder.join("sync-reference");
     let file = File::create(&path).context("can't write beside the grid")?;
-    // Into blocks that the file has already, so that nothing but the data itself is synced: a file that grows is slower.
+    // The file's blocks are allocated first, so that only data is synced: a file that grows is slower.
     file.write_all_at(&vec![1; SYNCS * BYTES], 0)?;
     file.sync_all()?;
     let mut times = Vec::with_capacity(SYNCS);

@@ -14,7 +14,7 @@ use super::{
     worker::{Settings, Tally, Worker},
 };
 
-/// Sessions of one grid. Dropped, all its workers are gone without a word.
+/// Sessions of one grid. Dropping the fleet disconnects its workers without notice.
 pub struct Fleet {
     tally: Arc<Tally>,
     _workers: JoinSet<anyhow::Result<()>>,
@@ -119,7 +119,7 @@ impl Fleet {
         }
     }
 
-    /// What was done so far.
+    /// The current values of the counters.
     pub fn now(&self) -> Snapshot {
         let of = |counter: &std::sync::atomic::AtomicU64| counter.load(Ordering::Relaxed);
         Snapshot {

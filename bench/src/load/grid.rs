@@ -13,12 +13,12 @@ use tonic::transport::{Channel, ClientTlsConfig, Endpoint};
 
 use super::{authority::Authority, connection::Connection, metrics, process::Meter};
 
-/// One measurement takes no longer on any machine on which its figures could be met.
+/// The timeout of one measurement, ample on any machine that could meet its bounds.
 const LIMIT: Duration = Duration::from_secs(240);
 
 /// Three coordinators of `millgrid dev`, and the way to call them without the command line.
 pub struct Loaded {
-    /// Its processes and its command line.
+    /// The grid's processes and command line.
     pub grid: Test,
     /// Issues certificates of workers.
     pub authority: Arc<Authority>,

@@ -1,4 +1,4 @@
-//! What a coordinator says of itself at `/metrics`.
+//! A coordinator's metrics, read from `/metrics`.
 
 use std::{
     io::{Read, Write},

@@ -1,4 +1,4 @@
-//! What a process has used, as the kernel counts it.
+//! The resource usage of a process, as the kernel counts it.
 
 use std::fs;
 
@@ -21,12 +21,12 @@ pub fn cpu_seconds(pid: u64) -> anyhow::Result<f64> {
     Ok(ticks as f64 / rustix::param::clock_ticks_per_second() as f64)
 }
 
-/// What the process has in memory, bytes.
+/// The resident memory of the process, in bytes.
 pub fn resident_bytes(pid: u64) -> anyhow::Result<f64> {
     status_bytes(pid, "VmRSS:")
 }
 
-/// The most that the process has ever had in memory, bytes.
+/// The peak resident memory of the process, in bytes.
 pub fn peak_bytes(pid: u64) -> anyhow::Result<f64> {
     status_bytes(pid, "VmHWM:")
 }

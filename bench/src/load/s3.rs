@@ -1,4 +1,4 @@
-//! An S3 server that is no limit: it checks no signature, serves made-up objects from memory, and counts what it is sent.
+//! An S3 server built for speed: it checks no signature, serves made-up objects from memory, and counts uploads.
 //!
 //! Every prefix `in/NAME/COUNT/SIZE/` has COUNT objects of SIZE bytes. What is stored below `out/` is thrown away; other objects
 //! are kept, since a worker reads its manifests back.

@@ -32,10 +32,10 @@ const RECONNECT: (Duration, Duration) = (Duration::from_millis(50), Duration::fr
 /// Items of one report, as an agent has it.
 const REPORT_ITEMS: usize = 1_000;
 
-/// What all workers of a fleet have done together.
+/// Counters shared by all workers of a fleet.
 #[derive(Debug, Default)]
 pub struct Tally {
-    /// Sessions that stand on a stream now.
+    /// Sessions that are attached to a stream now.
     pub attached: AtomicU64,
     /// Tasks granted.
     pub granted: AtomicU64,
@@ -47,20 +47,20 @@ pub struct Tally {
     pub renewed: AtomicU64,
     /// Sessions that were lost; none should be.
     pub lost: AtomicU64,
-    /// Raised to ask of each worker whether it still renews.
+    /// A counter that is raised to check that every worker still renews.
     pub epoch: AtomicU64,
     /// Workers with an answer to a renewal that they sent in the present epoch.
     pub renewed_in_epoch: AtomicU64,
 }
 
-/// What a worker needs to begin.
+/// The settings of a simulated worker.
 pub struct Settings {
     /// URLs of the coordinators; the first try goes to the one at `spread`.
     pub endpoints: Arc<[String]>,
     pub tls: ClientTlsConfig,
     pub spread: usize,
     pub slots: u64,
-    /// Until its first renewal: so that the renewals of a fleet are spread over their interval.
+    /// The delay before the first renewal, which spreads a fleet's renewals over their interval.
     pub phase: Duration,
     pub tally: Arc<Tally>,
 }
@@ -80,11 +80,11 @@ pub struct Worker {
     /// The epoch in which that nonce was sent, and the last one that this worker was counted in.
     sent_epoch: u64,
     counted_epoch: u64,
-    /// When a renewal was last answered.
+    /// The time of the last answered renewal.
     renewed: Instant,
 }
 
-/// How a stream ended.
+/// The reason why a stream ended.
 enum End {
     /// The coordinator is well; the leader behind it has changed.
     Leader,
@@ -261,7 +261,7 @@ impl Worker {
         self.session = opened.session;
         self.connection = opened.connection;
         self.settle(opened.applied_sequence, 0);
-        // Numbers go on from what was applied; what is not ours any more would be fenced.
+        // Sequence numbers continue from the last applied one; reports of attempts no longer held would be fenced.
         self.acknowledged = opened.applied_sequence;
         self.unacknowledged.retain(|item| item.attempt.is_none_or(|key| !opened.unknown.contains(&key)));
         self.send_from(0, up);
@@ -309,7 +309,7 @@ impl Worker {
 }
 
 fn end_of(status: &tonic::Status) -> End {
-    // What an agent reads from ErrorInfo: the coordinator is well, and only lost the leader behind it.
+    // An agent reads this from ErrorInfo: the coordinator is healthy, and only the leader has changed.
     if status.message().contains("leader changed") { End::Leader } else { End::Elsewhere }
 }
 

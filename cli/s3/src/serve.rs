@@ -12,7 +12,7 @@ use tokio::{net::TcpListener, sync::watch, task::JoinSet};
 
 use crate::{service::Endpoint, store::Store};
 
-/// How long requests that are being answered may go on after a shutdown was asked for.
+/// The grace period for requests in progress at shutdown.
 const DRAIN: Duration = Duration::from_secs(1);
 
 /// The one key pair whose SigV4 signatures are accepted.
@@ -24,7 +24,7 @@ pub struct Credentials {
     pub secret_key: String,
 }
 
-/// Why the endpoint can't be served.
+/// A failure to serve the endpoint.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The endpoint is for this machine alone: it speaks plain HTTP.
@@ -38,7 +38,7 @@ pub enum Failure {
     Root {
         /// The folder.
         path: PathBuf,
-        /// What the system said.
+        /// The operating system's error.
         source: io::Error,
     },
     /// The listener has no address.
@@ -85,7 +85,7 @@ async fn accept(listener: TcpListener, service: S3Service, shutdown: impl Future
                 connections.spawn(connection(TokioIo::new(stream), service.clone(), stopped.clone()));
             }
             Err(error) => {
-                // Out of descriptors, most likely: connections that end give them back.
+                // The likely cause is a lack of file descriptors, which closing connections will free.
                 tracing::warn!(%error, "a connection could not be accepted");
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }

@@ -205,7 +205,7 @@ impl Locks {
         let mut hasher = DefaultHasher::new();
         of.hash(&mut hasher);
         let lock = &self.0[hasher.finish() as usize % LOCKS];
-        // What a lock guards is on the disk, where a panic leaves nothing half-done.
+        // The guarded data is on the disk, where a panic leaves nothing half-done.
         lock.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

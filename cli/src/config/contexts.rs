@@ -9,7 +9,7 @@ use toml_edit::{Array, DocumentMut, Item, Table, TableLike, value};
 
 use crate::{failure::Failure, files};
 
-/// What is written of a grid.
+/// The fields of a context to write.
 pub struct Written {
     /// URLs of its coordinators.
     pub endpoints: Vec<String>,
@@ -78,7 +78,7 @@ fn put(table: &mut dyn TableLike, key: &str, mut item: Item) {
     *place = item;
 }
 
-/// Takes a context away, and with it the word that it is used.
+/// Removes a context, and `current` if that names it.
 ///
 /// # Errors
 /// As [`write`].
@@ -91,7 +91,7 @@ pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
             contexts.as_table_like_mut()?.remove(name);
         }
         if document.get("current").and_then(Item::as_str) == Some(name) {
-            // What is written in front of it stays, too.
+            // The comments in front of the key are kept.
             let before = document.key("current").and_then(|key| key.leaf_decor().prefix()?.as_str());
             let comment = before.unwrap_or_default().to_owned();
             document.remove("current");
@@ -102,7 +102,7 @@ pub fn remove(path: &Path, name: &str) -> Result<(), Failure> {
     })
 }
 
-/// `[context.lab]` says by itself that there is a `[context]`.
+/// A table without a header of its own: `[context.lab]` implies `[context]`.
 fn implicit() -> Item {
     let mut table = Table::new();
     table.set_implicit(true);

@@ -1,4 +1,4 @@
-//! What the configuration holds, and where each value comes from.
+//! The configuration's values, and the source of each.
 
 use std::{
     collections::BTreeSet,
@@ -35,7 +35,7 @@ pub fn contexts(globals: &Globals) -> Result<Vec<Listed>, Failure> {
 }
 
 impl Config {
-    /// Why the project's file isn't followed, where it would choose the grid.
+    /// The warning that the project's file is ignored, if that file would choose the grid.
     pub fn doubt_remark(&self) -> Option<String> {
         self.doubt.map(|doubt| doubt.remark(Path::new(project::FILE)))
     }

@@ -1,9 +1,9 @@
 //! The project's own file, `.millgrid.toml` in the current directory: whether it is followed.
 //!
-//! It comes with the folder, from whoever made that. A file of one's own may set a queue, a format, or which of one's
-//! contexts is meant. A file that names a grid would have scripts and data sent there, and another user's file may say
-//! anything: both are followed only once their reader has said so, as ssh does with hosts and git with directories. The
-//! Python client reads the same answers.
+//! The file comes from the folder's author. A file of one's own may set a queue, a format, or which of one's contexts
+//! is meant. A file that names a grid would have scripts and data sent there, and another user's file may say anything:
+//! both are followed only once their reader has said so, as ssh does with hosts and git with directories. The Python
+//! client reads the same answers.
 
 use std::{
     collections::BTreeMap,
@@ -18,23 +18,23 @@ use serde::{Deserialize, Serialize};
 use super::File;
 use crate::{failure::Failure, files, memory};
 
-/// In the current directory.
+/// The file's name, in the current directory.
 pub const FILE: &str = ".millgrid.toml";
 
-/// More than any such file has.
+/// A generous limit on the file's size.
 const MAX_BYTES: u64 = 1 << 20;
 
-/// The answer to all of it.
+/// The hint for every untrusted file.
 const TRUST: &str = "look at it, and say `millgrid context trust` if it may";
 
-/// What a file wants to decide. Trust is in exactly this: a change of it has to be trusted anew.
+/// The settings that a file claims. Trust covers exactly these: a change has to be trusted anew.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Claims {
     current: Option<String>,
     grids: BTreeMap<String, Grid>,
 }
 
-/// Where a grid is, and as whom to go there, as written in the file.
+/// A grid's endpoints and credentials, as written in the file.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Grid {
     endpoints: Option<Vec<String>>,
@@ -43,17 +43,17 @@ struct Grid {
     key: Option<PathBuf>,
 }
 
-/// Why a file isn't followed.
+/// The reason why a file isn't trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Doubt {
-    /// It, or its folder, belongs to somebody else.
+    /// The file or its folder belongs to another user.
     Foreign,
-    /// It says where a grid is.
+    /// The file names a grid.
     NamesGrid,
 }
 
 impl Claims {
-    /// Those of a file as it was parsed.
+    /// The claims of a parsed file.
     pub(super) fn of(file: &File) -> Self {
         let grids = file.context.iter().map(|(name, context)| {
             let (endpoints, ca) = (context.endpoints.clone(), context.ca.clone());
@@ -62,7 +62,7 @@ impl Claims {
         Self { current: file.current.clone(), grids: grids.filter(|(_, grid)| *grid != Grid::default()).collect() }
     }
 
-    /// Whether they would change where jobs go.
+    /// Whether the claims would change where jobs go.
     pub fn choose_grid(&self) -> bool {
         self.current.is_some() || !self.grids.is_empty()
     }
@@ -84,7 +84,7 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     Ok(Some(String::from_utf8_lossy(&text).into_owned()))
 }
 
-/// Whether the file is to be doubted.
+/// The reason to distrust the file, if there is one.
 pub fn doubt(path: &Path, claims: &Claims) -> Option<Doubt> {
     let doubt = match (is_own(path), claims.grids.is_empty()) {
         (false, _) => Doubt::Foreign,
@@ -107,7 +107,7 @@ impl Doubt {
         }
     }
 
-    /// The end of a command whose grid the file would choose.
+    /// The failure of a command whose grid the file would choose.
     pub fn failure(self, path: &Path) -> Failure {
         Failure::usage("", self.remark(path))
             .hint(format!("{TRUST}; or choose a grid with `--context` or `--endpoint`"))
@@ -122,7 +122,7 @@ pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
     let path = absolute(path)
         .ok_or_else(|| Failure::local("there is no current directory").hint("change to a folder that exists"))?;
     trusted.insert(path, claims);
-    // Folders that are gone need no answer any more.
+    // Entries for files that no longer exist are dropped.
     trusted.retain(|path, _| Path::new(path).exists());
     let text = serde_json::to_vec_pretty(&trusted).map_err(|error| Failure::local(error.to_string()))?;
     files::replace(&memory, &text, 0o666).map_err(|error| Failure::file("write", &memory, &error))
@@ -137,12 +137,12 @@ fn folder(path: &Path) -> &Path {
     path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."))
 }
 
-/// Without links, so that a folder has one name.
+/// The absolute path with links resolved, so that a folder has one name.
 fn absolute(path: &Path) -> Option<String> {
     Some(fs::canonicalize(folder(path)).ok()?.join(path.file_name()?).to_string_lossy().into_owned())
 }
 
-/// Of this user or of root, who could change anything anyway; and so is the folder, whose owner could replace it.
+/// Whether the file and its folder, whose owner could replace it, belong to this user or to root.
 pub fn is_own(path: &Path) -> bool {
     let me = rustix::process::geteuid().as_raw();
     let mine = |path: &Path| fs::metadata(path).is_ok_and(|file| file.uid() == me || file.uid() == 0);

@@ -1,4 +1,4 @@
-//! From three processes to a grid: who the members are, who leads, which workers are there.
+//! Bootstrap of the three coordinators, and checks for a leader and for workers.
 
 use std::{fs, time::Duration};
 
@@ -16,7 +16,7 @@ use super::{failure::Failure, launch::random_hex, record::COORDINATORS, record::
 /// A coordinator on this machine that takes longer than this is asked again.
 const CALL: Duration = Duration::from_secs(2);
 
-/// From these rules on tasks read standard input, two machines with one name are told apart, and pools have their defaults.
+/// The first rules version with standard input, distinct machines under one name, and the defaults of pools.
 const RULES: u32 = 7;
 
 /// Connections to all coordinators, made as they begin to answer.
@@ -87,7 +87,7 @@ impl Members {
         futures::future::try_join_all(calls).await.map(drop)
     }
 
-    /// What a coordinator says of the grid, if one of them knows a leader.
+    /// The cluster's status, from any coordinator that knows a leader.
     pub async fn led(&mut self) -> Option<ClusterStatus> {
         let ask = |channel: Channel| async move {
             let call = ClusterServiceClient::new(channel).get_cluster_status(GetClusterStatusRequest {}).await;

@@ -1,4 +1,4 @@
-//! What is done to single processes.
+//! Commands that kill, pause, resume and restart single processes.
 
 use std::{fs, path::PathBuf, time::Duration};
 
@@ -18,16 +18,16 @@ use super::{
 use crate::{files, terminal::tell};
 
 const POLL: Duration = Duration::from_millis(5);
-/// How long SIGKILL or SIGSTOP may take to have an effect.
+/// The timeout for SIGKILL or SIGSTOP to take effect.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// How long a process may take to exit before its restart: a leader hands over leadership first.
+/// The time that a process has to exit before its restart: a leader hands over leadership first.
 const GRACE: Duration = Duration::from_secs(2);
-/// How long a restarted process may take to listen.
+/// The timeout for a restarted process to listen.
 const LISTENING: Duration = Duration::from_secs(20);
-/// How long a leader is looked for.
+/// The timeout for finding a leader.
 const LEADER: Duration = Duration::from_secs(5);
 
-/// A process that was named, and what of it is alive.
+/// A named member of the grid, and its live processes.
 struct Target {
     record: Record,
     member: Member,
@@ -66,7 +66,7 @@ impl Target {
     }
 }
 
-/// SIGKILL; returns when the processes are gone.
+/// Sends SIGKILL; returns when the processes are gone.
 pub async fn kill(state: &State, name: &str, agent_only: bool) -> Result<(), Failure> {
     let target = Target::find(state, name).await?;
     if agent_only && target.member.kind != Kind::Worker {
@@ -100,14 +100,14 @@ pub async fn lose(state: &State, name: &str) -> Result<(), Failure> {
     done(&target, left, "and its disk are lost")
 }
 
-/// SIGSTOP; returns when nothing of it runs.
+/// Sends SIGSTOP; returns when all of the member's processes have stopped.
 pub async fn pause(state: &State, name: &str) -> Result<(), Failure> {
     let target = Target::find(state, name).await?;
     target.refuse_dead()?;
     done(&target, tree::stop_all(|| target.processes(), PATIENCE).await, "paused")
 }
 
-/// SIGCONT.
+/// Sends SIGCONT.
 pub async fn resume(state: &State, name: &str) -> Result<(), Failure> {
     let target = Target::find(state, name).await?;
     target.refuse_dead()?;
@@ -115,8 +115,8 @@ pub async fn resume(state: &State, name: &str) -> Result<(), Failure> {
     done(&target, Vec::new(), "resumed")
 }
 
-/// Ends what is alive of it, and starts it again; returns when it listens. Of a worker only the agent is restarted:
-/// its keeper and tasks go on where they are alive, as they do when an agent is replaced by a newer release.
+/// Restarts a member; returns when it listens. Of a worker only the agent is restarted: its keeper and tasks go on
+/// where they are alive, as they do when an agent is replaced by a newer release.
 pub async fn restart(state: &State, name: &str) -> Result<(), Failure> {
     let target = Target::find(state, name).await?;
     if target.member.kind == Kind::Keeper {
@@ -125,7 +125,7 @@ pub async fn restart(state: &State, name: &str) -> Result<(), Failure> {
     if let Some(main) = &target.main {
         main.signal(Signal::TERM);
     }
-    // Nothing that was paused stays so.
+    // Paused processes are resumed first.
     tree::resume_all(&target.processes());
     let stubborn = stop::gone(target.main.iter().cloned().collect(), GRACE).await;
     let left = tree::kill_all(|| stubborn.clone(), PATIENCE).await;

@@ -2,7 +2,7 @@ use std::{io, path::PathBuf};
 
 use crate::{identity, terminal::tell};
 
-/// What a `dev` command ends with when it didn't do what was asked.
+/// The failure of a `dev` command.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error("no grid was started with the state `{0}`; start one with `millgrid dev`")]
@@ -76,7 +76,7 @@ impl Failure {
         move |source| Self::File { what, path, source }
     }
 
-    /// As the table of interfaces, section 2.
+    /// The process's exit code (interfaces, section 2).
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::ForeignFolder(_)
@@ -105,7 +105,7 @@ impl Failure {
         }
     }
 
-    /// Writes it to stderr.
+    /// Writes the failure to stderr.
     pub fn report(&self, json: bool) {
         let message = self.to_string();
         if json {

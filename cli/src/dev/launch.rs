@@ -21,7 +21,7 @@ use super::{
     tree,
 };
 
-/// How much of the end of a log is shown when its process has exited.
+/// The length of the log's tail that is shown when its process has exited.
 const TAIL_BYTES: usize = 2_000;
 
 /// A process that we started and may wait for.
@@ -74,12 +74,12 @@ pub fn start(state: &State, record: &Record, member: &Member) -> Result<Started,
 }
 
 impl Started {
-    /// How it ended, if it did.
+    /// The exit status, if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }
 
-    /// An error when it ended.
+    /// Fails if the process has exited.
     pub fn check(&mut self, state: &State) -> Result<(), Failure> {
         match self.ended() {
             Some(status) => Err(ended(state, &self.name, status.to_string())),

@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{failure::Failure, record::COORDINATORS};
 
-/// Where the ports begin when nothing is said.
+/// The default base port.
 pub const DEFAULT_BASE: u16 = 7070;
 /// Busy ports are passed over in steps of this, so that three neighbours stay together.
 const STEP: u16 = 10;

@@ -36,7 +36,7 @@ impl ProcessId {
         Stat::of(pid).filter(|stat| !stat.is_dead()).map(|stat| stat.id())
     }
 
-    /// What the process table says of it, unless it has ended.
+    /// The process's entry in the process table, unless it has ended.
     pub fn stat(&self) -> Option<Stat> {
         let stat = Stat::of(self.pid)?;
         (stat.start == self.start && self.boot == *BOOT && !stat.is_dead()).then_some(stat)
@@ -83,13 +83,13 @@ impl Stat {
         ProcessId { pid: self.pid, start: self.start, boot: BOOT.clone() }
     }
 
-    /// Its command line.
+    /// The process's command line.
     pub fn arguments(&self) -> Vec<Vec<u8>> {
         let bytes = fs::read(format!("/proc/{}/cmdline", self.pid)).unwrap_or_default();
         bytes.split(|byte| *byte == 0).map(<[u8]>::to_vec).collect()
     }
 
-    /// Its environment when it was started; empty for other users' processes.
+    /// The process's initial environment; empty for other users' processes.
     pub fn environment(&self) -> Vec<u8> {
         fs::read(format!("/proc/{}/environ", self.pid)).unwrap_or_default()
     }
@@ -119,7 +119,7 @@ mod tests {
         assert!(!before_the_boot.signal(Signal::KILL));
         assert!(child.try_wait().unwrap().is_none());
         assert!(id.signal(Signal::KILL));
-        // Not waited for yet: a zombie.
+        // The child stays a zombie until it is reaped.
         while Stat::of(id.pid).unwrap().state != 'Z' {
             std::thread::yield_now();
         }

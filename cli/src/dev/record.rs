@@ -9,7 +9,7 @@ pub const COORDINATORS: [&str; 3] = ["c1", "c2", "c3"];
 /// The name of the S3 endpoint.
 pub const S3: &str = "s3";
 
-/// What a grid is made of, and which processes it has now.
+/// A grid's configuration and its current processes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
     /// The ports stay fixed, because bootstrapped members reach one another by them.
@@ -25,21 +25,21 @@ pub struct Record {
     /// The maximum number of machines in all pools.
     #[serde(default)]
     pub most_machines: u32,
-    /// How long a machine of a pool takes to start.
+    /// The boot time of a pool's machine.
     #[serde(default)]
     pub boot_ms: u64,
     /// Whether the folder is removed when the grid is stopped.
     pub ephemeral: bool,
-    /// It was stopped as a whole, and nothing of it was started since.
+    /// Whether the whole grid was stopped, and no process was started since.
     #[serde(default)]
     pub stopped: bool,
     /// The program in the foreground, if the grid was started with one.
     pub foreground: Option<ProcessId>,
-    /// Started by us, whether alive or not. Keepers are not here: their workers start them.
+    /// The processes that `dev` started, alive or not. Keepers are not here: their workers start them.
     pub processes: BTreeMap<String, ProcessId>,
 }
 
-/// What kind of process a name stands for.
+/// The kind of a grid's process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
@@ -87,7 +87,7 @@ impl Record {
         self.processes.get(name).filter(|id| id.is_alive()).cloned()
     }
 
-    /// Whether any process of it lives, the one in the foreground included.
+    /// Whether any process of the grid lives, the one in the foreground included.
     pub fn is_alive(&self) -> bool {
         self.processes.values().chain(&self.foreground).any(ProcessId::is_alive)
     }

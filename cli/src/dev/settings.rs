@@ -17,9 +17,9 @@ const POOL: &str = "local";
 const ZONES: [&str; 3] = ["dev-a", "dev-b", "dev-c"];
 /// Label `instance_type` of the workers: by it a pool's price is found.
 const INSTANCE_TYPE: &str = "dev";
-/// Below it are the grid's own objects.
+/// The prefix of the grid's own objects.
 const GRID_PREFIX: &str = "s3://dev/.millgrid/";
-/// How long ended jobs are batched before they move to the history; short, so that a user can watch it happen.
+/// The delay before ended jobs move to the history; short, so that a user can watch it happen.
 const HISTORY_PAUSE: &str = "1s";
 /// Any region will do for the endpoint.
 pub const REGION: &str = "us-east-1";
@@ -108,7 +108,7 @@ pub fn worker(state: &State, record: &Record, share: &Share, name: &str, number:
     Ok(worker)
 }
 
-/// The cpus that each worker gets when nothing is said.
+/// The default number of cpus of each worker.
 pub fn default_worker_cpus(workers: u32) -> u32 {
     let cores = std::thread::available_parallelism().map_or(1, |count| count.get() as u32);
     (cores / workers.max(1)).max(1)
@@ -122,7 +122,7 @@ pub fn write_one(state: &State, name: &str, content: &Value) -> Result<(), Failu
     fs::create_dir_all(folder).and_then(|()| fs::write(&path, text)).map_err(Failure::file("write", &path))
 }
 
-/// What each worker has of the machine beside its cpus: equal parts, so that together they promise no more than there is.
+/// Each worker's share of memory and disk. Shares are equal, and together don't exceed the machine's capacity.
 pub struct Share {
     /// The share of memory.
     pub memory_mib: u64,

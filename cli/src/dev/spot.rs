@@ -15,7 +15,7 @@ use crate::{files, grammar::duration, terminal::tell};
 /// Longest notice: far above the two minutes of EC2.
 const MOST: Duration = Duration::from_secs(24 * 3600);
 
-/// As the worker's agent reads it: what EC2's instance metadata says under `spot/instance-action`.
+/// The notice that the agent reads, in the format of `spot/instance-action` in EC2's instance metadata.
 #[derive(Serialize)]
 struct InstanceAction {
     action: &'static str,

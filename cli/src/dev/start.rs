@@ -1,4 +1,4 @@
-//! `millgrid dev` itself: everything at once, then wait for what must be there.
+//! `millgrid dev` itself: starts all processes, and waits until the grid is ready.
 
 use std::{env, fs, path::Path, time::Duration};
 
@@ -87,7 +87,7 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
     stopped
 }
 
-/// Everything that is on the disk before the first process is started.
+/// Writes all files that must exist before the first process is started.
 fn prepare(state: &State, args: &StartArgs) -> Result<Record, Failure> {
     for program in ["millgrid-coordinator", "millgrid-worker"] {
         launch::beside(program)?;

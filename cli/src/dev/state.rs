@@ -133,7 +133,7 @@ impl State {
         if self.path.exists() { Ok(self.lock()?.map(Some)) } else { Ok(Some(None)) }
     }
 
-    /// What is written down about the grid; `None` before its first start.
+    /// The grid's record; `None` before its first start.
     pub fn record(&self) -> Result<Option<Record>, Failure> {
         let path = self.record_path();
         let bytes = files::if_there(fs::read(&path)).map_err(Failure::file("read", &path))?;

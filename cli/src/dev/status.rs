@@ -57,7 +57,7 @@ pub fn print(state: &State, json: bool) -> Result<(), Failure> {
     say(&text)
 }
 
-/// What a shell or a test needs to use the grid.
+/// Prints the environment variables that a shell or a test needs to use the grid.
 pub fn print_env(state: &State, user: &Files) -> Result<(), Failure> {
     let record = state.started()?;
     let credentials = state.s3_credentials()?;

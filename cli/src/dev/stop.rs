@@ -1,4 +1,4 @@
-//! The end of a grid: everything gone, whatever state it was in.
+//! Stopping all processes of a grid, whatever state it is in.
 
 use std::time::Duration;
 
@@ -14,13 +14,13 @@ use super::{
     tree,
 };
 
-/// How long coordinators and the S3 endpoint may take to end by themselves.
+/// The time that coordinators and the S3 endpoint have to end by themselves.
 const GRACE: Duration = Duration::from_millis(500);
-/// After that, and after a SIGKILL, a process that is still there hangs in the kernel.
+/// A process that outlives SIGKILL by this long hangs in the kernel.
 const PATIENCE: Duration = Duration::from_millis(1500);
 const POLL: Duration = Duration::from_millis(5);
 
-/// `dev down`: everything gone, and the program in the foreground too.
+/// `dev down`: stops all processes, including the program in the foreground.
 pub async fn down(state: &State) -> Result<(), Failure> {
     let record = state.started()?;
     everything(state, &record).await?;
@@ -35,7 +35,7 @@ pub async fn down(state: &State) -> Result<(), Failure> {
     Ok(())
 }
 
-/// `dev reset`: down, and the state deleted.
+/// `dev reset`: stops the grid and deletes its state.
 pub async fn reset(state: &State) -> Result<(), Failure> {
     down(state).await?;
     let Some(_lock) = state.lock_if_there()? else { return Err(Failure::Busy(state.path().to_owned())) };

@@ -89,7 +89,7 @@ pub async fn stop_all(find: impl Fn() -> Vec<ProcessId>, patience: Duration) -> 
     signal_until(find, Signal::STOP, |stat| matches!(stat.state, 'T' | 't'), patience).await
 }
 
-/// Continues all of them: parents last, so that they find their children running.
+/// Continues the processes: parents last, so that they find their children running.
 pub fn resume_all(processes: &[ProcessId]) {
     for process in processes.iter().rev() {
         process.signal(Signal::CONT);
@@ -102,7 +102,7 @@ async fn signal_until(
     done: impl Fn(&Stat) -> bool,
     patience: Duration,
 ) -> Vec<ProcessId> {
-    // Patience begins after the first search, which on a busy machine may take longer than all of it.
+    // The timeout starts after the first search, which on a busy machine may itself exceed it.
     let mut until = None;
     let mut signalled = Vec::new();
     loop {
@@ -129,7 +129,7 @@ fn is_keeper(stat: &Stat, disk: &Path) -> bool {
     matches!(&words[..], [_, b"keeper", b"--dir", dir, ..] if *dir == disk.as_os_str().as_bytes())
 }
 
-/// What the environment of every task of the worker holds.
+/// A marker found in the environment of every task of the worker.
 fn scratch_marker(disk: &Path) -> Vec<u8> {
     [b"MILLGRID_SCRATCH=", disk.as_os_str().as_bytes(), b"/"].concat()
 }

@@ -7,7 +7,7 @@ use super::{Malformed, numbers};
 /// An array as its submitter wrote it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Array {
-    /// In the order they were written; no index twice.
+    /// The ranges in the order written; no index twice.
     pub ranges: Vec<IndexRange>,
     /// Tasks that may run at once, from `%N`.
     pub max_running: Option<u32>,

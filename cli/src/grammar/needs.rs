@@ -1,10 +1,10 @@
-//! Where a task may run and what it takes: `zone=a,b`, `!gpu`, `cpus=8,mem=16G`, `matlab=2`.
+//! Constraints, resources and licenses: `zone=a,b`, `!gpu`, `cpus=8,mem=16G`, `matlab=2`.
 
 use proto::v1::{Constraint, Resources};
 
 use super::{Malformed, numbers, resources};
 
-/// Enough for a cpu when nothing is said.
+/// The default request: one cpu.
 pub const DEFAULT_CPU_MILLI: u64 = 1000;
 /// Values of one constraint.
 const MAX_VALUES: usize = proto::limits::CONSTRAINT_VALUES;
@@ -36,7 +36,7 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     Ok(Constraint { label: label.to_owned(), values, negated, preferred: false })
 }
 
-/// Other resources for the same task, whole: what isn't named is as by default.
+/// Parses an alternative set of resources; omitted ones have their defaults.
 pub fn alternative(text: &str) -> Result<Resources, Malformed> {
     let mut found = Resources { cpu_milli: DEFAULT_CPU_MILLI, ..Resources::default() };
     let mut named = Vec::new();

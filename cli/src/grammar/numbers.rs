@@ -18,7 +18,7 @@ pub fn whole<T: FromStr>(text: &str) -> Option<T> {
 pub struct AfterExit {
     /// The job to wait for.
     pub job: JobRef,
-    /// Any of these, 0 to 255; 0 is its success.
+    /// The accepted exit codes, 0 to 255; 0 is success.
     pub codes: Vec<u32>,
 }
 
@@ -42,7 +42,7 @@ fn lifts(text: &str) -> bool {
     text == "none" || text == "0"
 }
 
-/// How many at most; 0: no limit.
+/// An upper limit on a count; 0: no limit.
 pub fn limit<T: FromStr + Default>(text: &str) -> Result<T, Malformed> {
     if lifts(text) {
         return Ok(T::default());
@@ -70,7 +70,7 @@ pub fn span(text: &str) -> Result<Duration, Malformed> {
     if text == "0" { Ok(Duration::ZERO) } else { duration::or_zero(text) }
 }
 
-/// What a machine of a type costs in an hour, in millionths: the value of `--price`, `m7i.4xlarge=0.81`.
+/// The hourly price of an instance type, in millionths: the value of `--price`, `m7i.4xlarge=0.81`.
 pub fn price(text: &str) -> Result<(String, u64), Malformed> {
     let wrong = || Malformed::new("it names a type and what it costs in an hour; write e.g. `m7i.4xlarge=0.81`");
     let (of_type, price) = text.split_once('=').filter(|(of_type, _)| !of_type.is_empty()).ok_or_else(wrong)?;
@@ -83,7 +83,7 @@ pub fn price(text: &str) -> Result<(String, u64), Malformed> {
     Ok((of_type.to_owned(), units * 1_000_000 + millionths))
 }
 
-/// What something costs, from 0.
+/// A cost that is not negative.
 pub fn amount(text: &str) -> Result<f64, Malformed> {
     let amount = text.parse().ok().filter(|amount| (0.0..=1e6).contains(amount));
     amount.ok_or_else(|| Malformed::new("not an amount; write e.g. `0.81`"))

@@ -14,7 +14,7 @@ pub enum Variable {
 }
 
 impl Variable {
-    /// Its name.
+    /// The variable's name.
     pub fn name(&self) -> &str {
         match self {
             Self::Given(name, _) | Self::Copied(name) => name,

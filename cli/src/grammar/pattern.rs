@@ -11,7 +11,7 @@ use super::Malformed;
 pub struct Pattern(Arc<Regex>);
 
 impl Pattern {
-    /// Whether it matches anywhere in a line, given without its newline.
+    /// Whether the pattern matches anywhere in a line, given without its newline.
     pub fn matches(&self, line: &[u8]) -> bool {
         self.0.is_match(line.strip_suffix(b"\r").unwrap_or(line))
     }

@@ -1,4 +1,4 @@
-//! What is tried again, how soon, and with how much memory: `exit_code=75,76`, `30s..10m`, `1.5..32G`.
+//! Retry rules, backoff and memory growth: `exit_code=75,76`, `30s..10m`, `1.5..32G`.
 
 use std::time::Duration;
 
@@ -20,7 +20,7 @@ const LONGEST_BACKOFF: Duration = Duration::from_millis(proto::limits::BACKOFF_M
 #[derive(Debug, Clone, PartialEq)]
 pub struct RetryOn(pub Vec<RetryRule>);
 
-/// How long the next attempt is put off, doubling from the first to the second.
+/// The delay before a retry, which doubles from `min` to `max`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Backoff {
     /// The delay after the first failure.
@@ -29,10 +29,10 @@ pub struct Backoff {
     pub max: Duration,
 }
 
-/// How the memory of the next attempt grows after one that ran out of it.
+/// The growth of the memory request after an attempt ran out of memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Growth {
-    /// In thousandths: 1500 is half as much again.
+    /// The factor in thousandths: 1500 is half as much again.
     pub factor_milli: u32,
     /// The upper bound of the memory; 0: no bound.
     pub max_mib: u64,

@@ -1,4 +1,4 @@
-//! Which jobs, and which of their tasks: `42`, `42.7`, `42.0-9`, `last`.
+//! Selectors of jobs and tasks: `42`, `42.7`, `42.0-9`, `last`.
 
 use std::{fmt, str::FromStr};
 
@@ -9,9 +9,9 @@ use super::{Malformed, array};
 /// A job by number, or the caller's newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum JobRef {
-    /// By its number.
+    /// The job with this number.
     Id(u64),
-    /// The caller's newest.
+    /// The caller's newest job.
     Last,
 }
 
@@ -20,7 +20,7 @@ pub enum JobRef {
 pub struct Selector {
     /// The job.
     pub job: JobRef,
-    /// Its tasks; empty: the job as a whole.
+    /// The selected tasks; empty: the job as a whole.
     pub tasks: Vec<IndexRange>,
 }
 

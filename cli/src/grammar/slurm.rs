@@ -1,4 +1,4 @@
-//! What Slurm's options mean, where they mean something else than ours (its manual, `sbatch(1)`).
+//! Parsers for the values of Slurm's options, where they differ from Millgrid's (see `sbatch(1)`).
 
 use std::time::Duration;
 
@@ -99,9 +99,9 @@ pub fn label(name: &str, value: &str) -> Option<(String, String)> {
 pub struct Signal {
     /// Whether the signal goes to the batch script instead of its steps.
     pub batch: bool,
-    /// As `kill` knows it: `USR2`, or a number.
+    /// The signal's name for `kill`: `USR2`, or a number.
     pub name: String,
-    /// How long before the time limit the signal is sent.
+    /// The seconds between the signal and the time limit.
     pub seconds: u64,
 }
 
@@ -133,14 +133,14 @@ pub fn selector(text: &str) -> Result<Selector, Malformed> {
     Ok(Selector { job, tasks: tasks.map(ranges).transpose()?.unwrap_or_default() })
 }
 
-/// How a job waits for another one.
+/// The condition of a dependency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum After {
-    /// `afterok`: it has succeeded.
+    /// `afterok`: the other job has succeeded.
     Success,
-    /// `afterany`: it has ended.
+    /// `afterany`: the other job has ended.
     Any,
-    /// `afternotok`: it has failed.
+    /// `afternotok`: the other job has failed.
     Failure,
     /// `aftercorr`: the task at the same place has succeeded.
     Element,

@@ -6,23 +6,23 @@ use proto::{v1, web};
 
 use super::{Malformed, array, duration, selector::JobRef};
 
-/// Something that a task finds in its directory.
+/// An input that is staged into a task's directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Staged {
-    /// Fetched by the worker.
+    /// An input that the worker fetches.
     Fetched(v1::Input),
     /// A local file that is uploaded with the job.
     Local {
-        /// Where it is here.
+        /// The local path.
         file: PathBuf,
-        /// Where it will be, below the task's directory.
+        /// The destination, relative to the task's directory.
         path: String,
     },
     /// Only in job files: a file that was uploaded with an earlier job, at the same path.
     Former {
-        /// That job.
+        /// The earlier job's number.
         job: u64,
-        /// Below the task's directory.
+        /// The destination, relative to the task's directory.
         path: String,
     },
 }
@@ -42,7 +42,7 @@ pub fn input(text: &str) -> Result<Staged, Malformed> {
     staged(source, path)
 }
 
-/// What is fetched from `source`, and lies at `path`; if that is empty, at the source's base name.
+/// An input from `source` that is staged at `path`; if that is empty, at the source's base name.
 pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
     let scheme = scheme(source);
     // A leading placeholder may expand to any scheme. It can't name a local file, which is the same for all tasks.
@@ -89,7 +89,7 @@ fn not_an_output() -> Malformed {
     Malformed::new("not `GLOB=s3://bucket/prefix/`, e.g. `'res/*.bam=s3://lab/out/{job}/'`")
 }
 
-/// What matches a pattern goes below a prefix.
+/// An output that publishes the files matching `glob` below `prefix`.
 pub fn published(glob: &str, prefix: &str) -> Result<v1::Output, Malformed> {
     check_path(glob, "the pattern")?;
     globset::Glob::new(glob)

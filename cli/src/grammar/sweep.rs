@@ -14,22 +14,22 @@ const TAKEN: [&str; 3] = ["index", "job", "attempt"];
 pub struct Axis {
     /// The name of its placeholder.
     pub name: String,
-    /// At least one.
+    /// The values; at least one.
     pub values: Values,
 }
 
 /// The values of a name. Those of a range are made when they are asked for: it may have a hundred million.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Values {
-    /// As they were written.
+    /// An explicit list.
     List(Vec<Value>),
     /// `first`, `first + step`, ..., in units of the last decimal.
     Range {
-        /// The first of them.
+        /// The first value.
         first: i64,
-        /// Above zero.
+        /// The increment, above zero.
         step: i64,
-        /// At least one.
+        /// The number of values; at least one.
         count: u64,
         /// Digits behind the point.
         decimals: usize,
@@ -37,7 +37,7 @@ pub enum Values {
 }
 
 impl Values {
-    /// How many there are.
+    /// The number of values.
     pub fn count(&self) -> u64 {
         match self {
             Self::List(values) => values.len() as u64,
@@ -45,7 +45,7 @@ impl Values {
         }
     }
 
-    /// One of them, as JSON writes it.
+    /// The value at a position, as JSON.
     pub fn json(&self, position: u64) -> String {
         match self {
             Self::List(values) => values[position as usize].to_string(),
@@ -113,7 +113,7 @@ fn word_value(word: &str) -> Value {
     number.unwrap_or_else(|| Value::String(word.to_owned()))
 }
 
-/// None for what isn't meant as a range.
+/// Parses a range; `None` if the text doesn't look like one.
 fn range(text: &str) -> Option<Result<Values, Malformed>> {
     let (first, rest) = text.split_once("..")?;
     let first = number(first)?;

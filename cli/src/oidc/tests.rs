@@ -110,7 +110,7 @@ impl Certified {
     /// Starts the provider; `None` where it cannot run. Only a CI that has Node.js must run it.
     fn start() -> Option<Self> {
         let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/oidc/provider.mjs");
-        // What npm installs is kept beside what cargo builds: this is `release/deps/cli-...`.
+        // npm's packages are kept in cargo's target folder; this program is `release/deps/cli-...`.
         let program = env::current_exe().unwrap();
         let mut node = Command::new("node");
         node.arg(script).arg(program.ancestors().nth(2).unwrap()).stdin(Stdio::piped()).stdout(Stdio::piped());

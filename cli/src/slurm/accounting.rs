@@ -1,4 +1,4 @@
-//! `sacct`: what became of jobs.
+//! `sacct`: the accounting records of jobs.
 
 use jiff::{Span, Timestamp, ToSpan, Zoned, civil};
 
@@ -26,7 +26,7 @@ const BRIEF: &str = "JobID,State,ExitCode";
 const LONG: &str =
     "JobID,JobName,Partition,MaxRSS,NTasks,AllocCPUS,Elapsed,State,ExitCode,ReqMem,Submit,Start,End,NodeList";
 
-/// How the cells of a line are joined.
+/// The way in which the cells of a line are joined.
 enum Join {
     Aligned,
     /// Joined by a delimiter; the flag says whether it also follows the last cell.

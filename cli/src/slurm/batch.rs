@@ -51,7 +51,7 @@ pub const SYNTAX: Syntax = Syntax {
 /// The exit code for an option that can't be read.
 const BAD_OPTION: u8 = 255;
 
-/// Submits.
+/// Runs `sbatch`.
 pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let report = |failure: Failure| super::report(SYNTAX.program, &failure);
     let Ok(mut given) = SYNTAX.parse(words).map_err(report) else { return Ok(BAD_OPTION) };
@@ -112,7 +112,7 @@ fn lines(script: &Script) -> Result<Given, Failure> {
     for (number, words) in sbatch::lines(&text) {
         let at = |failure: Failure| Failure::usage("", format!("{}:{number}: {failure}", script.name));
         let words = words.ok_or_else(|| at(Failure::usage("", "a quote is not closed")))?;
-        // Of two lines the later one counts.
+        // A later line overrides an earlier one.
         given = SYNTAX.parse(words).map_err(at)?.over(given);
         if let Some(word) = given.words.first() {
             return Err(at(Failure::usage("", format!("Invalid directive found in batch script: {word}"))));
@@ -147,7 +147,7 @@ pub fn build(asked: Asked, script: Script, scope: &Scope) -> Result<Built, Failu
     Ok(built)
 }
 
-/// `--test-only`: when it would start, as far as that can be said.
+/// `--test-only`: prints the job's estimated start.
 async fn test(spec: JobSpec, grid: &client::Grid) -> Result<u8, Failure> {
     let answer = grid.jobs().plan(PlanJobsRequest { specs: vec![spec] }).await?;
     let plan = answer.plans.into_iter().next().unwrap_or_default();

@@ -46,7 +46,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     if given.take("clusters").is_some_and(|names| !names.split(',').any(|name| ["all", "millgrid"].contains(&name))) {
         given.decline("clusters");
     }
-    // What can't narrow the choice would make it too wide.
+    // Ignoring an unsupported filter would cancel too many jobs.
     if let Some(remark) = given.remark() {
         return Err(Failure::usage("", remark).hint("nothing was cancelled"));
     }

@@ -14,7 +14,7 @@ use crate::{
     view::times::{Moment, between, moment},
 };
 
-/// What a column tells.
+/// The content of a column.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Column {
     Account,
@@ -52,7 +52,7 @@ pub enum Column {
     WorkDir,
 }
 
-/// The letters and the long names of `squeue`, with what stands above them.
+/// The letters and the long names of `squeue`, with their headers.
 pub const QUEUE: [(char, &str, &str, Column); 28] = [
     ('a', "account", "ACCOUNT", Column::Account),
     ('A', "jobid", "JOBID", Column::Id),
@@ -125,7 +125,7 @@ pub const ACCOUNTING: [(&str, usize, Column); 37] = [
     ("WorkDir", 20, Column::WorkDir),
 ];
 
-/// How the two commands write the same thing.
+/// The formatting style: that of `squeue` or of `sacct`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Manner {
     /// `0:05`, `N/A`.
@@ -134,7 +134,7 @@ pub enum Manner {
     Accounting,
 }
 
-/// What a line says in a column.
+/// The text of a line's cell in a column.
 pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let job = &*line.job;
     let spec = job.spec.as_ref();

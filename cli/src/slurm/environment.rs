@@ -10,11 +10,11 @@ use proto::secrets::is_variable;
 
 use crate::grammar::Malformed;
 
-/// Which variables are passed to the job: the value of `--export`.
+/// The variables that are passed to the job: the value of `--export`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Export {
     all: bool,
-    /// By name the value, or none for the submitter's own.
+    /// Variables by name; one without a value takes the submitter's.
     named: Vec<(String, Option<String>)>,
 }
 

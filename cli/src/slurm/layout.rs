@@ -1,4 +1,4 @@
-//! How the lines of a listing are laid out: `%.18i %j` of `squeue` and `sinfo`, `jobid,state%20` of `sacct`.
+//! The line formats of listings: `%.18i %j` of `squeue` and `sinfo`, `jobid,state%20` of `sacct`.
 
 use std::iter::repeat_n;
 
@@ -9,7 +9,7 @@ use crate::{failure::Failure, output};
 pub struct Cell<T> {
     /// The column whose value is shown.
     pub column: T,
-    /// Characters; 0: as many as it takes.
+    /// The width in characters; 0: unlimited.
     pub width: usize,
     /// Whether the text is right-aligned.
     pub right: bool,

@@ -39,12 +39,12 @@ const LONGEST: Duration = Duration::from_secs(2 * 86_400);
 /// The label of an array with one element, which nothing else tells from a plain job.
 pub const ARRAY_LABEL: &str = "slurm_array";
 
-/// Which jobs, and how much of them.
+/// The selection of jobs, and the level of detail.
 #[derive(Debug, Clone)]
 pub struct Filter {
-    /// These alone, if there are any.
+    /// Selected jobs; empty: all.
     pub selectors: Vec<Selector>,
-    /// In these states.
+    /// The states to list.
     pub states: States,
     /// Names of users; empty: all users.
     pub users: Vec<String>,
@@ -65,15 +65,15 @@ pub struct Filter {
 pub struct Line {
     /// The job, with its spec.
     pub job: Arc<Job>,
-    /// Which part of it.
+    /// The part of the job that the line shows.
     pub part: Part,
-    /// Who submitted it.
+    /// The submitter's name.
     pub user: String,
-    /// Why it waits.
+    /// The reason why the job waits.
     pub reason: &'static str,
 }
 
-/// What a line stands for.
+/// The part of a job that a line shows.
 #[derive(Debug, Clone)]
 pub enum Part {
     /// A plain job, with its task, if it is known.
@@ -94,7 +94,7 @@ impl Line {
         }
     }
 
-    /// Its task, where it is one.
+    /// The line's task, if it shows exactly one.
     pub fn task(&self) -> Option<&Task> {
         match &self.part {
             Part::Whole(task) => task.as_deref(),
@@ -103,7 +103,7 @@ impl Line {
         }
     }
 
-    /// Its state.
+    /// The line's Slurm state.
     pub fn state(&self) -> State {
         match &self.part {
             Part::Whole(_) => state::of_job(self.job.state(), self.job.cause()),

@@ -122,7 +122,7 @@ impl Row<'_> {
             self.workers.iter().map(|worker| of(&worker.capacity.unwrap_or_default())).min().unwrap_or(0)
         };
         match letter {
-            // Jobs without a queue go there.
+            // The asterisk marks the default partition.
             'P' if self.queue.name == "default" => "default*".to_owned(),
             'P' | 'R' => self.queue.name.clone(),
             'a' if self.queue.paused => "down".to_owned(),

@@ -3,9 +3,9 @@
 /// A piece of such a name.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Piece {
-    /// As it stands.
+    /// Literal text.
     Text(String),
-    /// What a letter stands for, with zeros in front up to this many digits.
+    /// A letter's value, padded with zeros to this many digits.
     Value(char, usize),
 }
 
@@ -70,7 +70,7 @@ mod tests {
 
     #[test]
     fn names_are_those_that_slurm_gives() {
-        // Left what was asked for, right the file that the real one made for element 1 of the array 23.
+        // Each case has a pattern, and the file that Slurm made for element 1 of the array 23.
         let value = |letter| {
             let values = [('x', "arr"), ('A', "23"), ('a', "1"), ('j', "25"), ('u', "root"), ('t', "0"), ('n', "0")];
             let others = [('N', "vm"), ('J', "25"), ('s', "batch")];

@@ -1,4 +1,4 @@
-//! `squeue`: what waits and runs.
+//! `squeue`: pending and running jobs.
 
 use std::time::Duration;
 
@@ -27,7 +27,7 @@ const START: &str = "%.18i %.9P %.8j %.8u %.2t %.19S %.6D %R";
 /// Ended jobs stay so long in what `--states=all` lists: the usual `MinJobAge` of Slurm.
 pub const KEPT: Duration = Duration::from_secs(300);
 
-/// How a line is put together.
+/// The layout of a line.
 enum Table {
     Letters(Letters<(Column, &'static str)>),
     Names(Vec<layout::Cell<(Column, &'static str)>>),
@@ -64,7 +64,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
-    // All that one may see is shown, and always as of now.
+    // These options change nothing: all visible jobs are always shown, in their current state.
     given.finish("squeue", "all local hide noconvert only-job-state verbose");
     let now = Timestamp::now();
     let filter = Filter {

@@ -11,7 +11,7 @@ pub struct State {
     pub word: &'static str,
     /// `PD`.
     pub code: &'static str,
-    /// Why it ended so, in the column for reasons.
+    /// The text for the column of reasons.
     pub reason: &'static str,
 }
 
@@ -19,9 +19,9 @@ const fn state(word: &'static str, code: &'static str, reason: &'static str) -> 
     State { word, code, reason }
 }
 
-/// Not started.
+/// The job has not started.
 pub const PENDING: State = state("PENDING", "PD", "None");
-/// On its worker, inputs included.
+/// The job is on its worker, staging inputs or running.
 pub const RUNNING: State = state("RUNNING", "R", "None");
 const COMPLETED: State = state("COMPLETED", "CD", "None");
 const CANCELLED: State = state("CANCELLED", "CA", "None");
@@ -97,7 +97,7 @@ fn failed(cause: Cause) -> State {
     }
 }
 
-/// Why something waits.
+/// Slurm's name for a reason to wait.
 pub fn reason(reason: WaitReason) -> &'static str {
     match reason {
         WaitReason::Unspecified => "None",
@@ -132,7 +132,7 @@ impl States {
     /// All states.
     pub const ALL: Self = Self(None);
 
-    /// What has not ended.
+    /// The states of jobs that have not ended.
     pub fn unended() -> Self {
         Self(Some(vec![PENDING, RUNNING]))
     }
@@ -153,12 +153,12 @@ impl States {
         Ok(Self(Some(states)))
     }
 
-    /// Whether this is one of them.
+    /// Whether the set contains this state.
     pub fn contain(&self, state: State) -> bool {
         self.0.as_ref().is_none_or(|states| states.iter().any(|one| one.code == state.code))
     }
 
-    /// Whether any of them is an end.
+    /// Whether the set contains a final state.
     pub fn any_ended(&self) -> bool {
         self.0.as_ref().is_none_or(|states| states.iter().any(|state| ![PENDING, RUNNING].contains(state)))
     }

@@ -41,9 +41,9 @@ const DIVISION: &str = "cpu-bind cpus-per-task cpu-freq distribution exact exclu
     gpus-per-task gres hint job-name jobid kill-on-bad-exit mem mem-bind mem-per-cpu nodelist ntasks-per-node \
     overcommit overlap quiet threads-per-core unbuffered verbose wait";
 
-/// What came of a call.
+/// The result of trying to run a step.
 pub enum Ran {
-    /// It was a step, which has ended.
+    /// The step ran, and ended with this exit code.
     Ended(u8),
     /// The call is not inside a job; its arguments are returned, to be submitted as a new job.
     NotInside(Vec<String>),

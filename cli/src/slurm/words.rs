@@ -6,11 +6,11 @@ use clap::{Arg, ArgAction, Command};
 
 use crate::{diagnosis, failure::Failure, terminal::tell};
 
-/// What words a command takes.
+/// The syntax of a command.
 pub struct Syntax {
-    /// Its name.
+    /// The command's name.
     pub program: &'static str,
-    /// Its options: `array,a=` takes a value and has a letter, `wait` takes none, `exclusive?` may have one.
+    /// The options: `array,a=` takes a value and has a letter, `wait` takes none, `exclusive?` may have one.
     pub options: &'static str,
     /// Whether the first word that is no option begins a command, whose options are its own.
     pub command_follows: bool,
@@ -19,7 +19,7 @@ pub struct Syntax {
 /// The clap id of the positional arguments.
 const WORDS: &str = " words";
 
-/// What was given: each option once, the last one of its name.
+/// The parsed arguments; the last value of a repeated option counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Given {
     values: BTreeMap<&'static str, String>,
@@ -61,7 +61,7 @@ impl Given {
         self.values.insert(option, String::new());
     }
 
-    /// These, with `others` where nothing was said here.
+    /// Merges these options with `others`; these take precedence.
     pub fn over(mut self, others: Self) -> Self {
         for (name, value) in others.values {
             self.values.entry(name).or_insert(value);
@@ -116,7 +116,7 @@ impl Syntax {
         )
     }
 
-    /// What the environment says: `SBATCH_PARTITION`, and the like.
+    /// The options set in the environment: `SBATCH_PARTITION`, and the like.
     pub fn environment(&self, prefix: &str) -> Given {
         let value = |name: &'static str| {
             // The variables for these two options have irregular names.

@@ -1,4 +1,4 @@
-//! What a worker runs around a batch script: a script of its own, which gives it the surroundings that it has in Slurm.
+//! The wrapper script that a worker runs to give a batch script the environment that it has in Slurm.
 
 use super::pattern::{self, Piece};
 
@@ -10,7 +10,7 @@ pub const ENVIRONMENT: &str = "slurm_environment";
 /// The size limit of these files, as of any file uploaded with a job.
 pub const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// Where a script runs, and where its streams go.
+/// A script's working directory, redirections and signals.
 #[derive(Debug, Clone, Default)]
 pub struct Surroundings {
     /// Directory to start in.
@@ -130,7 +130,7 @@ fn file(name: &str) -> String {
             let value = if letter == 'A' { "${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}" } else { value };
             let number = matches!(letter, 'A' | 'a' | 'n' | 't');
             if width > 1 && matches!(letter, 'j' | 'J') {
-                // In an array it is no number, but `42_7`.
+                // In an array the job id is no number, but `42_7`.
                 return format!("\"$(printf %{width}s \"{value}\" | tr ' ' 0)\"");
             }
             if width > 1 && number { format!("\"$(printf %0{width}d \"{value}\")\"") } else { format!("\"{value}\"") }
@@ -195,7 +195,7 @@ mod tests {
         assert_eq!(code(&format!("touch \"${REQUEUE}\"; exit 3")), Some(REQUEUE_CODE as i32));
         assert_eq!(code(&format!("exit {REQUEUE_CODE}")), Some(1));
         assert_eq!((code("exit 3"), code("exit 0")), (Some(3), Some(0)));
-        // By the signal that ended the script.
+        // The wrapper dies by the signal that ended the script.
         assert_eq!(code("kill -9 $$"), None);
     }
 }

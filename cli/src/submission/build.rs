@@ -30,7 +30,7 @@ const MAX_LOCAL_FILE_BYTES: u64 = 1 << 20;
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
 #[derive(Debug)]
 pub struct Built {
-    /// Complete but for `after` on the caller's newest job.
+    /// The spec, complete but for `after` on the caller's newest job.
     pub spec: JobSpec,
     /// Data to upload before the job is submitted.
     pub chunks: Chunks,
@@ -42,25 +42,25 @@ pub struct Built {
     pub partition: Option<String>,
     /// The first rows, as JSON, if it has such.
     pub first_rows: Vec<String>,
-    /// What its submitter should know.
+    /// Notes for the submitter.
     pub notes: Vec<String>,
 }
 
 /// Rows and files that the grid has already.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Former {
-    /// The job whose rows they are.
+    /// The job whose rows are reused.
     pub rows: Option<u64>,
     /// Earlier jobs, and the paths of files that were uploaded with them.
     pub files: Vec<(u64, String)>,
 }
 
-/// What stands on the command line beside the options.
+/// The positional arguments of the command line.
 #[derive(Debug, Clone, Default)]
 pub struct Words {
     /// A script and its arguments.
     pub script: Vec<String>,
-    /// Behind `--`.
+    /// The words after `--`.
     pub command: Vec<String>,
 }
 
@@ -254,7 +254,7 @@ fn add_marked_outputs(options: &mut Options) -> Result<(), Failure> {
     Ok(())
 }
 
-/// What `--array` says, and how many tasks may run at once.
+/// The array of `--array`, and the most tasks that may run at once.
 fn ranges(options: &Options) -> Result<(Option<TaskArray>, Option<u32>), Failure> {
     let Some(array) = &options.array else { return Ok((None, options.max_running)) };
     let limit = match (array.max_running, options.max_running) {
@@ -285,7 +285,7 @@ fn local_file(file: &Path, path: String, chunks: &mut Chunks) -> Result<LocalFil
     Ok(LocalFile { path, blob, executable: metadata.permissions().mode() & 0o100 != 0 })
 }
 
-/// The environment: what is copied is taken as it is, braces and all.
+/// The environment. Copied values are literal: their braces are not placeholders.
 fn variables(variables: Vec<Variable>) -> Result<BTreeMap<String, String>, Failure> {
     let value = |variable: Variable| match variable {
         Variable::Given(name, value) => Ok((name, value)),
@@ -309,7 +309,7 @@ fn default_name(script: Option<&Script>, command: &[String]) -> String {
     if base.is_empty() || !proto::template::placeholders(base).is_empty() { "job".to_owned() } else { base.to_owned() }
 }
 
-/// A span in the API's words.
+/// Converts a duration to the API's type.
 pub fn proto_duration(duration: Duration) -> prost_types::Duration {
     prost_types::Duration { seconds: duration.as_secs() as i64, nanos: duration.subsec_nanos() as i32 }
 }

@@ -1,16 +1,16 @@
-//! What a script asks for in its own lines: `#MILLGRID --cpus 4`, and Slurm's `#SBATCH`.
+//! Directives in a script: `#MILLGRID --cpus 4`, and Slurm's `#SBATCH`.
 
 use clap::{Args, FromArgMatches, builder::Resettable};
 
 use super::{options::Options, sbatch};
 use crate::{diagnosis, excerpt, failure::Failure};
 
-/// What begins a line with options.
+/// The prefix of a directive.
 const MARK: &str = "#MILLGRID";
 /// Lines with options are looked for so far into a script.
 const DIRECTIVES_BYTES: usize = 32 << 10;
 
-/// What the lines of a script come to.
+/// The result of reading a script's directives.
 #[derive(Debug)]
 pub struct Asked {
     /// The options; `#MILLGRID` lines override `#SBATCH` lines.
@@ -45,7 +45,7 @@ fn parse(name: &str, head: &str) -> Result<Options, Failure> {
             ))
         };
         let split = shlex::split(rest).ok_or_else(|| at("a quote is not closed".to_owned()))?;
-        // Each line by itself first, so that a mistake is told with its line.
+        // Each line is first parsed alone, so that an error names its line.
         options(&split).map_err(|(message, hint)| at(message).hint(hint))?;
         words.extend(split);
     }
@@ -84,7 +84,7 @@ mod tests {
         assert_eq!((labels, theirs.needs.license.len()), (vec!["gpu", "zone"], 1));
         let mine = options(&["--constraint".to_owned(), "pool=x".to_owned()]).unwrap();
         let joined = mine.over(theirs);
-        // A list that is given replaces theirs; what isn't given stays.
+        // A list on the command line replaces the script's; the script's other lists stay.
         assert_eq!((joined.needs.constraint.len(), joined.needs.alt.len()), (1, 1));
         assert_eq!((joined.retrying.retry_on.len(), joined.retrying.mem_growth.is_some()), (1, true));
     }

@@ -28,7 +28,7 @@ use super::{
 };
 use crate::{failure::Failure, files, grammar::Malformed};
 
-/// What a file may say, as a JSON Schema.
+/// The JSON Schema of job files.
 pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
 /// The version of the file format, which a job file declares.
 const SCHEMA: &str = "millgrid/v1";

@@ -38,7 +38,7 @@ impl Needs {
     }
 }
 
-/// Required ones, then preferred ones.
+/// The required constraints, then the preferred ones.
 pub fn constraints(required: Vec<Constraint>, preferred: Vec<Constraint>) -> Result<Vec<Constraint>, Failure> {
     let preferred = preferred.into_iter().map(|one| Constraint { preferred: true, ..one });
     let all: Vec<Constraint> = required.into_iter().chain(preferred).collect();

@@ -1,4 +1,4 @@
-//! What a job may ask for, on the command line, in the environment and in a script's `#MILLGRID` lines.
+//! A job's options, on the command line, in the environment and in a script's `#MILLGRID` lines.
 
 use std::path::PathBuf;
 
@@ -141,7 +141,7 @@ impl Options {
         files.into_iter().flatten().any(|file| file.as_os_str() == "-")
     }
 
-    /// Whether they ask for an array of tasks.
+    /// Whether the options ask for an array of tasks.
     pub fn is_array(&self) -> bool {
         self.array.is_some() || self.each_line.is_some() || self.sweeping.is_given()
     }
@@ -150,7 +150,7 @@ impl Options {
     pub fn over(self, mut script: Self) -> Self {
         // An array here replaces a sweep there, and the other way round.
         let sweeps = self.is_array();
-        // How many run at once can be said in two ways.
+        // The limit on running tasks can be given in two ways.
         match (&self.array, &mut script.array) {
             (Some(Array { max_running: Some(_), .. }), _) => script.max_running = None,
             (None, Some(array)) if self.max_running.is_some() => array.max_running = None,

@@ -1,4 +1,4 @@
-//! Placeholders that nothing gives a value are found before a job is sent.
+//! The check for undefined placeholders before a job is sent.
 
 use proto::{template, v1::JobSpec};
 
@@ -40,7 +40,7 @@ pub fn used(spec: &JobSpec) -> impl Iterator<Item = &str> {
     texts(spec).flat_map(|(_, text)| template::placeholders(text))
 }
 
-/// The texts in which they may stand, each with its option (`command` for that of the tasks).
+/// The texts that may hold placeholders, each with its option (`command` for that of the tasks).
 pub fn texts(spec: &JobSpec) -> impl Iterator<Item = (&'static str, &str)> {
     let command = spec.command.iter().map(|word| ("command", word.as_str()));
     let env = spec.env.values().map(|value| ("env", value.as_str()));

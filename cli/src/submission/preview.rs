@@ -1,4 +1,4 @@
-//! What the first tasks of a job would be, as far as it can be said before there is one.
+//! A preview of a job's first tasks, before the job is submitted.
 
 use proto::{
     template,
@@ -14,7 +14,7 @@ const SHOWN: usize = 3;
 #[derive(Debug, PartialEq, Eq, Serialize)]
 pub struct FirstTask {
     index: u64,
-    /// What follows the script's name, if there is a script.
+    /// The command, or the script's arguments if there is a script.
     command: Vec<String>,
     inputs: Vec<Staged>,
     outputs: Vec<Staged>,
@@ -39,7 +39,7 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
 }
 
 fn task(spec: &JobSpec, index: u64, row: &Value) -> FirstTask {
-    // By the worker's rules (`worker/agent/src/launch.rs`).
+    // Values follow the worker's rules (`worker/agent/src/launch.rs`).
     let value = |name: &str| match name {
         "index" => index.to_string(),
         "attempt" => "1".to_owned(),
@@ -74,7 +74,7 @@ impl FirstTask {
         // Text with a zero byte can't be quoted, nor be run.
         let words = words.map(|word| match word {
             "(the script)" => word.to_owned(),
-            // In one line.
+            // Each word is kept on one line.
             word => shlex::try_quote(word).map_or_else(|_| word.to_owned(), |word| word.replace('\n', "\\n")),
         });
         let mut lines = vec![format!("  task {:<4} {}", self.index, words.collect::<Vec<_>>().join(" "))];

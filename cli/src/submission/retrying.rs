@@ -1,4 +1,4 @@
-//! Options that say what is tried again, how soon, and with how much memory.
+//! Options for retry rules, backoff and memory growth.
 
 use proto::v1::{Cause, RetryPolicy, RetryRule};
 

@@ -32,14 +32,14 @@ const MAX_CHUNKS: usize = proto::limits::BLOBS_OF_A_JOB;
 /// The number of rows that are kept for the preview of `--plan`.
 const FIRST: usize = 3;
 
-/// What the rows of a job come to.
+/// The result of reading a job's rows.
 #[derive(Debug, Default)]
 pub struct Table {
-    /// Refers to the rows; they themselves are among the chunks.
+    /// The array, which refers to the chunks that hold the rows.
     pub array: TaskArray,
-    /// The first of them, as JSON.
+    /// The first rows, as JSON.
     pub first: Vec<String>,
-    /// What its submitter should know.
+    /// Notes for the submitter.
     pub notes: Vec<String>,
 }
 
@@ -59,12 +59,12 @@ pub fn read(source: &Source, spec: &JobSpec, chunks: &mut Chunks) -> Result<Tabl
     Ok(Table { notes, ..writer.end(names)? })
 }
 
-/// What a reader of rows has found: the placeholders that they give a value, and notes for the submitter.
+/// The result of a row reader: the placeholders that the rows define, and notes for the submitter.
 type Found = (Vec<String>, Vec<String>);
 
 /// Joins rows to chunks.
 struct Writer<'a> {
-    /// For messages.
+    /// The option's name, for messages.
     option: &'static str,
     chunks: &'a mut Chunks,
     chunk: Vec<u8>,
@@ -132,7 +132,7 @@ struct Input {
     option: &'static str,
     name: String,
     content: Box<dyn BufRead>,
-    /// Of the last line that was read, from 1.
+    /// The number of the last line that was read, from 1.
     line: u64,
 }
 
@@ -203,7 +203,7 @@ fn not_utf8(option: &str, place: &str, what: &str) -> Failure {
         .hint("save it as UTF-8: in Excel as `CSV UTF-8`, elsewhere with `iconv -f latin1 -t utf8 OLD > NEW`")
 }
 
-/// How a column may be named in braces; none when braces can't hold its name.
+/// The placeholder names of a column; none if its name is not valid in braces.
 fn names_of(column: &str) -> Vec<String> {
     let can_stand = |name: &String| proto::template::placeholders(&format!("{{{name}}}")) == [name.as_str()];
     [format!("row.{column}"), column.to_owned()].into_iter().filter(can_stand).collect()

@@ -23,13 +23,13 @@ const MARK: &str = "#SBATCH";
 pub struct Theirs {
     /// The options that the lines set.
     pub options: Options,
-    /// What depends on all options of the job.
+    /// The settings that can be applied only when all options of the job are known.
     pub rest: Rest,
     /// A warning that names the ignored options, if there are any.
     pub note: Option<String>,
 }
 
-/// What can be said only when all options of the job are known.
+/// The settings that can be applied only when all options of the job are known.
 #[derive(Debug, Default)]
 pub struct Rest {
     mib_per_cpu: Option<u64>,
@@ -110,8 +110,8 @@ fn numbers(options: &Options) -> Vec<Variable> {
     ids.into_iter().map(|(name, value)| given(name, value)).collect()
 }
 
-/// All that a batch script of Slurm finds in its environment, but for what only the worker knows. `processes` is how many
-/// it asked room for, if it did.
+/// The variables that a batch script of Slurm finds in its environment, but for what only the worker knows. `processes`
+/// is how many it asked room for, if it did.
 pub fn surroundings(options: &Options, processes: Option<u64>, directory: &str) -> Vec<Variable> {
     let mut variables = numbers(options);
     let text = |name: &str, value: &str| given(name, template::literal(value));
@@ -298,7 +298,7 @@ module load x
             ("#SBATCH --mem=0\n", None, None),
         ] {
             let theirs = read("s", lines).unwrap().unwrap();
-            // As on the command line.
+            // These options stand for the command line.
             let asked = Options { cpus, ..Options::default() };
             assert_eq!(theirs.rest.complete(asked.over(theirs.options)).mem, expected, "{lines}");
         }

@@ -11,7 +11,7 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 /// A script, and what its lines ask for.
 #[derive(Debug)]
 pub struct Script {
-    /// For messages and as the job's name.
+    /// The script's name, for messages and as the job's name.
     pub name: String,
     /// The content that is run.
     pub body: Vec<u8>,
@@ -19,7 +19,7 @@ pub struct Script {
     pub options: Options,
     /// Present if the script has `#SBATCH` lines.
     pub slurm: Option<sbatch::Rest>,
-    /// What its submitter should know.
+    /// Notes for the submitter.
     pub notes: Vec<String>,
 }
 
@@ -111,7 +111,7 @@ mod tests {
         check(b"\xef\xbb\xbf#!/bin/bash\r\necho 1", b"#!/bin/bash\necho 1", 1);
         check(b"echo 1\r", b"echo 1", 1);
         check(b"\xef\xbb\xbfecho 1\n", b"echo 1\n", 0);
-        // Its first line says that the others are meant so.
+        // The first line has no CRLF, so the later ones are deliberate.
         check(b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n", b"#!/bin/sh\ntr -d '\r\n' <<.\r\n.\n", 0);
         check(b"#!/bin/bash\r\n#MILLGRID --cpus 2\r\n", b"#!/bin/bash\n#MILLGRID --cpus 2\n", 1);
     }

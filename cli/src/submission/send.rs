@@ -1,4 +1,4 @@
-//! The last steps of a submit: what only the grid knows is asked, what a job refers to is stored, and the jobs are sent.
+//! The last steps of a submit: resolving references to earlier jobs, uploading chunks, and sending the jobs.
 
 use std::collections::{BTreeMap, btree_map};
 

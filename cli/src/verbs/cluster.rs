@@ -260,7 +260,7 @@ async fn transfer(member: String, scope: &Scope) -> Result<(), Failure> {
         .one(&transfer, &answer.new_leader, || format!("{} leads, before it {}", answer.new_leader, answer.old_leader))
 }
 
-/// Sets what is given, and shows what holds.
+/// Applies the given settings of the history, and shows the result.
 async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let answer = match (keep.map(proto_duration), keep_jobs) {

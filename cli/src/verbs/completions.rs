@@ -20,7 +20,7 @@ use crate::{
 /// The longest that a press of Tab waits for the grid, unless a timeout is given.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// How the function begins that clap writes for bash and for zsh.
+/// The first line of the function that clap writes for bash and for zsh.
 const FUNCTION: &str = "_millgrid() {\n";
 
 /// Arguments of completions.

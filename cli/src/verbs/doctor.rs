@@ -58,7 +58,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     Ok(u8::from(is_wrong))
 }
 
-/// What is found about the grid and the way to it. AWS isn't asked.
+/// The findings about the grid and the connection to it, without those about AWS.
 pub async fn findings(scope: &Scope) -> Result<Vec<Finding>, Failure> {
     let mut findings = Vec::new();
     match scope.config.settings() {
@@ -135,7 +135,7 @@ fn host_of(endpoint: &str) -> Option<(String, u16)> {
     Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
 }
 
-/// Who answers a new connection to this endpoint.
+/// The member that answers a new connection to this endpoint.
 async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
     let alone = client::Settings {
         endpoints: vec![endpoint.to_owned()],
@@ -173,7 +173,7 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     Finding::good(endpoint, detail)
 }
 
-/// What the grid says of itself, as far as this caller may know.
+/// The findings about the grid's status, as far as this caller may read it.
 async fn grid(scope: &Scope) -> Result<Vec<Finding>, Failure> {
     let grid = scope.grid()?;
     let mut findings = Vec::new();

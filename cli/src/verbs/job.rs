@@ -200,7 +200,7 @@ async fn published(
         for manifest in &stored {
             objects.extend(read_manifest(&store, manifest).await?);
         }
-        // In the order of the array; those of one task stay as they were found.
+        // The sort is stable, so the objects of one task keep their order.
         objects.sort_by_key(|object| object.index);
     }
     Ok(objects)

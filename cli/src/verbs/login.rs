@@ -66,7 +66,7 @@ impl Folder {
     }
 }
 
-/// What a login needs: the grid's endpoints, the authority to trust, and a proof of identity.
+/// The inputs of a login: the grid's endpoints, the authority to trust, and a proof of identity.
 struct Way {
     endpoints: Vec<String>,
     ca_pem: String,

@@ -91,7 +91,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
         return ended.map_err(|failure| board::ended_by_timeout(failure, &grid));
     }
     if table {
-        // One more than is shown tells whether there are more.
+        // One extra row reveals whether more jobs exist.
         let shown = limit.unwrap_or(TABLE_ROWS);
         let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
         let more = jobs.len() > shown;

@@ -106,7 +106,7 @@ enum Mode {
     Metrics,
 }
 
-/// How long an empty machine stays.
+/// The idle time after which an empty machine is stopped.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Idle {
     Auto,

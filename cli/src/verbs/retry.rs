@@ -75,7 +75,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     Ok(code)
 }
 
-/// What is going to run, and what never ran to its end and isn't going to.
+/// A summary of the tasks that will run, and of the unfinished tasks that won't.
 fn summary(job: &Job) -> String {
     let tasks = job.tasks.unwrap_or_default();
     let others = [(tasks.waiting, "waiting"), (tasks.skipped, "still skipped"), (tasks.cancelled, "still cancelled")];

@@ -46,7 +46,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<u8, Failure> {
     send::choose_partition(&mut built, scope).await?;
     built.notes.iter().for_each(|note| scope.note(note));
     let spec = &mut built.spec;
-    // What is staged lies in the attempt's own directory, so that a task with it starts there.
+    // Staged files are in the attempt's own directory, so a task that has any starts there.
     let staged =
         !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
     if scope.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
@@ -83,7 +83,7 @@ pub async fn mirror(
         scope.note(&format!("job {0} is held; let it go with `millgrid job release {0}`", job.id));
     }
     let ended = submit::follow_to_end(&job, &grid, scope).await.map_err(|failure| match failure {
-        // Everything else is the job's own end, or tells that the grid is gone.
+        // Any other failure is the job's own end, or tells that the grid is gone.
         Failure::Interrupted { .. } | Failure::Said(_) if takes_input => failure.hint(format!(
             "job {} loses its standard input, and is cancelled when its task has waited a minute for the rest; it would go \
              on with `< /dev/null`",

@@ -33,7 +33,7 @@ pub struct Args {
     attempts: bool,
 }
 
-/// What one selector found.
+/// The job or tasks that one selector matched.
 enum Found {
     Job(Box<v1::Job>, Vec<v1::Task>),
     Tasks(Vec<v1::Task>),

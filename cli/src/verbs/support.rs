@@ -21,7 +21,7 @@ const JOB: &str = "id state held queue priority task_count tasks exit_code cause
 const WORKER: &str = "name pool state capacity free running join_time certificate_expire_time";
 const QUEUE: &str = "name weight paused draining limits guarantee queued running share";
 
-/// How long the grid is waited for, unless a timeout is given: the bundle matters most when it doesn't answer.
+/// The default timeout for the grid: the bundle matters most when it doesn't answer.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Prints the bundle. A part that can't be had holds its error instead.

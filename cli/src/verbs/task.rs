@@ -31,11 +31,11 @@ use crate::{
     terminal::{self, Sink},
 };
 
-/// Between two signs of life; a worker kills a command after a minute without one.
+/// The keep-alive interval; a worker kills a command after a minute without one.
 const KEEP_ALIVE: Duration = Duration::from_secs(15);
-/// The last call may take so long.
+/// The timeout of the closing call.
 const CLOSING: Duration = Duration::from_secs(3);
-/// What runs when no command is given.
+/// The default command: a shell.
 const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash; exec sh"];
 
 /// The verbs of task.
@@ -97,7 +97,7 @@ pub async fn run(Verb::Exec(args): Verb, scope: &Scope) -> Result<u8, Failure> {
 /// The command on its worker.
 struct Remote {
     grid: client::Grid,
-    /// What all steps have in common.
+    /// The request fields that all steps share.
     request: ExecTaskRequest,
     has_terminal: bool,
 }
@@ -180,7 +180,7 @@ impl Remote {
     }
 }
 
-/// While it lives every key goes to the command, Ctrl-C too.
+/// A guard of the terminal's raw mode, in which every key goes to the command, Ctrl-C too.
 struct RawMode;
 
 impl RawMode {

@@ -41,14 +41,14 @@ pub struct Args {
 }
 
 impl Args {
-    /// All of these jobs.
+    /// Arguments that wait for all of these jobs.
     pub fn for_all(jobs: impl Iterator<Item = u64>) -> Self {
         let selector = |id| Selector { job: JobRef::Id(id), tasks: Vec::new() };
         Self { selectors: jobs.map(selector).collect(), any: false, any_outcome: false }
     }
 }
 
-/// Something that is waited for: a job, or some of its tasks.
+/// An awaited job, or some of its tasks.
 struct Awaited {
     selector: Selector,
     job: u64,
@@ -111,7 +111,7 @@ async fn wait(
         for one in awaited.iter_mut().filter(|one| one.ended.is_none() && changed.contains(&one.job)) {
             one.ended = outcome_of(grid, &one.selector, newest.get(&one.job)).await?;
             if one.ended.is_some() && one.selector.tasks.is_empty() {
-                // The watch doesn't carry what failed.
+                // The watch doesn't carry the job's failures.
                 let job = scope::job(grid, one.job).await?;
                 one.ended = Some(Outcome::of_job(&job));
                 newest.insert(one.job, job);
@@ -236,7 +236,7 @@ pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
     }
 }
 
-/// The job goes on, and how to stop it.
+/// The failure after Ctrl-C, which says that the jobs go on and how to stop them.
 pub fn interrupted(ids: &[u64]) -> Failure {
     let list: Vec<String> = ids.iter().map(u64::to_string).collect();
     let (what, go) = if ids.len() == 1 { ("job", "goes") } else { ("jobs", "go") };

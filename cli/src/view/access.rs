@@ -50,7 +50,7 @@ impl Row for Binding {
     }
 }
 
-/// Who may have a secret.
+/// A grant of a secret.
 #[derive(Debug, Serialize)]
 pub struct Secret {
     source: String,
@@ -81,7 +81,7 @@ impl Row for Secret {
     const CSV: &'static str = "source owner queue";
 }
 
-/// A token, without its secret, which nobody has but whoever was given it.
+/// A token without its secret, which only the holder has.
 #[derive(Debug, Serialize)]
 pub struct Token {
     id: String,
@@ -152,7 +152,7 @@ impl Row for Revoked {
     const CSV: &'static str = "subject revoke_time";
 }
 
-/// Who the caller is.
+/// The caller's identity.
 #[derive(Debug, Serialize)]
 pub struct Caller {
     /// The caller's name, as in its certificate.

@@ -37,7 +37,7 @@ pub struct Member {
     release: Option<String>,
     /// `voter`, `joining` or `removed`.
     state: Option<String>,
-    /// How many entries this member is behind the most advanced one.
+    /// The number of entries by which this member is behind the most advanced one.
     lag: Option<u64>,
 }
 
@@ -91,7 +91,7 @@ impl Status {
 }
 
 impl Member {
-    /// What its operator should know, if there is something.
+    /// A warning for the operator, if there is one.
     pub fn remark(&self) -> Option<String> {
         certificate_remark(self.certificate_expire_time).map(|remark| format!("{}: {remark}", self.name))
     }

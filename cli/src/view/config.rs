@@ -7,9 +7,9 @@ use super::{Column, Row, or_dash, text};
 /// A context in a list.
 #[derive(Debug, Serialize)]
 pub struct Listed {
-    /// What `--context` takes.
+    /// The name that `--context` takes.
     pub name: String,
-    /// Whether it is the one in use.
+    /// Whether this is the current context.
     pub current: bool,
     /// URLs of its coordinators.
     pub endpoints: Vec<String>,
@@ -20,7 +20,7 @@ pub struct Listed {
 /// A setting and its origin.
 #[derive(Debug, Serialize)]
 pub struct Setting {
-    /// E.g. `endpoints`.
+    /// The setting's name, e.g. `endpoints`.
     pub name: &'static str,
     /// The value that holds.
     pub value: Option<String>,

@@ -1,4 +1,4 @@
-//! What several jobs cost together.
+//! The total cost of several jobs.
 
 use proto::v1;
 use serde::Serialize;

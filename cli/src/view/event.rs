@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{grammar::words::Word, outcome};
 
-/// How far a task has come: the number of an attempt, and a step of it. Later events of a task compare greater.
+/// A task's progress: the number of an attempt, and a step of it. Later events of a task compare greater.
 pub type Position = (u32, u8);
 
 /// An event as JSON has it.
@@ -28,10 +28,10 @@ pub struct Event {
     exit_code: Option<i32>,
     signal: Option<i32>,
     detail: Option<String>,
-    /// Its place among the events of its task.
+    /// The event's place among the events of its task.
     #[serde(skip)]
     pub position: Position,
-    /// What to sort by: its time, but never before an earlier event of its task, which another clock may have timed.
+    /// The sort key: the event's time, but not before an earlier event of its task, which another clock may have timed.
     #[serde(skip)]
     pub order: Moment,
 }

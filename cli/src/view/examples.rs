@@ -41,7 +41,7 @@ pub fn failed_array() -> Job {
     }
 }
 
-/// The same just after `retry --failed`.
+/// The same array just after `retry --failed`.
 pub fn retried_array() -> Job {
     let tasks = Some(TaskCounts { succeeded: 5, running: 2, queued: 1, ..TaskCounts::default() });
     Job { state: JobState::Running.into(), tasks, failures: Vec::new(), ..failed_array() }
@@ -73,7 +73,7 @@ pub fn tasks() -> Vec<Task> {
     (0..8).map(task).collect()
 }
 
-/// What `show` gathers of [`failed_array`].
+/// The review that `show` gathers of [`failed_array`].
 pub fn review() -> Review {
     let lines = [
         "reading reads.fq",

@@ -1,4 +1,4 @@
-//! Why a job or a task is in its current state.
+//! The explanation of a job's or a task's current state.
 
 use proto::v1;
 use serde::Serialize;
@@ -18,7 +18,7 @@ pub struct Explanation {
     index: Option<u64>,
     state: Option<String>,
     summary: String,
-    /// Why it waits.
+    /// The reasons for waiting.
     pub reasons: Vec<Reason>,
     position: Option<u64>,
     ahead: Option<u64>,

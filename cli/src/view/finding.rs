@@ -1,4 +1,4 @@
-//! What `doctor` finds.
+//! The findings of `doctor`.
 
 use serde::Serialize;
 
@@ -11,7 +11,7 @@ pub struct Finding {
     /// The verdict.
     pub judgement: Judgement,
     detail: String,
-    /// What to do; empty where nothing is to be done.
+    /// The suggested fix; empty if none is needed.
     advice: String,
 }
 

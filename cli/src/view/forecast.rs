@@ -8,7 +8,7 @@ use serde::Serialize;
 use super::{Column, Row, or_dash};
 use crate::grammar::duration;
 
-/// What came of a trace under one policy.
+/// The result of simulating a trace under one policy.
 #[derive(Debug, Serialize)]
 pub struct Forecast {
     policy: &'static str,
@@ -24,7 +24,7 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    /// With what a machine costs in an hour.
+    /// The view of an outcome, given a machine's hourly price.
     pub fn new(policy: &'static str, outcome: &Outcome, price: Option<f64>) -> Self {
         Self {
             policy,

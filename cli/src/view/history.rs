@@ -1,4 +1,4 @@
-//! How long ended jobs stay at hand, and what has moved to the history.
+//! The retention of ended jobs, and the size of the history.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub struct History {
     moved_jobs: u64,
     segments: u64,
     settled_segments: u64,
-    /// What the entries of the log mean.
+    /// The version of the rules by which log entries are applied.
     pub rules_version: u32,
 }
 

@@ -19,7 +19,7 @@ use crate::grammar::words::Word;
 #[derive(Debug, Serialize)]
 pub struct Job {
     schema: &'static str,
-    /// Its number.
+    /// The job's number.
     pub id: u64,
     name: String,
     state: Option<String>,
@@ -30,22 +30,22 @@ pub struct Job {
     priority: i32,
     task_count: u64,
     tasks: Counts,
-    /// What its running tasks have reported; null if nothing.
+    /// The reports of the running tasks; null if there are none.
     progress: Option<Progress>,
     exit_code: Option<i32>,
     cause: Option<String>,
     create_time: Moment,
     start_time: Moment,
     end_time: Moment,
-    /// What it took of machines so far, in the currency of their pools' prices; null where no price is known.
+    /// The cost of its machines so far, in the currency of their pools' prices; null where no price is known.
     pub cost: Option<f64>,
     /// Null unless tasks got the outputs of an earlier job.
     reused: Option<Reused>,
-    /// Null in lists.
+    /// The spec; null in lists.
     spec: Option<Spec>,
-    /// The task that has submitted it; null in lists and where nobody's did.
+    /// The task that submitted the job; null in lists, and if no task did.
     parent: Option<Parent>,
-    /// With `--tasks`.
+    /// The tasks, with `--tasks`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub task_list: Option<Vec<Task>>,
 }
@@ -137,7 +137,7 @@ impl Row for Job {
         create_time start_time end_time cost";
 }
 
-/// What a job has reused, in words that follow "reused".
+/// A description of the reused outputs, to follow the word "reused".
 pub fn reused(job: &v1::Job) -> Option<String> {
     let earlier = job.reused_job_id;
     match (job.reused_tasks, job.task_count) {
@@ -147,7 +147,7 @@ pub fn reused(job: &v1::Job) -> Option<String> {
     }
 }
 
-/// What is known of a job, for people: names and values.
+/// A job's facts for people, as names and values.
 pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     let view = Job::from(job);
     let mut lines = Vec::new();

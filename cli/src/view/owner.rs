@@ -1,4 +1,4 @@
-//! What each owner holds in the grid.
+//! Each owner's holdings in the grid.
 
 use proto::v1;
 use serde::Serialize;

@@ -1,4 +1,4 @@
-//! What `submit --plan` found out.
+//! The result of `submit --plan`.
 
 use proto::v1::{JobSpec, plan_jobs_response::JobPlan};
 use serde::Serialize;
@@ -21,7 +21,7 @@ pub struct Plan {
     workers_free_now: u32,
     reasons: Vec<Reason>,
     infeasible: Option<String>,
-    /// Whether it waits for other jobs first.
+    /// Whether the job waits for other jobs first.
     waits: bool,
     estimated_start_time: Moment,
     /// The cost of all tasks together, if each runs for an hour.
@@ -34,7 +34,7 @@ pub struct Plan {
 }
 
 impl Plan {
-    /// A job that would wait for others or not, with what its first tasks would be.
+    /// The view of a job's plan, with a preview of its first tasks.
     pub fn new(plan: &JobPlan, spec: &JobSpec, waits: bool, first_tasks: Vec<FirstTask>) -> Self {
         let cost_per_hour = plan.task_hour_cost_nanos.map(|nanos| nanos as f64 * plan.task_count as f64 / 1e9);
         let limit = seconds(spec.time_limit.as_ref()).filter(|seconds| *seconds > 0.0);

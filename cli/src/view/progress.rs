@@ -1,11 +1,11 @@
-//! What the running tasks of a job have reported.
+//! The progress that running tasks have reported.
 
 use proto::v1;
 use serde::Serialize;
 
 use super::text;
 
-/// As JSON has it; what wasn't reported is null.
+/// Progress as JSON has it; unreported fields are null.
 #[derive(Debug, Serialize)]
 pub struct Progress {
     done: Option<u64>,

@@ -32,7 +32,7 @@ struct Quota {
     max_submits: Option<u32>,
 }
 
-/// What one owner has.
+/// One owner's usage of a queue.
 #[derive(Debug, Serialize)]
 struct Use {
     owner: String,
@@ -42,7 +42,7 @@ struct Use {
     memory_mib: u64,
 }
 
-/// Null: nothing is guaranteed.
+/// A queue's guarantee; null: nothing is guaranteed.
 #[derive(Debug, Serialize)]
 struct Guarantee {
     running: Option<u64>,
@@ -50,7 +50,7 @@ struct Guarantee {
     memory_mib: Option<u64>,
 }
 
-/// Null: no limit.
+/// Upper limits; null: no limit.
 #[derive(Debug, Clone, Default, Serialize)]
 struct Limits {
     max_running: Option<u64>,
@@ -117,8 +117,7 @@ impl Queue {
         }
     }
 
-    /// What each owner has and may have: first those who have no quota of their own, then whoever has one or has
-    /// something here.
+    /// The owners' usage and quotas: first the default quota, then each owner who has a quota or any usage here.
     pub fn owners(&self) -> Vec<Owner> {
         let quota = |owner: Option<&str>| self.quotas.iter().find(|quota| quota.owner.as_deref() == owner);
         let row = |owner: Option<&str>| {
@@ -149,7 +148,7 @@ fn of<T: ToString>(used: Option<T>, limit: Option<T>) -> String {
     }
 }
 
-/// What an owner has in a queue, and may have, as a table shows it.
+/// An owner's usage and quota in a queue, as a table shows them.
 #[derive(Debug, Serialize)]
 pub struct Owner {
     name: String,
@@ -184,10 +183,10 @@ impl Row for Deleted {
     const CSV: &'static str = "name";
 }
 
-/// How the grid is shared among queues, as JSON has it.
+/// The fair-share settings, as JSON has them.
 #[derive(Debug, Serialize)]
 pub struct FairShare {
-    /// In seconds; 0: only what is in use now counts.
+    /// The half-life in seconds; 0: only current usage counts.
     pub half_life: f64,
 }
 

@@ -11,7 +11,7 @@ use crate::{grammar::words::Word, terminal};
 /// Characters of the bar of progress.
 const BAR: usize = 40;
 
-/// What is known of a job beyond its record.
+/// Facts about a job beyond its record.
 #[derive(Debug, Default)]
 pub struct Review {
     /// The resource usage of the tasks that succeeded.

@@ -1,4 +1,4 @@
-//! What a job asks for.
+//! A job's spec.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::grammar::{duration, words::Word};
 
-/// What a job asks for, as JSON has it. Spans are in seconds; null: no limit.
+/// A job's spec, as JSON has it. Spans are in seconds; null: no limit.
 #[derive(Debug, Serialize)]
 pub struct Spec {
     command: Vec<String>,
@@ -60,7 +60,7 @@ struct Resources {
 #[derive(Debug, Serialize)]
 struct Checkpoint {
     path: String,
-    /// Null: the default.
+    /// The time between saves; null: the default.
     interval: Option<f64>,
 }
 
@@ -151,7 +151,7 @@ impl From<&v1::JobSpec> for Spec {
 }
 
 impl Spec {
-    /// Names and values for people: what was asked for beyond the least.
+    /// Names and values for people: the settings beyond the defaults.
     pub fn lines(&self) -> Vec<(&'static str, String)> {
         let mut lines = vec![("needs", self.resources.words())];
         lines.extend(self.alternatives.iter().map(|one| ("or", one.words())));
@@ -212,7 +212,7 @@ impl Resources {
 }
 
 impl Constraint {
-    /// As on the command line.
+    /// The constraint in the syntax of the command line.
     fn words(&self) -> String {
         let sign = if self.negated { "!" } else { "" };
         match self.values.as_slice() {

@@ -28,7 +28,7 @@ pub struct Task {
     /// The digest of the image, if the task ran in one.
     #[serde(skip_serializing_if = "Option::is_none")]
     image_digest: Option<String>,
-    /// With `--attempts`.
+    /// The attempts, with `--attempts`.
     #[serde(skip_serializing_if = "Option::is_none")]
     attempt_list: Option<Vec<Task>>,
     #[serde(skip)]
@@ -36,7 +36,7 @@ pub struct Task {
 }
 
 impl Task {
-    /// With its attempts, when they were asked for.
+    /// The view of a task, with its attempts if they were asked for.
     pub fn new(task: &v1::Task, attempts: bool) -> Self {
         let measured = task.end_time.is_some() && task.start_time.is_some();
         Self {

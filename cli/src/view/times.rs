@@ -14,12 +14,12 @@ pub fn moment(time: Option<prost_types::Timestamp>) -> Moment {
     time.and_then(|time| Timestamp::new(time.seconds, time.nanos).ok())
 }
 
-/// How long ago, e.g. `3m12s`.
+/// The time since a moment, e.g. `3m12s`.
 pub fn age(moment: Moment) -> String {
     moment.map_or("-".to_owned(), |moment| duration::short(between(moment, Timestamp::now())))
 }
 
-/// How far ahead, e.g. `3m12s`; `0s` for what is past.
+/// The time until a moment, e.g. `3m12s`; `0s` if it is past.
 pub fn from_now(moment: Moment) -> String {
     moment.map_or("-".to_owned(), |moment| duration::short(between(Timestamp::now(), moment)))
 }
@@ -53,7 +53,7 @@ pub fn seconds(span: Option<&prost_types::Duration>) -> Option<f64> {
     span.map(|span| span.seconds as f64 + f64::from(span.nanos) / 1e9)
 }
 
-/// From one moment to a later one; zero when it isn't later.
+/// The time from one moment to a later one; zero when it isn't later.
 pub fn between(from: Timestamp, to: Timestamp) -> Duration {
     Duration::try_from(to.duration_since(from)).unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! What the tasks of a job asked for, against what they used.
+//! The resources that a job's tasks requested, compared with their usage.
 
 use std::time::Duration;
 

@@ -262,7 +262,7 @@ async fn places(jobs: &Jobs, victim: &Victim) {
     victim.check("places of the grid's own").await;
 }
 
-/// Work for all of the grid's room: the one who sends it is stopped, and nobody else.
+/// A caller who tries to fill the whole grid is refused, and other users are not.
 async fn full_grid(jobs: &Jobs, victim: &Victim) {
     let mut made = Vec::new();
     let refused = loop {

@@ -14,10 +14,10 @@ use tonic::{Code, Response, Status};
 
 use self::parties::{Attacker, Victim};
 
-/// A request is answered by then, with whatever.
+/// The timeout for any answer to a request.
 const ANSWERED: Duration = Duration::from_secs(10);
 
-/// What a call came to: its answer's kind. Panics when there is none.
+/// The kind of a call's answer. Panics if there is no answer.
 #[track_caller]
 fn answered<T>(what: &str, call: impl Future<Output = Result<Response<T>, Status>>) -> impl Future<Output = Code> {
     let what = what.to_owned();

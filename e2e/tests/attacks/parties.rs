@@ -1,4 +1,4 @@
-//! Who attacks, and who must not notice.
+//! The attacker, and the victim who must not be affected.
 
 use std::{
     fs,
@@ -13,9 +13,9 @@ use proto::v1::{
 };
 use tokio::time::{Instant, sleep, timeout};
 
-/// Within this a submit is answered, whatever others do.
+/// The time within which a submit must be answered, even during an attack.
 const AT_ONCE: Duration = Duration::from_secs(1);
-/// What she prints before she waits.
+/// The text that the victim's task prints before it waits.
 const WORDS: &str = "for ada alone";
 
 /// A user with a task that runs all the time.
@@ -29,9 +29,9 @@ pub struct Victim {
 
 /// A client's certificate and a worker's, and a connection with each.
 pub struct Attacker {
-    /// As a client.
+    /// The connection as a client.
     pub client: Channel,
-    /// As a worker that nobody has ever started.
+    /// The connection as a worker that nobody has ever started.
     pub worker: Channel,
     /// The job of somebody else.
     pub target: u64,
@@ -69,14 +69,14 @@ impl Victim {
         &self.endpoint
     }
 
-    /// Whether the first attempt of her task is still the one that runs.
+    /// Whether the first attempt of the victim's task is still the one that runs.
     async fn runs(&self) -> bool {
         let request = ListTasksRequest { job_id: self.job, ..ListTasksRequest::default() };
         let tasks = self.grid.jobs().list_tasks(request).await.unwrap().tasks;
         tasks.iter().all(|task| task.state() == TaskState::Running && task.attempt == 1) && tasks.len() == 1
     }
 
-    /// Fails when she has noticed anything.
+    /// Fails if the attack has affected the victim.
     pub async fn check(&self, attack: &str) {
         let begun = Instant::now();
         let job = timeout(10 * AT_ONCE, submit(&self.grid, "true")).await;
@@ -88,7 +88,7 @@ impl Victim {
         println!("{attack}: {took:?}");
     }
 
-    /// Her task ends when she lets it, and its log is what it wrote.
+    /// Lets the victim's task end, and checks that its log is intact.
     pub async fn ends_well(self) {
         fs::write(&self.door, "").unwrap();
         let until = Instant::now() + crate::ANSWERED;

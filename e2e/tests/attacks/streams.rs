@@ -24,7 +24,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     let mut unread = Vec::new();
     for number in 0..300 {
         let watch = WatchJobsRequest { labels: labels.clone().into(), tasks: true, ..WatchJobsRequest::default() };
-        // Some are refused once there are too many.
+        // Some streams are refused once there are too many.
         if let Ok(Ok(stream)) = timeout(ANSWERED, jobs.watch_jobs(Request::new(watch))).await {
             unread.push((Some(stream), None));
         }

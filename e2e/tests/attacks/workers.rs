@@ -35,7 +35,7 @@ impl Stream {
             messages.send(WorkerMessage { message: Some(first.clone()) }).unwrap();
             match timeout_at(until, client.session(UnboundedReceiverStream::new(outgoing))).await {
                 Ok(Ok(opened)) => return Self { messages, answers: opened.into_inner() },
-                // Its own flood is on its way still.
+                // The attacker's own flood is still in flight.
                 Ok(Err(status)) if status.code() == Code::ResourceExhausted => sleep(Duration::from_millis(50)).await,
                 refused => panic!("a worker may open a stream: {refused:?}"),
             }
@@ -43,7 +43,7 @@ impl Stream {
     }
 
     fn say(&self, message: Message) {
-        // Refused already: the stream is over.
+        // A send fails if the stream was already refused.
         let _ = self.messages.send(WorkerMessage { message: Some(message) });
     }
 
@@ -118,7 +118,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     }
     victim.check("floods of a worker's messages").await;
 
-    // Sessions that are others', and openings that are none.
+    // Other workers' sessions, and malformed requests to open one.
     let held = vec![theirs; 100_000];
     for session in [0, session, session.saturating_sub(1), session + 1, u64::MAX] {
         let resume = Resume { session, connection: u64::MAX, held: held.clone(), ..Resume::default() };

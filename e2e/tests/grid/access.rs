@@ -1,4 +1,4 @@
-//! Who comes in, and who may do what: users beside each other, tokens, and machines that come in by them.
+//! Authentication and authorization: several users, tokens, and machines that join by them.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 
@@ -24,14 +24,14 @@ impl<'g> User<'g> {
         Running::start(command.envs(self.environment.variables()).args(arguments)).output()
     }
 
-    /// For raw calls to one coordinator.
+    /// A client for raw calls to one coordinator.
     pub fn connect(&self, endpoint: &str) -> client::Grid {
         let [ca, cert, key] =
             ["CA", "CERT", "KEY"].map(|name| fs::read(self.environment.get(&format!("MILLGRID_{name}"))).unwrap());
         client::Grid::connect(client::Settings::new(vec![endpoint.to_owned()], ca, cert, key)).unwrap()
     }
 
-    /// The exit code of a command, which has to say something kind where it is refused.
+    /// The exit code of a command, which must print a helpful message if it is refused.
     fn code(&self, arguments: &[&str]) -> i32 {
         let output = self.millgrid(arguments);
         if output.code == 4 {
@@ -82,7 +82,7 @@ fn two_users_of_one_grid_neither_see_nor_touch_each_others_jobs() {
     assert_eq!(bob.millgrid(&["ls", "--all", "-o", "id"]).ok().ids(), [his]);
     assert_eq!(bob.millgrid(&["ls", "--all", "-l", "team=a", "-o", "id"]).ok().ids(), [his]);
     assert_eq!(text(&grid.job(held.parse().unwrap()), "state"), "queued");
-    // Whoever started the grid sees both, and another role sees the state, and no more.
+    // The grid's admin sees all jobs; a viewer sees only their state.
     assert!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids().len() >= 3);
     let eve = User::new(&grid, "eve", "viewer");
     let seen = eve.millgrid(&["show", &hers, "-o", "json"]).ok();
@@ -110,7 +110,7 @@ fn a_secret_is_its_tasks_alone_while_it_is_granted() {
     assert_eq!((ann.code(&run), bob.code(&run)), (0, 4));
     let shown = ann.millgrid(&["show", "last", "-o", "json"]).ok().json();
     assert_eq!(text(&shown["spec"]["secrets"], "KEY"), "file:key");
-    // What has not started when it is taken back doesn't get it.
+    // A task that starts after the grant is revoked doesn't get the secret.
     let held = ann.millgrid(&["submit", "--hold", "--secret", "KEY=file:key", "--", "true"]).ok().id();
     grid.millgrid(["secret", "revoke", "file:key", "ann"]).ok();
     ann.millgrid(&["job", "release", &held.to_string()]).ok();
@@ -130,7 +130,7 @@ fn what_a_task_asks_for_is_asked_by_its_owner_and_no_more_than_that() {
     let ran = bob.millgrid(&["run", "--", "sh", "-c", &script]).ok();
     let lines: Vec<&str> = ran.stdout.lines().collect();
     assert!(matches!(lines[..], [own, "4", "4"] if own.parse::<u64>().is_ok()), "{}\n{}", ran.stdout, ran.stderr);
-    // An admin's task submits and looks on, whatever else she may do.
+    // An admin's task may only submit and view, whatever else the admin may do.
     let ran = grid.millgrid(["run", "--", "sh", "-c", &script]).ok();
     assert_eq!(ran.stdout.lines().last(), Some("4"), "{}\n{}", ran.stdout, ran.stderr);
 }
@@ -152,7 +152,7 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     let mut machines: Vec<Machine> = (0..5).map(|_| start()).collect();
     let all = eventually("five workers", SOON, || Some(workers(&grid, "cpu")).filter(|workers| workers.len() == 5));
     assert_eq!(grid.millgrid(["run", "--", "echo", "there"]).ok().stdout, "there\n");
-    // Another use of it there isn't; and who was there before comes back without one.
+    // The token is used up, but a machine that has joined before needs no further use.
     let mut sixth = start();
     sixth.ends_within(SOON);
     let why = sixth.log();
@@ -162,7 +162,7 @@ fn machines_from_one_image_come_in_by_one_token_until_it_is_revoked() {
     assert_eq!(grid.json(&["token", "ls"])[0]["uses_left"], 0);
 
     grid.millgrid(["token", "revoke", &id]).ok();
-    // Their connections end at once; the sessions then expire like those of any worker that is gone.
+    // The workers' connections end at once; the sessions then expire like those of any worker that is gone.
     until("they are put out", SOON, || machines.iter().all(|machine| machine.log().contains("revoked")));
     // A token with uses left lets nobody in either, once it is revoked.
     let token = grid.millgrid(create).ok().json();

@@ -14,7 +14,7 @@ fn indices(grid: &Test, options: &[&str]) -> Vec<u64> {
     indices
 }
 
-/// What the tasks of a job printed, in order of their indices.
+/// The output of a job's tasks, in order of their indices.
 pub fn printed(grid: &Test, id: u64) -> Vec<String> {
     grid.succeeds(id, SOON);
     let list = grid.tasks(id);

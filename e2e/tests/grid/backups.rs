@@ -14,7 +14,7 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     let grid = Grid::start(Options::default());
     let said = grid.submit_shell(&["--out", "n=s3://dev/kept/"], "echo its words; echo 7 > n");
     grid.wait_for_end(said, SOON);
-    // Each leaves a line when it starts, and ends once it is let go.
+    // Each task leaves a line when it starts, and ends once it is let go.
     let path = |file: &str| grid.file(file).display().to_string();
     let waits = |file: &str| format!("echo started >> {}; until [ -e {} ]; do sleep 0.1; done", path(file), path("go"));
     let runs = grid.submit_shell(&["--array", "0-1"], &waits("runs"));
@@ -48,7 +48,7 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
     assert_eq!(grid.lines("once").len(), 1, "it never starts twice");
     assert_eq!(text(&grid.job(held), "state"), "queued");
     assert_eq!(grid.logs(said), "its words\n");
-    // The one after the backup had the next number; it isn't given again.
+    // The job after the backup had the next number; it isn't given again.
     assert!(grid.submit(&["--hold", "--", "true"]) >= 10_000_000);
     assert_eq!(grid.json(&["ls", "--all"]).as_array().unwrap().len(), 6);
     assert_eq!(grid.millgrid(["run", "--in", &format!("job:{said}/n"), "--", "cat", "n"]).ok().stdout, "7\n");
@@ -70,7 +70,7 @@ fn one_surviving_disk_is_enough_to_go_on_with_what_it_knows() {
     grid.start();
     let job = grid.submit(&["--hold", "--", "true"]);
     grid.check_replicas();
-    // The others live: nobody needs a new grid.
+    // The other coordinators are alive, so no new grid is needed.
     grid.kill("c1");
     let refused = grid.coordinator("c1", &["recover"]).exits(1);
     refused.complains(&["c2 and c3", "answer"]);
@@ -115,7 +115,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
 
     rehearse(&mut grid, &prefix, job);
 
-    // All of them come back at other ports, and none is told where the others are.
+    // All coordinators come back at other ports, and none is told where the others are.
     COORDINATORS.iter().for_each(|name| grid.kill(name));
     COORDINATORS.iter().for_each(|name| grid.move_elsewhere(name));
     COORDINATORS.iter().for_each(|name| grid.start_one(name));
@@ -130,7 +130,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     grid.coordinator("c1", &restore).exits(1).complains(&["c2 and c3", "stop them first"]);
     grid.kill("c2");
     ["c1", "c2"].iter().for_each(|name| fs::remove_dir_all(grid.data(name)).unwrap());
-    // Nobody has this part of the history any more.
+    // This part of the history is lost everywhere.
     let backups = s3.state().join("s3/dev").join(&folder).join("backups");
     for entry in fs::read_dir(backups).unwrap().map(|entry| entry.unwrap().path()).filter(|path| path.is_dir()) {
         fs::remove_dir_all(entry.join("history")).unwrap();
@@ -142,7 +142,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     grid.start_one("c1");
     let first = grid.endpoint("c1");
     until("it leads", SOON, || grid.millgrid(["cluster", "accept", "--endpoint", &first]).code == 0);
-    // The new one lives, alone as it is: who says the same again doesn't end it.
+    // The new grid is alive with one member, and a repeated restore must not end it.
     grid.coordinator("c2", &restore).exits(1).complains(&["lives", "another `grid_prefix`"]);
     grid.start_one("c2");
     grid.start_one("c3");
@@ -180,7 +180,7 @@ fn load_balancers_hear_first_that_a_coordinator_stops_and_then_another_leads() {
     until("it is ready", SOON, || grid.health(&leader, "/readyz") == Some((200, "ok".to_owned())));
     grid.terminate(&leader);
     until("nobody is sent there", SOON, || grid.health(&leader, "/readyz").is_some_and(|(status, _)| status == 503));
-    // It serves whoever is connected, and leads on.
+    // The leader still serves its connections, and keeps leading.
     assert_eq!(grid.health(&leader, "/livez").map(|(status, _)| status), Some(200));
     assert_eq!(grid.leader(), leader);
     assert_eq!(grid.exit_code(&leader, Duration::from_secs(10)), 0, "{}", grid.log(&leader));

@@ -64,7 +64,7 @@ const SUBMITS: &[(i32, &[&str], &[&str])] = &[
     (7, &["gpu"], &["--gpus", "1", "--", "true"]),
 ];
 
-/// The same for other verbs.
+/// The same table for other verbs.
 const VERBS: &[(i32, &[&str], &[&str])] = &[
     (2, &["frobnicate"], &["frobnicate"]),
     (2, &["shwo"], &["shwo", "1"]),
@@ -138,7 +138,7 @@ fn near_misses_are_answered_with_a_guess() {
 #[test]
 fn a_message_over_the_limit_is_refused_with_its_size() {
     let grid = Grid::shared();
-    // More than any one submit may carry.
+    // The script exceeds the size limit of a submit.
     let script = format!("#!/bin/sh\n# {}\n", "x".repeat(40 << 20));
     std::fs::write(grid.file("huge.sh"), script).unwrap();
     let output = grid.millgrid(["submit", "huge.sh"]);
@@ -173,7 +173,7 @@ fn a_folder_sends_nobody_to_another_grid_without_a_word() {
         e2e::Running::start(command.current_dir(&folder).args(arguments)).output()
     };
     call(&["submit", "--", "true"]).exits(2).complains(&["names a grid", "context trust"]);
-    // Whoever says where to go goes there.
+    // An explicit endpoint takes precedence.
     call(&["ls", "--endpoint", &grid.variable("MILLGRID_ENDPOINT")]).ok();
     call(&["context", "trust"]).ok();
     call(&["ls", "--timeout", "1s"]).exits(5);

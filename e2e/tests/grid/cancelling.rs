@@ -1,4 +1,4 @@
-//! Cancel, and what it does to what runs.
+//! Cancellation, and its effect on running tasks.
 
 use e2e::{CommandLine, Grid, text, until, whole};
 use serde_json::Value;
@@ -35,7 +35,7 @@ fn a_running_task_gets_a_term_signal() {
 fn what_a_task_started_goes_with_it() {
     let grid = Grid::shared();
     let file = grid.file("children").display().to_string();
-    // In its process group, in one of its own, and in a session of its own without a parent.
+    // Children run in the task's process group, in their own group, and orphaned in their own session.
     let script = format!(
         "sleep 987 & echo $! >> {file}; timeout 900 sleep 987 & echo $! >> {file}
          (setsid sleep 987 & echo $! >> {file}); wait"

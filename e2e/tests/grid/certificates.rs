@@ -43,7 +43,7 @@ fn sign(authority: &Path, params: &CertificateParams, key: &KeyPair, file: &Path
     fs::write(file.with_extension("key"), key.serialize_pem()).unwrap();
 }
 
-/// The same for a certificate that ended years ago. With `hosts` it is a server's too.
+/// Writes a certificate that ended years ago. With `hosts` it is a server's too.
 pub fn sign_expired(authority: &Path, role: &str, name: &str, hosts: &[String], file: &Path) {
     let mut params = CertificateParams::new(hosts).unwrap();
     params.distinguished_name.push(DnType::OrganizationName, "millgrid");
@@ -74,7 +74,7 @@ fn certificates_of_twenty_seconds_are_renewed_under_load_and_no_session_is_lost(
     // One command and its task last through all of it, with one endpoint, as behind a load balancer.
     let script = format!("echo first; until [ -e {} ]; do sleep 0.5; done; exit 42", grid.file("go").display());
     let long = as_user(&grid, &["run", "--endpoint", &grid.endpoint("c1"), "--cpus", "0.5", "--", "sh", "-c", &script]);
-    // Certificates of the former issuers are renewed by these.
+    // Certificates of the former issuers are renewed by the new issuers.
     COORDINATORS.iter().for_each(|name| grid.issue(&grid.certificates(), "issuer", name));
 
     let chain = || fs::read_to_string(machine.state().join("identity/cert.pem")).unwrap();

@@ -1,4 +1,4 @@
-//! What the coordinators say about themselves.
+//! The status that coordinators report.
 
 use e2e::{COORDINATORS, CommandLine, Grid, Options, check_fields, text, whole};
 

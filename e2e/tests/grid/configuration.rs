@@ -1,4 +1,4 @@
-//! What surrounds the verbs: contexts, completions, manual pages, the support bundle, closed pipes.
+//! Features around the verbs: contexts, completions, manual pages, the support bundle, closed pipes.
 
 use e2e::{Grid, text};
 

@@ -58,7 +58,7 @@ fn after_any_and_after_failed_choose_their_ends() {
     assert_eq!(state("--after-any", &works), "succeeded");
     assert_eq!(state("--after-failed", &fails), "succeeded");
     assert_eq!(state("--after-failed", &works), "skipped");
-    // By now both have ended for long: the answers are kept.
+    // Both jobs have ended by now, and their outcomes still decide new dependencies.
     assert_eq!(state("--after", &works), "succeeded");
     assert_eq!(state("--after", &fails), "skipped");
 }
@@ -106,7 +106,7 @@ fn elements_wait_for_their_twins_alone_and_a_failure_skips_only_its_own() {
     let first = grid.submit_shell(&options, &script);
     let second = grid.submit(&[&options[..], &["--after-element", &first.to_string(), "--", "true"]].concat());
     let third = grid.submit(&[&options[..], &["--after-element", &second.to_string(), "--", "true"]].concat());
-    // All but the twins of what has not ended.
+    // All tasks run, except those whose twins have not ended.
     until("the chain has run as far as it can", SOON, || whole(&grid.job(third)["tasks"], "succeeded") == 8);
     let waiting = grid.job(third);
     assert_eq!((whole(&waiting["tasks"], "skipped"), whole(&waiting["tasks"], "waiting")), (1, 1), "{waiting}");

@@ -12,7 +12,7 @@ use crate::SOON;
 
 /// The promise is 1.5 s on a quiet machine; builds run on busy ones.
 const START: Duration = Duration::from_secs(5);
-/// The promise.
+/// The promised time for `dev down`.
 const DOWN: Duration = Duration::from_secs(3);
 
 #[test]
@@ -60,7 +60,7 @@ fn down_takes_tasks_along_and_is_quick() {
     let down = grid.dev("down", &[]).ok();
     assert!(down.elapsed < DOWN, "{:?}", down.elapsed);
     assert_eq!(processes_of(grid.state()), Vec::<String>::new());
-    // It is kept: it can be started again, with all it knew.
+    // The state is kept, so the grid can be started again with all its data.
     grid.start_again(&["--detach"]);
     let jobs = grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout;
     assert_eq!(jobs, "1\n");
@@ -74,10 +74,10 @@ fn who_asks_a_grid_that_was_stopped_hears_so_at_once() {
     asked(&["ls"]).ok();
     grid.dev("down", &[]).ok();
     let refused = asked(&["ls"]).exits(5);
-    // Otherwise it would be looked for 30 s long.
+    // Otherwise the client would retry for 30 s.
     assert!(refused.elapsed < START, "{:?}", refused.elapsed);
     assert!(refused.stderr.contains("is stopped") && refused.stderr.contains("`millgrid dev`"), "{}", refused.stderr);
-    // Of one whose processes died nobody has said that it should be down: it may be back.
+    // A grid whose processes died was not stopped on purpose, so it may come back.
     grid.start_again(&["--detach"]);
     asked(&["ls"]).ok();
     let killed = grid.leader();
@@ -132,7 +132,7 @@ fn a_hangup_ends_no_process() {
 
 #[test]
 fn ports_that_are_taken_are_passed_over() {
-    // Far from the ports of other tests: what is passed over here could be a killed coordinator's there.
+    // The base is far from other tests' ports: a port taken here could be a killed coordinator's there.
     let grid = Grid::start(Options { workers: 1, port_base: Some(16_500), ..Options::default() });
     let base = text(&grid.process("c1"), "address").rsplit(':').next().unwrap().to_owned();
     let other = grid.folder().join("other").display().to_string();

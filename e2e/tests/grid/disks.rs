@@ -6,7 +6,7 @@ use e2e::{COORDINATORS, Cluster, CommandLine, Finished, Hosting, until};
 
 use crate::SOON;
 
-/// What ends at once has ended by then.
+/// The timeout for a process that should exit at once.
 const AT_ONCE: Duration = Duration::from_secs(5);
 
 /// Replaces the C library's syncs by ones that fail while a file exists.
@@ -85,7 +85,7 @@ fn a_failed_sync_ends_the_leader_with_70_and_its_disk_is_never_used_again() {
     check_others(&grid, &leader);
     check_jobs(&grid, &acknowledged);
 
-    // The disk seems fine again; what it lost while it wasn't nobody knows.
+    // The disk works again, but any write during its failure may be lost.
     fs::remove_file(switch(&leader)).unwrap();
     for _ in 0..2 {
         let before = grid.log(&leader).len();
@@ -129,7 +129,7 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
     check_jobs(&grid, &acknowledged);
     check_others(&grid, follower);
 
-    // It was that byte and nothing else.
+    // Restoring the byte shows that it was the only damage.
     fs::write(&segment, &whole).unwrap();
     grid.start_one(follower);
     grid.check_replicas();
@@ -146,7 +146,7 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     lead(&grid, "c1");
     let reserve = grid.data("c1").join("reserve");
     until("it has a reserve", SOON, || reserve.exists());
-    // The next process takes it over.
+    // The next process takes the reserve over.
     grid.kill("c1");
     grid.start_one("c1");
     grid.check_replicas();
@@ -162,7 +162,7 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     until("new jobs are refused", SOON, || submitted(&grid).code != 0);
     let data = grid.data("c1").display().to_string();
     submitted(&grid).exits(5).complains(&["almost full", &data, "`c1`", "transfer-leader"]);
-    // What is there goes on: thousands of grants and ends need more than was free.
+    // Accepted work goes on: thousands of grants and ends need more than was free.
     fs::write(&gate, "").unwrap();
     let job = grid.wait_for_state(array, "succeeded", 4 * SOON);
     assert!(!reserve.exists(), "they did not need the reserve: {job}");
@@ -170,7 +170,7 @@ fn a_full_disk_refuses_new_jobs_and_records_what_ends() {
     submitted(&grid).exits(5);
     assert_eq!(grid.leader(), "c1");
     grid.check_replicas();
-    // A member with room takes them at once.
+    // A member with room accepts jobs at once.
     lead(&grid, "c2");
     let second = grid.submit(&["--", "true"]);
     grid.wait_for_state(second, "succeeded", SOON);
@@ -199,7 +199,7 @@ fn lead(grid: &Cluster, name: &str) {
     assert_eq!(grid.leader(), name);
 }
 
-/// What became of a job that was submitted now.
+/// The result of a submit made now.
 fn submitted(grid: &Cluster) -> Finished {
     grid.millgrid(["submit", "--", "true"])
 }
@@ -212,8 +212,8 @@ fn fill(file: &Path, left: u64) {
     rustix::fs::fallocate(&file, rustix::fs::FallocateFlags::empty(), 0, size).unwrap();
 }
 
-/// Where the record that covers a byte of a segment begins and ends: its length is in its first four bytes, and it is
-/// filled up to a multiple of 8.
+/// The bounds of the record that covers a byte of a segment: its length is in its first four bytes, and it is filled up
+/// to a multiple of 8.
 fn record_at(segment: &[u8], byte: usize) -> (usize, usize) {
     let mut start = HEAD;
     loop {
@@ -229,7 +229,7 @@ fn record_at(segment: &[u8], byte: usize) -> (usize, usize) {
 #[test]
 fn a_member_that_lost_its_disk_is_no_second_grid() {
     let mut grid = Cluster::prepare(Hosting::Loopback);
-    // Until it takes the place of its lost disk.
+    // The delay keeps a new disk from replacing the lost one during the test.
     grid.set_all("REPLACE_AFTER", "10m");
     grid.start();
     let acknowledged = submit(&grid, 1);
@@ -259,7 +259,7 @@ fn a_client_keeps_to_the_grid_that_it_knows() {
     grid.start();
     grid.millgrid(["ls"]).ok();
 
-    // Somebody else, who knows nothing of it.
+    // Another user still remembers the former cluster.
     fs::write(&known, before).unwrap();
     grid.millgrid(["submit", "--", "true"]).exits(6).complains(&["belongs to another grid", "cluster accept"]);
     grid.millgrid(["cluster", "accept"]).ok();

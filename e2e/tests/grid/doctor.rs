@@ -13,7 +13,7 @@ fn it_names_what_is_wrong_and_what_to_do() {
     for name in ["your certificate", "you", "workers"].into_iter().chain(endpoints.split(',')) {
         check(&findings, name, "good", "");
     }
-    // Nobody listens at the first of these.
+    // The first endpoint has no listener.
     let endpoints = format!("https://127.0.0.1:1,{endpoints}");
     let mut command = grid.command(["doctor"]);
     let output = Running::start(command.env("MILLGRID_ENDPOINT", endpoints)).output().exits(1);

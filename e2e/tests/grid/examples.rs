@@ -7,7 +7,7 @@ use std::{fs, path::Path, sync::LazyLock};
 
 use e2e::{CommandLine, Grid, Options, Test, bare};
 
-/// What an example needs around it. Each has a test that runs its examples.
+/// The setup that an example needs. Each kind has a test that runs its examples.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Needs {
     Jobs,
@@ -86,7 +86,7 @@ fn every_line_of_the_phrase_books_and_of_the_overview_runs() {
     assert!(examples.len() > 100, "{examples:?}");
     let grid = start();
     run_all(&grid, &examples);
-    // What Snakemake asks before it uses an account.
+    // Snakemake runs these commands before it uses an account.
     let asked =
         grid.shell("sacctmgr -n -s list user ann format=account%256 && sshare -U --format Account%256 --noheader");
     assert_eq!(asked.ok().stdout, "");
@@ -135,7 +135,7 @@ fn run_all(grid: &Grid, examples: &[String]) {
             continue;
         }
         let has = |words: &[&str]| example.split(' ').any(|word| words.contains(&word));
-        // The jobs that it names are in a state in which its verb applies.
+        // The jobs that the example names are in a state in which its verb applies.
         let job = || {
             if has(&["cancel", "scancel", "hold", "release", "set", "update", "reprioritize"]) {
                 grid.submit(&["--hold", "--array", "0-9", "--", "true"])

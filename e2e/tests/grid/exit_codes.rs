@@ -39,7 +39,7 @@ fn submit_wait_and_wait_end_with_the_same_codes_as_run() {
     grid.millgrid(["submit", "--wait", "--", "no-such-command-anywhere"]).exits(127);
     let failing = grid.submit_shell(&[], "exit 11").to_string();
     grid.millgrid(["wait", &failing]).exits(11);
-    // It is as well when the job ended long ago.
+    // The exit code is the same for a job that has already ended.
     grid.millgrid(["wait", &failing]).exits(11);
     let killed = grid.submit_shell(&[], "kill -INT $$").to_string();
     grid.millgrid(["wait", &killed]).exits(130);

@@ -45,7 +45,7 @@ fn a_pool_of_auto_scaling_groups_grows_and_leaves_no_instance_behind() {
     grid.millgrid(terms.iter().chain(&["--group", "spot", "--group", "on-demand"])).ok();
     grid.millgrid(["pool", "create", "other", "--max", "1", "--group", "spot"]).exits(6).complains(&["cpu"]);
     let id = grid.submit_shell(&["--array", "0-3"], "sleep 1");
-    // AWS takes the first back while it boots, and replaces it by itself; the leader that has asked for it is lost, too.
+    // AWS reclaims the first instance while it boots, and replaces it; the leader that requested it is lost too.
     let first = eventually("an instance is launched", SOON, || service.changes().pop());
     let Change::Began(first) = first else { panic!("{first:?}") };
     service.take_back(&first);

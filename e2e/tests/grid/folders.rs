@@ -52,7 +52,7 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
     let home = his.strip_prefix("s3://dev/").unwrap();
     s3.put("ref/genome", "ACGT");
     s3.put("home/ada/diary", "hers");
-    // Her input is in the worker's cache from now on.
+    // The input is in the worker's cache from now on.
     grid.millgrid(["submit", "--wait", "--in", "s3://dev/home/ada/diary", "--", "grep", "hers", "diary"]).ok();
 
     let program = bare("millgrid").get_program().to_string_lossy().into_owned();
@@ -72,7 +72,7 @@ fn a_job_reaches_the_folders_of_its_owner_by_credentials_of_its_owner() {
     ] {
         let end = if before.is_empty() { ":stolen" } else { "" };
         bob(&["submit", option, &format!("{before}s3://dev/{place}{end}"), "--", "true"]).exits(4).complains(&[&his]);
-        // Behind a placeholder it is the worker that refuses.
+        // A path behind a placeholder is refused by the worker.
         let (sweep, hidden) = (format!("to={}", json!([place])), format!("{before}s3://dev/{{to}}{end}"));
         let job =
             bob(&["submit", "--wait", "--sweep", &sweep, option, &hidden, "--", "touch", "diary"]).exits(125).id();

@@ -1,4 +1,4 @@
-//! Whoever speaks nonsense to a port disturbs nobody.
+//! Garbage sent to a port disturbs no other caller.
 
 use std::{
     io::{Read, Write},
@@ -25,7 +25,7 @@ fn send(address: &SocketAddr, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_millis(300))).unwrap();
     stream.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
-    // It may hang up at any byte.
+    // The server may hang up at any byte.
     let _ = stream.write_all(bytes);
     let _ = stream.read(&mut [0; 1024]);
 }
@@ -54,7 +54,7 @@ fn garbage_on_every_port_disturbs_nobody() {
         send(address, &preface);
         send(address, &[]);
     }
-    // Many that say nothing at all, and stay.
+    // Many connections stay open and silent.
     let idle: Vec<TcpStream> =
         addresses.iter().flat_map(|address| (0..20).map(move |_| TcpStream::connect(address).unwrap())).collect();
     grid.put("garbage/in.txt", "still served\n");

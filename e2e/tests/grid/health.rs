@@ -27,7 +27,7 @@ fn a_cordoned_worker_gets_nothing_until_it_is_uncordoned() {
 #[test]
 fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
-    // Its scratch disk is gone: there is a file where the folder was.
+    // The worker's scratch disk is gone: there is a file where the folder was.
     let scratch = grid.state().join("worker-1/scratch");
     std::fs::remove_dir_all(&scratch).unwrap();
     std::fs::write(&scratch, "").unwrap();
@@ -37,7 +37,7 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
         (text(&shown, "state") == "quarantined").then_some(shown)
     });
     assert!(!text(&shown, "reason").is_empty(), "{shown}");
-    // Nobody's jobs suffer: they are tried again where they can run.
+    // No job fails: tasks are retried where they can run.
     for id in jobs {
         grid.succeeds(id, SOON * 2);
     }

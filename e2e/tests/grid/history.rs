@@ -31,13 +31,13 @@ fn ended_jobs(grid: &Grid) -> BTreeMap<&'static str, u64> {
     for id in jobs.values() {
         grid.wait_for_end(*id, SOON);
     }
-    // The newest of an owner stays: it is what `last` means.
+    // An owner's newest job stays: it is what `last` means.
     let last = grid.submit(&["--", "true"]);
     grid.wait_for_end(last, SOON);
     jobs
 }
 
-/// Everything that can be asked of these jobs and doesn't show their age.
+/// The answers to all queries about these jobs that don't show their age.
 fn answers(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) -> Vec<(String, i32, String)> {
     let mut questions: Vec<Vec<String>> = Vec::new();
     let words = |line: &str| line.split(' ').map(str::to_owned).collect::<Vec<_>>();
@@ -92,7 +92,7 @@ fn what_has_moved_answers_as_before_also_after_each_member_was_restarted() {
     }
 }
 
-/// What is asked of, or done to, jobs that have moved.
+/// Checks the writes that concern jobs in the history.
 fn check_writes(grid: &Grid, jobs: &BTreeMap<&'static str, u64>) {
     let id = |name: &str| jobs[name].to_string();
     let state = |option: &str, of: &str| {
@@ -202,7 +202,7 @@ fn a_member_that_comes_back_by_a_snapshot_has_and_gives_the_history() {
 
     grid.transfer_leader(away);
     assert_eq!(list(&grid), before);
-    // It alone has this one now, and gives it to the one that is asked.
+    // Only one member has this segment now, and serves it to the member that is asked.
     for name in [&leader, third] {
         fs::remove_file(segment(&grid, name, segments)).unwrap();
     }
@@ -231,7 +231,7 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
         damaged[byte] ^= 1;
         fs::write(path, damaged).unwrap();
     };
-    // Nobody has it in memory.
+    // The restarts drop the segments from memory.
     for name in COORDINATORS {
         grid.kill(name);
         grid.start_one(name);
@@ -244,21 +244,21 @@ fn a_segment_that_is_lost_on_a_disk_is_taken_from_another_member() {
             None => fs::remove_file(&path).unwrap(),
             Some(byte) => flip(&path, byte),
         }
-        // Whoever is asked reads it, from its disk as long as it has not read it before.
+        // The member that is asked reads the segment from its disk, unless it has read it before.
         let asked = ["ls", "--all", "-o", "json", "--limit", "1000", "--endpoint", &grid.endpoint(name)];
         assert_eq!(grid.millgrid(asked).ok().stdout, before, "{name} is asked");
         until(&format!("{name} has it again"), SOON, || is_whole(&path));
         assert_eq!(grid.log(name).contains("is damaged"), damage.is_some(), "{name}");
     }
 
-    // Nobody reads: it is found at the start all the same, in its content too.
+    // Damage is found at the start even without a read, also inside a segment.
     grid.kill("c2");
     let path = segment(&grid, "c2", 1);
     flip(&path, good.len() - 1);
     grid.start_one("c2");
     until("c2 has it again", SOON, || is_whole(&path));
 
-    // Nobody has it, not in memory either: the job is known, and it is said why it can't be shown.
+    // No member has the segment, even in memory: the job is known, and the error says why it can't be shown.
     for name in COORDINATORS {
         grid.kill(name);
     }
@@ -284,7 +284,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     let newest_rules = "MILLGRID_COORDINATOR_NEWEST_RULES";
     grid.set("c1", newest_rules, "1");
     grid.start_with_worker();
-    // Whoever leads.
+    // Each member leads in turn.
     for name in ["c2", "c3", "c1"] {
         grid.transfer_leader(name);
         let id = grid.submit(&["--", "true"]);
@@ -302,7 +302,7 @@ fn the_rules_rise_once_every_member_follows_them_and_nobody_goes_back() {
     grid.start_one("c1");
     until("the rules have risen", SOON, || whole(&grid.json(&["cluster", "history"]), "rules_version") == 2);
     grid.millgrid(["cluster", "history", "--keep-jobs", "0"]).ok();
-    // What ended under the old rules moves too.
+    // Jobs that ended under the old rules move too.
     run_and_move(&grid, 2);
     grid.check_replicas();
 

@@ -1,4 +1,4 @@
-//! Certificates: who may come in, and as what.
+//! Certificates: authentication and roles.
 
 use std::path::{Path, PathBuf};
 
@@ -28,7 +28,7 @@ fn a_certificate_of_another_authority_is_refused() {
     let stranger = issue(&grid, &other, "client", "stranger");
     let output = list_as(&grid, &stranger).exits(4);
     assert!(output.elapsed.as_secs() < 15, "{:?}", output.elapsed);
-    // The other way round: who trusts another authority doesn't believe this grid.
+    // The other way round: a client that trusts another authority doesn't believe this grid.
     let mut command = grid.command(["ls", "--timeout", "5s"]);
     command.env("MILLGRID_CA", other.join("ca.pem"));
     Running::start(&mut command).output().exits(4);
@@ -58,7 +58,7 @@ fn the_owner_of_a_job_is_the_certificates_name() {
     command.env("MILLGRID_CERT", &ada).env("MILLGRID_KEY", ada.with_extension("key"));
     let job = Running::start(&mut command).output().ok().json();
     assert_eq!(job["owner"], "ada");
-    // Mine are not hers; all are.
+    // A user's list leaves out the jobs of others, unless all are asked for.
     let id = format!("{}\n", job["id"]);
     assert!(!grid.millgrid(["ls", "-o", "id"]).ok().stdout.contains(&id));
     assert!(grid.millgrid(["ls", "--all", "-o", "id"]).ok().stdout.contains(&id));

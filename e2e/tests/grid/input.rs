@@ -1,4 +1,4 @@
-//! What a task reads: the standard input of `run`.
+//! The standard input of `run`, as its task reads it.
 
 use std::io::Write;
 
@@ -14,7 +14,7 @@ fn run_passes_its_input_on_and_a_task_reads_as_much_of_it_as_it_likes() {
     let long = "0123456789abcde\n".repeat(200_000);
     assert_eq!(grid.millgrid_with_stdin(&long, ["run", "--", "wc", "-c"]).ok().stdout.trim(), "3200000");
     assert_eq!(grid.millgrid_with_stdin(&long, ["run", "--", "head", "-n", "1"]).ok().stdout, "0123456789abcde\n");
-    // Nobody can say which of them should have it.
+    // An array gets no input, since no single task is its reader.
     let array = grid.millgrid_with_stdin("x\n", ["run", "--array", "0-1", "--", "cat"]).ok();
     assert_eq!(array.stdout, "");
 }
@@ -53,7 +53,7 @@ fn input_goes_on_with_another_leader_agent_and_worker() {
     writer.write_all(b"3\n").unwrap();
     grid.wait_for_lines("lines", 3, SOON);
 
-    // Elsewhere it begins anew, with all that there was.
+    // The task restarts on another worker, and gets the whole input again.
     grid.dev("spot", &[&worker, "--notice", "2s"]).ok();
     grid.wait_for_lines("lines", 6, SOON);
     writer.write_all(b"4\n").unwrap();

@@ -59,7 +59,7 @@ fn the_secret_of_a_task_is_worth_nothing_once_it_is_over() {
         Running::start(&mut command).output()
     };
     assert!(ask(token).ok().stdout.contains(&id.to_string()));
-    // That of another attempt, made up.
+    // A forged token for another attempt.
     ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4).complains(&["no secret of a task"]);
     fs::write(go, "").unwrap();
     grid.wait_for_end(id, SOON);
@@ -98,7 +98,7 @@ fn a_nested_wait_that_never_ends_is_explained() {
     assert!(text(&explanation, "summary").contains("none of them ever ends"), "{explanation}");
     assert!(explanation["estimated_start_time"].is_null(), "{explanation}");
     until("who waits is told", SOON, || logs(&grid, outer).contains("can't start: task"));
-    // With a task less that is no longer so.
+    // Cancelling one parent task ends the deadlock.
     grid.millgrid(["cancel", &format!("{outer}.0")]).ok();
     grid.wait_for_end(inner, SOON);
     grid.wait_for_end(outer, SOON);

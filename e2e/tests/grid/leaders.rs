@@ -195,7 +195,7 @@ fn a_follower_that_missed_much_catches_up() {
     assert_eq!(whole(&grid.wait_for_end(array, SOON)["tasks"], "succeeded"), 500);
     grid.dev("restart", &[follower]).ok();
     grid.check_replicas();
-    // It is as good as the others: it may lead, as soon as the leader knows that it has everything.
+    // The follower is a full member: it may lead, as soon as the leader knows that it has everything.
     grid.transfer_leader(follower);
     assert_eq!(grid.leader(), follower);
     assert_eq!(whole(&grid.job(array)["tasks"], "succeeded"), 500);

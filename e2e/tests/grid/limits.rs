@@ -79,7 +79,7 @@ fn a_job_that_never_starts_fails_when_its_time_in_the_queue_is_over() {
 fn a_job_ends_when_its_time_in_all_is_over() {
     let grid = Grid::shared();
     let file = grid.file("total").display().to_string();
-    // One runs, the others wait for it; retries don't help.
+    // One task runs, the others wait for it; retries don't help.
     let options = ["--total-time", "4s", "--retries", "5", "--array", "0-2%1"];
     let id = grid.submit_shell(&options, &format!("echo up >> {file}; exec sleep 600"));
     let job = grid.fails(id, "time_limit", SOON);

@@ -1,4 +1,4 @@
-//! What tasks write: live, after the end, and when their worker is gone.
+//! Logs of tasks: live, after the end, and when their worker is gone.
 
 use std::{path::PathBuf, time::Duration};
 
@@ -11,7 +11,7 @@ fn logs_can_be_followed_from_the_start_to_the_end() {
     let grid = Grid::shared();
     let gate = grid.file("follow-gate").display().to_string();
     let id = grid.submit_shell(&[], &format!("echo one; until test -e {gate}; do sleep 0.05; done; echo two"));
-    // Live, before the end.
+    // The log is readable while the task runs.
     until("the first line is readable", SOON, || grid.logs(id) == "one\n");
     let follower = grid.start_millgrid(["logs", "-f", &id.to_string()]);
     std::fs::write(&gate, "").unwrap();
@@ -99,7 +99,7 @@ fn bytes_that_are_no_text_are_passed_on() {
     let grid = Grid::shared();
     let id = grid.submit_shell(&[], "printf 'a\\000b\\033[31m'");
     grid.wait_for_end(id, SOON);
-    // Not a terminal here: nothing is changed.
+    // Stdout is no terminal here, so the bytes are unchanged.
     assert_eq!(grid.logs(id), "a\0b\x1b[31m");
 }
 
@@ -136,7 +136,7 @@ fn a_log_that_a_killed_agent_had_not_stored_yet_is_stored_by_the_next() {
     assert!(!stored("promised"));
     grid.dev("restart", &["worker-1"]).ok();
     until("all are stored", SOON, || (0..3).all(|index| stored(&format!("promised {index}"))));
-    // Nobody but S3 has them now.
+    // Only S3 has the logs now.
     grid.dev("kill", &["worker-1"]).ok();
     for index in 0..3 {
         let output = grid.millgrid(["logs", &format!("{id}.{index}"), "--timeout", "20s"]).ok();

@@ -31,15 +31,15 @@ fn a_second_machine_under_one_name_waits_until_the_first_is_dead_for_certain() {
 
     let agent = whole(&grid.process("worker-1"), "pid").to_string();
     let signal = |signal: &str| assert!(Command::new("kill").args([signal, &agent]).status().unwrap().success());
-    // The agent alone: its keeper and the task go on.
+    // Only the agent is stopped: its keeper and the task go on.
     signal("-STOP");
     grid.wait_for_lines("name", 2, EXPIRY);
     assert_eq!(grid.lines("name"), ["up", "up"]);
     assert!(second.log().contains("session opened"), "{}", second.log());
-    // Not once for each time that it asked.
+    // The message is not repeated for each try.
     assert!(second.log().matches("no session yet").count() <= 2, "{}", second.log());
 
-    // The first one comes back, and waits in its turn.
+    // The first machine comes back, and waits in its turn.
     signal("-CONT");
     fs::write(&gate, "").unwrap();
     grid.succeeds(id, SOON);
@@ -62,7 +62,7 @@ fn a_name_that_is_not_the_certificates_is_refused_at_the_start() {
 
 /// Fills a disk until nothing more fits.
 fn fill(file: &std::path::Path) {
-    // It fails, as it should.
+    // The command fails when the disk is full, as intended.
     Command::new("sh").arg("-c").arg(format!("cat /dev/zero > {} 2>&-", file.display())).status().unwrap();
 }
 
@@ -78,7 +78,7 @@ fn a_worker_with_a_full_disk_eats_no_array_and_goes_on_when_there_is_room() {
 
     let hog = small.state().join("hog");
     fill(&hog);
-    // Each would fail there at once, and nobody asked for retries.
+    // Each task would fail at once on the full disk, and the job has no retries.
     let array = grid.submit_shell(&["--array", "0-199"], written);
     grid.succeeds(array, SOON);
     let shown = eventually("it is said", SOON, || {

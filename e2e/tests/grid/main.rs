@@ -65,8 +65,8 @@ mod workers;
 
 use std::time::Duration;
 
-/// For what should be there at once, with room for a busy machine.
+/// The timeout for conditions that should hold at once, with room for a busy machine.
 const SOON: Duration = Duration::from_secs(30);
 
-/// For what waits for a session to expire: 35 s, and up to 60 s from a change of leader.
+/// The timeout for a session to expire: 35 s, and up to 60 s from a change of leader.
 const EXPIRY: Duration = Duration::from_secs(110);

@@ -1,4 +1,4 @@
-//! What holds for every verb: any coordinator will do, a failover costs one line at most, and a closed pipe is no panic.
+//! Rules for every verb: any coordinator will do, a failover costs one line at most, and a closed pipe is no panic.
 
 use std::fs;
 
@@ -116,7 +116,7 @@ fn every_verb_works_at_a_follower_and_through_a_failover_with_one_notice_at_most
         }
     }
     assert!(wrong.is_empty(), "{wrong:#?}");
-    // Its watch and its three logs broke at once.
+    // The command's watch and its three logs broke at once.
     fs::write(grid.file("over"), "").unwrap();
     let notices = run.output().ok().stderr;
     assert!(notices.lines().count() <= 1, "{notices}");

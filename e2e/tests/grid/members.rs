@@ -9,7 +9,7 @@ use super::SOON;
 
 const WORKER: &str = "worker-1";
 
-/// How often a coordinator is lost; `MILLGRID_TEST_LOSSES` says otherwise.
+/// The number of coordinators to lose; `MILLGRID_TEST_LOSSES` overrides it.
 const LOSSES: usize = 3;
 
 #[test]
@@ -53,7 +53,7 @@ fn coordinators_are_lost_again_and_again_under_load_and_nothing_acknowledged_is(
     for round in 0..losses {
         arrays.push(grid.submit_shell(&["--array", "0-49", "--out", &out], &script));
         let leader = grid.leader();
-        // Whoever leads every other time.
+        // The leader is lost in every other round.
         let lost = if round % 2 == 0 { grid.others(&leader)[round / 2 % 2] } else { &leader };
         let before = disk(&grid.members(), lost);
         grid.kill(lost);
@@ -141,11 +141,11 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
     }
     let five_vote = |grid: &Cluster| all_vote(&grid.members(), 5);
     until("five vote", SOON, || {
-        // A new leader doesn't know whom the former one let in.
+        // A new leader doesn't know which members the former one let in.
         ["c4", "c5"].iter().for_each(|name| drop(grid.millgrid(["cluster", "add", name])));
         five_vote(&grid)
     });
-    // Five bear the loss of two; three would not.
+    // Five members survive the loss of two; three would not.
     ["c1", "c2"].iter().for_each(|name| grid.kill(name));
     grid.submit(&["--hold", "--", "true"]);
     ["c1", "c2"].iter().for_each(|name| grid.start_one(name));
@@ -158,14 +158,14 @@ fn a_grid_of_one_grows_to_three_and_five_and_shrinks_to_three_while_it_runs() {
         assert_eq!(grid.exit_code(name, SOON), 73, "{}", grid.log(name));
     }
     grid.check_replicas();
-    // Three bear the loss of one; five of which two are gone would not.
+    // Three members survive the loss of one; five of which two are gone would not.
     grid.kill("c1");
     grid.submit(&["--hold", "--", "true"]);
     let jobs = grid.json(&["ls"]);
     assert_eq!(jobs.as_array().unwrap().len(), 3, "{jobs}");
 }
 
-/// Whether three vote and can be reached.
+/// Whether three members vote and can be reached.
 pub fn is_whole(members: &[Value]) -> bool {
     all_vote(members, 3)
 }

@@ -1,4 +1,4 @@
-//! What tasks need beside cpus: labels of workers, other resources instead, licenses.
+//! Requirements beside cpus: labels of workers, alternative resources, licenses.
 
 use e2e::{CommandLine, Grid, Options, Test, text, until, whole};
 
@@ -25,7 +25,7 @@ fn constraints_choose_workers_by_their_labels() {
     assert_eq!(workers_of(&grid, &["--constraint", "zone=dev-x,dev-b", "--constraint", "zone"]), ["worker-2"]);
     let here = format!("architecture={architecture}");
     assert_eq!(workers_of(&grid, &["--constraint", &here, "--constraint", "pool=local", "--prefer", "gpu"]).len(), 2);
-    // One at a time, so that the better worker is always free.
+    // Tasks run one at a time, so that the better worker is always free.
     assert_eq!(workers_of(&grid, &["--prefer", "zone=dev-b", "--max-running", "1"]), ["worker-2"]);
     let id = grid.submit(&["--constraint", "!zone", "--", "true"]).to_string();
     let explanation = grid.json(&["explain", &id]);
@@ -45,7 +45,7 @@ fn alternatives_are_taken_in_their_order() {
     let last_fits = ["--gpus", "1", "--alt", "gpus=2", "--alt", "cpus=1.5,mem=64M"];
     assert_eq!(run(&last_fits), "1.5 64 1\n");
     assert_eq!(run(&["--cpus", "0.5", "--alt", "cpus=2"]), "0.5 0 1\n");
-    // Where none ever fits, the job is refused.
+    // If no alternative ever fits, the job is refused.
     grid.millgrid(["submit", "--gpus", "1", "--alt", "cpus=5000", "--", "true"]).exits(7);
 }
 

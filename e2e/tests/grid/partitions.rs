@@ -6,7 +6,7 @@ use e2e::{Cluster, CommandLine, Finished, Hosting, Network, Running, text, until
 
 use crate::SOON;
 
-/// A client that was told to be patient gets through a change of leader within.
+/// A submit whose timeout outlasts a change of leader.
 const PATIENT: [&str; 3] = ["submit", "--timeout", "20s"];
 
 /// A grid with a worker on hosts of their own, and a second client; `None` where that isn't permitted.
@@ -24,7 +24,7 @@ fn ask(grid: &Cluster, leader: &str, arguments: &[&str]) -> Running {
     grid.start_millgrid_on("witness", [&only, arguments].concat())
 }
 
-/// Nobody there could be asked, and nothing was said that might be out of date.
+/// Checks that a command found the grid unavailable, and printed no stale answer.
 #[track_caller]
 fn says_nothing(output: Running) {
     let output: Finished = output.output().exits(5);
@@ -47,7 +47,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     let leader = grid.leader();
     let [one, other] = grid.others(&leader);
     grid.network().split(&[&leader, "witness"], &[one, other, "worker-1", "client"]);
-    // At once, while it still takes itself for the leader.
+    // These calls come at once, while the isolated member still believes that it leads.
     let asked = [
         ask(&grid, &leader, &["show", &held]),
         ask(&grid, &leader, &["ls", "--all"]),
@@ -58,7 +58,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     assert_ne!(grid.leader(), leader);
     grid.millgrid(["job", "release", &held]).ok();
     asked.into_iter().for_each(says_nothing);
-    // When it has noticed, and what it still has of that job is no longer so.
+    // These calls come after the member has stepped down, when its copy of the job is stale.
     let asked = [ask(&grid, &leader, &["show", &held]), ask(&grid, &leader, &["submit", "--", "true"])];
     asked.into_iter().for_each(says_nothing);
 
@@ -67,7 +67,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_answers_nothing_meanwhile() {
     for id in [before, during, held.parse().unwrap()] {
         grid.wait_for_state(id, "succeeded", SOON);
     }
-    // What it didn't acknowledge is a job once it is asked for again, and one only.
+    // A repeat of the unacknowledged submit makes exactly one job.
     let again = grid.submit(&["--request-id", "cut-off", "--", "true"]);
     grid.wait_for_state(again, "succeeded", SOON);
     let ids = grid.millgrid(["ls", "--all", "-o", "id"]).ok().ids();
@@ -114,7 +114,7 @@ fn a_worker_that_is_cut_off_for_ten_seconds_loses_nothing() {
     let through = submit("through", &wait("through"));
     grid.network().split(&["worker-1"], &["c1", "c2", "c3"]);
     let cut = Instant::now();
-    // One ends while nobody can be told, the other after that.
+    // One task ends during the partition, the other after it.
     std::fs::write(gate("unheard"), "").unwrap();
     until("it ended", SOON, || grid.lines("unheard") == ["up", "end"]);
     assert_eq!(text(&grid.job(unheard), "state"), "running");

@@ -14,7 +14,7 @@ fn a_pool_grows_with_the_work_and_shrinks_to_nothing() {
     grid.millgrid(create).exits(6).complains(&["pool set"]);
     let id = grid.submit_shell(&["--array", "0-3"], "echo $MILLGRID_TASK_INDEX >> ran; sleep 1");
     until("machines start", SOON, || grid.millgrid(["explain", &id.to_string()]).ok().stdout.contains("scaling_up"));
-    // Whoever leads next goes on with the same machines.
+    // The next leader goes on with the same machines.
     let leader = grid.leader();
     grid.dev("kill", &[&leader]).ok();
     grid.succeeds(id, SOON);

@@ -54,7 +54,7 @@ fn a_paused_queue_takes_jobs_and_starts_none() {
     grid.millgrid(["queue", "create", "paused"]).ok();
     grid.millgrid(["queue", "pause", "paused"]).ok();
     let id = grid.submit(&["--queue", "paused", "--", "true"]);
-    // What came later and elsewhere has run meanwhile.
+    // A later job in another queue runs meanwhile.
     grid.millgrid(["run", "--", "true"]).ok();
     assert_eq!(text(&grid.job(id), "state"), "queued");
     assert_eq!(grid.reasons(id), ["queue_paused"]);
@@ -131,7 +131,7 @@ fn an_owner_has_a_quota_and_others_pass_by() {
     until("two run", SOON, || whole(&grid.job(mine)["tasks"], "running") == 2);
     assert_eq!(grid.reasons(mine), ["quota"]);
     grid.millgrid(["submit", "--array", "0-5", "--", "true"]).exits(5).complains(&["4 of 9", "queue show"]);
-    // Whoever comes later and has nothing yet starts at once, and sees what is theirs alone.
+    // Another owner's job starts at once, and that owner sees only their own usage.
     let other = User::new(&grid, "ann", "submitter");
     other.millgrid(&["run", "--", "true"]).ok();
     let uses = |queue: &Value| queue["uses"].as_array().unwrap().len();
@@ -143,7 +143,7 @@ fn an_owner_has_a_quota_and_others_pass_by() {
     grid.millgrid(["queue", "quota", "default", "--max-running", "none"]).ok();
     until("all that fit run", SOON, || whole(&grid.job(mine)["tasks"], "running") == 4);
     grid.millgrid(["cancel", &mine.to_string()]).ok();
-    // Who submits too often waits for their turn, and nothing is refused.
+    // Submits above the rate limit are delayed, not refused.
     grid.millgrid(["queue", "quota", "default", "--max-submits", "2"]).ok();
     let start = Instant::now();
     (0..5).for_each(|_| _ = grid.submit(&["--", "true"]));

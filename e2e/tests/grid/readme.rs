@@ -36,11 +36,11 @@ fn check(page: &str) {
     let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(page)).unwrap();
     let blocks = blocks(&text);
     assert!(blocks.len() >= 3, "{page} shows how it is used");
-    // As its reader does: the default state, so that the context `dev` is found without any variable.
+    // The test uses the default state, so that the context `dev` is found without any variable.
     let grid = Grid::start(Options { default_state: true, ..Options::default() });
     let millgrid = grid.bare_command().get_program().to_owned();
     let path = format!("{}:{}", Path::new(&millgrid).parent().unwrap().display(), std::env::var("PATH").unwrap());
-    // One shell for all: a later block may use what an earlier one left.
+    // All blocks share one shell: a later block may use what an earlier one left.
     let mut script = String::new();
     for step in blocks.iter().flat_map(|block| &block.steps) {
         script += &format!("{{ {}\n}} 2>&1\nprintf '\\n{MARK} %s\\n' $?\n", step.command);
@@ -64,7 +64,7 @@ fn check(page: &str) {
             assert!(matches(&expected, &found), "{what}\n--- expected\n{expected:#?}\n--- found\n{found:#?}");
         }
     }
-    // The README kills the leader; who was killed comes back, so that all three can be compared.
+    // The README kills the leader; it is restarted, so that all three can be compared.
     for name in COORDINATORS {
         if grid.process(name)["pid"].is_null() {
             grid.dev("restart", &[name]).ok();

@@ -10,7 +10,7 @@ fn the_same_request_is_the_same_job() {
     let second = grid.millgrid(request).ok();
     assert_eq!(first.id(), second.id());
     grid.millgrid(["cancel", &first.id().to_string()]).ok();
-    // It is, when the job has ended long ago, too.
+    // A repeat gets the same job even after that has ended.
     assert_eq!(grid.millgrid(request).ok().id(), first.id());
 }
 

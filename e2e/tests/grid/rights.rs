@@ -51,7 +51,7 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
     for (column, role) in rows[0].iter().enumerate() {
         let set = |verb: &str| grid.shell(&format!("millgrid role {verb} bob {}", role.replace('@', " --queue "))).ok();
         set("grant");
-        // Two of the three relay.
+        // Two of the three coordinators relay.
         for endpoint in grid.variable("MILLGRID_ENDPOINT").split(',') {
             let (raw, admin) = (bob.connect(endpoint), ada.connect(endpoint));
             for ((way, audience), job) in WAYS.into_iter().flat_map(|way| [1, 2, 3].map(|job| (way, job))) {
@@ -69,7 +69,7 @@ fn the_table_holds_through_relays_in_batches_in_streams_and_for_watches_of_label
     }
 }
 
-/// Whether it went through. In a batch or a stream, the job in question hides behind one for `gpu`.
+/// Whether the call was allowed. In a batch or a stream, the job in question hides behind one for `gpu`.
 async fn attempt(
     channel: Channel,
     admin: &client::Grid,
@@ -101,7 +101,7 @@ async fn attempt(
             let labels = [("team".to_owned(), "a".to_owned())].into();
             let mut news = jobs.watch_jobs(WatchJobsRequest { labels, ..Default::default() }).await?.into_inner();
             assert!(news.message().await?.unwrap().reset);
-            // News of his own job, which he always sees, come last.
+            // A change of the caller's own job, which is always visible, comes last.
             touch(admin, job_id).await;
             touch(admin, 1).await;
             let mut seen = Vec::new();
@@ -114,7 +114,7 @@ async fn attempt(
     Ok(Response::new(allowed))
 }
 
-/// Makes news of a job.
+/// Changes a job, so that watches report it.
 async fn touch(admin: &client::Grid, job_id: u64) {
     admin.jobs().hold(HoldJobRequest { job_id, ..Default::default() }).await.unwrap();
     admin.jobs().release(ReleaseJobRequest { job_id, ..Default::default() }).await.unwrap();

@@ -72,7 +72,7 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
         format!("ls {state}/worker-1"),
         format!("ls {state}/worker-1/tasks"),
         format!("ls {state}/worker-1/cache"),
-        // There the notice would be that the machine is taken back.
+        // Write access here would let a task forge a Spot notice.
         format!("test -w {state}/worker-1"),
         format!("ls {other_task}"),
         format!("cat {other_task}/work/secret"),
@@ -86,7 +86,7 @@ fn a_task_reaches_neither_its_worker_nor_another_task() {
         format!("kill -0 {keeper}"),
         connect("keeper.sock"),
     ];
-    // Whoever may can do all of this, but the last: the newest who connects there is the agent.
+    // A privileged user can do all of this. The last try is left out: its connection would displace the agent's.
     for one in &tries[..tries.len() - 1] {
         let output = Command::new("sh").args(["-c", one]).output().unwrap();
         assert!(output.status.success(), "{one}: {output:?}");
@@ -112,14 +112,14 @@ fn staging_and_calls_of_its_own_work_as_elsewhere() {
     grid.put("in/words.txt", "one two\n");
     let out = "res/*=s3://dev/out/{job}/";
     let options = ["--in", "s3://dev/in/words.txt", "--out", out];
-    // What is changed here is the task's own, or can't be changed: the next one has what is on S3.
+    // Inputs are private copies or read-only, so the next task gets the content on S3.
     let script = "mkdir res; cp words.txt res/copy; (echo three >> words.txt) 2>/dev/null; echo done";
     for _ in 0..2 {
         let id = grid.submit_shell(&options, script);
         succeeds(&grid, id);
         assert_eq!(grid.get(&format!("out/{id}/copy")).as_deref(), Some("one two\n"));
     }
-    // Where it was built may be closed to others, and the test's own folder is hidden by the private `/tmp`.
+    // The build folder may be closed to others, and the test's own folder is hidden by the private `/tmp`.
     grid.put("in/millgrid", fs::read(grid.bare_command().get_program()).unwrap());
     let call = "install millgrid client; ./client run --cpus 0.5 -- echo inner";
     assert!(succeeds(&grid, grid.submit_shell(&["--in", "s3://dev/in/millgrid"], call)).contains("inner\n"));

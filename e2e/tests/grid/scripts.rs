@@ -73,7 +73,7 @@ fn submit_says_that_no_task_reads_its_stdin() {
     let output = Running::start(grid.command(["submit", "--", "true"]).stdin(reader)).output().ok();
     assert!(told(&output));
 
-    // In a loop, what is left of the input is the loop's.
+    // In a shell loop, the rest of the input belongs to the loop.
     let mut shell = std::process::Command::new("sh");
     let submit = grid.command(["submit", "--", "true"]);
     shell.arg("-c").arg("printf '1\\n2\\n3\\n' | while read -r line; do \"$0\" submit -- echo \"$line\"; done");

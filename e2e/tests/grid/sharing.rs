@@ -1,4 +1,4 @@
-//! How the grid is shared: by weights among queues, and with room kept for what is large.
+//! Fair share by the weights of queues, and reservations for large jobs.
 
 use std::time::{Duration, Instant};
 
@@ -6,7 +6,7 @@ use e2e::{CommandLine, Grid, Options, text, until, whole};
 
 use crate::SOON;
 
-/// How long shares are measured: what the promise is about.
+/// The window over which the promised shares are measured.
 const WINDOW: Duration = Duration::from_secs(60);
 
 #[test]
@@ -40,7 +40,7 @@ fn a_large_job_gets_its_room_and_only_short_ones_go_before_it() {
     until("it runs", SOON, || text(&grid.job(first), "state") == "running");
     let write = |word: &str| format!("echo {word} >> {file}");
     let large = grid.submit_shell(&["--cpus", "2"], &write("large"));
-    // One cpu is free all the time, and small ones keep coming; nobody knows how long they take.
+    // One cpu is always free, and small tasks of unknown length keep coming.
     let endless = grid.submit_shell(&["--array", "0-9"], &write("small"));
     let short = grid.submit_shell(&["--time", "5s"], &write("short"));
     assert_eq!(text(&grid.wait_for_end(short, SOON), "state"), "succeeded", "it is over long before there is room");

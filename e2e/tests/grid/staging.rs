@@ -151,7 +151,7 @@ fn a_link_out_of_the_tasks_folder_is_not_published() {
 #[test]
 fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let grid = Grid::shared();
-    // So many names that their list is too long for the log.
+    // The outputs are so many that their manifest is too long for the log.
     let script = "mkdir -p some/folder; for n in $(seq 1 100); do echo $MILLGRID_TASK_INDEX $n > \
                   some/folder/a-file-with-quite-a-long-name-$n; done; echo first > some/file";
     let first = grid.submit_shell(&["--array", "0-1", "--out", "**=s3://dev/many/{index}/"], script);
@@ -170,7 +170,7 @@ fn many_outputs_are_listed_and_taken_as_inputs_like_few() {
     let second = grid.submit_shell(&["--in", &file, "--in", &folder], script);
     grid.succeeds(second, SOON);
     assert_eq!(grid.logs(second), "first\n100\n1 77\n");
-    // What was replaced since is not what the job made.
+    // An object that was overwritten since is no longer the job's output.
     grid.put("many/1/some/file", "second, and longer\n");
     let third = grid.submit(&["--in", &file, "--", "cat", "one"]);
     grid.fails(third, "stage_in", SOON);

@@ -1,4 +1,4 @@
-//! What lies on S3: the grid's own is nobody else's, is not believed, and its trouble is told.
+//! The grid's own objects on S3 are closed to jobs and verified when read, and S3's failures are reported.
 
 use std::fs;
 
@@ -6,7 +6,7 @@ use e2e::{CommandLine, Grid, Options, Test, until};
 
 use crate::SOON;
 
-/// A grid of one worker that keeps what proves its logs: it begins with older rules for a moment.
+/// A grid of one worker that keeps log proofs: it begins with older rules for a moment.
 fn grid() -> Test {
     let grid = Grid::start(Options { workers: 1, ..Options::default() });
     until("the newest rules hold", SOON, || grid.json(&["cluster", "history"])["rules_version"].as_u64() >= Some(3));
@@ -45,7 +45,7 @@ fn a_log_that_was_changed_on_s3_is_refused() {
         fs::write(&path, forged).unwrap();
     }
     logs(large, &[]).exits(1);
-    // What was not touched can be read: each part is proven for itself.
+    // Untouched chunks stay readable: each is verified separately.
     assert_eq!(logs(large, &["--tail", "1"]).ok().stdout, "1300000\n");
 }
 
@@ -62,7 +62,7 @@ fn the_grids_own_objects_are_no_input_and_no_output() {
         let refused = grid.millgrid([&["submit"], &options[..], &["--", "true"]].concat()).exits(2);
         assert!(refused.stderr.contains("the grid's own objects"), "{options:?}: {}", refused.stderr);
     }
-    // What only the worker can see.
+    // Only the worker can check a path that comes from a placeholder.
     fs::write(grid.file("folders.txt"), ".millgrid/logs/1/1\n").unwrap();
     let list = grid.file("folders.txt").display().to_string();
     let id = grid.submit(&["--each-line", &list, "--in", "s3://dev/{line}:log", "--", "cat", "log"]);

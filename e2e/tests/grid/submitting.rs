@@ -1,4 +1,4 @@
-//! What a submit can say, and what its task finds.
+//! The options of a submit, and their effect on the task.
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
@@ -77,7 +77,7 @@ fn a_script_travels_with_its_options() {
     fs::write(&script, body).unwrap();
     fs::set_permissions(&script, fs::Permissions::from_mode(0o755)).unwrap();
     let id = grid.submit(&["script.sh", "argument"]);
-    // It travelled along: the file is not needed any more.
+    // The script was uploaded: the file is not needed any more.
     fs::remove_file(&script).unwrap();
     let job = grid.wait_for_end(id, SOON);
     assert_eq!((text(&job, "name"), text(&job["labels"], "kind")), ("from-script", "script"));

@@ -10,7 +10,7 @@ use crate::arrays::printed;
 fn each_row_of_a_table_is_a_task() {
     let grid = Grid::shared();
     grid.put("in/a.txt", "of a");
-    // As a spreadsheet and pandas write it: a mark, the index, quotes.
+    // The table is as spreadsheets and pandas write it: a byte order mark, an index column, quotes.
     let table = "\u{feff},name,index,file\r\n0,\"x, \"\"y\"\"\",7,s3://dev/in/a.txt\r\n1,ü,8,s3://dev/in/a.txt\r\n";
     fs::write(grid.file("table.csv"), table).unwrap();
     let script = "echo \"$1|$MILLGRID_ENTRY|$(cat copy)\"";

@@ -22,7 +22,7 @@ struct Tenant<'g> {
 }
 
 impl<'g> Tenant<'g> {
-    /// Its worker claims the pool, the queue and the labels of `other`.
+    /// A tenant whose worker claims the pool, the queue and the labels of `other`.
     fn new(grid: &'g Test, name: &str, other: &str) -> Self {
         grid.millgrid(["queue", "create", name]).ok();
         grid.millgrid(["pool", "create", name, "--max", "0", "--cpus", "1", "--mem", "1G", "--price", "own=3600"]).ok();
@@ -52,7 +52,7 @@ impl<'g> Tenant<'g> {
         Running::start(self.grid.bare_command().env("HOME", &self.home).args(arguments)).output()
     }
 
-    /// For raw calls with the certificate in a folder.
+    /// A client for raw calls with the certificate in a folder.
     fn connect(&self, folder: &Path) -> client::Grid {
         let [ca, cert, key] = ["ca.pem", "cert.pem", "key.pem"].map(|file| fs::read(folder.join(file)).unwrap());
         let endpoints = self.grid.variable("MILLGRID_ENDPOINT").split(',').map(str::to_owned).collect();
@@ -124,7 +124,7 @@ fn neither_user_delays_or_bills_the_other() {
         let sum = sums.as_array().unwrap().iter().find(|sum| sum["name"] == name).unwrap();
         (sum["jobs"].as_u64().unwrap(), sum["cost"].as_f64().unwrap())
     };
-    // His most urgent tasks wait for her worker, under a request id that she is about to use.
+    // One tenant's urgent tasks wait for the other's worker, under a request id that the other is about to use.
     let flood =
         ["--array", "0-9999", "--priority", "1000", "--constraint", "team=ann", "--request-id", "1", "--", "true"];
     bob.millgrid(&[&["submit", "--queue", "bob"][..], &flood].concat()).ok();
@@ -141,7 +141,7 @@ fn neither_user_delays_or_bills_the_other() {
         format!("sleep 0.2; {program} submit --queue bob --hold -- true && {program} submit --queue ann -- true");
     let (label, user) = (format!("owner={her}"), format!("USER={her}"));
     bob.millgrid(&["run", "--queue", "bob", "--label", &label, "--env", &user, "--", "sh", "-c", &script]).exits(4);
-    // A raw submit claims to come from her task.
+    // A raw submit claims to come from the other tenant's task.
     let parent = Some(ParentTask { job_id: hers, index: 0, attempt: 1 });
     let spec = JobSpec { queue: "bob".to_owned(), command: vec!["true".to_owned()], parent, ..JobSpec::default() };
     let forged = |channel| {

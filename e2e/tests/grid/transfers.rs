@@ -1,4 +1,4 @@
-//! What crosses the wire between a worker and S3, and when.
+//! The traffic between a worker and S3, and its timing.
 
 use std::{
     fs,
@@ -22,13 +22,13 @@ const MIB: usize = 1 << 20;
 #[derive(Default)]
 pub struct Wire {
     bytes: AtomicUsize,
-    /// Behind so many bytes the wire only trickles; 0: never.
+    /// The number of bytes after which the wire is throttled; 0: never.
     slow_after: AtomicUsize,
     /// Requests that complete an upload wait while this is set, and are then lost with their connections.
     pub holds_completions: AtomicBool,
-    /// The same for requests that contain one of these words.
+    /// Requests that contain one of these words are held in the same way.
     pub holds_words: Mutex<Vec<String>>,
-    /// How many requests have been held.
+    /// The number of requests that were held.
     pub held: AtomicUsize,
 }
 
@@ -90,7 +90,7 @@ pub fn relay(grid: &Test) -> [Arc<Wire>; 2] {
     wires
 }
 
-/// How many multipart uploads are neither completed nor aborted.
+/// The number of multipart uploads that are neither completed nor aborted.
 pub fn open_uploads(grid: &Test) -> usize {
     fs::read_dir(grid.state().join("s3/.millgrid-s3/uploads")).unwrap().count()
 }

@@ -175,7 +175,7 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
     let worker = worker_of(&grid, id);
     assert_ne!(worker, other);
     grid.wait_for_lines("spot", 1, SOON);
-    // More than there is room for: what this worker holds of it, it returns.
+    // The array exceeds the capacity; this worker returns its unstarted tasks.
     let array = grid.submit(&["--array", "0-9", "--", "true"]);
 
     grid.dev("spot", &[&worker, "--notice", "6s"]).ok();
@@ -196,12 +196,12 @@ fn what_runs_on_a_reclaimed_machine_gets_its_grace_and_runs_elsewhere() {
         assert!(grid.tasks(ended).iter().all(|task| task["worker"] == *other), "{:?}", grid.tasks(ended));
     }
     assert_eq!(grid.lines("spot"), ["up 1", "term", "up 2"]);
-    // No retry was asked for, none was spent; the words of both attempts are kept.
+    // No retry was asked for, none was spent; the logs of both attempts are kept.
     assert_eq!(whole(&grid.task(id), "attempt"), 2);
     let log = |attempt: &str| grid.millgrid(["logs", &id.to_string(), "--attempt", attempt]).ok().stdout;
     assert_eq!((log("1").as_str(), log("2").as_str()), ("said by 1\nlast words\n", "said by 2\n"));
 
-    // Another machine, of which nobody has said that it goes.
+    // The restarted worker is a new machine, without a Spot notice.
     grid.dev("restart", &[&worker]).ok();
     let again = grid.submit(&["--array", "0-3", "--", "sleep", "1"]);
     until("it works again", SOON, || grid.tasks(again).iter().any(|task| task["worker"] == *worker));
@@ -228,9 +228,9 @@ fn a_notice_that_comes_while_nobody_answers_is_told_later_and_a_finished_task_co
     for coordinator in COORDINATORS {
         grid.dev("kill", &[coordinator]).ok();
     }
-    // Long enough that the task has more than its grace.
+    // The notice is longer than the task's grace period.
     grid.dev("spot", &["worker-1", "--notice", "90s"]).ok();
-    // The agent, too, hears of it again when it is restarted.
+    // A restarted agent sees the notice again.
     grid.dev("restart", &["worker-1"]).ok();
     std::fs::write(&gate, "").unwrap();
     grid.wait_for_lines("later", 2, SOON);

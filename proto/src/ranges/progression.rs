@@ -8,7 +8,7 @@ use crate::v1::IndexRange;
 pub(super) struct Progression {
     pub first: u64,
     pub last: u64,
-    /// At least 1; 1 for a single number.
+    /// The stride, at least 1; 1 for a single number.
     pub step: u64,
     /// The remainder of every element modulo `step`.
     rest: u64,

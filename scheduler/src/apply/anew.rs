@@ -24,7 +24,7 @@ const MOST_SESSIONS: u64 = 16 * SESSIONS;
 /// Machine numbers to skip.
 const MACHINES: u64 = 1_000_000;
 
-/// What was under way when the old grid was lost.
+/// The tasks that were in progress when the old grid was lost.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Interrupted {
     /// Tasks that workers had, and that run again.

@@ -15,7 +15,7 @@ use crate::{
     limits,
 };
 
-/// What a cancel, or the limit of failures, did.
+/// The result of stopping tasks, by a cancel or by the limit of failures.
 #[derive(Debug, Default)]
 pub(super) struct Stopped {
     /// Tasks cancelled, or asked to stop.

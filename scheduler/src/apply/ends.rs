@@ -18,7 +18,7 @@ use crate::{
 pub(super) struct Ending {
     pub key: AttemptKey,
     pub fact: Fact,
-    /// Why the attempt was asked to stop, if it was.
+    /// The reason why the attempt was asked to stop, if it was.
     pub killed: Option<Cause>,
     /// Whether trying again could help.
     pub retryable: bool,
@@ -26,7 +26,7 @@ pub(super) struct Ending {
     pub manifest: Option<Bytes>,
 }
 
-/// Which budget an end is charged to.
+/// The budget that an end is charged to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Budget {
     /// The retries that were asked for.

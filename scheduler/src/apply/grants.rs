@@ -87,7 +87,7 @@ impl Step<'_> {
     }
 }
 
-/// Everything that one run of grants looks at or changes.
+/// The state that one run of grants looks at or changes.
 struct Granting<'a> {
     id: u64,
     ask: &'a Ask,

@@ -1,4 +1,4 @@
-//! What a job may ask for: resources and their alternatives, constraints, licenses.
+//! Validation of a job's requirements: resources and their alternatives, constraints, licenses.
 
 use std::collections::BTreeMap;
 

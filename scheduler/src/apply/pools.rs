@@ -309,7 +309,7 @@ impl Step<'_> {
         let of_type = about.labels.get(TYPE_LABEL);
         let price = of_type.and_then(|of_type| pools.get(&*about.pool)?.prices.get(&**of_type)).copied();
         let (Some(price), Some(start_ms), Some(job)) = (price, fact.start_ms, jobs.get_mut(job)) else { return };
-        // By the worker's clock, which may be wrong, but no longer than it had the task.
+        // The run time comes from the worker's clock, which may be wrong, so the lease's age caps it.
         let ran_ms = u64::try_from(fact.end_ms.saturating_sub(start_ms))
             .unwrap_or(0)
             .min(time_ms.saturating_sub(lease.granted_ms));

@@ -1,4 +1,4 @@
-//! Queues, how the grid is shared among them, and licenses: what operators set.
+//! Operators' commands for queues, fair share and licenses.
 
 use std::sync::Arc;
 

@@ -13,7 +13,7 @@ impl State {
         self.jobs.remains(job).is_some_and(|gone| gone.is_removed())
     }
 
-    /// How many jobs were removed.
+    /// The number of removed jobs.
     pub fn removed_jobs(&self) -> u64 {
         self.jobs.removed()
     }

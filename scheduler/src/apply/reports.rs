@@ -1,5 +1,5 @@
-//! What sessions report, numbered without gap: only the next number is applied, a higher one is a gap, and a
-//! lower one is a repeat, which is answered from state.
+//! Reports of sessions, numbered without gap: only the next number is applied, a higher one is a gap, and a lower one
+//! is a repeat, which is answered from state.
 
 use prost::Message;
 use proto::{
@@ -227,7 +227,7 @@ fn is_empty(manifest: &Manifest) -> bool {
     manifest.entries.is_empty() && manifest.hash.is_empty()
 }
 
-/// What is to be recorded of an attempt that a session reported.
+/// The fact to record for an attempt that a session reported.
 pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i64) -> Fact {
     let reported = (ended.start_time_ms != 0).then_some(ended.start_time_ms);
     Fact {

@@ -1,4 +1,4 @@
-//! What a `Tick` does: everything that is due at the entry's time.
+//! The `Tick` command, which fires the timers that are due at the entry's time.
 
 use proto::internal::Tick;
 

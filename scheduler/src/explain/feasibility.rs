@@ -1,4 +1,4 @@
-//! What the pools could ever hold, and what the workers could start now.
+//! Feasibility: whether a pool could ever hold a task, and whether workers could start it now.
 
 use proto::{
     internal::JobSubmission,
@@ -48,7 +48,7 @@ pub(super) fn feasible(shapes: &[Shape], pools: &[Pool]) -> Result<(), String> {
 }
 
 impl State {
-    /// What would become of a job: where it fits, and how much of it could start now if nothing else were queued.
+    /// A dry run of a job: where it fits, and how much of it could start now if nothing else were queued.
     pub fn plan_job(&self, job: &JobSubmission, pools: &[Pool]) -> JobPlan {
         let resources = job.resources.unwrap_or_default();
         let ask = JobSubmission { resources: Some(resources), ..job.clone() }.ask();
@@ -79,8 +79,8 @@ impl State {
         }
     }
 
-    /// What a task would be charged for an hour on the dearest worker that it fits, or without one on the dearest machine
-    /// that a pool could start.
+    /// A task's hourly cost on the dearest worker that it fits, or without one on the dearest machine that a pool could
+    /// start.
     fn task_hour_cost_nanos(&self, ask: &Ask) -> Option<u64> {
         let cost = |machine: &Shape, micros: &u64| {
             let share = ask.shapes.iter().find(|shape| shape.fits(machine))?.millionths_of(machine);

@@ -12,9 +12,9 @@ use crate::{
     shape::Shape,
 };
 
-/// How many of the owner's open jobs, newest first, are searched for parent tasks.
+/// The most open jobs of the owner, newest first, that are searched for parent tasks.
 const JOBS_LOOKED_AT: usize = 10_000;
-/// How many bytes of specs are searched for parent tasks.
+/// The most bytes of specs that are searched for parent tasks.
 const BYTES_LOOKED_AT: usize = 16 << 20;
 
 impl State {

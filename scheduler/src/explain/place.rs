@@ -1,4 +1,4 @@
-//! Where a job stands: in its queue, among the queues, and in time.
+//! A job's position in its queue, its queue's rank, and its estimated start.
 
 use prost_types::Timestamp;
 use proto::v1::{Reason, WaitReason};
@@ -16,7 +16,7 @@ const COUNTED_AHEAD: usize = 50_000;
 /// Most jobs ahead whose tasks are counted for an estimated start; with more, there is no estimate.
 const WEIGHED_AHEAD: usize = 1_000;
 
-/// How many leases are sampled for their mean age.
+/// The number of leases that are sampled for their mean age.
 const AGES_LOOKED_AT: usize = 256;
 /// No start is estimated once running tasks are older than this multiple of the recent mean run time.
 const LIKE_BEFORE: u64 = 2;

@@ -13,7 +13,7 @@ use crate::{
     shape::{Resource, Shape},
 };
 
-/// What keeps one worker from starting a task.
+/// The reason why one worker can't start a task.
 enum Obstacle {
     /// The worker could start a task now.
     None,

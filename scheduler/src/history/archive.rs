@@ -18,7 +18,7 @@ use crate::{
     snapshot::{read_chunk, read_job, read_published, read_terms},
 };
 
-/// How much of a job to read from the history.
+/// The part of a job to read from the history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Detail {
     /// Only the job's own record.
@@ -34,7 +34,7 @@ pub struct Archive {
     bytes: usize,
     /// Jobs that begin in it, whole or in part.
     jobs: BTreeMap<u64, Arc<Job>>,
-    /// More of the job that an earlier segment began.
+    /// The continuation of the job that an earlier segment began.
     more: Option<(u64, More)>,
 }
 
@@ -88,12 +88,12 @@ impl Archive {
         }
     }
 
-    /// Its number, from 1.
+    /// The segment's number, from 1.
     pub fn number(&self) -> u32 {
         self.number
     }
 
-    /// About how much memory it takes.
+    /// The archive's approximate size in memory.
     pub fn bytes(&self) -> usize {
         4 * self.bytes
     }
@@ -133,7 +133,7 @@ impl State {
         data.into()
     }
 
-    /// What is left of a job that is in the history.
+    /// The outcome and location of a job that is in the history.
     pub fn gone(&self, job: u64) -> Option<Gone> {
         self.jobs.gone(job)
     }

@@ -36,7 +36,7 @@ impl DoubleEndedIterator for Bits {
     }
 }
 
-/// Where a turn is: its word, and its bit there.
+/// A turn's location: its word, and its bit there.
 fn place((priority, job): Turn) -> (Turn, u32) {
     ((priority, job >> 6), (job & 63) as u32)
 }

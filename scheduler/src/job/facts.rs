@@ -20,7 +20,7 @@ pub(crate) struct Fact {
     pub exit_code: i32,
     pub signal: i32,
     pub granted_wall_ms: i64,
-    /// By the worker's clock.
+    /// The start time, by the worker's clock.
     pub start_ms: Option<i64>,
     pub end_ms: i64,
     pub run_ms: u64,
@@ -29,9 +29,9 @@ pub(crate) struct Fact {
     pub stdout_bytes: u64,
     pub stderr_bytes: u64,
     pub log_bundle: u32,
-    /// Present from [`crate::rules::PROOF_RULES`] on, for attempts that wrote a log.
+    /// The proof, present from [`crate::rules::PROOF_RULES`] on, for attempts that wrote a log.
     pub log_proof: Option<LogProof>,
-    /// Present from [`crate::rules::IMAGE_RULES`] on, for attempts that ran in an image.
+    /// The digest, present from [`crate::rules::IMAGE_RULES`] on, for attempts that ran in an image.
     pub image: Option<Digest>,
     pub detail: Box<str>,
 }

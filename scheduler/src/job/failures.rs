@@ -131,7 +131,7 @@ impl Failures {
         (cause, (cause == Cause::ExitCode).then_some(*exit_code), *signal)
     }
 
-    /// How many failed through the grid's fault.
+    /// The number of tasks that failed through the grid's fault.
     pub fn by_the_grid(&self) -> u64 {
         let of_the_grid = |kind: &Kind| grid_is_to_blame(Cause::try_from(kind.0).unwrap_or_default());
         self.groups.iter().filter(|(kind, _)| of_the_grid(kind)).map(|(_, group)| u64::from(group.count)).sum()

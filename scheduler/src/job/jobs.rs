@@ -24,10 +24,10 @@ pub(crate) struct Jobs {
     unused: Vec<(u64, u64)>,
 }
 
-/// What is left of a job that is in the history, or was removed.
+/// The outcome and location of a job that is in the history, or was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Gone {
-    /// How it ended.
+    /// The job's final state.
     pub state: JobState,
     /// The exit code that dependencies are checked against, if the job failed with one.
     pub exit_code: Option<i32>,
@@ -50,7 +50,7 @@ impl Gone {
 
 #[derive(Debug, Clone, Default)]
 struct Shard {
-    /// Absent where a job has left; empty when all have.
+    /// The jobs; absent where a job has left; empty when all have.
     jobs: Vec<Option<Arc<Job>>>,
     /// The jobs that have left the state, in ascending order.
     gone: Vec<Run>,
@@ -125,12 +125,12 @@ impl Jobs {
         self.len - self.here - self.removed - self.unused.iter().map(|(_, count)| count).sum::<u64>()
     }
 
-    /// How many were removed.
+    /// The number of removed jobs.
     pub fn removed(&self) -> u64 {
         self.removed
     }
 
-    /// How many have not left.
+    /// The number of jobs in the state.
     pub fn here(&self) -> u64 {
         self.here
     }
@@ -147,12 +147,12 @@ impl Jobs {
         shard.jobs.get_mut(position)?.as_mut().map(Arc::make_mut)
     }
 
-    /// What is left of a job that is in the history.
+    /// The outcome and location of a job that is in the history.
     pub fn gone(&self, id: u64) -> Option<Gone> {
         self.remains(id).filter(|gone| !gone.is_removed())
     }
 
-    /// What is left of a job that is in the history, or was removed.
+    /// The outcome and location of a job that is in the history, or was removed.
     pub fn remains(&self, id: u64) -> Option<Gone> {
         let (shard, position) = self.place_of(id)?;
         self.shards.get(shard)?.gone(position)

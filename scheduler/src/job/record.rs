@@ -28,18 +28,18 @@ pub(crate) struct Record {
 
 #[derive(Debug, Clone)]
 pub(crate) enum Phase {
-    /// Queued again. Entered by a return, by a loss, or when a back-off is over; left by a grant or a cancel. A task
-    /// whose memory has grown is indexed separately from its job.
+    /// The task is queued again. Entered by a return, by a loss, or when a back-off is over; left by a grant or a
+    /// cancel. A task whose memory has grown is indexed separately from its job.
     Pending,
-    /// Shown as queued. Entered by a failure that is retried; left by a `Tick` at its time, or a cancel.
+    /// A back-off, shown as queued. Entered by a failure that is retried; left by a `Tick` at its time, or a cancel.
     Backoff {
-        /// Log time.
+        /// The end of the back-off, in log time.
         until_ms: u64,
     },
     /// A session holds its lease. Entered by a grant; left by the attempt's end or return, or with the session.
     Leased(Lease),
-    /// It exited with 0 and its outputs are uploaded but not completed. Shown as running; holds no capacity.
-    /// Left by `published` or `publication failed`; outlives the session that is to complete it.
+    /// The task exited with 0 and its outputs are uploaded but not completed. Shown as running; holds no capacity. Left
+    /// by `published` or `publication failed`; outlives the session that is to complete it.
     Publishing(Arc<Publication>),
 }
 
@@ -50,9 +50,9 @@ pub(crate) struct Lease {
     pub granted_wall_ms: i64,
     /// Log time of its grant.
     pub granted_ms: u64,
-    /// Present once the attempt was asked to stop.
+    /// The stop request, present once the attempt was asked to stop.
     pub kill: Option<Kill>,
-    /// By the worker's clock; known once the task was reported to run.
+    /// The start time, by the worker's clock; known once the task was reported to run.
     pub start_ms: Option<i64>,
     /// The image that it runs in; reported with its start.
     pub image: Option<Box<Digest>>,
@@ -62,7 +62,7 @@ pub(crate) struct Lease {
     pub pinned: Option<Box<Shape>>,
 }
 
-/// Why an attempt was asked to stop.
+/// The reason why an attempt was asked to stop.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Kill {
     /// Index of the entry that asked.
@@ -75,17 +75,17 @@ pub(crate) struct Kill {
 pub(crate) struct Publication {
     /// The session that must complete the uploads, and the index of the assigning entry; absent if that session ended.
     pub assigned: Option<(u64, u64)>,
-    /// What will be recorded once it is published.
+    /// The fact to record once the outputs are published.
     pub fact: Fact,
     /// An encoded [`Manifest`].
     pub manifest: Bytes,
 }
 
-/// What an accepted attempt left on S3.
+/// The outputs that an accepted attempt published on S3.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Published {
     pub attempt: u32,
-    /// Without upload ids and parts, which mean nothing any more.
+    /// The manifest, without upload ids and parts, which mean nothing any more.
     pub manifest: Manifest,
     pub etags: Vec<String>,
 }

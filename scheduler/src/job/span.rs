@@ -7,7 +7,7 @@ use proto::internal::OrdinalRange;
 pub(crate) struct Span {
     pub first: u32,
     pub end: u32,
-    /// At least 1.
+    /// The stride, at least 1.
     pub step: u32,
 }
 

@@ -1,4 +1,4 @@
-//! Where each task of a job is: nothing for tasks that nothing happened to, three bits for the others.
+//! The place of each task of a job: untouched tasks take no memory, the others three bits each.
 //!
 //! Tasks come in chunks of 256. All tasks of absent chunks are in one common place, so an array of any length costs
 //! nothing until it is touched, and an untouched array is cancelled in constant time.
@@ -19,15 +19,15 @@ const WORDS: usize = CHUNK as usize / 64;
 /// The coarse state of a task. The discriminant is its three-bit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Place {
-    /// May be granted, as soon as its job is ready.
+    /// The task may be granted, as soon as its job is ready.
     Pending = 0,
-    /// Has a record, and may not be granted: leased, running, publishing, waiting for its back-off.
+    /// The task has a record, and may not be granted: leased, running, publishing, waiting for its back-off.
     Active = 1,
     Succeeded = 2,
     Failed = 3,
     Cancelled = 4,
     Skipped = 5,
-    /// Waits for the task at the same ordinal in another array.
+    /// The task waits for the task at the same ordinal in another array.
     Blocked = 6,
 }
 
@@ -221,7 +221,7 @@ impl Tasks {
         (place, self.next(ordinal, place).map_or(1, |(_, count)| count))
     }
 
-    /// How many tasks of `first..end` are in a place.
+    /// The number of tasks of `first..end` that are in a place.
     pub fn count_in(&self, first: u32, end: u32, place: Place) -> u32 {
         let mut total = 0;
         let mut at = first;
@@ -235,7 +235,7 @@ impl Tasks {
         total
     }
 
-    /// How many tasks of a span are in a place.
+    /// The number of tasks of a span that are in a place.
     pub fn count_of(&self, span: &Span, place: Place) -> u32 {
         if span.step == 1 {
             return self.count_in(span.first, span.end, place);

@@ -23,11 +23,11 @@ pub(crate) struct Terms {
     pub max_failures: u32,
     pub min_backoff_ms: u64,
     pub max_backoff_ms: u64,
-    /// Which ends are tried again; empty: the default ones.
+    /// The retry rules; empty: the default ones.
     pub rules: Box<[Rule]>,
-    /// How long a task may wait for its first start; 0: for ever.
+    /// The longest wait for a task's first start; 0: no limit.
     pub queue_time_limit_ms: u64,
-    /// How long the job may take; 0: for ever.
+    /// The time limit of the whole job; 0: no limit.
     pub total_time_limit_ms: u64,
     pub at_most_once: bool,
     pub has_checkpoint: bool,
@@ -38,7 +38,7 @@ pub(crate) struct Terms {
 }
 
 impl Terms {
-    /// What a task needs by default.
+    /// The first choice of resources for a task.
     pub fn shape(&self) -> &Shape {
         self.ask.shape()
     }
@@ -136,9 +136,9 @@ pub(crate) struct Rule {
     cause: i32,
     /// The exit codes that match; if empty, all do.
     exit_codes: Box<[u32]>,
-    /// Thousandths; 0: memory doesn't grow.
+    /// The growth factor in thousandths; 0: memory doesn't grow.
     memory_factor_milli: u32,
-    /// 0: no bound.
+    /// The cap on the grown memory; 0: no bound.
     max_memory_mib: u64,
 }
 

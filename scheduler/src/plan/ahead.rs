@@ -10,12 +10,12 @@ use crate::{job::Job, limits, session::Session};
 
 /// The number of ends from which the mean run time is trusted.
 const PROVEN_ENDS: u32 = 16;
-/// How much work a worker is granted ahead, in milliseconds.
+/// The work that a worker is granted ahead, in milliseconds.
 const AHEAD_MS: f64 = 100.0;
-/// The least that a task is taken to run: spawning alone takes that long.
+/// The shortest assumed run time of a task: spawning alone takes that long.
 const LEAST_MS: f64 = 0.5;
 
-/// How many of a job's tasks make 100 ms of work for one slot; `None` if the job isn't granted ahead.
+/// The number of a job's tasks that make 100 ms of work for one slot; `None` if the job isn't granted ahead.
 fn depth(job: &Job) -> Option<f64> {
     if job.terms.at_most_once || job.runs.ends < PROVEN_ENDS {
         return None;
@@ -65,9 +65,9 @@ impl<'s> Planner<'s> {
         for worker in open {
             let one = &self.workers[*worker];
             let places = ask.shape().times(&one.about.capacity) as f64;
-            // Rounded up, so that a worker has at least one task waiting for each slot.
+            // The target is rounded up, so that a worker has at least one task waiting for each slot.
             let target = ((depth * places).ceil() as usize).min(limits::AHEAD);
-            // Topped up when half is gone: many small entries would cost more than they bring.
+            // A worker is topped up when half is gone: many small entries would cost more than they bring.
             let low = places >= 1.0 && one.ahead * 2 <= target && one.ahead < target;
             // On a worker with a reservation, another job's waiting tasks would take the reserved capacity.
             if let Some(kept) = one.kept.as_ref().filter(|kept| kept.job != id) {

@@ -75,7 +75,7 @@ pub(super) struct Lanes<'s> {
     closed: Vec<Arc<str>>,
 }
 
-/// Lower is served first.
+/// A queue's rank; a lower rank is served first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Rank {
     has_its_guarantee: bool,
@@ -110,7 +110,7 @@ impl<'s> Lanes<'s> {
         // The lane's slot stays empty; `put_back` uses any empty slot.
     }
 
-    /// Where a later plan goes on.
+    /// The position at which an unfinished plan is resumed.
     pub fn cursor(self) -> Cursor {
         let open = self.lanes.into_iter().flatten().map(|lane| {
             let turn = lane.peek().map(|head| head.turn);
@@ -166,7 +166,7 @@ impl<'s> Planner<'s> {
         rank(queue, load, usage, &self.capacity)
     }
 
-    /// What one more task of this shape adds to its queue's share.
+    /// The amount that one more task of this shape adds to its queue's share.
     fn share_of(&self, shape: &Shape, queue: &Queue) -> u128 {
         dominant(|resource| u128::from(shape.amount(resource)) * u128::from(PRESENT_MS), queue, &self.capacity)
     }

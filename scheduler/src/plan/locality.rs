@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::{Planner, lanes::Head};
 use crate::job::Place;
 
-/// Knows which workers hold the inputs of tasks. The planner can't: it opens no spec, and caches aren't in the state.
+/// A source of which workers hold a task's inputs. The planner opens no spec, and caches aren't in the state.
 pub trait Locality {
     /// The holders of a task's inputs; `spec` is its job's, encoded. `None` places the rest of the job as usual, which is also
     /// how an implementation bounds its own work.
@@ -15,7 +15,7 @@ pub trait Locality {
 /// The workers that hold inputs of a task.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Holders {
-    /// How much of them each session holds.
+    /// The size of the inputs that each session holds.
     pub held_mib: BTreeMap<u64, u32>,
     /// All tasks of the job have these inputs.
     pub of_all_tasks: bool,
@@ -59,7 +59,7 @@ impl<'s> Planner<'s> {
         self.taken.get(&head.turn.1).map_or(0, |taken| taken.next)
     }
 
-    /// How many queued tasks from `ordinal` on come before one whose inputs a worker holds, if that is among the first `most`.
+    /// Counts queued tasks from `ordinal` up to one whose inputs a worker holds, if that is among the first `most`.
     fn tasks_before_held(&mut self, head: &Head, mut ordinal: u32, most: u64) -> Option<u64> {
         for count in 1..most {
             let (next, holders) = self.holders_from(head, ordinal + 1)?;

@@ -1,4 +1,4 @@
-//! How many more machines of a pool the queued work could use, by the plan that there would be if they were there.
+//! A pool's demand for more machines, found by planning as if they had already joined.
 
 use std::{collections::BTreeSet, iter::repeat_n};
 
@@ -14,12 +14,12 @@ const WEIGHED: usize = 1_000;
 /// The assumed run time of a task of which nothing is known: 10 minutes.
 const UNKNOWN_MS: u64 = 600_000;
 
-/// What the queued tasks ask of one group of a pool.
+/// The demand of the queued tasks on one group of a pool.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Demand {
     /// For each further machine that would start something at once: when its first job was submitted, by the wall clock.
     pub machines: Vec<i64>,
-    /// What the answer cost, in steps of the planner.
+    /// The cost of the computation, in steps of the planner.
     pub steps: usize,
 }
 
@@ -30,7 +30,7 @@ pub struct Deferred {
     pub pool: String,
     /// Name of the group.
     pub group: String,
-    /// How many.
+    /// The number of machines.
     pub machines: u32,
 }
 
@@ -106,7 +106,7 @@ fn tasks(grants: &[GrantRun]) -> usize {
     grants.iter().filter_map(|run| run.tasks).map(|tasks| tasks.count as usize).sum()
 }
 
-/// How long a task of a job takes: the mean of those that ended, and before that at least as long as its first one has run.
+/// A task's expected run time: the mean of those that ended, and before that at least as long as its first one has run.
 fn run_time(job: &Job, log_ms: u64) -> u64 {
     if let Some(mean_ms) = { job.runs.run_ms }.checked_div(job.runs.ends.into()) {
         return mean_ms.max(1);

@@ -1,4 +1,4 @@
-//! Which machines of pools get the tasks of a job.
+//! The placement of a job's tasks on the machines of pools.
 //!
 //! A machine is paid for until its last task ends, and the tasks of one job tend to end together. So a job goes to as few
 //! machines as possible, and an empty machine stays empty unless the job fills it or no other has room.
@@ -20,7 +20,7 @@ pub(super) struct Room {
     /// Tasks of the shape that fit.
     tasks: u64,
     cpu_milli: u64,
-    /// Its position among the plan's workers.
+    /// The machine's position among the plan's workers.
     pub worker: usize,
 }
 
@@ -36,7 +36,7 @@ impl Packing {
         Self(rooms.into_iter().collect())
     }
 
-    /// How well the job likes its favourite machine; absent if none has room.
+    /// The preference score of the best machine; absent if none has room.
     pub fn liking(&self) -> Option<usize> {
         self.0.last().map(|room| room.liking)
     }

@@ -160,7 +160,7 @@ impl<'s> Planner<'s> {
     }
 }
 
-/// How much of a worker's capacity is missing, in thousandths, for the resource that lacks most.
+/// The part of a worker's capacity that is missing, in thousandths, for the resource that lacks most.
 fn lacking(shape: &Shape, worker: &Worker) -> u64 {
     let part = |missing: u64, all: u64| missing.saturating_mul(1000) / all.max(1);
     let (free, all) = (&worker.free, &worker.about.capacity);

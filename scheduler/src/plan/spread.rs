@@ -1,6 +1,6 @@
-//! Which workers get the tasks of one shape: those it likes best, and among them always the one with the greatest
-//! free share, so that load is even; or with the least, so that whole workers come free. Machines of pools have an
-//! order of their own (module `packing`).
+//! The placement of tasks of one shape: on the most preferred workers, and among them on the one with the greatest free
+//! share, so that load is even; or with the least, so that whole workers come free. Machines of pools have an order of
+//! their own (module `packing`).
 
 use std::{
     cmp::Ordering,
@@ -92,7 +92,7 @@ impl Spread {
         Self { heap: held_mib.iter().filter_map(entry).collect(), machines: Packing::new(Vec::new()), ..*self }
     }
 
-    /// About how many tasks still fit, counted up to `most`.
+    /// The approximate number of tasks that still fit, counted up to `most`.
     pub fn room(&self, workers: &[Worker], shape: &Shape, most: u64) -> u64 {
         let mut positions = self.heap.iter().map(|entry| entry.worker).chain(self.machines.workers());
         let add = |sum: u64, position: usize| {

@@ -18,7 +18,7 @@ pub(super) struct Worker<'s> {
     pub sated: bool,
     pub leases: usize,
     pub tenure: Tenure,
-    /// The job of which it was granted a task last in this plan; 0: none.
+    /// The job of the worker's last grant in this plan; 0: none.
     pub granted: u64,
     /// The reservation on this worker, if any.
     pub kept: Option<Kept>,

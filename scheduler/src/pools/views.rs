@@ -26,7 +26,7 @@ pub struct MachineView {
     pub session: Option<u64>,
     /// Whether the worker has a session without leases or publications.
     pub idle: bool,
-    /// Its worker will never take another task.
+    /// The machine's worker will never take another task.
     pub draining: bool,
     /// Log time at which a task last succeeded there or tasks began to fail; 0 if neither has happened.
     pub worked_ms: u64,
@@ -39,11 +39,11 @@ pub struct PoolTerms {
     pub min: u32,
     /// The maximum number of machines.
     pub max: u32,
-    /// How long a machine must be idle before it may be retired.
+    /// The idle time after which a machine may be retired.
     pub idle_ms: u64,
     /// Only the last machine stays for `idle_ms`; the others go as soon as they are empty.
     pub auto_idle: bool,
-    /// How long one takes to start.
+    /// A machine's boot time.
     pub boot_ms: u64,
     /// Work that may be queued for each machine before another one is started.
     pub backlog_ms: u64,
@@ -51,7 +51,7 @@ pub struct PoolTerms {
     pub metrics: bool,
     /// The lowest price of a machine, in millionths an hour.
     pub price: Option<u64>,
-    /// Where machines come from, in the order in which they are tried: by price once each has one, else as they were named.
+    /// The groups, in the order in which they are tried: by price once each has one, else as they were named.
     pub groups: Vec<GroupTerms>,
 }
 

@@ -68,7 +68,7 @@ pub(super) struct Reader {
     jobs: Vec<(u64, Job)>,
     /// Runs of jobs that have left the state: first id, count, outcome and location.
     pub(super) gone: Vec<(u64, u32, Gone)>,
-    /// How many runs of `gone` lie below `next_id`.
+    /// The number of runs of `gone` below `next_id`.
     pub(super) passed: usize,
     /// Number of the next job.
     pub(super) next_id: u64,
@@ -294,7 +294,7 @@ impl Reader {
         let queue = self.state.queues.get_key_value(terms.queue.as_str());
         let queue = queue.map_or_else(|| terms.queue.as_str().into(), |(name, _)| name.clone());
         let owner = self.state.indexes.owner(&terms.owner);
-        // Noted at once, so that all terms of an owner share the name.
+        // The owner is noted at once, so that all terms of an owner share the name.
         self.state.indexes.newest.entry(owner.clone()).or_insert(0);
         let read = read_terms(&terms)?;
         let ask = self.state.indexes.intern_ask(Ask::clone(&read.ask));

@@ -22,7 +22,7 @@ use crate::{
     streams::{self, Run, Stream},
 };
 
-/// How many small records make a piece.
+/// The number of small records in a piece.
 const RECORDS_IN_A_PIECE: usize = 4_096;
 
 impl State {

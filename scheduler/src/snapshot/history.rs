@@ -1,4 +1,4 @@
-//! What a snapshot keeps of the history: its table of segments, and what is left of the jobs in them.
+//! The history in a snapshot: the table of segments, and the outcome and location of the jobs in them.
 
 use bytes::Bytes;
 use imbl::OrdMap;
@@ -14,7 +14,7 @@ use crate::{
     job::Gone,
 };
 
-/// How many small records make a piece.
+/// The number of small records in a piece.
 const RECORDS_IN_A_PIECE: usize = 16_384;
 
 /// The marker for skipped ids, which no job ever had.

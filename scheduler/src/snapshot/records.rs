@@ -27,7 +27,7 @@ pub(crate) fn read_terms(terms: &JobTerms) -> Result<Terms, Malformed> {
     Ok(terms.terms(terms.owner.as_str().into(), terms.queue.as_str().into(), Arc::new(terms.ask())))
 }
 
-/// What a task published, with its ordinal.
+/// Decodes a task's published outputs, with its ordinal.
 pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Arc<Published>), Malformed> {
     let manifest = output.manifest.ok_or(Malformed("outputs without a manifest"))?;
     Ok((output.ordinal, Arc::new(Published { attempt: output.attempt, manifest, etags: output.etags })))

@@ -18,7 +18,7 @@ use crate::{
     usage::memory_ms,
 };
 
-/// How much there is to do, in the whole grid.
+/// The outstanding work of the whole grid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Backlog {
     /// Jobs that have not ended.
@@ -48,7 +48,7 @@ impl State {
         self.queues.iter().map(|(name, queue)| queue_view(name, queue, self, &capacity)).collect()
     }
 
-    /// How often an owner may submit to a queue in a second; zero: no limit.
+    /// An owner's limit of submits a second in a queue; zero: no limit.
     pub fn max_submits(&self, queue: &str, owner: &str) -> u32 {
         let queue = if queue.is_empty() { DEFAULT } else { queue };
         self.queues.get(queue).map_or(0, |queue| queue.quotas.of(owner).max_submits)
@@ -81,7 +81,7 @@ impl State {
         self.licenses.by_name.iter().map(license_view).collect()
     }
 
-    /// How much there is to do.
+    /// The outstanding work of the whole grid.
     pub fn backlog(&self) -> Backlog {
         let loads = || self.queues.values().map(|queue| queue.load);
         Backlog {
@@ -105,7 +105,7 @@ impl State {
         self.jobs.get(oldest).map(|job| job.created_ms)
     }
 
-    /// What all workers have together.
+    /// The total capacity of all workers.
     pub(crate) fn capacity(&self) -> Shape {
         let mut total = Shape::default();
         for session in self.sessions.values() {
@@ -137,8 +137,8 @@ impl State {
         self.sessions.get(&id).map(|session| session_view(id, session))
     }
 
-    /// Everything that a session is asked to do now: its leases, those among them that are to be stopped, and
-    /// its publications. By job and task; the grant of an attempt stands before its kill.
+    /// A session's current instructions: its leases, those among them that are to be stopped, and its publications. By
+    /// job and task; the grant of an attempt stands before its kill.
     pub fn instructions_of(&self, session: u64) -> Vec<Instruction> {
         let Some(session) = self.sessions.get(&session) else { return Vec::new() };
         let mut instructions = Vec::with_capacity(session.holds.leases.len());

@@ -34,7 +34,7 @@ impl State {
         self.jobs.get(id).map(|job| Bytes::copy_from_slice(job.text.spec()))
     }
 
-    /// What the coordinator needs to rebuild a spec and to grant tasks.
+    /// The data that the coordinator needs to rebuild a spec and to grant tasks.
     pub fn submission(&self, id: u64) -> Option<JobSubmissionView> {
         let job = self.jobs.get(id)?;
         let edge = |edge: &Edge| v1::Dependency {
@@ -50,13 +50,13 @@ impl State {
         })
     }
 
-    /// What one task of a job needs, and how long an attempt may take, in milliseconds; 0: without limit.
+    /// The resources of a job's task, and the time limit of an attempt in milliseconds; 0: no limit.
     pub fn needs(&self, id: u64) -> Option<(v1::Resources, u64)> {
         let ask = &self.jobs.get(id)?.terms.ask;
         Some(((*ask.shape()).into(), ask.time_limit_ms))
     }
 
-    /// How long an attempt of a job may take, in milliseconds; 0: without limit.
+    /// The time limit of a job's attempts, in milliseconds; 0: no limit.
     pub fn time_limit_ms(&self, id: u64) -> Option<u64> {
         self.jobs.get(id).map(|job| job.terms.ask.time_limit_ms)
     }

@@ -78,13 +78,13 @@ impl State {
         Some((page, None))
     }
 
-    /// What the accepted attempt of a task published: its number, the manifest and the ETags.
+    /// The publication of a task's accepted attempt: its number, the manifest and the ETags.
     pub fn published(&self, job: u64, ordinal: u32) -> Option<(u32, Manifest, Vec<String>)> {
         let published = self.jobs.get(job)?.extra.as_deref()?.outputs.get(&ordinal)?;
         Some((published.attempt, published.manifest.clone(), published.etags.clone()))
     }
 
-    /// Where the logs of an attempt are; attempt 0 means the latest.
+    /// The location of an attempt's logs; attempt 0 means the latest.
     pub fn logs(&self, job: u64, ordinal: u32, attempt: u32) -> Option<LogLocation> {
         let record = self.jobs.get(job).filter(|record| ordinal < record.tasks.count())?;
         let attempt = if attempt == 0 { record.attempt_of(ordinal) } else { attempt };
@@ -168,7 +168,7 @@ impl State {
         task
     }
 
-    /// How a task ended. Where it ended without an attempt, earlier attempts say nothing about it.
+    /// Fills in how a task ended. Where it ended without an attempt, earlier attempts say nothing about it.
     fn describe_end(&self, task: &mut v1::Task, job: &Job, ordinal: u32, place: Place) {
         match job.newest_fact(ordinal).filter(|fact| fact.place == place) {
             Some(fact) => {

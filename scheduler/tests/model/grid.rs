@@ -12,11 +12,11 @@ const INFRASTRUCTURE_ATTEMPTS: u32 = 10;
 #[derive(Debug, Clone, Default)]
 pub struct Grid {
     pub jobs: Vec<Job>,
-    /// By number, from 1; ended ones too.
+    /// The sessions, by number, from 1; ended ones too.
     pub sessions: Vec<Session>,
     pub time_ms: u64,
     pub index: u64,
-    /// The second queue.
+    /// Whether the second queue is paused.
     pub paused: bool,
     pub max_running: usize,
     /// Whether the second queue has a quota per owner.
@@ -163,7 +163,7 @@ impl Grid {
         changed
     }
 
-    /// How many tasks were granted.
+    /// Grants tasks, and returns their number.
     pub fn grant(&mut self, session: usize, id: usize, first: usize, count: usize, ahead: bool) -> u32 {
         if !self.live(session) || self.sessions[session - 1].draining || id >= self.jobs.len() {
             return 0;
@@ -354,7 +354,7 @@ impl Grid {
         }
     }
 
-    /// How many tasks were stopped.
+    /// Stops tasks, and returns their number.
     pub fn stop(&mut self, id: usize, first: usize, count: usize) -> u64 {
         let mut stopped = 0;
         for task in &mut self.jobs[id].tasks[first..first + count] {

@@ -13,7 +13,7 @@ pub struct Job {
     pub held: bool,
     pub released: bool,
     pub released_ms: u64,
-    /// Seconds; 0: none, or over.
+    /// The queue time limit in seconds; 0: none, or over.
     pub queue_s: u64,
     pub total_s: u64,
     pub queue_is_over: bool,
@@ -33,7 +33,7 @@ pub struct Task {
     pub memory: u64,
     /// The task was granted since the submit or the last retry.
     pub tried: bool,
-    /// How its last ended attempt failed, and which that was.
+    /// The failure of the last ended attempt, and that attempt's number.
     pub why: Why,
     pub ended_attempt: u32,
     /// An attempt may have run.
@@ -61,7 +61,7 @@ pub fn why(kind: Kind) -> Why {
 pub enum At {
     #[default]
     Pending,
-    /// Waits for its twins.
+    /// The task waits for its twins.
     Blocked,
     Backoff(u64),
     Leased {
@@ -70,7 +70,7 @@ pub enum At {
         ahead: bool,
         runs: bool,
         killed: bool,
-        /// Asked to stop since the time of its job is over.
+        /// Whether the attempt was asked to stop because its job's time limit expired.
         overdue: bool,
         cpu: u64,
         memory: u64,
@@ -123,7 +123,7 @@ impl Job {
         }
     }
 
-    /// What a task takes of its worker's memory.
+    /// The memory that a task takes on its worker.
     pub fn memory_of(&self, ordinal: usize) -> u64 {
         u64::from(self.asked.memory).max(self.tasks[ordinal].memory)
     }

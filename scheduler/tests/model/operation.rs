@@ -25,13 +25,13 @@ pub enum Operation {
         ahead: bool,
     },
     Plan,
-    /// About the n-th attempt that the session holds.
+    /// A report about the n-th attempt that the session holds.
     Report {
         session: u8,
         nth: u8,
         kind: Kind,
     },
-    /// About any attempt there may be, whoever holds it.
+    /// A report about any attempt there may be, whoever holds it.
     Stray {
         session: u8,
         job: u8,
@@ -55,7 +55,7 @@ pub enum Operation {
         max_running: u8,
         total_s: Option<u8>,
     },
-    /// Of the second queue: whether it is paused, how many of its tasks may run, and how many of one owner; 0: all.
+    /// Sets the second queue's pause, and its limits on running tasks in all and per owner; 0: no limit.
     Queue {
         paused: bool,
         max_running: u8,
@@ -94,19 +94,19 @@ pub struct Submit {
     pub at_most_once: bool,
     pub outputs: bool,
     pub hold: bool,
-    /// In the second queue.
+    /// Whether the job is in the second queue.
     pub aside: bool,
-    /// How many of the license each task takes.
+    /// The seats of the license that each task takes.
     pub license: u8,
     pub memory: u8,
     /// Memory doubles after an attempt that ran out of it, up to 4.
     pub grows: bool,
     /// Nothing but exit code 3 is tried again (and what ran out of memory, when it grows).
     pub picky: bool,
-    /// Seconds; 0: none.
+    /// The queue time limit in seconds; 0: none.
     pub queue_s: u8,
     pub total_s: u8,
-    /// How many jobs back, and on what; the exit codes are 0 and 3.
+    /// The dependencies, as distance back and condition; the exit codes are 0 and 3.
     pub after: Vec<(u8, On)>,
 }
 
@@ -123,7 +123,7 @@ pub enum Kind {
     Returned,
     Succeeded,
     Failed,
-    /// With another exit code.
+    /// A failure with another exit code.
     FailedOtherwise,
     OutOfMemory,
     FailedForGood,

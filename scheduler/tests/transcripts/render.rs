@@ -1,4 +1,4 @@
-//! What is shown behind the arrow: as short as a person can read it.
+//! The short, readable form of the results behind the arrow.
 
 use proto::v1::{self, AttemptKey, Cause, Manifest};
 use scheduler::{Applied, Decided, End, Event, Instruction, Note, Outcome, SessionEnd, Verdict};
@@ -82,7 +82,7 @@ fn outcome_text(outcome: &Outcome) -> Option<String> {
     })
 }
 
-/// Who may have a secret.
+/// A grant of a secret.
 pub fn secret(grant: &v1::SecretGrant) -> String {
     let who = if grant.owner.is_empty() { "all" } else { &grant.owner };
     let queue = if grant.queue.is_empty() { String::new() } else { format!(" in {}", grant.queue) };
@@ -104,7 +104,7 @@ pub fn token(token: &v1::Token) -> String {
     format!("{} for {what} by {}, uses left: {left}", token.id, token.creator)
 }
 
-/// What an attempt gets that isn't what its job asks for first.
+/// An attempt's resources, if they differ from its job's first choice.
 fn with(resources: &Option<v1::Resources>) -> String {
     let text = |one: &v1::Resources| format!(" with cpu={} mem={} gpus={}", one.cpu_milli, one.memory_mib, one.gpus);
     resources.as_ref().map(text).unwrap_or_default()

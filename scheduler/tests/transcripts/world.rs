@@ -30,7 +30,7 @@ pub struct World {
     swapped: bool,
     index: u64,
     time_ms: u64,
-    /// By how much the leader's wall clock is ahead.
+    /// The time by which the leader's wall clock is ahead.
     ahead_ms: i64,
     /// Highest sequence that each session used.
     sequences: BTreeMap<u64, u64>,
@@ -100,7 +100,7 @@ impl World {
         render::applied(&applied)
     }
 
-    /// What the planner proposes becomes a command; reads as `nothing` when it proposes nothing.
+    /// Turns the planner's proposals into a command; an empty plan reads as `nothing`.
     fn plan(&mut self, line: &Line<'_>) -> Option<command::Command> {
         let heard: BTreeSet<u64> = match line.get("heard") {
             Some(_) => line.numbers("heard").into_iter().collect(),

@@ -16,7 +16,7 @@ use crate::{
     test::leftovers,
 };
 
-/// How often progress is asked for: each question is a process.
+/// The polling interval for progress; each poll starts a process.
 const LOOK: Duration = Duration::from_millis(50);
 /// Lines of a log that are shown after an error.
 const LAST_LINES: usize = 10;

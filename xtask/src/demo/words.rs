@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context;
 
-/// How often each word is there. A word is a run of ASCII letters, in lower case.
+/// The count of each word. A word is a run of ASCII letters, in lower case.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Counts(BTreeMap<String, u64>);
 

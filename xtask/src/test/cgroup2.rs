@@ -23,10 +23,10 @@ use crate::{
 
 const QEMU: &str = "qemu-system-x86_64";
 const SYSTEMD: &str = "/lib/systemd/systemd";
-/// Many times what it takes.
+/// A timeout of many times the usual run time.
 const LIMIT: Duration = Duration::from_secs(600);
 
-/// Unpacked and not installed. The machine's own lists of packages may be empty.
+/// A script that unpacks Debian's packages. The machine's own lists of packages may be empty.
 const DEBIAN: &str = "mkdir -p lists/partial
 lists=\"-o Dir::State::Lists=$PWD/lists\"
 apt-get -qq $lists update
@@ -48,7 +48,7 @@ TasksMax=infinity
 Environment=MILLGRID_TEST_GUEST=1
 ExecStart=/bin/keeper-tests --color never --test-threads 1 --skip fork_server limits:: guests:: upgrades:: systemd::
 ";
-/// In place of the units that need EC2.
+/// A stub in place of the units that need EC2.
 const NOTHING: &str = "[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart=/bin/true\n";
 const WORKER: &str = "endpoints = ['https://127.0.0.1:7070']
 ca = '/etc/millgrid/ca.pem'
@@ -115,7 +115,7 @@ fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Res
         (keeper_tests(surroundings)?, "/bin/keeper-tests"),
         (workspace.program("millgrid-worker"), "/usr/local/bin/millgrid-worker"),
     ];
-    // The last one came with systemd 255.
+    // The last program came with systemd 255.
     let of_host = [SYSTEMD, "/bin/sh", "/bin/systemctl", "/bin/systemd-run", "/usr/lib/systemd/systemd-executor"];
     programs.extend(of_host.map(|path| (PathBuf::from(path), path)).into_iter().filter(|(path, _)| path.exists()));
     for (program, path) in programs {

@@ -19,13 +19,13 @@ use crate::{
     python::on_path,
 };
 
-/// Installed as a binary: to compile it takes minutes.
+/// The version of `cargo deny`, which is installed as a binary: to compile it takes minutes.
 const VERSION: &str = "0.19.0";
-/// Where `cargo deny` gets advisories by default.
+/// The default advisory database of `cargo deny`.
 const DATABASE: &str = "https://github.com/RustSec/advisory-db";
 /// A database that hasn't answered by then can't be reached.
 const PATIENCE: Duration = Duration::from_secs(15);
-/// As in `deny.toml`. Crates for other systems aren't even downloaded.
+/// The platform, as in `deny.toml`. Crates for other systems aren't even downloaded.
 const PLATFORM: &str = "x86_64-unknown-linux-gnu";
 
 /// Makes a database with one invented advisory, about a crate that every program uses.

@@ -1,4 +1,4 @@
-//! What the tests of images need: Debian's registry, and a root made by debootstrap. Nothing is installed on the machine.
+//! Fixtures of the image tests: Debian's registry, and a root made by debootstrap. Nothing is installed on the machine.
 
 use std::{fs, os::unix::fs::MetadataExt};
 

@@ -18,7 +18,7 @@ use crate::{
     python::{Environment, on_path},
 };
 
-/// Where all that is installed lies, below the target folder.
+/// The folder of the installed tools, below the target folder.
 const HOME: &str = "xtask/infrastructure";
 const BINDINGS_FOLDER: &str = "bindings-25.7.0";
 
@@ -46,7 +46,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let home = workspace.target.join(HOME);
     let environment = Environment::open(&home.join("python"), interrupt)?;
     let sources = workspace.root.join("terraform/offline");
-    // Each waits for another server.
+    // The downloads run in parallel, since each waits for a different server.
     let (installed, bindings, packer) = thread::scope(|scope| {
         let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[]));
         let packer = scope.spawn(|| packer(surroundings, &home));

@@ -24,7 +24,7 @@ pub fn kill(root: &Path) -> anyhow::Result<Vec<String>> {
         }
         if let Some(pid) = Pid::from_raw(pid).filter(|pid| *pid != rustix::process::getpid()) {
             killed.push(format!("{} {command}", pid.as_raw_nonzero()));
-            // It may have ended by itself by now.
+            // The process may have ended by itself by now.
             let _ = kill_process(pid, Signal::KILL);
         }
     }

@@ -146,7 +146,7 @@ fn watched(surroundings: &Surroundings, name: &str, mut command: Command) -> any
     Ok((ended, output, Tally { passed: 0, failed: 1 }))
 }
 
-/// What pytest's last line says.
+/// The counts in pytest's last line.
 pub fn count(output: &str) -> Tally {
     let mut tally = Tally::default();
     let Some(line) = output.lines().rev().find(|line| line.contains(" in ") && line.contains(['d', 'r'])) else {

@@ -7,7 +7,7 @@ use anyhow::ensure;
 use super::{Tally, steps::Surroundings};
 use crate::{package, process};
 
-/// What Ubuntu 22.04 and Debian 12 have. Programs that are built there must run on Amazon Linux 2023.
+/// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
 const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
 
 /// One check for the sums, one for glibc, and one for each archive: its programs run, and it has their manual.

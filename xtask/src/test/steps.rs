@@ -9,7 +9,7 @@ use crate::{
     workspace::Workspace,
 };
 
-/// What each step is given.
+/// The context of each step.
 pub struct Surroundings<'a> {
     /// The repository.
     pub workspace: &'a Workspace,
@@ -17,7 +17,7 @@ pub struct Surroundings<'a> {
     pub interrupt: &'a Interrupt,
     /// A folder for what the steps print.
     pub logs: &'a Path,
-    /// Which tests, by name.
+    /// A filter on the names of tests.
     pub filter: Option<&'a str>,
 }
 
@@ -50,7 +50,7 @@ pub const STEPS: &[Step] = &[
 /// No command may hang a build for ever. The longest, which compiles everything, takes half of this on two idle cores.
 const LIMIT: Duration = Duration::from_secs(40 * 60);
 
-/// More of a failed step's output than this is only in its file.
+/// The most lines of a failed step's output that are printed; its file has all.
 const MOST_LINES: usize = 400;
 
 /// Simulated minutes without a planted bug: some ten seconds, with seeds of every kind among them.
@@ -59,7 +59,7 @@ const MINUTES: &str = "40";
 /// Simulators that look for planted bugs at one time.
 const AT_ONCE: usize = 2;
 
-/// By then each planted bug must have been found.
+/// The simulated minutes within which each planted bug must be found.
 const PLANTED_MINUTES: &str = "600";
 
 fn tidy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
@@ -194,14 +194,14 @@ pub fn plain(surroundings: &Surroundings, name: &str, mut command: Command) -> a
     Ok(Tally { passed: 0, failed: 1 })
 }
 
-/// As many checks as the test programs count.
+/// Runs test programs, and counts each test as a check.
 fn tests(surroundings: &Surroundings, name: &str, mut command: Command) -> anyhow::Result<Tally> {
     let (ended, output) = logged(surroundings, name, &mut command)?;
     let mut tally = count(&output);
     if ended == Ended::Success {
         return Ok(tally);
     }
-    // It did not compile, or a test program died before it could count.
+    // The build failed, or a test program died before it could count.
     tally.failed = tally.failed.max(1);
     show(surroundings, name, ended, &output);
     Ok(tally)

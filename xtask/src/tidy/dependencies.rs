@@ -12,7 +12,7 @@ pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Broken>> {
     };
     let (programs, tests) = (of("normal,build")?, of("normal,build,dev")?);
     let name = |line: &str| line.split(" v").next().unwrap_or_default().to_owned();
-    // What only tests need is compiled once.
+    // A crate that only tests need is compiled once.
     let gone = programs.difference(&tests);
     Ok(gone
         .map(|line| Broken {

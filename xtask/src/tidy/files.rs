@@ -8,7 +8,7 @@ const MOST_LINES: usize = 800;
 /// Files that may be longer, each with its reason.
 const LONG: [(&str, &str); 0] = [];
 
-/// What a newcomer must find in the README.
+/// The commands that a newcomer must find in the README.
 const COMMANDS: [&str; 5] =
     ["cargo xtask demo", "cargo xtask test", "cargo xtask install", "millgrid dev", "millgrid submit"];
 

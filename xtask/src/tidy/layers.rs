@@ -1,4 +1,4 @@
-//! Which crate may import what: the table of the architecture, as a test.
+//! The allowed dependencies between crates: the table of the architecture, as a test.
 
 use super::Broken;
 use crate::workspace::{Dependency, Kind, Package};
@@ -6,11 +6,11 @@ use crate::workspace::{Dependency, Kind, Package};
 /// Small crates without I/O, which every pure crate may use.
 const PURE: [&str; 8] = ["prost", "prost-types", "bytes", "imbl", "blake3", "crc32c", "lz4_flex", "thiserror"];
 
-/// What brings the network, a runtime or the cloud along.
+/// Crates that bring the network, a runtime or the cloud along.
 const OUTSIDE: [&str; 9] =
     ["tokio", "tokio-stream", "tonic", "hyper", "hyper-util", "rustls", "aws-config", "aws-sdk-s3", "tracing"];
 
-/// What one crate may depend on. A crate without a row has no place in the architecture yet.
+/// One crate's allowed dependencies. A crate without a row has no place in the architecture yet.
 struct Layer {
     package: &'static str,
     /// Crates of this repository that it may import.
@@ -79,8 +79,8 @@ const LAYERS: [Layer; 23] = [
         members: &["proto", "scheduler", "coordinator-core"],
         others: Others::Pure(&["csv", "clap"]),
     },
-    // These drive the programs from outside and must not know what is inside; attacks speak to them as clients and
-    // workers can.
+    // These crates drive the programs from outside and must not know what is inside; attacks speak to them as clients
+    // and workers can.
     Layer { package: "e2e", members: &["client", "proto"], others: Others::Not(&["tokio", "tonic", "raft"]) },
     Layer {
         package: "fuzz",
@@ -95,13 +95,13 @@ const LAYERS: [Layer; 23] = [
         ],
         others: Others::Not(&OUTSIDE),
     },
-    // Its load program speaks to the grid as clients and workers do.
+    // The bench's load program speaks to the grid as clients and workers do.
     Layer {
         package: "bench",
         members: &["client", "coordinator-core", "e2e", "proto", "scheduler"],
         others: Others::Not(&["raft"]),
     },
-    // Its tests run the other programs with what it wrote.
+    // This crate's tests run the other programs with what it wrote.
     Layer { package: "machine", members: &["e2e", "fetch", "storage"], others: Others::Not(&["raft", "tonic"]) },
     Layer { package: "xtask", members: &[], others: Others::Not(&["tokio", "tonic", "raft"]) },
 ];

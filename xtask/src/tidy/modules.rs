@@ -28,7 +28,7 @@ type Name<'a> = Vec<&'a str>;
 /// One file.
 struct Module<'a> {
     path: &'a str,
-    /// Its words and punctuation, without comments and without its own tests.
+    /// The file's words and punctuation, without comments and without its own tests.
     tokens: Vec<&'a str>,
     imports: BTreeSet<Name<'a>>,
 }

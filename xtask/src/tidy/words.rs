@@ -14,9 +14,9 @@ const PURE: [Pure; 6] = [
     },
     Pure { folder: "coordinator/core/src/", files: &[], floats: &["coordinator/core/src/"] },
     Pure { folder: "worker/core/src/", files: &[], floats: &["worker/core/src/"] },
-    // Its main prints, and measures how much faster than the world it is.
+    // The simulator's `main` prints, and measures its speed against real time.
     Pure { folder: "simulation/src/", files: &["simulation/src/main.rs"], floats: &["simulation/src/"] },
-    // Its main reads traces and prints.
+    // The forecast's `main` reads traces and prints.
     Pure { folder: "forecast/src/", files: &["forecast/src/main.rs"], floats: &["forecast/src/"] },
 ];
 
@@ -52,7 +52,7 @@ const IMPURE: [(&str, &str); 18] = [
 
 const FLOATS: [&str; 2] = ["f32", "f64"];
 
-/// What the pure crates use and must not.
+/// The uses of forbidden words in pure crates.
 pub fn impure(sources: &[Source]) -> Vec<Broken> {
     let mut broken = Vec::new();
     for source in sources.iter().filter(|source| source.path.ends_with(".rs")) {
@@ -78,18 +78,18 @@ pub fn impure(sources: &[Source]) -> Vec<Broken> {
     broken
 }
 
-/// Written in two halves, since this file is checked as well.
+/// The word is written in two halves, since this file is checked as well.
 const KILLED_PROCESS: &str = concat!("#[ig", "nore = \"the process that other tests kill\"]");
 
 /// Words that stand where they do for a reason.
 const EXCUSED: [(&str, &str); 1] = [
-    // It is the process that the other tests start and kill, and does nothing by itself.
+    // This test is the process that the other tests start and kill, and does nothing by itself.
     ("cli/s3/tests/endpoint/main.rs", KILLED_PROCESS),
 ];
 
 /// Notes to oneself and tests that don't run.
 pub fn unfinished(sources: &[Source]) -> Vec<Broken> {
-    // Written in two halves, since this file is checked as well.
+    // The words are written in two halves, since this file is checked as well.
     let words = [concat!("TO", "DO"), concat!("FIX", "ME"), concat!("X", "XX"), concat!("#[ig", "nore")];
     let mut broken = Vec::new();
     for source in sources {

@@ -23,9 +23,9 @@ use crate::{
     store::{Error, Spool, Store},
 };
 
-/// How much of an object is read at once.
+/// The size of one read from an object.
 const CHUNK_BYTES: usize = 256 << 10;
-/// How many pieces of a body may wait for the disk.
+/// The most chunks of a body that may wait for the disk.
 const WAITING: usize = 8;
 
 /// The checksums that a caller declares for a body, in headers or in trailers.
@@ -55,7 +55,7 @@ impl Expected {
         }
     }
 
-    /// Computes what will be compared; without any wish, the algorithm that S3 takes by itself.
+    /// A digester for the declared checksums; `always` names the endpoint's default algorithm.
     fn digester(&self, always: Option<&str>) -> Digester {
         let said = |name: &str| self.checksums.each().iter().any(|(other, value)| *other == name && value.is_some());
         Digester::new(|name| {
@@ -168,7 +168,7 @@ fn read_at(file: &mut std::fs::File, range: &Range<u64>) -> io::Result<Bytes> {
 
 type Pieces = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send + Sync>>;
 
-/// A stream that knows how much it still has.
+/// A stream that knows its remaining length.
 struct Measured {
     stream: Pieces,
     remaining: usize,

@@ -117,7 +117,7 @@ fn page(listing: Listing, encoding: Option<&EncodingType>) -> (Vec<Object>, Vec<
     (contents, prefixes)
 }
 
-/// Where the next page begins: `k` and the last key, or `p` and the last common prefix, in hexadecimal.
+/// The continuation token: `k` and the last key, or `p` and the last common prefix, in hexadecimal.
 fn token_after(last: &Entry) -> String {
     let kind = match last {
         Entry::Object { .. } => 'k',

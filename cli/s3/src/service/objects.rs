@@ -17,7 +17,7 @@ use crate::{
     store::{Condition, Error, Headers, Key, Opened, Record},
 };
 
-/// What S3 computes of an object for which the caller chose nothing.
+/// S3's checksum algorithm when the caller chooses none.
 const DEFAULT_CHECKSUM: &str = "CRC64NVME";
 
 /// Checks the conditions of a GET or a HEAD; gives the headers of its answer, and the range of bytes that they describe.
@@ -168,7 +168,7 @@ impl Endpoint {
             let one = DeleteObjectInput { bucket: input.bucket.clone(), key: object.key.clone(), ..Default::default() };
             match self.delete_object(one).await {
                 Ok(_) => deleted.push(DeletedObject { key: Some(object.key), ..Default::default() }),
-                // The bucket is missing for all of them.
+                // A missing bucket fails the whole request.
                 Err(error) if *error.code() == S3ErrorCode::NoSuchBucket => return Err(error),
                 Err(error) => errors.push(dto::Error {
                     key: Some(object.key),
@@ -190,7 +190,7 @@ impl Endpoint {
     }
 }
 
-/// What must hold of an object for a read of it.
+/// The preconditions of a read.
 struct Asked {
     if_match: Option<ETagCondition>,
     if_none_match: Option<ETagCondition>,
@@ -199,7 +199,7 @@ struct Asked {
 }
 
 impl Asked {
-    /// In the order of RFC 9110, section 13.2.2: an ETag that was asked for overrules a time.
+    /// Checks in the order of RFC 9110, section 13.2.2: a condition on the ETag overrules one on the time.
     fn check(&self, record: &Record) -> Result<(), Error> {
         let matches = |condition: &ETagCondition| condition.as_etag().is_none_or(|etag| etag.value() == record.etag);
         // HTTP's times have whole seconds.
@@ -231,7 +231,7 @@ pub fn condition(if_match: Option<ETagCondition>, if_none_match: Option<ETagCond
     Ok(Condition { absent: if_none_match.is_some(), etag })
 }
 
-/// `aws-chunked` is how the body travelled, not what it is.
+/// Removes `aws-chunked`, which describes the transfer and not the content.
 pub fn without_chunking(encoding: Option<String>) -> Option<String> {
     let encoding = encoding?;
     let kept: Vec<&str> =

@@ -182,7 +182,7 @@ impl Endpoint {
         let bucket = input.bucket.clone();
         let mut uploads = self.run(move |store| store.uploads(&bucket)).await?;
         if let Some(marker) = key_marker {
-            // Of the marker's key, those behind the marked upload follow, and none without one.
+            // Uploads of the marker's key are listed only after the upload marker; without that marker, none are.
             let behind = uploads.iter().position(|one| one.key == marker && Some(&one.id) == id_marker.as_ref());
             let mut index = 0;
             uploads.retain(|one| {

@@ -4,7 +4,7 @@ use s3s::{S3Error, S3ErrorCode};
 
 use super::key::Unusable;
 
-/// Why the store says no, or what broke.
+/// A refusal or a failure of the store.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("the bucket doesn't exist")]

@@ -2,7 +2,7 @@
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
 pub struct Key(String);
 
-/// Why a key can't be a path.
+/// The reason why a key can't be a path.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Unusable {
     #[error("the key `{0}` has a part `.` or `..`, which this endpoint refuses: it keeps objects as plain files")]
@@ -38,7 +38,7 @@ impl Key {
         &self.0
     }
 
-    /// The folders above it, if any, and its own name.
+    /// The key's parent folders, if any, and its file name.
     pub fn split(&self) -> (Option<&str>, &str) {
         match self.0.rsplit_once('/') {
             Some((folders, name)) => (Some(folders), name),

@@ -4,16 +4,16 @@ use rustix::fs::{AtFlags, Dir, FileType};
 
 use super::{Record, Result, Store, objects::is_file, open_folder};
 
-/// Which keys of a bucket are asked for.
+/// The parameters of a listing.
 #[derive(Debug, Clone, Default)]
 pub struct Query {
-    /// Only keys that begin so.
+    /// The prefix that listed keys must have.
     pub prefix: String,
-    /// Keys that have it behind the prefix are shown as one common prefix, up to its end.
+    /// Keys that contain the delimiter after the prefix are grouped into one common prefix.
     pub delimiter: Option<String>,
     /// Only keys above this one.
     pub after: Option<String>,
-    /// No key that begins so: a common prefix on the page before.
+    /// A common prefix of the previous page, whose keys are skipped.
     pub after_prefix: Option<String>,
     /// At most this many entries.
     pub limit: usize,
@@ -82,7 +82,7 @@ fn common_prefix<'a>(key: &'a str, prefix: &str, delimiter: &str) -> Option<&'a 
 struct Walk<'a> {
     query: &'a Query,
     stack: Vec<Level>,
-    /// Keys that begin so have been shown as a common prefix.
+    /// A common prefix that was already listed, whose keys are skipped.
     skip: Option<String>,
 }
 
@@ -123,7 +123,7 @@ impl<'a> Walk<'a> {
                             let names = names(&opened)?;
                             self.stack.push(Level { names, folder: opened.into(), path });
                         }
-                        // Gone, or replaced, since its name was read.
+                        // The folder was removed or replaced since its name was read.
                         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => {}
                         Err(error) => return Err(error.into()),
                     }

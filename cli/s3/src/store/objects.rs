@@ -11,7 +11,7 @@ use crate::digest::{self, Digester};
 /// Folders vanish when their last object does; a put that meets one that just vanished makes it again.
 const ATTEMPTS: usize = 16;
 
-/// What must hold of the object in place for a write to happen.
+/// The preconditions of a write.
 #[derive(Debug, Clone, Default)]
 pub struct Condition {
     /// There is no object of that key.

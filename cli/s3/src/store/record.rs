@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::{Key, Store};
 use crate::digest::{self, Checksums};
 
-/// What the caller said about an object and gets back with it.
+/// The headers that are stored with an object and returned with it.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Headers {
@@ -22,9 +22,9 @@ pub struct Headers {
     pub metadata: BTreeMap<String, String>,
 }
 
-/// What an object is besides its bytes.
+/// An object's metadata.
 ///
-/// It belongs to one file: that inode, of this size and time of change. A file that was replaced or edited by
+/// A record belongs to one file: that inode, of this size and time of change. A file that was replaced or edited by
 /// hand has no record any more, and gets an ETag made of its inode, size and time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Record {
@@ -40,7 +40,7 @@ pub struct Record {
     /// Whether `checksums` are those of the parts' checksums.
     #[serde(default)]
     pub composite: bool,
-    /// 0 unless it was uploaded in parts.
+    /// The number of parts; 0 unless the object came from a multipart upload.
     #[serde(default)]
     pub parts: usize,
     /// The upload that made it, if one did.
@@ -68,7 +68,7 @@ impl Record {
         record
     }
 
-    /// Whether it is about the file as it is now.
+    /// Whether the record describes the file as it is now.
     fn matches(&self, stat: &Stat) -> bool {
         self.inode == stat.st_ino && self.size == stat.st_size as u64 && self.modified_ns == modified_ns(stat)
     }
@@ -87,8 +87,8 @@ impl Store {
         written.filter(|record| record.matches(stat)).unwrap_or_else(|| Record::by_hand(stat))
     }
 
-    /// Written before the file gets its name, so that no reader meets the object without it. It is named after
-    /// the inode, so that the record of the file in place stays until that is replaced.
+    /// Writes the record. This precedes the file's rename, so that no reader finds the object without it. Records are
+    /// named after the inode, so the old file keeps its record until it is replaced.
     pub(super) fn write_record(&self, bucket: &str, key: &Key, record: &Record) -> std::io::Result<()> {
         let folder = self.private("records").join(bucket);
         std::fs::create_dir_all(&folder)?;

@@ -95,7 +95,7 @@ impl Drop for Spooled {
 
 fn remove(store: &Store, name: Option<String>) {
     if let Some(name) = name {
-        // What can't be removed now goes at the next start.
+        // A file that can't be removed now is removed at the next start.
         let _ = rustix::fs::unlinkat(&store.temporary_directory, name, AtFlags::empty());
     }
 }

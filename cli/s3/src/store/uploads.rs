@@ -15,7 +15,7 @@ use crate::digest::{self, Checksums, Digester, Digests};
 
 /// Parts but the last are at least this long, as on S3, so that what runs here runs there.
 const MIN_PART_BYTES: u64 = 5 << 20;
-/// How long a repeated completion is answered.
+/// The period during which a repeated completion is answered.
 const REMEMBERED: Duration = Duration::from_secs(24 * 3600);
 
 /// An unfinished multipart upload.
@@ -27,7 +27,7 @@ pub struct Upload {
     /// Milliseconds since 1970.
     pub initiated_ms: u64,
     pub headers: Headers,
-    /// As the caller named them.
+    /// The checksum settings, as the caller named them.
     pub checksum_algorithm: Option<String>,
     pub checksum_type: Option<String>,
 }
@@ -45,7 +45,7 @@ pub struct Part {
     file: String,
 }
 
-/// What a caller says when it completes an upload.
+/// A request to complete an upload.
 #[derive(Debug, Default)]
 pub struct Completion {
     /// Number, ETag and checksums of each part.
@@ -179,7 +179,7 @@ impl Store {
         }
         let upload = self.upload(bucket, key.as_str(), id)?;
         let record = match self.open_object(bucket, key) {
-            // Killed after the rename: the object is there, only the upload isn't forgotten.
+            // A crash came after the rename: the object exists, but the upload was not removed.
             Ok(object) if object.record.upload.as_deref() == Some(id) => object.record,
             _ => self.join(&upload, key, completion)?,
         };
@@ -295,7 +295,7 @@ impl Store {
     }
 }
 
-/// As S3 makes it: the MD5 of the parts' MD5s, and their number.
+/// The ETag of a multipart object, as on S3: the MD5 of the parts' MD5s, and their number.
 fn joined_etag(parts: &[Part]) -> String {
     let sums: Vec<u8> = parts.iter().flat_map(|part| digest::unhex(&part.etag).unwrap_or_default()).collect();
     format!("{}-{}", digest::hex(&digest::md5(&sums)), parts.len())

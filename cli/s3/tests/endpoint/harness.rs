@@ -70,7 +70,7 @@ impl Victim {
         Self { process, client: client(address.unwrap(), SECRET_KEY) }
     }
 
-    /// SIGKILL.
+    /// Kills the process with SIGKILL.
     pub fn kill(mut self) {
         self.process.kill().unwrap();
         self.process.wait().unwrap();

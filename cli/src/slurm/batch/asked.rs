@@ -31,18 +31,18 @@ pub struct Asked {
     pub options: Options,
     /// The script's directory, redirections and signals.
     pub surroundings: Surroundings,
-    /// What of its submitter's environment it gets.
+    /// The submitter's environment variables that the job inherits.
     pub export: Export,
     /// The number of processes, if one was requested.
     pub processes: Option<u64>,
 }
 
-/// Where the output goes unless a file is named.
+/// The default destination of the output.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Streams {
-    /// Into `slurm-42.out`.
+    /// The file `slurm-42.out`.
     Files,
-    /// Into the grid's log, where whoever submitted the job reads it.
+    /// The grid's log, which is mirrored to the submitter.
     Mirrored,
 }
 
@@ -86,7 +86,7 @@ fn read<T>(given: &mut Given, name: &str, parse: impl Fn(&str) -> Result<T, Malf
     value.map_err(|problem| Failure::usage("", format!("Invalid --{name} specification: {problem}")))
 }
 
-/// How large a task of the grid is: all processes of a job are on one machine. Returns their number, if one was given.
+/// Sets the task's resources: all processes of a job are on one machine. Returns their number, if one was given.
 fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failure> {
     if let Some(nodes) = given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
         return Err(Failure::usage("", format!("--nodes={nodes}: a job is on one machine here"))
@@ -104,7 +104,7 @@ fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failur
             given.decline("mem=0");
             None
         }
-        // No shell fits into that. Snakemake asks for it for arrays whose rules name no memory.
+        // No shell fits into 1 MiB. Snakemake asks for it for arrays whose rules name no memory.
         Some(Some(1)) => {
             given.decline("mem=1");
             None
@@ -123,7 +123,7 @@ fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failur
     Ok(tasks)
 }
 
-/// When and where tasks run.
+/// Sets the options that decide when and where tasks run.
 fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
     if let Some(begin) = given.take("begin").filter(|begin| begin != "now") {
         return Err(Failure::usage("", format!("--begin={begin}: jobs can't be made to wait for a time here"))

@@ -12,7 +12,7 @@ pub struct Script {
     pub name: String,
     /// The content that is run.
     pub body: Vec<u8>,
-    /// Its arguments.
+    /// The script's arguments.
     pub arguments: Vec<String>,
 }
 

@@ -30,7 +30,7 @@ pub fn run(step: &Step) -> Result<u8, Failure> {
     runtime.block_on(wait(step, warning))
 }
 
-/// What a process gets before the time limit, and when.
+/// The signal that processes get before the time limit, and its timing.
 fn warning() -> Option<(Signal, Duration)> {
     let asked = slurm::signal(&std::env::var(SIGNAL).ok()?).ok()?;
     let deadline: u64 = std::env::var("MILLGRID_DEADLINE").ok()?.parse().ok()?;
@@ -110,7 +110,7 @@ async fn wait(step: &Step, warning: Option<(Signal, Duration)>) -> Result<u8, Fa
     Ok(code)
 }
 
-/// Sends a signal to whoever still runs.
+/// Sends a signal to the processes that still run.
 fn tell(running: &[Option<Pid>], signal: Signal) {
     for process in running.iter().flatten() {
         // The error for a process that has just exited is harmless.
@@ -140,7 +140,7 @@ fn not_started(step: &Step, error: &io::Error) -> u8 {
     error.raw_os_error().and_then(|code| u8::try_from(code).ok()).unwrap_or(1)
 }
 
-/// What a process writes, and where it goes with the process's number in front.
+/// A process's output pipes, each with the destination of its labelled lines.
 pub type Labelled = Vec<(PipeReader, Box<dyn Write + Send>)>;
 
 /// Gives a process its files.

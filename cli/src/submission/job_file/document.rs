@@ -14,7 +14,7 @@ use crate::{
     grammar::{Malformed, words},
 };
 
-/// The text of a file, and what it is called.
+/// The text and the name of a file.
 #[derive(Debug, Clone, Copy)]
 pub struct Document<'t> {
     /// The file's name as the user gave it.
@@ -24,7 +24,7 @@ pub struct Document<'t> {
 }
 
 impl<'t> Document<'t> {
-    /// Parses it.
+    /// Parses the text as TOML.
     pub fn parse(self) -> Result<Spanned<DeTable<'t>>, Failure> {
         DeTable::parse(self.text).map_err(|error| {
             let span = error.span().unwrap_or(0..0);
@@ -49,9 +49,9 @@ impl<'t> Document<'t> {
 /// A value, its name from its table on, and what fills in its placeholders.
 #[derive(Debug, Clone)]
 pub struct Field<'d> {
-    /// Where it stands.
+    /// The document that contains the value.
     pub document: Document<'d>,
-    /// e.g. `resources.mem`.
+    /// The dotted name, e.g. `resources.mem`.
     pub name: String,
     /// The value itself.
     pub value: &'d Spanned<DeValue<'d>>,
@@ -147,7 +147,7 @@ impl<'d> Field<'d> {
 pub struct Entry<'d> {
     /// The key as it reads.
     pub key: &'d str,
-    /// Where the key stands.
+    /// The key's position in the file.
     pub span: Range<usize>,
     /// The value.
     pub field: Field<'d>,
@@ -174,7 +174,7 @@ pub fn unknown(document: Document<'_>, name: &str, key: &str, span: &Range<usize
     })
 }
 
-/// What a value is, for a message.
+/// The name of a value's type, for a message.
 pub fn kind(value: &DeValue<'_>) -> &'static str {
     match value {
         DeValue::String(_) => "a text",

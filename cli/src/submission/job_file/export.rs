@@ -14,7 +14,7 @@ use crate::{
     view::worker::cpus,
 };
 
-/// Fields of a file, one a line; what says nothing is left out.
+/// Fields of a file, one a line; empty values are left out.
 #[derive(Default)]
 struct Lines(Vec<String>);
 
@@ -117,7 +117,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     Ok(lines.0.join("\n") + "\n")
 }
 
-/// What stands more than once under a key becomes a list.
+/// Groups values by key; those of a repeated key become a list.
 fn grouped(entries: impl Iterator<Item = (String, Value)>) -> InlineTable {
     let mut values = BTreeMap::<String, Vec<Value>>::new();
     entries.for_each(|(key, value)| values.entry(key).or_default().push(value));
@@ -146,7 +146,7 @@ fn resources(asked: &Resources) -> InlineTable {
     table
 }
 
-/// As on the command line.
+/// A constraint in the syntax of the command line.
 fn constraint(one: &Constraint) -> String {
     let sign = if one.negated { "!" } else { "" };
     match one.values.as_slice() {

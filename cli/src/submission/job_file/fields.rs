@@ -20,7 +20,7 @@ use crate::{
     submission::{image, options::Options},
 };
 
-/// What may stand at the top, in `[defaults]` and in a job.
+/// The fields that are allowed at the top, in `[defaults]` and in a job.
 pub const SHARED: [&str; 29] = [
     "queue",
     "labels",
@@ -141,7 +141,7 @@ fn set_resources(options: &mut Options, field: &Field<'_>) -> Result<(), Failure
     Ok(())
 }
 
-/// Other resources, whole: what isn't named is as by default.
+/// Parses an alternative set of resources; omitted ones have their defaults.
 fn alternative(field: &Field<'_>) -> Result<Resources, Failure> {
     let mut options = Options::default();
     if let DeValue::Array(_) = field.value.get_ref() {

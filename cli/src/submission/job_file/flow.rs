@@ -1,4 +1,4 @@
-//! Which job of a file waits for which, and in what order they are submitted.
+//! The dependencies among a file's jobs, and their order of submission.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -103,7 +103,7 @@ fn circle(waits: &[Vec<(usize, After<'_>)>], left: &[usize]) -> Failure {
     }
 }
 
-/// As `--after` and its kind do.
+/// Adds a dependency, as `--after` and its variants do.
 fn wait_for(options: &mut Options, job: JobRef, after: &After<'_>) {
     match after.condition {
         DependencyCondition::Any => options.after_any.push(job),

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// What only a job has.
+/// The fields that are allowed only in a job.
 pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "after"];
 const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
@@ -57,17 +57,17 @@ const WORDS: [(&str, &str); 25] = [
 
 /// A job of the file, before command-line options are applied.
 pub struct Job<'d> {
-    /// Its name within the file.
+    /// The job's name within the file.
     pub id: Option<&'d str>,
-    /// What it asks for.
+    /// The job's options.
     pub options: Options,
     /// The script, if the job has one instead of a command.
     pub script: Option<Script>,
     /// The command, or the script's arguments.
     pub command: Vec<String>,
-    /// What it waits for.
+    /// The job's dependencies.
     pub after: Vec<After<'d>>,
-    /// Where all this stands.
+    /// The positions of the job's fields in the file.
     pub place: JobTables<'d>,
 }
 
@@ -75,15 +75,15 @@ pub struct Job<'d> {
 pub struct After<'d> {
     /// An id or a number.
     pub job: &'d str,
-    /// Where it stands.
+    /// The field that declares the dependency.
     pub field: Field<'d>,
-    /// Which end it needs.
+    /// The required outcome of the other job.
     pub condition: DependencyCondition,
     /// The accepted exit codes, for the condition `EXIT_CODE`.
     pub exit_codes: Vec<u32>,
 }
 
-/// Where the fields of a job stand.
+/// The positions of the job's fields in the file.
 pub struct JobTables<'d> {
     job: Field<'d>,
     /// The job's own entries, then the shared ones.
@@ -186,7 +186,7 @@ fn words(field: &Field<'_>) -> Result<Vec<String>, Failure> {
     Ok(words)
 }
 
-/// Its text, which is sent as it is, or `{ file = "job.sh" }`.
+/// Reads a script: inline text, which is sent as it is, or `{ file = "job.sh" }`.
 fn read_script(field: &Field<'_>, id: Option<&str>, folder: &Path) -> Result<Script, Failure> {
     let in_place = |failure: Failure| failure.in_file(|_| field.place(), str::to_owned);
     match field.value.get_ref() {

@@ -87,7 +87,7 @@ fn jobs_are_submitted_behind_what_they_wait_for() {
     assert_eq!(flow.jobs[0].spec.after[0].job_id, 41);
 }
 
-/// What a file of one job says, and whether parser and schema take it.
+/// Test cases: the fields of a job, and whether parser and schema accept them.
 const FIELDS: &str = include_str!("cases.txt");
 
 #[test]
@@ -300,7 +300,7 @@ proptest! {
         let flow = read_text(&text, &[]).map_err(|failure| TestCaseError::fail(format!("{failure}\n{text}")))?;
         let mut built = flow.jobs.into_iter().next().unwrap();
         built.spec.after.sort_by_key(|one| (one.condition, one.job_id));
-        // What only the grid has is named by the job's number.
+        // Rows and files that only the grid has are named by the job's number.
         let expected = Former {
             rows: spec.array.as_ref().is_some_and(|array| array.rows.is_some()).then_some(42),
             files: spec.files.iter().map(|file| (42, file.path.clone())).collect(),

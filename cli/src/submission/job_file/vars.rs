@@ -14,12 +14,12 @@ pub struct Vars {
 }
 
 impl Vars {
-    /// Adds one, or replaces it.
+    /// Adds or replaces a variable.
     pub fn set(&mut self, name: &str, value: String) {
         self.values.insert(name.to_owned(), value);
     }
 
-    /// Whether a text has asked for it.
+    /// Whether any text has used the variable.
     pub fn was_used(&self, name: &str) -> bool {
         self.used.borrow().contains(name)
     }

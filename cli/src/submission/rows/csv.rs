@@ -45,7 +45,7 @@ pub(super) fn read(input: Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Res
 }
 
 struct Header {
-    /// None for one without a name, such as the index that pandas writes: it is left out.
+    /// The columns' names. An unnamed column, such as the index that pandas writes, is `None` and left out.
     columns: Vec<Option<String>>,
 }
 
@@ -133,7 +133,7 @@ impl Records {
             return Ok(false);
         }
         if is_open {
-            // Nothing ends it, so that it has all newlines up to here.
+            // The unclosed field contains all newlines up to here.
             let line = self.reader.position().line() - newlines(record);
             let problem = format!("{}:{line}: a quote is opened here and never closed", self.name);
             return Err(Failure::usage("each-csv", problem)
@@ -158,7 +158,7 @@ impl Records {
         }
     }
 
-    /// Where the row begins that was read last.
+    /// The line on which the last row that was read begins.
     fn line_of(&self, record: &StringRecord) -> u64 {
         let behind = self.reader.position().line() - newlines(record);
         if self.dos { behind } else { behind.saturating_sub(1).max(1) }
@@ -193,7 +193,7 @@ fn newlines(record: &StringRecord) -> u64 {
 struct Bounded {
     content: Chain<Box<dyn BufRead>, &'static [u8]>,
     read: u64,
-    /// Where the row begins that is read now.
+    /// The offset at which the current row begins.
     begun: Rc<Cell<u64>>,
 }
 

@@ -1,4 +1,4 @@
-//! Where rows come from: options of the command line, and what they come to.
+//! The sources of rows, and the options that select them.
 
 use std::path::{Path, PathBuf};
 
@@ -30,7 +30,7 @@ pub struct Sweeping {
 }
 
 impl Sweeping {
-    /// Whether any of them says what the tasks are.
+    /// Whether any of these options names a source of rows.
     pub fn is_given(&self) -> bool {
         self.each_csv.is_some() || self.each_jsonl.is_some() || !self.sweep.is_empty() || self.rows_of.is_some()
     }
@@ -47,7 +47,7 @@ pub enum Source {
     Jsonl(PathBuf),
     /// `--sweep`.
     Sweep {
-        /// The first varies slowest.
+        /// The parameters; the first varies slowest.
         axes: Vec<Axis>,
         /// Pairs instead of combinations.
         zip: bool,
@@ -89,7 +89,7 @@ impl Source {
         }
     }
 
-    /// Whether it is what comes from stdin.
+    /// Whether the rows come from stdin.
     pub fn is_stdin(&self) -> bool {
         match self {
             Self::Lines(file) | Self::Csv(file) | Self::Jsonl(file) => file == Path::new("-"),

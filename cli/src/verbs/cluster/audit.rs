@@ -7,7 +7,7 @@ use proto::v1::{ReadAuditRequest, cluster_service_client::ClusterServiceClient};
 
 use crate::{failure::Failure, globals::Format, output::Part, scope::Scope, view::audit::Action};
 
-/// Shows who did what.
+/// Shows the audit log.
 pub async fn run(since: Option<Duration>, owner: String, scope: &Scope) -> Result<(), Failure> {
     let since = since.map(|span| SystemTime::now() - span).and_then(|time| time.duration_since(UNIX_EPOCH).ok());
     let since = since.map(|since| prost_types::Timestamp { seconds: since.as_secs() as i64, nanos: 0 });

@@ -156,7 +156,7 @@ mod tests {
         // A bootstrap that was cut short goes on.
         check(&[member(1, "x", &[1, 2]), member(2, "", &[])], Ok(Some("x")));
         check(&[member(1, "x", &[]), member(2, "", &[])], Ok(Some("x")));
-        // The first has a new disk, and the second knows the old one.
+        // The first member has a new disk, and the second still knows the old disk.
         check(&[member(11, "", &[]), member(2, "x", &[1, 2, 3]), member(3, "x", &[1, 2, 3])], Err("already"));
         check(&[member(1, "x", &[]), member(2, "y", &[])], Err("already"));
         let lost = Member { lost_cluster_id: "x".to_owned(), ..member(1, "", &[]) };

@@ -1,4 +1,4 @@
-//! What this machine has of AWS: the instance metadata service, an identity, and S3.
+//! Checks of this machine's access to AWS: the instance metadata service, an identity, and S3.
 //!
 //! Jobs can be submitted without any of them, so only a check that was asked for can be wrong.
 

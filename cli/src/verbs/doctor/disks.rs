@@ -7,9 +7,9 @@ use proto::v1::ClusterStatus;
 
 use crate::view::finding::Finding;
 
-/// Less is spoken of. A leader refuses new jobs at a quarter of this.
+/// Less free space gets a warning. A leader refuses new jobs at a quarter of this.
 const LITTLE_BYTES: u64 = 1 << 30;
-/// Where the image's coordinator and worker keep their state.
+/// The folders in which the image's coordinator and worker keep their state.
 const STATE_FOLDERS: [&str; 2] = ["/var/lib/millgrid", "/var/lib/millgrid-worker"];
 
 /// The fullest disk of the coordinators that answer.

@@ -1,4 +1,4 @@
-//! What stands between this machine and the coordinators: a load balancer, and whatever drops idle connections.
+//! Checks of the route to the coordinators: a load balancer, and middleboxes that drop idle connections.
 
 use std::{collections::BTreeSet, time::Duration};
 
@@ -18,7 +18,7 @@ const PROBES: usize = 24;
 /// waits 5 s for a handshake.
 const SILENCE: Duration = Duration::from_secs(3);
 
-/// Which coordinators an endpoint leads to; `None` if it is the address of one.
+/// The check of which coordinators an endpoint leads to; `None` if it is a coordinator's own address.
 pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Finding> {
     let first = ask(settings, endpoint).await.ok().filter(|member| host_of(&member.address) != host_of(endpoint))?;
     let (name, mut reached) = ("load balancer", BTreeSet::from([first.name]));

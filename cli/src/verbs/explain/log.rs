@@ -1,4 +1,4 @@
-//! What a failed attempt wrote last.
+//! The tail of a failed attempt's log.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use crate::tail;
 
 /// Lines of both streams together.
 const LINES: usize = 20;
-/// Of these, what standard output gets in any case.
+/// The lines that are reserved for standard output.
 const LEAST_OF_STDOUT: usize = 5;
 /// A log that can't be read by then is left out: the explanation is what was asked for.
 const PATIENCE: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use proto::v1::{self, ListJobsRequest};
 
 use crate::{failure::Failure, scope::Scope, view::cost::Sum};
 
-/// What the jobs of one sum have in common.
+/// The key by which jobs are grouped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum By {
     Owner,

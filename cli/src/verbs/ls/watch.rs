@@ -24,7 +24,7 @@ use crate::{
 
 /// The interval between redraws of the table.
 const FRAME: Duration = Duration::from_millis(250);
-/// Between two checks that the grid answers: a stream without changes looks like one that is being reopened.
+/// The interval between checks that the grid answers: a quiet stream looks like one that is being reopened.
 const PROBE: Duration = Duration::from_secs(3);
 /// Most jobs whose last line is remembered.
 const REMEMBERED: usize = 1_000_000;
@@ -77,7 +77,7 @@ async fn draw(board: &RefCell<Board>, heard: &Cell<Instant>, output: Formatter) 
         let frame: String =
             table.lines().take(room + 1).chain([&*status]).flat_map(|line| ["\x1b[2K", line, "\n"]).collect();
         if frame != drawn {
-            // What was on the screen before is scrolled away, not overwritten.
+            // The screen's earlier content is scrolled away, not overwritten.
             let scroll = "\n".repeat(if drawn.is_empty() { size.lines } else { 0 });
             let mut out = std::io::stdout().lock();
             write!(out, "{scroll}\x1b[H{frame}\x1b[J")?;
@@ -106,7 +106,7 @@ async fn lines(grid: &client::Grid, filter: &ListJobsRequest, limit: usize, mut 
             jobs.iter().for_each(|job| _ = missing.remove(&job.id));
             write(&mut written, &jobs)?;
         }
-        // These left the list while changes were lost.
+        // These jobs left the list while changes were lost.
         for job_id in missing {
             match grid.jobs().get(GetJobRequest { job_id, last: false }).await {
                 Err(error) if error.code() == tonic::Code::NotFound => _ = written.0.remove(&job_id),

@@ -13,7 +13,7 @@ const GAP: f64 = 50.0;
 /// One colour for each outcome, distinguishable with colour blindness too.
 const COLOURS: [&str; 2] = ["#0b7285", "#e8590c"];
 
-/// What is drawn of each moment.
+/// The quantity that is plotted for each sample.
 type Value = fn(&Moment) -> u64;
 
 /// Draws these outcomes above one another, each with its name.

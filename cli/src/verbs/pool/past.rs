@@ -10,11 +10,11 @@ use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListTasksRequest, Reso
 
 use crate::{failure::Failure, view::times};
 
-/// Jobs that are read, the newest.
+/// The most jobs that are read, newest first.
 const JOBS: usize = 10_000;
 /// Jobs that are asked for at one time.
 const AT_ONCE: usize = 16;
-/// What a task has that asks for nothing.
+/// The default cpu request of a task.
 const ONE_CPU_MILLI: u64 = 1_000;
 
 /// Jobs that were submitted within this time and have ended, with what they asked for and how long their tasks ran.

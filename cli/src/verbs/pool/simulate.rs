@@ -21,7 +21,7 @@ use crate::{
 
 /// Bytes of a trace's file.
 const TRACE_BYTES: usize = 256 << 20;
-/// Where nothing is said of memory, machines have enough of it.
+/// The default memory of a machine, large enough for any task.
 const ENOUGH_MIB: u64 = u32::MAX as u64;
 const MAX: u32 = 50;
 const CPU_MILLI: u64 = 4_000;
@@ -80,7 +80,7 @@ pub struct Args {
     chart: Option<PathBuf>,
 }
 
-/// Plays a trace, and shows what came of it.
+/// Simulates a trace, and shows the result.
 pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let pool = match &args.pool {
         // The options describe the pool, so the grid is not asked.

@@ -1,4 +1,4 @@
-//! What can be set of a queue.
+//! The options that configure a queue.
 
 use proto::v1::{Placement, QueueSettings, QuotaSettings};
 

@@ -1,4 +1,4 @@
-//! What keeps the model of `top` current: streams for jobs and logs, repeated reads for the rest.
+//! The feeds that keep the model of `top` current: streams for jobs and logs, repeated reads for the rest.
 
 use std::{cell::RefCell, convert::Infallible, time::Duration};
 

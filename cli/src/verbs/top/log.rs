@@ -55,7 +55,7 @@ impl Log {
         self.push(format!("-- {text} --"));
     }
 
-    /// Oldest first.
+    /// The lines, oldest first.
     pub fn lines(&self) -> Vec<&str> {
         let open = self.open.iter().map(|(line, _)| line).filter(|line| !line.is_empty());
         self.whole.iter().chain(open).map(String::as_str).collect()

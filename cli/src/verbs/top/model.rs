@@ -1,4 +1,4 @@
-//! What `top` knows and where its user is.
+//! The state of `top`: the grid's data and the user's position.
 
 use std::cell::Cell;
 
@@ -28,10 +28,10 @@ pub enum Tab {
 }
 
 impl Tab {
-    /// In the order of their keys.
+    /// The tabs, in the order of their keys.
     pub const ALL: [Self; 4] = [Self::Jobs, Self::Queues, Self::Workers, Self::Pools];
 
-    /// Its word on the screen.
+    /// The tab's label.
     pub fn name(self) -> &'static str {
         ["Jobs", "Queues", "Workers", "Pools"][self as usize]
     }
@@ -71,17 +71,17 @@ pub struct Model {
     pub more_tasks: bool,
     pub log: Log,
 
-    /// When the grid last answered, and the warning if that is long ago.
+    /// The time of the grid's last answer, and the warning if that is long ago.
     pub heard: Option<Instant>,
     pub silence: Option<String>,
-    /// Why what is opened can't be shown.
+    /// The reason why the opened job or log can't be shown.
     pub refusal: Option<String>,
-    /// Set by each change, cleared by whoever draws.
+    /// Whether the screen needs a redraw: each change sets the flag, and drawing clears it.
     pub changed: bool,
 }
 
 impl Model {
-    /// Takes in how the grid stands.
+    /// Updates the queues, workers and pools.
     pub fn set_grid(&mut self, queues: &[v1::Queue], workers: &[v1::Worker], pools: &[v1::Pool]) {
         let (running, queued) = queues.iter().fold((0, 0), |sum, queue| (sum.0 + queue.running, sum.1 + queue.queued));
         let all = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli).sum();
@@ -92,7 +92,7 @@ impl Model {
         (self.heard, self.changed) = (Some(Instant::now()), true);
     }
 
-    /// Takes in how the opened job stands.
+    /// Updates the opened job and its tasks.
     pub fn set_job(&mut self, job: v1::Job, tasks: &[v1::Task], more: bool) {
         self.tasks = Table::of(tasks.iter().map(|task| view::task::Task::new(task, false)));
         (self.job, self.more_tasks, self.refusal, self.changed) = (Some(job), more, None, true);

@@ -1,4 +1,4 @@
-//! The examples that let somebody in or put them out: by a token, a certified provider, and a stand-in for AWS STS.
+//! The examples that log in, log out and revoke: by a token, a certified provider, and a stand-in for AWS STS.
 
 use std::{
     fs,

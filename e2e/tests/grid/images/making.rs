@@ -15,7 +15,7 @@ use crate::SOON;
 pub const PROGRAMS: &str = "programs='/bin/sh /bin/cat /bin/sleep /usr/bin/id'
     cp -L --parents $programs $(ldd $programs | grep -o '/[^ ]* ' | sort -u) .";
 pub const CREDENTIALS: &str = "ann:hunter2";
-/// The same, by bcrypt.
+/// The same credentials, hashed with bcrypt.
 const HTPASSWD: &str = "ann:$2y$04$abcdefghijklmnopqrstuuV3duMsC0HpUex6N9qapiuOHHWkwRXVm";
 const MANIFEST: &str = "application/vnd.oci.image.manifest.v1+json";
 const ARCHITECTURE: &str = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
@@ -129,7 +129,7 @@ impl Registry {
         format!("{}/lab/debian:{tag}", self.host)
     }
 
-    /// How often a blob was downloaded.
+    /// The number of downloads of a blob.
     pub fn downloads(&self, blob: &Value) -> usize {
         let request = format!("GET /v2/lab/debian/blobs/{} HTTP/1.1\" 200", e2e::text(blob, "digest"));
         fs::read_to_string(&self.log).unwrap().matches(&request).count()

@@ -43,7 +43,7 @@ fn a_kill_at_any_stage_leaves_one_end_and_nothing_else() {
         });
         let keeper = whole(&grid.process("worker-1-keeper"), "pid") as u32;
 
-        // Each of the others is held at its stage by the server that it waits for.
+        // Each other task is held at its stage by the server that it waits for.
         grid.put(&format!("in/{runs}"), "input");
         grid.dev("pause", &["s3"]).ok();
         let downloads = submit(&[out, &format!("--in=s3://dev/in/{runs}:input")], "grep input input");

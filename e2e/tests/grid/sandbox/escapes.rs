@@ -42,7 +42,7 @@ fn try_to_get_out() {
     let port = metadata.local_addr().unwrap().port();
     let _outside = UnixListener::bind_addr(&SocketAddr::from_abstract_name("outside").unwrap()).unwrap();
     let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
-    // Outside the folders that a sandbox has for itself.
+    // This folder is outside the folders that a sandbox has for itself.
     let of_machine = tempfile::tempdir_in("/var/lib").unwrap();
     let shown = of_machine.path().display();
     let [tools, shared] = ["tools", "shared"].map(|name| grid.file(name).display().to_string());

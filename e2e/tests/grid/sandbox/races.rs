@@ -10,7 +10,7 @@ use crate::EXPIRY;
 #[test]
 fn renames_during_streaming_and_saving_carry_nothing_out() {
     let Some(grid) = Grid::start_sandboxed(Options { workers: 1, cpus: 1, ..Options::default() }) else { return };
-    // Anybody may read it, so the task's user doesn't protect it.
+    // The file is world-readable, so the task's user doesn't protect it.
     fs::write(grid.file("file"), "SECRET\n").unwrap();
     let attack = format!(
         "echo public > res/file; echo public > res/calm; ln -s {0} folder; ln -s {0}/file link; mkfifo pipe

@@ -43,7 +43,7 @@ fn keyword_takes(root: &Value, schema: &Map<String, Value>, (keyword, rule): (&s
             let mut others = object.iter().filter(|(key, _)| !known(schema, key));
             others.all(|(_, one)| takes(rule, one))
         }),
-        // Beside a reference alone, which has `properties` itself.
+        // This keyword is supported only beside a reference that has `properties` itself.
         "unevaluatedProperties" => {
             let shared = schema.get("$ref").map(|path| referred(root, path).as_object().unwrap());
             let known = |key: &str| known(schema, key) || shared.is_some_and(|shared| known(shared, key));
