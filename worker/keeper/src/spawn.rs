@@ -233,12 +233,15 @@ unsafe fn hand_down(file: c_int, number: c_int) -> bool {
 /// Executes the first candidate that loads, as execvp does. Returns the error number if none does.
 unsafe fn execute(prepared: &Prepared) -> c_int {
     let (arguments, environment) = (prepared.arguments.pointers(), prepared.environment.pointers());
+    let is_path = prepared.command().contains(&b'/');
     let mut forbidden = false;
     for program in &prepared.programs {
         // SAFETY: null-terminated arrays of null-terminated strings.
         unsafe { libc::execve(program.as_ptr(), arguments.as_ptr(), environment.as_ptr()) };
         match errno() {
-            libc::EACCES => forbidden = true,
+            // A folder of the PATH that the task's user can't search holds no program, as in a shell.
+            // SAFETY: a null-terminated path.
+            libc::EACCES => forbidden |= is_path || unsafe { libc::access(program.as_ptr(), libc::F_OK) } == 0,
             libc::ENOENT | libc::ENOTDIR | libc::ESTALE | libc::ENODEV | libc::ETIMEDOUT => {}
             // SAFETY: as this function.
             libc::ENOEXEC => return unsafe { execute_by_shell(program, arguments, environment) },

@@ -157,3 +157,17 @@ fn a_chain_goes_on_in_one_sandbox_behind_tasks_that_get_no_process() {
     assert_eq!(ends, [End::ExitCode, End::CommandNotExecutable, End::ExitCode, End::ExitCode]);
     assert_eq!([1, 3, 4].map(|job| stdout(&keeper, job)), ["2\n", "3\n", "4\n"]);
 }
+
+#[test]
+fn a_closed_folder_on_the_path_does_not_make_a_missing_program_forbidden() {
+    use std::os::unix::fs::DirBuilderExt;
+    let Some(mut keeper) = start() else { return };
+    let closed = keeper.directory().join("closed");
+    fs::DirBuilder::new().mode(0o700).create(&closed).unwrap();
+    for (job, program, end) in [(1, "absent", End::CommandNotFound), (2, "passwd", End::CommandNotExecutable)] {
+        let env = vec![format!("PATH={}:/etc", closed.display()).into()];
+        let order = Spawn { room: room(&keeper, USER + 42), env, ..spawn(&keeper, job, &[program]) };
+        keeper.send([Message::Spawn(order)]);
+        assert_eq!(keeper.exited(key(job)).end(), end, "{program}");
+    }
+}
