@@ -3,7 +3,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, env, error::Error, fs, path::PathBuf};
 
-use prost_types::{FileDescriptorProto, FileDescriptorSet};
+use prost_types::{FieldDescriptorProto, FileDescriptorProto, FileDescriptorSet};
 
 const FILES: [&str; 12] = [
     "millgrid/v1/spec.proto",
@@ -50,15 +50,25 @@ fn methods(descriptors: &FileDescriptorSet) -> Result<String, String> {
             rows += &format!("\"/millgrid.v1.{}/{}\" {call} -> {answer};\n", service.name(), method.name());
         }
     }
-    Ok(format!("methods! {{\n{rows}[{}] }}", answers.into_values().collect::<Vec<_>>().join(" ")))
+    let numbers: String =
+        fields(descriptors, "CallRequest").map(|(field, call)| format!("{} {call} ", field.number())).collect();
+    Ok(format!("methods! {{\n{rows}[{}] [{numbers}] }}", answers.into_values().collect::<Vec<_>>().join(" ")))
 }
 
 /// The Rust names of the variants in a message's `oneof`, by the type that each carries.
 fn variants<'a>(descriptors: &'a FileDescriptorSet, name: &str) -> BTreeMap<&'a str, String> {
+    fields(descriptors, name).map(|(field, variant)| (field.type_name(), variant)).collect()
+}
+
+/// The fields of a message's `oneof`, each with the Rust name of its variant.
+fn fields<'a>(
+    descriptors: &'a FileDescriptorSet,
+    name: &str,
+) -> impl Iterator<Item = (&'a FieldDescriptorProto, String)> {
     let messages = descriptors.file.iter().flat_map(|file| &file.message_type);
-    let fields = messages.filter(|message| message.name() == name).flat_map(|message| &message.field);
+    let fields = messages.filter(move |message| message.name() == name).flat_map(|message| &message.field);
     let capital = |word: &str| word[..1].to_uppercase() + &word[1..];
-    fields.map(|field| (field.type_name(), field.name().split('_').map(capital).collect::<String>())).collect()
+    fields.map(move |field| (field, field.name().split('_').map(capital).collect()))
 }
 
 /// The table of `src/skew.rs`.

@@ -6,9 +6,9 @@ use prost::{DecodeError, EncodeError, Message};
 
 use crate::internal::{call_request::Request, call_response::Response};
 
-/// Reads rows of `"path" Call -> Answer;`, and behind them all kinds of answers.
+/// Reads rows of `"path" Call -> Answer;`, then all kinds of answers, then all calls behind their numbers.
 macro_rules! methods {
-    ($($path:literal $call:ident -> $answer:ident;)* [$($kind:ident)*]) => {
+    ($($path:literal $call:ident -> $answer:ident;)* [$($kind:ident)*] [$($number:literal $name:ident)*]) => {
         /// A method, by the name of its call.
         #[derive(Debug, Clone, Copy, PartialEq, Eq)]
         pub enum Method {
@@ -37,6 +37,14 @@ macro_rules! methods {
                     $((Self::$call, Response::$answer(message)) => Some(message.encoded_len()),)*
                     _ => None,
                 }
+            }
+        }
+
+        /// The name of the call that has this field number in `CallRequest`, such as `ListTasks`.
+        pub fn call_name(number: u32) -> Option<&'static str> {
+            match number {
+                $($number => Some(stringify!($name)),)*
+                _ => None,
             }
         }
 

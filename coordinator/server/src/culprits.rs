@@ -12,8 +12,7 @@ use std::{
 };
 
 use coordinator_core::refusal;
-use prost::Message as _;
-use proto::internal::{CallRequest, Caller, Culprit, Refusal, TaskCall, call_request};
+use proto::internal::{Caller, Culprit, Refusal, TaskCall, call_request};
 use proto::v1::Role;
 use tokio::sync::watch;
 
@@ -66,15 +65,8 @@ impl Asked {
 
     /// The method's name, e.g. `ListTasks`.
     pub fn method(&self) -> String {
-        // The field's key with a length of 0 decodes to an empty request of the same method.
-        let mut rest = &self.bytes[..];
-        let Ok(key) = prost::encoding::decode_varint(&mut rest) else { return String::new() };
-        let mut empty = Vec::new();
-        prost::encoding::encode_varint(key, &mut empty);
-        empty.push(0);
-        let request = CallRequest::decode(&empty[..]).ok().and_then(|empty| empty.request);
-        let text = request.map(|request| format!("{request:?}")).unwrap_or_default();
-        text.split('(').next().unwrap_or_default().to_owned()
+        let key = prost::encoding::decode_key(&mut &self.bytes[..]).ok();
+        key.and_then(|(number, _)| proto::methods::call_name(number)).unwrap_or_default().to_owned()
     }
 
     fn hash(&self) -> blake3::Hash {
@@ -186,6 +178,7 @@ pub fn refusal() -> Refusal {
 
 #[cfg(test)]
 mod tests {
+    use proto::internal::CallRequest;
     use proto::v1::{AttemptKey, CancelJobRequest, ListTasksRequest};
 
     use super::*;
