@@ -19,6 +19,9 @@ const REGION: &str = "us-east-1";
 /// Variables that name a service other than AWS's.
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 
+/// A future that is compiled here. An `async fn` is compiled anew in each crate that awaits it, with the SDK's code in it.
+pub(crate) type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+
 /// A program's own S3 settings; all else is found as the AWS SDK does.
 #[derive(Debug, Clone, Default)]
 pub struct Access {
@@ -62,8 +65,7 @@ pub fn network() -> SharedHttpClient {
 }
 
 /// The shared configuration of AWS SDK clients: region, credentials and HTTP client.
-pub fn load(access: Access) -> Pin<Box<dyn Future<Output = SdkConfig> + Send>> {
-    // Without the box, each program would compile the SDK's large loader anew.
+pub fn load(access: Access) -> Boxed<SdkConfig> {
     Box::pin(load_in_place(access))
 }
 
