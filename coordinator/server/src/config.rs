@@ -1,11 +1,10 @@
 //! The coordinator's configuration, from file, environment and flags. Each value is checked at start.
 
 mod check;
-mod keys;
 mod secret;
-mod sources;
 
 use std::{
+    ffi::OsString,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
@@ -19,7 +18,7 @@ use crate::issuing::{aws, oidc};
 
 pub use replication::Election;
 pub use secret::{Secret, SecretUrl};
-pub use sources::{Task, command, load};
+pub use settings::{coordinator::Task, log::LogFormat};
 
 /// The default address for load balancers' health checks.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);
@@ -132,13 +131,11 @@ pub struct EventBus {
     pub url: String,
 }
 
-/// The format of the process's log.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum LogFormat {
-    /// A line for people.
-    Text,
-    /// An object a line, for machines.
-    Json,
+/// Reads the task and the configuration as [`settings::coordinator::read`] does, and checks every value.
+pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
+    let read = settings::coordinator::read(line.into_iter().map(Into::into).collect());
+    let (task, keys) = read.map_err(|error| Invalid::Unreadable(error.to_string()))?;
+    Ok((task, check::check(keys)?))
 }
 
 /// An invalid configuration. The message names the key and the way out.

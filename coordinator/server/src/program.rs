@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use replication::DataDirectory;
 use sd_notify::NotifyState;
+use settings::log::{self, EnvFilter};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     signal::unix::{SignalKind, signal},
@@ -15,7 +16,7 @@ use tracing::{error, info, warn};
 use crate::{
     anew::{self, Begun, NotBegun},
     backups,
-    config::{self, Config, LogFormat, Task},
+    config::{self, Config, Task},
     ending::{Ending, Exit},
     issuing::Issuer,
     member::{Member, Running},
@@ -31,14 +32,14 @@ const MARK: Duration = Duration::from_secs(1);
 
 /// Runs the program, and ends the process.
 pub fn main() -> ! {
-    let (task, config) = match config::command(std::env::args_os()) {
+    let (task, config) = match config::load(std::env::args_os()) {
         Ok(command) => command,
         Err(invalid) => {
             eprintln!("millgrid-coordinator: {invalid}");
             std::process::exit(Exit::Configuration.code());
         }
     };
-    start_logging(&config);
+    log::start(EnvFilter::new(&config.log), config.log_format);
     abort_on_panic();
     if let Err(error) = keep_private(&config.data_dir) {
         let directory = config.data_dir.display();
@@ -195,15 +196,6 @@ async fn hand_over(running: &Running) {
     let other = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
     if timeout(HANDOVER, other).await.is_err() {
         info!("nobody took over in time");
-    }
-}
-
-fn start_logging(config: &Config) {
-    let filter = tracing_subscriber::EnvFilter::new(&config.log);
-    let builder = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr);
-    match config.log_format {
-        LogFormat::Text => builder.with_ansi(false).init(),
-        LogFormat::Json => builder.json().init(),
     }
 }
 

@@ -1,4 +1,4 @@
-//! The configuration: flags win over the environment (`MILLGRID_WORKER_<KEY>`), which wins over the file.
+//! The worker's configuration, checked. Its keys are declared in [`settings::worker`].
 
 use std::{
     collections::BTreeMap,
@@ -6,13 +6,11 @@ use std::{
     sync::Arc,
 };
 
-use figment::{
-    Figment,
-    providers::{Env, Format, Serialized},
-    value::Value,
-};
 use proto::{sizes, v1::Capacity};
-use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use settings::{
+    log::LogFormat,
+    worker::{Identity, Keys},
+};
 
 use client::JoinToken;
 use fetch::download::Origin;
@@ -22,9 +20,9 @@ use crate::{certificate::Certificate, files, image, joining, machine, pythons, r
 /// An error in a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// The file isn't there, or a value doesn't parse, or a key is unknown.
+    /// A value doesn't parse, or a key is unknown.
     #[error("{0}")]
-    Unreadable(Box<figment::Error>),
+    Unreadable(#[from] settings::Unreadable),
     /// The file that was named can't be read.
     #[error("can't read the configuration `{path}`: {error}")]
     NoFile {
@@ -46,124 +44,6 @@ pub enum Problem {
     },
 }
 
-/// All keys, as they are written. Each is a flag, a variable and a key of the file; its comment is its help and its row
-/// in `docs/grid.md`, which the tests write with `UPDATE_GOLDEN=1`.
-#[derive(Debug, Default, clap::Args, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
-pub struct Keys {
-    /// The configuration file (TOML).
-    #[arg(long)]
-    #[serde(skip)]
-    pub config: Option<PathBuf>,
-    /// The name that the certificate gives this worker; it needn't be said.
-    #[arg(long)]
-    name: Option<String>,
-    /// The pool this worker belongs to; `local` by default.
-    #[arg(long)]
-    pool: Option<String>,
-    /// URLs of coordinators.
-    #[arg(long, value_delimiter = ',')]
-    #[serde(deserialize_with = "listed")]
-    endpoints: Option<Vec<String>>,
-    /// The grid's certificate authority (PEM file).
-    #[arg(long)]
-    ca: Option<PathBuf>,
-    /// This worker's certificate (PEM file).
-    #[arg(long)]
-    cert: Option<PathBuf>,
-    /// The key of the certificate (PEM file).
-    #[arg(long)]
-    key: Option<PathBuf>,
-    /// In place of `endpoints`, `ca`, `cert` and `key`: a token, as `millgrid token create --role worker` prints it.
-    #[arg(long)]
-    token: Option<String>,
-    /// Likewise, a file with a token.
-    #[arg(long)]
-    token_file: Option<PathBuf>,
-    /// `aws`, in place of `cert` and `key`: the role of this machine says who it is.
-    #[arg(long)]
-    identity: Option<Identity>,
-    /// Directory of the keeper, the tasks and the caches.
-    #[arg(long)]
-    state_dir: Option<PathBuf>,
-    /// Cpus for tasks; all by default.
-    #[arg(long)]
-    cpus: Option<f64>,
-    /// Memory for tasks, e.g. 8G; the machine's by default.
-    #[arg(long)]
-    memory: Option<String>,
-    /// Gpus for tasks; by default one for each node `/dev/nvidiaN` at the worker's start.
-    #[arg(long)]
-    gpus: Option<u32>,
-    /// Directory for the tasks' scratch space; below the state directory by default.
-    #[arg(long)]
-    scratch: Option<PathBuf>,
-    /// Scratch space for tasks, e.g. 100G; what is free by default.
-    #[arg(long)]
-    scratch_size: Option<String>,
-    /// As whom tasks run: each as one of these users, e.g. 200000-265535, or `none`, as the worker; started by root it finds
-    /// users by default
-    #[arg(long)]
-    task_users: Option<String>,
-    /// Whether tasks that have users of their own run in a sandbox; `auto`, where the machine allows it, by default.
-    #[arg(long)]
-    sandbox: Option<sandbox::Mode>,
-    /// The same as `--sandbox off`.
-    #[arg(long, conflicts_with = "sandbox")]
-    #[serde(skip)]
-    no_sandbox: bool,
-    /// The network of sandboxed tasks; `no-metadata` by default.
-    #[arg(long)]
-    sandbox_network: Option<sandbox::Network>,
-    /// Paths that sandboxed tasks may write to besides their own, e.g. shared file systems and devices.
-    #[arg(long, value_delimiter = ',')]
-    #[serde(deserialize_with = "listed")]
-    sandbox_writable: Option<Vec<String>>,
-    /// Paths below `/tmp`, `/var/tmp` or `/dev/shm` that sandboxed tasks may read, and any that tasks in images may.
-    #[arg(long, value_delimiter = ',')]
-    #[serde(deserialize_with = "listed")]
-    sandbox_readable: Option<Vec<String>>,
-    /// Processes and threads that a sandboxed task may have; 8192 by default.
-    #[arg(long)]
-    task_processes: Option<u32>,
-    /// The size of its log at which a sandboxed task is killed; 8G by default.
-    #[arg(long)]
-    task_log_size: Option<String>,
-    /// Disk space for images; a third of the state directory's disk by default.
-    #[arg(long)]
-    image_store_size: Option<String>,
-    /// Registries of images that have private addresses or no TLS, e.g. `https://registry.lab` or `http://10.0.0.5:5000`.
-    #[arg(long, value_delimiter = ',')]
-    #[serde(deserialize_with = "listed")]
-    image_registries: Option<Vec<String>>,
-    /// The log group of Amazon CloudWatch Logs that gets a copy of what tasks write; none by default.
-    #[arg(long)]
-    task_log_group: Option<String>,
-    /// Servers of `https://` inputs that have private addresses, e.g. `https://data.lab`; every job may read from them.
-    #[arg(long, value_delimiter = ',')]
-    #[serde(deserialize_with = "listed")]
-    input_servers: Option<Vec<String>>,
-    /// Directory with a file for each secret that tasks may have as `file:NAME`; `/etc/millgrid/secrets` by default.
-    #[arg(long)]
-    secrets_dir: Option<PathBuf>,
-    /// For people and for constraints.
-    #[arg(skip)]
-    #[serde(skip_serializing)]
-    labels: BTreeMap<String, String>,
-    /// URL of an S3 service other than AWS.
-    #[arg(long)]
-    s3_endpoint: Option<String>,
-    /// Region of the buckets.
-    #[arg(long)]
-    s3_region: Option<String>,
-    /// Whether tasks get this worker's own credentials for `s3_endpoint`, and with them everybody's data; false by default.
-    #[arg(long)]
-    s3_share_credentials: Option<bool>,
-    /// Format of the log on stderr; text by default.
-    #[arg(long)]
-    log: Option<LogFormat>,
-}
-
 /// The default directory of the files of secrets.
 const SECRETS: &str = "/etc/millgrid/secrets";
 
@@ -171,25 +51,6 @@ const SECRETS: &str = "/etc/millgrid/secrets";
 const TASK_PROCESSES: u32 = 8_192;
 /// The kernel's `PID_MAX_LIMIT`.
 const MAX_TASK_PROCESSES: u32 = 1 << 22;
-
-/// What says who a worker is that has no certificate yet.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Identity {
-    /// The role of the instance, by its signature for AWS STS.
-    Aws,
-}
-
-/// How log lines look.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// For people.
-    #[default]
-    Text,
-    /// For machines.
-    Json,
-}
 
 /// A configuration that can be used.
 #[derive(Debug, Clone)]
@@ -240,69 +101,68 @@ pub struct Config {
     pub log: LogFormat,
 }
 
-impl Keys {
-    fn check_sandbox(&self) -> Result<sandbox::Wanted, Problem> {
-        let wanted = sandbox::Wanted {
-            mode: self.sandbox.unwrap_or_default(),
-            network: self.sandbox_network,
-            writable: shared_paths("sandbox_writable", &self.sandbox_writable)?,
-            readable: shared_paths("sandbox_readable", &self.sandbox_readable)?,
-            processes: self.task_processes.unwrap_or(TASK_PROCESSES),
-            log_mib: mib("task_log_size", self.task_log_size.as_deref().unwrap_or("8G"))?,
-        };
-        let (key, problem) = if !(1..=MAX_TASK_PROCESSES).contains(&wanted.processes) {
-            ("task_processes", format!("{} is not between 1 and {MAX_TASK_PROCESSES}", wanted.processes))
-        } else if wanted.log_mib == 0 {
-            ("task_log_size", "it must be `1M` or more".to_owned())
-        } else if wanted.mode == sandbox::Mode::Off && wanted.is_required() {
-            ("sandbox_network", "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned())
-        } else {
-            return Ok(wanted);
-        };
-        Err(Problem::Value { key, problem })
-    }
+fn check_sandbox(keys: &Keys) -> Result<sandbox::Wanted, Problem> {
+    let wanted = sandbox::Wanted {
+        mode: keys.sandbox.unwrap_or_default(),
+        network: keys.sandbox_network,
+        writable: shared_paths("sandbox_writable", &keys.sandbox_writable)?,
+        readable: shared_paths("sandbox_readable", &keys.sandbox_readable)?,
+        processes: keys.task_processes.unwrap_or(TASK_PROCESSES),
+        log_mib: mib("task_log_size", keys.task_log_size.as_deref().unwrap_or("8G"))?,
+    };
+    let (key, problem) = if !(1..=MAX_TASK_PROCESSES).contains(&wanted.processes) {
+        ("task_processes", format!("{} is not between 1 and {MAX_TASK_PROCESSES}", wanted.processes))
+    } else if wanted.log_mib == 0 {
+        ("task_log_size", "it must be `1M` or more".to_owned())
+    } else if wanted.mode == sandbox::Mode::Off && wanted.is_required() {
+        ("sandbox_network", "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned())
+    } else {
+        return Ok(wanted);
+    };
+    Err(Problem::Value { key, problem })
+}
 
-    fn check_images(&self) -> Result<image::Settings, Problem> {
-        Ok(image::Settings {
-            store_mib: self.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
-            registries: origins("image_registries", self.image_registries.as_deref())?,
-        })
-    }
+fn check_images(keys: &Keys) -> Result<image::Settings, Problem> {
+    Ok(image::Settings {
+        store_mib: keys.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
+        registries: origins("image_registries", keys.image_registries.as_deref())?,
+    })
+}
 
-    /// Obtains a certificate, if a token or an AWS role is configured in place of one.
-    fn come_in(&mut self) -> Result<Option<Arc<joining::Grounds>>, Problem> {
-        let text = match (&self.token, &self.token_file) {
-            (Some(token), None) => Some(token.clone()),
-            (None, Some(path)) => {
-                let text = files::read_named(path).and_then(files::text);
-                Some(text.map_err(|error| Problem::NoFile { path: path.clone(), error })?)
-            }
-            (Some(_), Some(_)) => {
-                let problem = "there is a `token_file`, too; give one of them".to_owned();
-                return Err(Problem::Value { key: "token", problem });
-            }
-            (None, None) => None,
-        };
-        let grounds = match (text, self.identity) {
-            (Some(text), _) => {
-                let wrong = |error: client::NoToken| Problem::Value { key: "token", problem: error.to_string() };
-                let token = JoinToken::read(&text).map_err(wrong)?;
-                self.endpoints.get_or_insert_with(|| token.endpoints().to_vec());
-                joining::Grounds::Token(token)
-            }
-            (None, Some(Identity::Aws)) => {
-                let endpoints = self.endpoints.clone().ok_or(Problem::Missing("endpoints"))?;
-                joining::Grounds::Aws { endpoints, ca_pem: pem("ca", self.ca.clone())? }
-            }
-            (None, None) => return Ok(None),
-        };
-        let state_dir = make("state_dir", self.state_dir.clone().ok_or(Problem::Missing("state_dir"))?)?;
-        let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
-        (self.ca, self.cert, self.key) = (Some(ca), Some(cert), Some(key));
-        // The worker's name comes from its key or from AWS.
-        self.name = None;
-        Ok(Some(Arc::new(grounds)))
-    }
+/// Obtains a certificate, if a token or an AWS role is configured in place of one.
+fn come_in(keys: &mut Keys) -> Result<Option<Arc<joining::Grounds>>, Problem> {
+    let text = match (&keys.token, &keys.token_file) {
+        (Some(token), None) => Some(token.clone()),
+        (None, Some(path)) => Some(read_text(path)?),
+        (Some(_), Some(_)) => {
+            let problem = "there is a `token_file`, too; give one of them".to_owned();
+            return Err(Problem::Value { key: "token", problem });
+        }
+        (None, None) => None,
+    };
+    let grounds = match (text, keys.identity) {
+        (Some(text), _) => {
+            let wrong = |error: client::NoToken| Problem::Value { key: "token", problem: error.to_string() };
+            let token = JoinToken::read(&text).map_err(wrong)?;
+            keys.endpoints.get_or_insert_with(|| token.endpoints().to_vec());
+            joining::Grounds::Token(token)
+        }
+        (None, Some(Identity::Aws)) => {
+            let endpoints = keys.endpoints.clone().ok_or(Problem::Missing("endpoints"))?;
+            joining::Grounds::Aws { endpoints, ca_pem: pem("ca", keys.ca.clone())? }
+        }
+        (None, None) => return Ok(None),
+    };
+    let state_dir = make("state_dir", keys.state_dir.clone().ok_or(Problem::Missing("state_dir"))?)?;
+    let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
+    (keys.ca, keys.cert, keys.key) = (Some(ca), Some(cert), Some(key));
+    // The worker's name comes from its key or from AWS.
+    keys.name = None;
+    Ok(Some(Arc::new(grounds)))
+}
+
+fn read_text(path: &Path) -> Result<String, Problem> {
+    files::read_named(path).and_then(files::text).map_err(|error| Problem::NoFile { path: path.to_owned(), error })
 }
 
 fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, Problem> {
@@ -318,27 +178,15 @@ fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, P
 impl Config {
     /// Reads and checks everything that can be checked without the grid.
     pub fn read(flags: &Keys) -> Result<Self, Problem> {
-        let unreadable = |error| Problem::Unreadable(Box::new(error));
-        let mut sources = Figment::new();
-        if let Some(path) = &flags.config {
-            let text = files::read_named(path).and_then(files::text);
-            let text = text.map_err(|error| Problem::NoFile { path: path.clone(), error })?;
-            sources = sources.merge(Toml::string(&text));
-        }
-        let mut given = Value::serialize(flags).map_err(unreadable)?.into_dict().unwrap_or_default();
-        given.retain(|_, value| value.to_empty().is_none());
-        let sources = sources.merge(Env::prefixed("MILLGRID_WORKER_")).merge(Serialized::defaults(given));
-        let mut written: Keys = sources.extract().map_err(unreadable)?;
-        if flags.no_sandbox {
-            written.sandbox = Some(sandbox::Mode::Off);
-        }
-        let grounds = if written.cert.is_none() && written.key.is_none() { written.come_in()? } else { None };
+        let file = flags.config.as_deref().map(read_text).transpose()?;
+        let mut written = flags.merged(file.as_deref())?;
+        let grounds = if written.cert.is_none() && written.key.is_none() { come_in(&mut written)? } else { None };
         Ok(Self { grounds, ..Self::check(written)? })
     }
 
     fn check(written: Keys) -> Result<Self, Problem> {
-        let sandbox = written.check_sandbox()?;
-        let images = written.check_images()?;
+        let sandbox = check_sandbox(&written)?;
+        let images = check_images(&written)?;
         let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
         if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
             let problem = format!("`{odd}` is no https URL; write e.g. `https://127.0.0.1:7070`");
@@ -435,33 +283,6 @@ impl Config {
     }
 }
 
-/// The version of TOML that the other programs read; figment's own is an older one.
-struct Toml;
-
-impl Format for Toml {
-    type Error = toml::de::Error;
-
-    const NAME: &'static str = "TOML";
-
-    fn from_str<T: DeserializeOwned>(text: &str) -> Result<T, Self::Error> {
-        toml::from_str(text)
-    }
-}
-
-/// A list, or as in a variable one text with commas.
-fn listed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "a list, or texts with commas in between")]
-    enum Written {
-        List(Vec<String>),
-        Text(String),
-    }
-    Ok(Option::<Written>::deserialize(deserializer)?.map(|written| match written {
-        Written::List(list) => list,
-        Written::Text(text) => text.split(',').map(|one| one.trim().to_owned()).collect(),
-    }))
-}
-
 /// The labels given, and those that every worker knows of itself.
 fn with_known(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
     labels.entry("architecture".to_owned()).or_insert_with(|| std::env::consts::ARCH.to_owned());
@@ -523,20 +344,10 @@ fn mib(key: &'static str, text: &str) -> Result<u64, Problem> {
 }
 
 #[cfg(test)]
-#[path = "../../../docs/keys.rs"]
-mod documented;
-
-#[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
-    use clap::Args;
 
     use super::*;
-
-    #[test]
-    fn the_guide_lists_every_key() {
-        documented::check("millgrid-worker", &Keys::augment_args(clap::Command::new("millgrid-worker")));
-    }
 
     fn folder() -> tempfile::TempDir {
         let folder = tempfile::tempdir().unwrap();

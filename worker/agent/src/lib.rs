@@ -42,10 +42,13 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use settings::{
+    log::{self, EnvFilter},
+    worker::Keys,
+};
 use tokio::signal::unix::{SignalKind, signal};
-use tracing_subscriber::EnvFilter;
 
-use config::{Config, Keys, LogFormat};
+use config::Config;
 
 /// The exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
@@ -104,11 +107,7 @@ pub fn main() -> ExitCode {
 
 fn run(config: Config) -> ExitCode {
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    let subscriber = tracing_subscriber::fmt().with_env_filter(filter).with_writer(std::io::stderr).with_ansi(false);
-    match config.log {
-        LogFormat::Text => subscriber.init(),
-        LogFormat::Json => subscriber.json().init(),
-    }
+    log::start(filter, config.log);
     tracing::info!(config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
     match serve(config) {

@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use serde::{Deserialize, Serialize};
+pub use settings::worker::{SandboxMode as Mode, SandboxNetwork as Network};
 use worker_core::Key;
 use worker_keeper::{Support, TEMPORARY, protocol};
 
@@ -21,31 +21,6 @@ use crate::{
 const SERVICES: [&str; 2] = ["/run/dbus", "/run/user"];
 /// Files by which programs in an image resolve names as the machine does.
 const RESOLVER: [&str; 2] = ["/etc/resolv.conf", "/etc/hosts"];
-
-/// Whether tasks run in a sandbox.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum Mode {
-    /// Where the machine allows it.
-    #[default]
-    Auto,
-    /// The worker doesn't start without.
-    Required,
-    /// Never.
-    Off,
-}
-
-/// The network of a sandbox.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
-#[serde(rename_all = "kebab-case")]
-pub enum Network {
-    /// The machine's, without the addresses that hand out its credentials.
-    NoMetadata,
-    /// The machine's.
-    Shared,
-    /// A loopback interface of its own, and nothing else.
-    None,
-}
 
 /// The configuration of the sandbox.
 #[derive(Debug, Clone)]

@@ -26,7 +26,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 23] = [
+const LAYERS: [Layer; 24] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic", "tonic-prost"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -45,6 +45,7 @@ const LAYERS: [Layer; 23] = [
             "coordinator-core",
             "coordinator-door",
             "fetch",
+            "settings",
             "storage",
             "stored-logs",
         ],
@@ -55,12 +56,23 @@ const LAYERS: [Layer; 23] = [
     // Staging is tested against the S3 endpoint of `dev`.
     Layer {
         package: "worker-agent",
-        members: &["proto", "worker-core", "worker-keeper", "client", "fetch", "storage", "stored-logs", "dev-s3"],
+        members: &[
+            "proto",
+            "worker-core",
+            "worker-keeper",
+            "client",
+            "fetch",
+            "settings",
+            "storage",
+            "stored-logs",
+            "dev-s3",
+        ],
         others: Others::Not(&["raft"]),
     },
     Layer { package: "client", members: &["proto"], others: Others::Not(&["raft", "aws-config", "aws-sdk-s3"]) },
     Layer { package: "storage", members: &[], others: Others::Not(&["raft", "tonic"]) },
     Layer { package: "fetch", members: &[], others: Others::Not(&["raft", "tonic"]) },
+    Layer { package: "settings", members: &[], others: Others::Not(&OUTSIDE) },
     Layer { package: "stored-logs", members: &["proto"], others: Others::Pure(&["serde", "serde_json"]) },
     Layer {
         package: "cli",

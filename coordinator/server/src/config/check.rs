@@ -6,12 +6,12 @@ use coordinator_core::folders::Patterns;
 use coordinator_door::proxy::Subnet;
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
-
-use super::{
-    Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
-    keys::{Keys, LargestWorker},
-    sources::missing,
+use settings::{
+    coordinator::{Keys, LargestWorker, missing},
+    log::EnvFilter,
 };
+
+use super::{Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl};
 use crate::issuing::{aws, oidc};
 
 /// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
@@ -126,7 +126,7 @@ pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
         trace_endpoint: service("trace_endpoint", keys.trace_endpoint)?,
         cloudwatch_grid: cloudwatch_grid(keys.cloudwatch_grid)?,
         newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
-        log: match tracing_subscriber::EnvFilter::try_new(&keys.log) {
+        log: match EnvFilter::try_new(&keys.log) {
             Ok(_) => keys.log,
             Err(_) => return Err(word("log", &keys.log, "write a level, or target=level with commas between")),
         },

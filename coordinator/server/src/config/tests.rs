@@ -2,12 +2,7 @@
 
 use std::path::Path;
 
-use clap::CommandFactory;
-
 use super::*;
-
-#[path = "../../../../docs/keys.rs"]
-mod documented;
 
 const GOOD: &str = r#"
 name = "c1"
@@ -29,7 +24,7 @@ fn check(text: &str, flags: &[&str]) -> Result<Config, String> {
     let file = folder.path().join("c1.toml");
     std::fs::write(&file, text).unwrap();
     let line = ["millgrid-coordinator", "--config", file.to_str().unwrap()];
-    load(line.iter().chain(flags)).map_err(|error| error.to_string())
+    load(line.iter().chain(flags)).map(|(_, config)| config).map_err(|error| error.to_string())
 }
 
 #[track_caller]
@@ -126,9 +121,4 @@ fn what_is_logged_has_no_secret() {
     let logged = format!("{config:?}");
     assert!(!logged.contains("secret") && !logged.contains("c1.key"), "{logged}");
     assert!(!logged.contains("i.key") && logged.contains("http://(redacted)@host:9070"), "{logged}");
-}
-
-#[test]
-fn the_guide_lists_every_key() {
-    documented::check("millgrid-coordinator", &keys::Keys::command());
 }

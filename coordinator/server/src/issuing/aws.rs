@@ -10,7 +10,6 @@ mod service;
 mod used;
 
 use std::{
-    collections::BTreeMap,
     net::IpAddr,
     time::{Duration, SystemTime},
 };
@@ -18,6 +17,7 @@ use std::{
 use coordinator_door::signed::Signed;
 use hyper::Uri;
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
+pub use settings::coordinator::WorkerRole;
 
 use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused, refused};
@@ -36,20 +36,6 @@ pub struct Settings {
     pub roles: Vec<WorkerRole>,
     /// Accounts whose other roles and users are clients, 12 digits each.
     pub accounts: Vec<String>,
-}
-
-/// A role that makes an instance a worker.
-#[derive(Debug, Clone, serde::Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct WorkerRole {
-    /// The role's ARN, e.g. `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow
-    /// `ec2.amazonaws.com` alone to assume it: anyone else would choose the session's name, which is the worker's.
-    pub arn: String,
-    /// The pool that these workers join.
-    pub pool: String,
-    /// The labels that these workers get.
-    #[serde(default)]
-    pub labels: BTreeMap<String, String>,
 }
 
 /// An error in [`Settings`].

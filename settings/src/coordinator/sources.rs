@@ -9,10 +9,8 @@ use figment::{
     value::{Dict, Value},
 };
 
-use super::{
-    Config, Invalid, check,
-    keys::{Keys, Line, Verb},
-};
+use super::{Keys, Line, Verb};
+use crate::Unreadable;
 
 const ENVIRONMENT: &str = "MILLGRID_COORDINATOR_";
 
@@ -30,8 +28,9 @@ pub enum Task {
     Recover,
 }
 
-/// Reads the task from the command line, and the configuration as [`load`] does.
-pub fn command(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<(Task, Config), Invalid> {
+/// Reads the task and the keys: the flags of a command line, the process's environment, and the file they name.
+/// A line that clap refuses ends the process, and so does `--help`.
+pub fn read(line: Vec<OsString>) -> Result<(Task, Keys), Unreadable> {
     let matches = Line::command().get_matches_from(line);
     let verb = Line::from_arg_matches(&matches).unwrap_or_else(|error| error.exit()).verb;
     let task = match verb {
@@ -40,18 +39,12 @@ pub fn command(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> R
         Some(Verb::Recover { .. }) => Task::Recover,
     };
     let flags = matches.subcommand().map_or(&matches, |(_, flags)| flags);
-    Ok((task, read(flags)?))
+    Ok((task, merge(flags)?))
 }
 
-/// Reads and checks the configuration: the flags of a command line, the process's environment, and the file they name.
-/// A line that clap refuses ends the process, and so does `--help`.
-pub fn load(line: impl IntoIterator<Item = impl Into<OsString> + Clone>) -> Result<Config, Invalid> {
-    read(&Keys::command().get_matches_from(line))
-}
-
-fn read(flags: &ArgMatches) -> Result<Config, Invalid> {
+fn merge(flags: &ArgMatches) -> Result<Keys, Unreadable> {
     let keys = Keys::from_arg_matches(flags).unwrap_or_else(|error| error.exit());
-    let told = |error| Invalid::Unreadable(told(&error));
+    let told = |error| Unreadable(told(&error));
     let values = Value::serialize(&keys).map_err(told)?.into_dict().unwrap_or_default();
     // clap fills in the defaults of absent flags, and every other source must override these.
     let (given, defaults): (Dict, Dict) =
@@ -61,17 +54,14 @@ fn read(flags: &ArgMatches) -> Result<Config, Invalid> {
         sources = sources.merge(Serialized::defaults(read_file(path)?));
     }
     let sources = sources.merge(Env::prefixed(ENVIRONMENT).ignore(&["config"])).merge(Serialized::defaults(given));
-    check::check(sources.extract().map_err(told)?)
+    sources.extract().map_err(told)
 }
 
-fn read_file(path: &Path) -> Result<toml::Table, Invalid> {
+fn read_file(path: &Path) -> Result<toml::Table, Unreadable> {
     let text = std::fs::read_to_string(path).map_err(|error| {
-        Invalid::Unreadable(format!(
-            "`config`: can't read {}: {error}; give the file's path with --config",
-            path.display()
-        ))
+        Unreadable(format!("`config`: can't read {}: {error}; give the file's path with --config", path.display()))
     })?;
-    let wrong = |error| Invalid::Unreadable(format!("{}: {error}", path.display()));
+    let wrong = |error| Unreadable(format!("{}: {error}", path.display()));
     // Parsing into `Keys` gives errors with line numbers; the table only shows which keys were set.
     let _: Keys = toml::from_str(&text).map_err(wrong)?;
     let mut file: toml::Table = toml::from_str(&text).map_err(wrong)?;
@@ -104,7 +94,7 @@ fn told(error: &figment::Error) -> String {
 }
 
 /// The error message for a missing required key.
-pub(super) fn missing(key: &str) -> String {
+pub fn missing(key: &str) -> String {
     format!(
         "`{key}` is missing; set it in the file, as {ENVIRONMENT}{} or with --{}",
         key.to_uppercase(),

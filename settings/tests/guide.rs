@@ -1,12 +1,22 @@
-//! The tables of keys in `grid.md`, for the tests of the programs that declare these keys.
+//! The tables of keys in `docs/grid.md` say what is declared.
 
 #![allow(clippy::unwrap_used)]
 
 use std::{env, fs};
 
+use clap::{Args, Command};
+
+// Two tests would rewrite the same file at the same time.
+#[test]
+fn the_guide_lists_every_key() {
+    check(&settings::coordinator::Keys::augment_args(Command::new("millgrid-coordinator")));
+    check(&settings::worker::Keys::augment_args(Command::new("millgrid-worker")));
+}
+
 /// Compares a program's table with what the program declares; `UPDATE_GOLDEN=1` rewrites the table.
-pub fn check(program: &str, declared: &clap::Command) {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/grid.md");
+fn check(declared: &Command) {
+    let program = declared.get_name();
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/grid.md");
     let text = fs::read_to_string(path).unwrap();
     let head = format!("| key of `{program}` | what it is | default |\n|---|---|---|\n");
     let (before, rest) = text.split_once(&head).unwrap();

@@ -1,35 +1,38 @@
-//! The keys of the configuration, each declared once.
+//! The keys of a coordinator's configuration.
 //!
-//! A new key is a field here, a field of `Config`, and a line in `check`. The tests of this crate write its row in
-//! `docs/grid.md` with `UPDATE_GOLDEN=1`.
+//! A new key is a field here, and in `coordinator::config` a field of `Config` and a line of `check`. The tests of this
+//! crate write its row in `docs/grid.md` with `UPDATE_GOLDEN=1`.
 
-use std::path::PathBuf;
+mod sources;
+
+use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use crate::issuing::aws::WorkerRole;
+pub use self::sources::{Task, missing, read};
+use crate::ListOrText;
 
 /// The command line.
 #[derive(Parser)]
 #[command(
     name = "millgrid-coordinator",
     version,
-    about,
+    about = "A coordinator process: network, disk and clock around its core",
     max_term_width = 110,
     args_conflicts_with_subcommands = true,
     disable_help_subcommand = true
 )]
-pub(super) struct Line {
+struct Line {
     #[command(flatten)]
-    pub keys: Keys,
+    keys: Keys,
     #[command(subcommand)]
-    pub verb: Option<Verb>,
+    verb: Option<Verb>,
 }
 
 /// What is done once, in place of serving.
 #[derive(Subcommand)]
-pub(super) enum Verb {
+enum Verb {
     /// Begin a new grid with the state of a backup, on an empty data directory
     Restore {
         /// s3://BUCKET/PREFIX/backups/ID as `millgrid cluster backup ls` names it, or `latest` in place of ID, or alone
@@ -49,7 +52,7 @@ pub(super) enum Verb {
 #[derive(Parser, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[command(name = "millgrid-coordinator", version, about, max_term_width = 110)]
-pub(super) struct Keys {
+pub struct Keys {
     /// TOML file with the keys below, written with `_`; also [[pool]] and [[aws_role]].
     #[arg(long, value_name = "FILE", env = "MILLGRID_COORDINATOR_CONFIG")]
     #[serde(skip)]
@@ -218,10 +221,24 @@ pub(super) struct Keys {
     pub log_format: String,
 }
 
+/// A role that makes an instance a worker.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WorkerRole {
+    /// The role's ARN, e.g. `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow
+    /// `ec2.amazonaws.com` alone to assume it: anyone else would choose the session's name, which is the worker's.
+    pub arn: String,
+    /// The pool that these workers join.
+    pub pool: String,
+    /// The labels that these workers get.
+    #[serde(default)]
+    pub labels: BTreeMap<String, String>,
+}
+
 /// The largest worker that a pool could ever have.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(super) struct LargestWorker {
+pub struct LargestWorker {
     pub name: String,
     pub cpu_milli: u64,
     #[serde(default)]
@@ -234,14 +251,8 @@ pub(super) struct LargestWorker {
 
 /// A text with commas, or a list of texts.
 fn with_commas<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    #[derive(Deserialize)]
-    #[serde(untagged, expecting = "a text with commas, or a list of texts")]
-    enum Written {
-        Text(String),
-        List(Vec<String>),
-    }
-    Ok(Option::<Written>::deserialize(deserializer)?.map(|written| match written {
-        Written::Text(text) => text,
-        Written::List(list) => list.join(","),
+    Ok(Option::<ListOrText>::deserialize(deserializer)?.map(|written| match written {
+        ListOrText::Text(text) => text,
+        ListOrText::List(list) => list.join(","),
     }))
 }
