@@ -2,7 +2,7 @@
 
 use std::{
     fs::{self, File},
-    io::Write,
+    io::{self, Write},
     path::Path,
     process::Command,
     sync::{Arc, atomic::Ordering::Relaxed},
@@ -174,11 +174,18 @@ impl Bench {
     /// Gives back the room of downloaded files. They are emptied and not deleted: ext4 is slow to make files while many were
     /// deleted seconds ago.
     fn free(folder: &Path, load: Load) -> anyhow::Result<()> {
+        let empty = |path: &Path| {
+            if fs::metadata(path)?.len() == load.size {
+                fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
+                File::options().write(true).truncate(true).open(path)?;
+            }
+            io::Result::Ok(())
+        };
         for file in fs::read_dir(folder)? {
-            let file = file?;
-            if file.metadata()?.len() == load.size {
-                fs::set_permissions(file.path(), std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-                File::create(file.path())?;
+            match empty(&file?.path()) {
+                // The agent renames the objects of its cache when it has synced them.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                emptied => emptied?,
             }
         }
         Ok(())
