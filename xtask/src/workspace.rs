@@ -130,6 +130,10 @@ impl Workspace {
 fn cargo_in(root: &Path) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root);
+    if cfg!(target_os = "linux") {
+        // rustc's allocator, jemalloc, then uses huge pages, which saves about 4 % of a build.
+        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
+    }
     let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_", "OUT_DIR"];
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| ours.iter().any(|prefix| name.starts_with(prefix))) {

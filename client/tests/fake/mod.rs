@@ -12,9 +12,12 @@ use tokio::{sync::oneshot, task::JoinHandle};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::{
     Code, Status,
+    body::Body,
+    codegen::http,
     transport::{Certificate, Identity, Server, ServerTlsConfig},
 };
 use tonic_types::{ErrorDetails, StatusExt};
+use tower::{Service, service_fn};
 
 /// Methods that no test calls, as `async_trait` would write them: the attribute doesn't look into macros.
 macro_rules! unused {
@@ -114,9 +117,13 @@ impl Coordinator {
         let service = JobServiceServer::new(jobs::Fake { mind: mind.clone() });
         let (stop, stopped) = oneshot::channel::<()>();
         let cluster = ClusterServiceServer::new(cluster::Fake { cluster_id });
-        let serving = Server::builder().tls_config(tls).unwrap().add_service(service).add_service(cluster);
+        let both = service_fn(move |request: http::Request<Body>| match request.uri().path() {
+            path if path.starts_with("/millgrid.v1.ClusterService/") => cluster.clone().call(request),
+            _ => service.clone().call(request),
+        });
+        let serving = Server::builder().tls_config(tls).unwrap();
         let server = tokio::spawn(async move {
-            let serving = serving.serve_with_incoming(TcpListenerStream::new(listener));
+            let serving = serving.serve_with_incoming(both, TcpListenerStream::new(listener));
             tokio::select! {
                 served = serving => served.unwrap(),
                 _ = stopped => {}

@@ -139,8 +139,8 @@ impl Grid {
         for (at, incoming) in listeners.into_iter().enumerate() {
             let leader = (at != leader).then(|| endpoints[leader].clone());
             let service = Service { at, leader, connections: sender.clone(), blobs: blobs.clone() };
-            let mut server = Server::builder().tls_config(tls.clone()).unwrap();
-            tokio::spawn(server.add_service(WorkerSessionServiceServer::new(service)).serve_with_incoming(incoming));
+            let server = Server::builder().tls_config(tls.clone()).unwrap();
+            tokio::spawn(server.serve_with_incoming(WorkerSessionServiceServer::new(service), incoming));
         }
         Self { folder, endpoints, connections }
     }
