@@ -33,6 +33,9 @@ fn main() -> Result<(), Box<dyn Error>> {
         .build_server(grpc)
         .bytes(".")
         .btree_map(".")
+        // A spec has about 1 KiB. Unboxed, it would set the size of every call and every answer that is moved.
+        .boxed(".millgrid.v1.SubmitJobRequest.spec")
+        .boxed(".millgrid.v1.Job.spec")
         .compile_fds(descriptors)?;
     Ok(())
 }

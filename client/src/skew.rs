@@ -1,6 +1,6 @@
 //! Keeps a job from a grid that would run it without one of its fields.
 
-use std::sync::atomic::Ordering;
+use std::{borrow::Borrow, sync::atomic::Ordering};
 
 use proto::{
     skew::NewField,
@@ -13,7 +13,7 @@ use crate::{Answer, Error, Jobs};
 impl Jobs<'_> {
     /// Refuses jobs with a field that some coordinator doesn't know. The grid is asked only for a field that is newer
     /// than the rules it was last seen to follow.
-    pub(crate) async fn check_fields(self, specs: &[JobSpec]) -> Result<(), Error> {
+    pub(crate) async fn check_fields(self, specs: &[impl Borrow<JobSpec>]) -> Result<(), Error> {
         let Some(field) = newest_field(specs) else { return Ok(()) };
         if field.rules <= self.grid.rules.load(Ordering::Relaxed) {
             return Ok(());
@@ -33,6 +33,6 @@ impl Jobs<'_> {
     }
 }
 
-fn newest_field(specs: &[JobSpec]) -> Option<NewField> {
-    specs.iter().filter_map(NewField::of).max_by_key(|field| field.rules)
+fn newest_field(specs: &[impl Borrow<JobSpec>]) -> Option<NewField> {
+    specs.iter().filter_map(|spec| NewField::of(spec.borrow())).max_by_key(|field| field.rules)
 }

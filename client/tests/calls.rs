@@ -20,7 +20,7 @@ fn settings(authority: &Authority, coordinators: &[&Coordinator]) -> Settings {
 }
 
 fn submit() -> SubmitJobRequest {
-    SubmitJobRequest { request_id: String::new(), spec: Some(JobSpec::default()) }
+    SubmitJobRequest { request_id: String::new(), spec: Some(Box::default()) }
 }
 
 #[tokio::test]
@@ -217,7 +217,7 @@ async fn a_job_is_not_sent_to_a_grid_that_would_drop_one_of_its_fields() {
         grid.jobs().submit(submit()).await.unwrap();
 
         one.follow(Some(rules - 1));
-        let request = SubmitJobRequest { spec: Some(spec.clone()), ..submit() };
+        let request = SubmitJobRequest { spec: Some(spec.clone().into()), ..submit() };
         let specs = vec![plain(), spec.clone()];
         for error in [
             grid.jobs().submit(request.clone()).await.unwrap_err(),

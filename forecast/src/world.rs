@@ -335,7 +335,7 @@ impl<'t> World<'t> {
             resources: Some(Resources { cpu_milli: job.cpu_milli, memory_mib: job.memory_mib, ..Resources::default() }),
             ..JobSpec::default()
         };
-        let request = SubmitJobRequest { spec: Some(spec), request_id: String::new() };
+        let request = SubmitJobRequest { spec: Some(spec.into()), request_id: String::new() };
         self.ask(Request::SubmitJob(request), Some(place));
     }
 

@@ -35,7 +35,7 @@ impl Grid {
         grid.say(worker, worker_message::Message::Open(open));
         let array = TaskArray { ranges: vec![IndexRange { first: 0, last: 9, step: 1 }], rows: None };
         let spec = JobSpec { command: vec!["true".to_owned()], array: Some(array), ..JobSpec::default() };
-        let submit = SubmitJobRequest { spec: Some(spec), ..SubmitJobRequest::default() };
+        let submit = SubmitJobRequest { spec: Some(spec.into()), ..SubmitJobRequest::default() };
         grid.open(Role::Client, Request::SubmitJob(submit));
         grid
     }
@@ -105,7 +105,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         env: [("A".to_owned(), "{job}".to_owned())].into(),
         ..JobSpec::default()
     };
-    let submit = SubmitJobRequest { spec: Some(spec.clone()), request_id: "a".to_owned() };
+    let submit = SubmitJobRequest { spec: Some(spec.clone().into()), request_id: "a".to_owned() };
     let staged = JobSpec {
         image: Some(v1::Image { reference: format!("debian@sha256:{}", "0".repeat(64)), ..Default::default() }),
         checkpoint: Some(v1::Checkpoint { path: "ckpt".to_owned(), interval: None }),
@@ -124,8 +124,8 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
     let start = v1::ExecStart { command: vec!["sh".into()], ..Default::default() };
     let step = Some(v1::exec_task_request::Step::Start(start));
     let requests = [
-        Request::SubmitJob(SubmitJobRequest { spec: Some(staged), request_id: String::new() }),
-        Request::SubmitJob(SubmitJobRequest { spec: Some(sweep), request_id: String::new() }),
+        Request::SubmitJob(SubmitJobRequest { spec: Some(staged.into()), request_id: String::new() }),
+        Request::SubmitJob(SubmitJobRequest { spec: Some(sweep.into()), request_id: String::new() }),
         Request::ExecTask(v1::ExecTaskRequest {
             job_id: 1,
             index: Some(0),

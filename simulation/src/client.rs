@@ -107,9 +107,11 @@ impl Client {
                     ..QueueSettings::default()
                 }),
             }),
-            0..4 => Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random)), request_id: id }),
+            0..4 => {
+                Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random).into()), request_id: id })
+            }
             _ if jobs.is_empty() => {
-                Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random)), request_id: id })
+                Request::SubmitJob(SubmitJobRequest { spec: Some(spec(&id, &jobs, random).into()), request_id: id })
             }
             4..18 => Request::GetJob(GetJobRequest { job_id: pick(random), last: false }),
             18..20 => Request::CancelJob(CancelJobRequest {

@@ -63,7 +63,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 
 async fn submit(mut client: Jobs, name: &str, count: u64) -> anyhow::Result<(Job, Duration)> {
     let spec = clients::array(name.to_owned(), count);
-    let request = SubmitJobRequest { request_id: name.to_owned(), spec: Some(spec) };
+    let request = SubmitJobRequest { request_id: name.to_owned(), spec: Some(spec.into()) };
     let start = Instant::now();
     let job = client.submit_job(request).await.context("the array was refused")?.into_inner();
     Ok((job, start.elapsed()))

@@ -43,14 +43,14 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
     let streamed = tokio::spawn(stream(client.clone(), Arc::clone(&over)));
     for round in 0..KILLS {
         let spec = clients::array(format!("load-{round}"), TASKS);
-        let load = client.jobs().submit(SubmitJobRequest { spec: Some(spec), ..Default::default() }).await?;
+        let load = client.jobs().submit(SubmitJobRequest { spec: Some(spec.into()), ..Default::default() }).await?;
         acknowledged.push((load.id, load.name));
         fleet.all_attached(PATIENCE).await?;
         ends_arrive(&fleet).await?;
         let (name, pid) = grid.leader()?;
         let start = Instant::now();
         process::kill(pid)?;
-        let spec = Some(clients::job(format!("after-{round}")));
+        let spec = Some(clients::job(format!("after-{round}")).into());
         let job = client.jobs().submit(SubmitJobRequest { spec, ..Default::default() }).await?;
         seconds.push(start.elapsed().as_secs_f64());
         acknowledged.push((job.id, job.name));

@@ -70,7 +70,7 @@ async fn run(grid: &Loaded, program: &Path) -> anyhow::Result<Vec<Figure>> {
 async fn submit_and_watch(client: &Jobs, spec: proto::v1::JobSpec) -> anyhow::Result<(u64, Duration)> {
     let mut client = client.clone();
     let start = Instant::now();
-    let request = SubmitJobRequest { request_id: String::new(), spec: Some(spec) };
+    let request = SubmitJobRequest { request_id: String::new(), spec: Some(spec.into()) };
     let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
     let watch = WatchJobsRequest { job_ids: vec![job.id], ..WatchJobsRequest::default() };
     let mut watch = client.watch_jobs(watch).await.context("a watch was refused")?.into_inner();

@@ -59,7 +59,7 @@ pub async fn measure(grid: &Loaded) -> anyhow::Result<Vec<Figure>> {
 }
 
 async fn submit(mut client: Jobs, name: String) -> anyhow::Result<(u64, String)> {
-    let request = SubmitJobRequest { request_id: name.clone(), spec: Some(clients::job(name.clone())) };
+    let request = SubmitJobRequest { request_id: name.clone(), spec: Some(clients::job(name.clone()).into()) };
     let job = client.submit_job(request).await.context("a submit was refused")?.into_inner();
     Ok((job.id, name))
 }

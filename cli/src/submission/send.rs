@@ -14,7 +14,7 @@ pub async fn send(mut built: Built, request_id: Option<String>, grid: &client::G
     let request_id = named(request_id)?;
     complete(std::slice::from_mut(&mut built), grid).await?;
     upload::upload(grid, built.chunks).await?;
-    Ok(grid.jobs().submit(SubmitJobRequest { request_id, spec: Some(built.spec) }).await?)
+    Ok(grid.jobs().submit(SubmitJobRequest { request_id, spec: Some(built.spec.into()) }).await?)
 }
 
 /// Submits several jobs, all or none; in the order in which they are given.
@@ -69,7 +69,7 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
         let former = std::mem::take(&mut built.former);
         for job in former.rows.iter().chain(former.files.iter().map(|(job, _)| job)) {
             if let btree_map::Entry::Vacant(missing) = specs.entry(*job) {
-                missing.insert(scope::job(grid, *job).await?.spec.unwrap_or_default());
+                missing.insert(*scope::job(grid, *job).await?.spec.unwrap_or_default());
             }
         }
         take_over(&mut built.spec, &former, &specs)?;

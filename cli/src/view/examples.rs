@@ -32,11 +32,11 @@ pub fn failed_array() -> Job {
         tasks: Some(TaskCounts { succeeded: 5, failed: 3, ..TaskCounts::default() }),
         create_time: days_ago(),
         failures: vec![group(Cause::TimeLimit, None, &[7]), group(Cause::ExitCode, Some(3), &[2, 5])],
-        spec: Some(JobSpec {
+        spec: Some(Box::new(JobSpec {
             command: command.split(' ').map(str::to_owned).collect(),
             resources: Some(Resources { cpu_milli: 4000, memory_mib: 16 << 10, ..Resources::default() }),
             ..JobSpec::default()
-        }),
+        })),
         ..Job::default()
     }
 }

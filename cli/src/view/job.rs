@@ -100,7 +100,7 @@ impl From<&v1::Job> for Job {
             end_time: moment(job.end_time),
             cost: job.cost_nanos.map(|nanos| nanos as f64 / 1e9),
             reused: (job.reused_tasks > 0).then_some(Reused { tasks: job.reused_tasks, job_id: job.reused_job_id }),
-            spec: job.spec.as_ref().map(Spec::from),
+            spec: job.spec.as_deref().map(Spec::from),
             parent: job.parent.map(|v1::ParentTask { job_id, index, attempt }| Parent { job_id, index, attempt }),
             task_list: None,
         }

@@ -26,7 +26,7 @@ use crate::{
 /// A submit of one job.
 pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsRequest, Refusal> {
     let spec = request.spec.ok_or_else(|| invalid("spec", "the job is missing", "send a JobSpec"))?;
-    Ok(v1::SubmitJobsRequest { request_id: request.request_id, specs: vec![spec], edges: Vec::new() })
+    Ok(v1::SubmitJobsRequest { request_id: request.request_id, specs: vec![*spec], edges: Vec::new() })
 }
 
 pub(crate) fn submit(

@@ -90,7 +90,7 @@ pub(crate) fn get_job(
     let (state, rights) = (history.state_for(desk, asker.call, id), Rights::of(desk.state(), &asker.caller));
     let mut job = state.job(id).ok_or_else(|| refusal::job_not_found(id))?;
     let spec = state.spec(id).zip(state.submission(id));
-    job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view));
+    job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view)).map(Box::new);
     if let Some(spec) = job.spec.as_mut().filter(|_| !rights.may(Deed::Read, (&job.owner, &job.queue))) {
         // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
         let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());

@@ -33,7 +33,7 @@ fn plain() -> JobSpec {
 }
 
 async fn submit(jobs: &Jobs, what: &str, spec: JobSpec) -> (Code, u64) {
-    let request = SubmitJobRequest { spec: Some(spec), ..SubmitJobRequest::default() };
+    let request = SubmitJobRequest { spec: Some(spec.into()), ..SubmitJobRequest::default() };
     let mut jobs = jobs.clone();
     let mut id = 0;
     let call = async {
@@ -128,7 +128,7 @@ async fn large_commands(jobs: &Jobs, victim: &Victim) {
         let cancel = CancelJobRequest { job_id, reason, ..CancelJobRequest::default() };
         answered("a long reason", jobs.clone().cancel_job(cancel)).await;
         let request_id = "i".repeat(bytes);
-        let request = SubmitJobRequest { spec: Some(plain()), request_id };
+        let request = SubmitJobRequest { spec: Some(plain().into()), request_id };
         answered("a long request id", jobs.clone().submit_job(request)).await;
         victim.check(&format!("texts of {bytes} bytes")).await;
     }

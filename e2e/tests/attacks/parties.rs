@@ -117,6 +117,6 @@ impl Attacker {
 
 async fn submit(grid: &client::Grid, script: &str) -> Job {
     let spec = JobSpec { command: ["sh", "-c", script].map(str::to_owned).into(), ..JobSpec::default() };
-    let request = SubmitJobRequest { spec: Some(spec), ..SubmitJobRequest::default() };
+    let request = SubmitJobRequest { spec: Some(spec.into()), ..SubmitJobRequest::default() };
     grid.jobs().submit(request).await.unwrap()
 }

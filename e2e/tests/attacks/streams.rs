@@ -18,7 +18,7 @@ pub async fn attack(attacker: &Attacker, victim: &Victim) {
     let ranges = vec![proto::v1::IndexRange { first: 0, last: 39, step: 1 }];
     let array = Some(TaskArray { ranges, rows: None });
     let spec = JobSpec { command, array, labels: labels.clone().into(), ..JobSpec::default() };
-    let request = SubmitJobRequest { spec: Some(spec), ..SubmitJobRequest::default() };
+    let request = SubmitJobRequest { spec: Some(spec.into()), ..SubmitJobRequest::default() };
     let job_id = jobs.submit_job(request).await.unwrap().into_inner().id;
 
     let mut unread = Vec::new();

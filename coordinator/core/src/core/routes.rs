@@ -188,7 +188,7 @@ calls! {
     parts: desk specs sessions history marks inputs execs logs watches streams paces pools progress;
     who asks: asker;
 
-    SubmitJob(asked)      Submitters Write Need::submit(&asked.spec) =>
+    SubmitJob(asked)      Submitters Write Need::submit(asked.spec.as_deref()) =>
         jobs::alone(asked).and_then(|asked| jobs::submit(desk, (marks, paces), &asker, asked));
     SubmitJobs(asked)     Submitters Write Need::submit(&asked.specs) =>
         jobs::submit(desk, (marks, paces), &asker, asked)
@@ -419,7 +419,7 @@ impl Parts<'_> {
 
     fn check_jobs(&self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
         let specs = match request {
-            Request::SubmitJob(asked) => asked.spec.as_slice(),
+            Request::SubmitJob(asked) => asked.spec.as_deref().map_or(&[][..], std::slice::from_ref),
             Request::SubmitJobs(asked) => &asked.specs,
             Request::PlanJobs(asked) => &asked.specs,
             _ => &[],

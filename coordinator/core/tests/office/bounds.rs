@@ -107,7 +107,7 @@ fn what_is_too_large_for_an_entry_is_refused_by_its_field() {
         ("name", Request::CreateQueue(CreateQueueRequest { name: long(), ..Default::default() })),
         ("data", Request::UploadBlob(UploadBlobRequest { data: long().into() })),
         ("spec", sample::submit("", constrained)),
-        ("request_id", Request::SubmitJob(SubmitJobRequest { spec: Some(spec()), request_id: long() })),
+        ("request_id", Request::SubmitJob(SubmitJobRequest { spec: Some(spec().into()), request_id: long() })),
     ];
     for (field, request) in calls {
         let text: String = format!("{request:?}").chars().take(40).collect();

@@ -12,7 +12,7 @@ pub fn job() -> JobSpec {
 }
 
 pub fn submit(request_id: &str, spec: JobSpec) -> Request {
-    Request::SubmitJob(v1::SubmitJobRequest { spec: Some(spec), request_id: request_id.to_owned() })
+    Request::SubmitJob(v1::SubmitJobRequest { spec: Some(spec.into()), request_id: request_id.to_owned() })
 }
 
 pub fn cancel(job_id: u64) -> Request {

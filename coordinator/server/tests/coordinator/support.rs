@@ -248,7 +248,11 @@ pub fn reason(status: &Status) -> String {
 pub fn submit(request_id: &str) -> v1::SubmitJobRequest {
     v1::SubmitJobRequest {
         request_id: request_id.to_owned(),
-        spec: Some(v1::JobSpec { name: "test".to_owned(), command: vec!["true".to_owned()], ..Default::default() }),
+        spec: Some(Box::new(v1::JobSpec {
+            name: "test".to_owned(),
+            command: vec!["true".to_owned()],
+            ..Default::default()
+        })),
     }
 }
 

@@ -188,7 +188,7 @@ fn a_fork_server_and_its_task_survive_their_agent_and_not_their_keeper() {
     let job_id = ann.millgrid(&[&submit[..], &["python3", "serve.py", "sh", "-c", script]].concat()).ok().id();
     let held = runtime.block_on(client.jobs().get(GetJobRequest { job_id, last: false })).unwrap();
     let fork_server = Some(ForkServer { files: vec!["serve.py".to_owned()], group: String::new() });
-    let spec = Some(JobSpec { fork_server, hold: false, ..held.spec.unwrap() });
+    let spec = Some(Box::new(JobSpec { fork_server, hold: false, ..*held.spec.unwrap() }));
 
     for victim in VICTIMS {
         let id = eventually("a task comes from the server", SOON, || {
