@@ -27,10 +27,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     fs::write(out.join("descriptors.bin"), prost::Message::encode_to_vec(&descriptors))?;
     fs::write(out.join("methods.rs"), methods(&descriptors)?)?;
     fs::write(out.join("skew.rs"), skew(&descriptors))?;
+    fs::write(out.join("wire.rs"), messages(&descriptors))?;
     let grpc = env::var_os("CARGO_FEATURE_GRPC").is_some();
     tonic_prost_build::configure()
         .build_client(grpc)
         .build_server(grpc)
+        .codec_path("crate::codec::WireCodec")
         .bytes(".")
         .btree_map(".")
         // A spec has about 1 KiB. Unboxed, it would set the size of every call and every answer that is moved.
@@ -38,6 +40,17 @@ fn main() -> Result<(), Box<dyn Error>> {
         .boxed(".millgrid.v1.Job.spec")
         .compile_fds(descriptors)?;
     Ok(())
+}
+
+/// The list of `src/wire.rs`: all messages that aren't declared inside another.
+fn messages(descriptors: &FileDescriptorSet) -> String {
+    let mut list = String::new();
+    for file in &descriptors.file {
+        let Some(package) = file.package().strip_prefix("millgrid.") else { continue };
+        let module = package.replace('.', "::");
+        list.extend(file.message_type.iter().map(|message| format!("crate::{module}::{},\n", message.name())));
+    }
+    format!("messages! {{\n{list}}}")
 }
 
 /// The rows of `src/methods.rs`.

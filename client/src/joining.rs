@@ -4,7 +4,6 @@ use std::fmt;
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use bytes::Bytes;
-use prost::Message;
 use proto::{
     grant,
     v1::{self, IssueCertificateRequest, issue_certificate_request::Proof},

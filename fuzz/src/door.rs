@@ -15,7 +15,6 @@ use coordinator_door::{
     signed::Signed,
 };
 use jsonwebtoken::DecodingKey;
-use prost::Message;
 use proto::{
     grant,
     internal::Grant,

@@ -1,6 +1,5 @@
 //! Arrays and selections of their tasks.
 
-use prost::Message;
 use proto::{
     ranges,
     v1::{CancelJobRequest, IndexRange},

@@ -1,9 +1,8 @@
 //! The bytes of a log entry: one byte of version, then an encoded [`Entry`].
 
-use bytes::{BufMut, Bytes, BytesMut};
-use prost::Message;
+use bytes::Bytes;
 
-use crate::internal::Entry;
+use crate::{internal::Entry, wire::Wire};
 
 /// Version of the format that this release writes, and the only one it reads.
 pub const VERSION: u8 = 1;
@@ -36,10 +35,10 @@ impl std::error::Error for Unreadable {}
 
 /// The bytes to propose.
 pub fn encode(entry: &Entry) -> Bytes {
-    let mut bytes = BytesMut::with_capacity(1 + entry.encoded_len());
-    bytes.put_u8(VERSION);
-    entry.encode(&mut bytes).expect("a BytesMut grows");
-    bytes.freeze()
+    let mut bytes = Vec::with_capacity(1 + entry.encoded_len());
+    bytes.push(VERSION);
+    entry.append_to(&mut bytes);
+    bytes.into()
 }
 
 /// Reads an entry, strictly.

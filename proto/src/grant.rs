@@ -1,7 +1,5 @@
 //! Encodes a grant as a URI among a certificate's subject alternative names, so that it travels with the certificate.
 
-use prost::Message;
-
 use crate::internal::Grant;
 
 /// The organization of every certificate of a grid.

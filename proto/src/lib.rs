@@ -4,6 +4,8 @@
 //! *Invariant*: nothing here does I/O, and nothing here depends on anything but prost (and tonic behind the
 //! feature `grpc`).
 
+#[cfg(feature = "grpc")]
+pub mod codec;
 pub mod entry;
 pub mod folders;
 pub mod grant;
@@ -22,6 +24,7 @@ pub mod sizes;
 pub mod skew;
 pub mod template;
 pub mod web;
+pub mod wire;
 
 /// The public API.
 pub mod v1 {

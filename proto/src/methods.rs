@@ -1,10 +1,13 @@
 //! The unary methods that a coordinator's core answers, derived from the `.proto` files by `build.rs`: those whose request
 //! has a number in `CallRequest`.
 
-use bytes::{Buf, BufMut};
-use prost::{DecodeError, EncodeError, Message};
+use bytes::Bytes;
+use prost::DecodeError;
 
-use crate::internal::{call_request::Request, call_response::Response};
+use crate::{
+    internal::{call_request::Request, call_response::Response},
+    wire::Wire,
+};
 
 /// Reads rows of `"path" Call -> Answer;`, then all kinds of answers, then all calls behind their numbers.
 macro_rules! methods {
@@ -25,9 +28,9 @@ macro_rules! methods {
             }
 
             /// Reads the method's request message.
-            pub fn decode(self, bytes: impl Buf) -> Result<Request, DecodeError> {
+            pub fn decode(self, bytes: Bytes) -> Result<Request, DecodeError> {
                 match self {
-                    $(Self::$call => Message::decode(bytes).map(Request::$call),)*
+                    $(Self::$call => Wire::from_bytes(bytes).map(Request::$call),)*
                 }
             }
 
@@ -49,9 +52,10 @@ macro_rules! methods {
         }
 
         /// Writes the message inside an answer, as the method's caller expects it.
-        pub fn encode_answer(answer: &Response, bytes: &mut impl BufMut) -> Result<(), EncodeError> {
+        #[cfg(feature = "grpc")]
+        pub fn send_answer(answer: &Response, buffer: &mut tonic::codec::EncodeBuf<'_>) {
             match answer {
-                $(Response::$kind(message) => Message::encode(message, bytes),)*
+                $(Response::$kind(message) => message.send(buffer),)*
             }
         }
     };
@@ -59,24 +63,35 @@ macro_rules! methods {
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
+/// The size of a call as a field of `CallRequest`, in bytes.
+#[inline(never)]
+pub fn call_bytes(call: &Request) -> usize {
+    call.encoded_len()
+}
+
+/// A call, encoded as a field of `CallRequest`.
+pub fn encode_call(call: &Request) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(call_bytes(call));
+    call.encode(&mut bytes);
+    bytes
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::v1::{HoldJobRequest, Job};
 
     #[test]
-    fn a_method_reads_and_writes_the_messages_of_its_service() {
+    fn a_method_reads_and_weighs_the_messages_of_its_service() {
         let method = Method::at("/millgrid.v1.JobService/HoldJob").expect("the method and its message are valid");
         let asked = HoldJobRequest { job_id: 7, ..HoldJobRequest::default() };
         assert_eq!(
-            method.decode(asked.encode_to_vec().as_slice()).expect("the method and its message are valid"),
+            method.decode(asked.encode_to_vec().into()).expect("the method and its message are valid"),
             Request::HoldJob(asked)
         );
         let job = Job { id: 7, ..Job::default() };
-        let (answer, mut bytes) = (Response::Job(job.clone()), Vec::<u8>::new());
-        encode_answer(&answer, &mut bytes).expect("the method and its message are valid");
-        assert_eq!(bytes, job.encode_to_vec());
-        assert_eq!(method.answer_bytes(&answer), Some(bytes.len()));
+        let answer = Response::Job(job.clone());
+        assert_eq!(method.answer_bytes(&answer), Some(job.encode_to_vec().len()));
         assert_eq!(Method::GetQueue.answer_bytes(&answer), None);
         for path in ["JobService/WatchJobs", "JobService/Admit", "QueueService/HoldJob"] {
             assert_eq!(Method::at(&format!("/millgrid.v1.{path}")), None);

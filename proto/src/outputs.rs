@@ -1,6 +1,6 @@
 //! Outputs whose manifest is too long for the log, read back from where it is stored.
 
-use prost::{DecodeError, Message};
+use prost::DecodeError;
 
 use crate::v1::{Manifest, OutputObject, Published, StoredManifest};
 

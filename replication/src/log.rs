@@ -4,7 +4,6 @@
 //! acknowledged, so it may be cut) from damage to acknowledged data (which stops the replica). Each segment begins with
 //! the log's whole state except its entries, so that old segments can be deleted.
 
-use prost::Message;
 use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite, SnapshotMetadata};
 
 use self::format::{Header, Kind};

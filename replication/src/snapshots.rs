@@ -9,7 +9,6 @@
 
 use std::{fs::File, io::Read, path::PathBuf};
 
-use prost::Message;
 use proto::internal::{Configuration, SnapshotMetadata};
 
 use crate::{

@@ -1,7 +1,6 @@
 //! The memory of a queued job of one task: resident bytes, less the encoded spec.
 #![allow(clippy::unwrap_used)]
 
-use prost::Message;
 use proto::internal::{Command, Entry, JobSubmission, Request, SubmitJobs, command};
 use proto::v1::{IndexRange, JobSpec, Resources};
 use scheduler::State;

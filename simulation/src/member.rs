@@ -6,7 +6,6 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use coordinator_core::{Core, Effect, Input, Settings};
-use prost::Message;
 use proto::internal::{Configuration, PeerMessage, SnapshotMetadata, StatePiece, state_piece::Piece};
 use replication::{
     Compaction, Election, LogSettings, MemoryLog, MemorySnapshots, MemoryVolume, Outputs, Proposal, Refused, Replica,

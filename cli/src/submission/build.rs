@@ -3,7 +3,6 @@
 use std::{collections::BTreeMap, env, fs, path::Path, time::Duration};
 
 use bytes::Bytes;
-use prost::Message;
 use proto::v1::{Dependency, DependencyCondition, JobSpec, LocalFile, Output, Resources, TaskArray};
 
 use super::{

@@ -6,7 +6,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
 use proto::internal::{NoteRefusal, Refusal, Request, call_response::Response, command::Command};
 use proto::limits::EXEC_PIECE_BYTES;
 use proto::v1::{

@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use prost::Message;
 use proto::v1::{
     AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows, TimeLimit,
     coordinator_message, open_session::Resume,

@@ -1,6 +1,5 @@
 //! A worker's calls outside its session's stream. They are limited to the needs of the tasks that it holds.
 
-use prost::Message;
 use proto::{
     internal::{Refusal, call_response::Response},
     v1::{CheckSecretsRequest, CheckSecretsResponse, FetchBlobRequest, FetchBlobResponse, JobSpec},

@@ -1,13 +1,13 @@
 //! Turns submitters' requests into commands.
 
 use bytes::Bytes;
-use prost::Message;
 use proto::internal::{
-    Caller, CancelTasks, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RetryTasks, SetHold, SubmitJobs,
-    command::Command, dependency::On,
+    Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RetryTasks, SetHold,
+    SubmitJobs, command::Command, dependency::On,
 };
 use proto::ranges::{Effort, Unselected};
 use proto::v1::{self, IndexRange};
+use proto::wire::Wire;
 use scheduler::State;
 
 use crate::{
@@ -109,7 +109,7 @@ fn submission(
     let command = SubmitJobs { request: stamp, jobs, parts: Vec::new() };
     let bytes = command.encoded_len();
     // A single job can't be split: it must fit into an entry.
-    let largest = command.jobs.iter().map(Message::encoded_len).max().unwrap_or_default();
+    let largest = command.jobs.iter().map(JobSubmission::encoded_len).max().unwrap_or_default();
     if bytes > limits::SUBMIT_BYTES || (bytes > limits::COMMAND_BYTES && largest > limits::PART_BYTES) {
         let message = format!("the jobs take {bytes} bytes, {} at most", limits::SUBMIT_BYTES);
         return Err(invalid("specs", message, "split them into several submits; put large scripts on S3"));
@@ -248,13 +248,13 @@ pub(crate) fn select(
 }
 
 /// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
-pub(crate) fn stamp<M: Message>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
+pub(crate) fn stamp<M: Wire>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
     let id = std::mem::take(id(asked));
     Some(stamp_as(asker, id, asked))
 }
 
-fn stamp_as(asker: &Asker, id: String, content: &impl Message) -> Request {
-    let hash = blake3::hash(&content.encode_to_vec());
+fn stamp_as(asker: &Asker, id: String, content: &impl Wire) -> Request {
+    let hash = blake3::hash(&content.to_vec());
     let Caller { name, address, .. } = &asker.caller;
     Request { owner: name.clone(), id, payload_hash: Bytes::copy_from_slice(hash.as_bytes()), from: address.clone() }
 }

@@ -9,7 +9,6 @@ mod size;
 
 use std::collections::VecDeque;
 
-use prost::Message;
 use proto::internal::{Command, Entry, Refusal, command};
 
 use crate::{answers::Answer, limits, messages::CallId};

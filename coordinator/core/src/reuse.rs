@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::{
     internal::Refusal,
     v1::{Ended, JobSpec, Report, report_item::Item},

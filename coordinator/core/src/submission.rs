@@ -5,7 +5,6 @@ mod image;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::internal::Refusal;
 use proto::internal::{Dependency, JobSubmission, dependency::On};
 use proto::ranges::Effort;
@@ -73,7 +72,7 @@ pub(crate) fn read(
         return Err(invalid("command", "the command is an empty string", "name a program"));
     }
     // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
-    let of_ranges = |array: &TaskArray| array.encoded_len() - array.rows.as_ref().map_or(0, Message::encoded_len);
+    let of_ranges = |array: &TaskArray| array.encoded_len() - array.rows.as_ref().map_or(0, |rows| rows.encoded_len());
     let apart =
         spec.array.as_ref().map_or(0, of_ranges) + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
     let bytes = spec.encoded_len();

@@ -6,7 +6,6 @@ use std::sync::{
 };
 
 use coordinator_core::{CallId, Input, refusal};
-use prost::Message as _;
 use proto::internal::{
     Caller, Refusal, RelayDown, call_request,
     call_response::Response,
@@ -165,7 +164,7 @@ impl CoreHandle {
         self.duty.culprits.check(&asked)?;
         let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
         let lane = Lane::of(&request);
-        let bytes = request.encoded_len() + 256;
+        let bytes = proto::methods::call_bytes(&request) + 256;
         self.duty.calls.insert(call, sink, asked);
         let opened = self.inbox.offer(lane, Message::Input(Input::Open { call, caller, request }), bytes);
         opened.map(|()| (call, lane)).map_err(|_| {

@@ -50,8 +50,7 @@ impl Asked {
                 asked,
             );
         }
-        let mut bytes = Vec::with_capacity(request.encoded_len());
-        request.encode(&mut bytes);
+        let mut bytes = proto::methods::encode_call(request);
         let hash = (bytes.len() > KEPT_BYTES).then(|| blake3::hash(&bytes));
         bytes.truncate(KEPT_BYTES);
         bytes.shrink_to_fit();

@@ -13,7 +13,6 @@ use std::{
 };
 
 use futures::StreamExt;
-use prost::Message as _;
 use proto::internal::{
     CallRequest, Caller, RelayDown, RelayUp, call_request, relay_down, relay_service_client::RelayServiceClient,
     relay_up,

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message;
 use proto::internal::{Configuration, HardState, LogEntry, LogState, LogWrite};
 
 use super::{

@@ -1,7 +1,6 @@
 //! Converts between the messages of raft-rs and ours, field by field.
 
 use bytes::Bytes;
-use prost::Message as _;
 use proto::internal::{Configuration, HardState, LogEntry, MembersChange, PeerMessage, SnapshotMetadata};
 use raft::eraftpb::{
     ConfChangeSingle, ConfChangeTransition, ConfChangeType, ConfChangeV2, ConfState, Entry, EntryType,

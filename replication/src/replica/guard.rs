@@ -2,7 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use prost::Message as _;
 use proto::internal::{Configuration, LogEntry, MembersChange, PeerMessage, SnapshotMetadata};
 use raft::{RawNode, StateRole, eraftpb::MessageType};
 

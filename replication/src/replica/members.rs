@@ -7,7 +7,6 @@
 
 use std::collections::BTreeMap;
 
-use prost::Message as _;
 use proto::{
     internal::{Configuration, MemberChange, MembersChange},
     v1::Member,

@@ -3,7 +3,6 @@
 
 use std::sync::Arc;
 
-use prost::Message;
 use proto::{
     internal::AssignPublications,
     v1::{AttemptKey, Cause, Manifest},

@@ -1,7 +1,6 @@
 //! Reports of sessions, numbered without gap: only the next number is applied, a higher one is a gap, and a lower one
 //! is a repeat, which is answered from state.
 
-use prost::Message;
 use proto::{
     internal::WorkerReport,
     v1::{AttemptKey, Cause, Ended, Manifest, ReportItem, report_item::Item},

@@ -51,7 +51,9 @@ impl Archive {
         let mut rest = data.clone();
         let mut headed = false;
         while !rest.is_empty() {
-            let piece = HistoryPiece::decode_length_delimited(&mut rest).map_err(|_| Malformed("not a segment"))?;
+            let length = prost::decode_length_delimiter(&mut rest).ok().filter(|length| *length <= rest.len());
+            let piece = length.and_then(|length| HistoryPiece::decode(rest.split_to(length)).ok());
+            let piece = piece.ok_or(Malformed("not a segment"))?;
             match piece.piece.ok_or(Malformed("an empty piece"))? {
                 Piece::Header(header) if header.number == number => headed = true,
                 Piece::Header(_) => return Err(Malformed("another segment")),

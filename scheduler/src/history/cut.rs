@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use bytes::Bytes;
 use prost::Message;
 use proto::internal::{CutSegment, HistoryHeader, HistoryJobs, HistoryPiece, StateTasks, history_piece::Piece};
+use proto::wire::Wire;
 
 use super::{Cut, Next, Part, Segment};
 use crate::{
@@ -148,7 +149,9 @@ impl Writer {
             [Piece::Header(self.header)].into_iter().chain(jobs).chain(self.tasks.into_iter().map(Piece::Tasks));
         let mut data = Vec::with_capacity(self.bytes + self.bytes / 8 + 64);
         for piece in pieces {
-            HistoryPiece { piece: Some(piece) }.encode_length_delimited(&mut data).expect("a vector grows");
+            let piece = HistoryPiece { piece: Some(piece) };
+            prost::encode_length_delimiter(piece.encoded_len(), &mut data).expect("a vector grows");
+            piece.append_to(&mut data);
         }
         Some((data.into(), count))
     }

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use prost::Message;
 use proto::internal::{
     JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks, state_header,
     state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions, state_streams,

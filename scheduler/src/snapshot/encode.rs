@@ -27,7 +27,7 @@ const RECORDS_IN_A_PIECE: usize = 4_096;
 
 impl State {
     /// The pieces of a snapshot, in order, about 1 MiB each.
-    pub fn encode(&self) -> impl Iterator<Item = Bytes> + '_ {
+    pub fn encode(&self) -> Box<dyn Iterator<Item = Bytes> + '_> {
         let before = [Piece::Header(self.header())].into_iter();
         let before = before.chain(self.session_pieces()).chain(self.request_pieces()).chain(self.stream_pieces());
         let before = before.chain(self.blob_pieces()).chain(self.segment_pieces()).chain(self.gone_pieces());
@@ -37,7 +37,8 @@ impl State {
             pieces.into_iter().chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))
         });
         let end = [Piece::End(StateEnd { jobs: self.jobs.len() })];
-        before.chain(jobs).chain(end).map(|piece| StatePiece { piece: Some(piece) }.encode_to_vec().into())
+        // Unboxed, the iterator would be compiled in the caller's crate, which may be unoptimised.
+        Box::new(before.chain(jobs).chain(end).map(|piece| StatePiece { piece: Some(piece) }.encode_to_vec().into()))
     }
 
     fn header(&self) -> StateHeader {

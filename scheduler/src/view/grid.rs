@@ -3,7 +3,6 @@
 use std::{ops::Bound, sync::Arc};
 
 use bytes::Bytes;
-use prost::Message;
 use proto::v1::{self, AttemptKey, Manifest, WorkerState};
 
 use super::{Instruction, SessionView, timestamp};

@@ -11,7 +11,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message;
 use proto::{
     inside::{ENDPOINT_VARIABLE, TOKEN_VARIABLE},
     template,

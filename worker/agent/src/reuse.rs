@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use prost::Message;
 use proto::{
     image::Digest,
     v1::{Cause, JobSpec, Manifest},

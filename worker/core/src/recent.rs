@@ -5,7 +5,6 @@ use std::{
     sync::Arc,
 };
 
-use prost::Message;
 use proto::v1::GrantedJob;
 
 use crate::{

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 
-use prost::Message;
 use proto::v1::{Report, ReportItem};
 
 use crate::timing::{REPORT_BYTES, REPORT_DELAY_MS, REPORT_ITEMS, REPORTS_IN_FLIGHT, RESEND_AFTER_MS};

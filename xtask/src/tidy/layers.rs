@@ -27,7 +27,7 @@ enum Others {
 }
 
 const LAYERS: [Layer; 24] = [
-    Layer { package: "proto", members: &[], others: Others::Pure(&["tonic", "tonic-prost"]) },
+    Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
     Layer { package: "coordinator-core", members: &["proto", "scheduler", "replication"], others: Others::Pure(&[]) },

@@ -8,7 +8,6 @@ use std::{
     time::Duration,
 };
 
-use prost::Message;
 use proto::v1::{GetJobRequest, Job, ListJobsRequest};
 use tokio::time::{Instant, sleep};
 

@@ -6,7 +6,6 @@ use std::{
 };
 
 use bytes::Bytes;
-use prost::Message;
 use proto::internal::{OrdinalRange, call_response};
 use proto::v1::{self, WatchJobsResponse};
 use scheduler::{Sight, State};
@@ -266,7 +265,7 @@ impl Watcher {
             Wanted::Labels(..) => Vec::new(),
         };
         let resume_token = resume_token(desk, index);
-        self.untaken.sent(jobs.iter().map(Message::encoded_len).sum(), desk.now_ms());
+        self.untaken.sent(jobs.iter().map(|job| job.encoded_len()).sum(), desk.now_ms());
         let reset = WatchJobsResponse { resume_token, index, reset: true, jobs, tasks: Vec::new() };
         desk.respond(call, call_response::Response::WatchJobs(reset));
     }

@@ -8,8 +8,10 @@ use std::{
     task::{Context, Poll},
 };
 
+use bytes::Buf;
+use proto::codec::{WireCodec, undecodable};
 use proto::internal::{call_request, call_response};
-use proto::methods::{Method, encode_answer};
+use proto::methods::{Method, send_answer};
 use proto::v1;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -18,7 +20,6 @@ use tonic::{
     codegen::{BoxFuture, http},
     server::{Grpc, UnaryService},
 };
-use tonic_prost::ProstCodec;
 use tower::Service;
 
 use super::{Answers, Front, weighed};
@@ -62,7 +63,7 @@ impl Service<http::Request<Body>> for Methods {
                         Box::pin(async move { own.$function(asked).await })
                     }
                 }
-                let mut grpc = Grpc::new(ProstCodec::default()).max_decoding_message_size(most_bytes);
+                let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(most_bytes);
                 Box::pin(async move { Ok(grpc.$shape(Handler(front), request).await) })
             }};
         }
@@ -136,7 +137,8 @@ impl Encoder for CallCodec {
     type Error = Status;
 
     fn encode(&mut self, answer: call_response::Response, bytes: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        encode_answer(&answer, bytes).map_err(|error| Status::internal(error.to_string()))
+        send_answer(&answer, bytes);
+        Ok(())
     }
 }
 
@@ -145,6 +147,6 @@ impl Decoder for CallCodec {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<call_request::Request>, Status> {
-        self.0.decode(bytes).map(Some).map_err(|error| Status::internal(error.to_string()))
+        self.0.decode(bytes.copy_to_bytes(bytes.remaining())).map(Some).map_err(undecodable)
     }
 }

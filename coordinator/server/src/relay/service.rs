@@ -11,7 +11,6 @@ use std::{
 
 use coordinator_core::{CallId, Input, allows, refusal};
 use futures::{Stream, StreamExt};
-use prost::Message as _;
 use proto::internal::{
     Caller, GetMemberStatusRequest, MemberReport, Refusal, RelayDown, RelayUp, ReportResponse, call_request,
     relay_service_server::RelayService, relay_up,

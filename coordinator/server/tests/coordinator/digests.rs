@@ -7,7 +7,6 @@ use std::{
 };
 
 use coordinator::config::Config;
-use prost::Message;
 use proto::internal::{StatePiece, state_piece::Piece};
 use replication::{FileVolume, Snapshots};
 

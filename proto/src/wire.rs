@@ -1,0 +1,75 @@
+//! The encoding and decoding of every message, compiled here once.
+//!
+//! prost's methods are generic over the buffer, so each crate that calls them compiles them again, for all messages
+//! inside too. Each message therefore has inherent `decode`, `encode_to_vec` and `encoded_len`, which take precedence
+//! over the methods of [`Message`]. Generic code asks for [`Wire`].
+
+use bytes::{Buf, Bytes};
+use prost::{DecodeError, Message};
+
+/// A message of Millgrid's `.proto` files.
+pub trait Wire: Sized + Send + 'static {
+    /// Reads a message. Its fields of bytes share the memory of `bytes`.
+    fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError>;
+
+    /// The encoded message.
+    fn to_vec(&self) -> Vec<u8>;
+
+    /// Appends the encoded message to `bytes`.
+    fn append_to(&self, bytes: &mut Vec<u8>);
+
+    /// Appends the encoded message to the buffer of a gRPC call.
+    #[cfg(feature = "grpc")]
+    fn send(&self, buffer: &mut tonic::codec::EncodeBuf<'_>);
+}
+
+macro_rules! messages {
+    ($($message:ty,)*) => {$(
+        impl Wire for $message {
+            #[inline(never)]
+            fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
+                let mut message = Self::default();
+                message.merge(bytes).map(|()| message)
+            }
+
+            #[inline]
+            fn to_vec(&self) -> Vec<u8> {
+                let mut bytes = Vec::with_capacity(self.encoded_len());
+                self.append_to(&mut bytes);
+                bytes
+            }
+
+            #[inline(never)]
+            fn append_to(&self, bytes: &mut Vec<u8>) {
+                self.encode_raw(bytes);
+            }
+
+            #[cfg(feature = "grpc")]
+            #[inline(never)]
+            fn send(&self, buffer: &mut tonic::codec::EncodeBuf<'_>) {
+                self.encode_raw(buffer);
+            }
+        }
+
+        impl $message {
+            /// Reads a message from all of `bytes`.
+            pub fn decode(mut bytes: impl Buf) -> Result<Self, DecodeError> {
+                Self::from_bytes(bytes.copy_to_bytes(bytes.remaining()))
+            }
+
+            /// The encoded message.
+            #[inline]
+            pub fn encode_to_vec(&self) -> Vec<u8> {
+                self.to_vec()
+            }
+
+            /// The size of the encoded message, in bytes.
+            #[inline(never)]
+            pub fn encoded_len(&self) -> usize {
+                Message::encoded_len(self)
+            }
+        }
+    )*};
+}
+
+include!(concat!(env!("OUT_DIR"), "/wire.rs"));
