@@ -28,7 +28,7 @@ pub use keeping::keep;
 use crate::{
     bucket::{Bucket, Only, Trouble},
     claim::MemberAddress,
-    front::cluster::mark,
+    front::mark,
     member::Running,
 };
 

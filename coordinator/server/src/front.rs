@@ -1,18 +1,18 @@
 //! The public API: every public method becomes one call of the core that leads, here or elsewhere.
 
-pub mod cluster;
-mod identities;
 mod jobs;
 mod methods;
 mod sessions;
 mod stored;
 mod streams;
 
-use std::{net::IpAddr, pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use coordinator_core::{allows, answered_anywhere, refusal};
 use futures::{Stream, stream};
-use proto::internal::{AuditRequest, CallRequest, CheckAdminRequest, TaskCall, call_request, call_response};
+use proto::internal::{
+    AuditRequest, CallRequest, CheckAdminRequest, MarkRequest, TaskCall, call_request, call_response,
+};
 use proto::v1::{AttemptKey, GetFairShareRequest, Role};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Extensions, Response, Status};
@@ -20,21 +20,20 @@ use tonic::{Extensions, Response, Status};
 use crate::{
     accounts::{Account, Held},
     calls::{Call, Sink, Way, overloaded, wrong_role},
-    credentials::Broker,
     identity::Identity,
     member::{Member, Running},
-    permits::Permits,
     relay::NotSent,
     status,
 };
 
-pub use methods::Methods;
 use stored::Stored;
 
 /// Without a leader a worker's stream is held for so long, and then refused.
 const STREAM_WAIT: Duration = Duration::from_secs(3);
 /// A client's longest wait for a leader. It is short, so that callers with tight deadlines learn the cause.
-const CALL_WAIT: Duration = Duration::from_millis(750);
+pub const CALL_WAIT: Duration = Duration::from_millis(750);
+/// A mark that takes longer counts as not committed.
+const MARK_WAIT: Duration = Duration::from_secs(1);
 /// Answers of at least this many bytes are charged until sent; smaller ones fit into the connection's buffers.
 const LARGE_ANSWER: usize = 16 << 10;
 
@@ -43,9 +42,6 @@ const LARGE_ANSWER: usize = 16 << 10;
 pub struct Front {
     member: Arc<Member>,
     stored: Arc<Stored>,
-    /// Limits concurrent certificate requests, by address.
-    knocks: Permits<IpAddr>,
-    broker: Option<Arc<Broker>>,
 }
 
 /// The response header of a stream that gives the leader's address, if another coordinator leads.
@@ -58,12 +54,16 @@ impl Front {
     /// The services of `member`.
     pub fn new(member: Arc<Member>) -> Self {
         let stored = Arc::new(Stored::new(&member.config));
-        let broker = Broker::new(&member.config).map(Arc::new);
-        Self { member, stored, knocks: Permits::new(identities::MOST_KNOCKS), broker }
+        Self { member, stored }
+    }
+
+    /// The member whose services these are.
+    pub fn member(&self) -> &Arc<Member> {
+        &self.member
     }
 
     /// Makes a unary call. A call refused with `NOT_LEADER` is retried until `CALL_WAIT` is over.
-    async fn unary(
+    pub async fn unary(
         &self,
         extensions: &Extensions,
         request: call_request::Request,
@@ -115,7 +115,7 @@ impl Front {
 
     /// Authorizes a call that bypasses the core. Only the core knows whether a worker holds the attempt that it names,
     /// and whether a client has any role.
-    async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
+    pub async fn check_caller(&self, extensions: &Extensions) -> Result<(), Status> {
         if extensions.get::<AttemptKey>().is_some() || has_grounds(extensions)? {
             self.unary(extensions, call_request::Request::GetFairShare(GetFairShareRequest {})).await?;
         }
@@ -123,7 +123,7 @@ impl Front {
     }
 
     /// Authorizes an admin-only call that bypasses the core.
-    async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
+    pub async fn check_admin(&self, extensions: &Extensions, call: &str) -> Result<(), Status> {
         if has_grounds(extensions)? {
             self.unary(extensions, call_request::Request::CheckAdmin(CheckAdminRequest { call: call.to_owned() }))
                 .await?;
@@ -133,7 +133,7 @@ impl Front {
 
     /// Puts an admin's call that doesn't pass the core into the audit log, as it came out. The process's own log has it also
     /// when there is no leader.
-    fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
+    pub fn audit(&self, extensions: &Extensions, call: &str, target: &str, refused: Option<&Status>) {
         let (Ok(running), Ok(caller)) = (self.member.running(), identity(extensions)) else { return };
         let reason = refused.map(|why| status::reason(why).unwrap_or_else(|| "FAILED".to_owned())).unwrap_or_default();
         let (call, target) = (call.to_owned(), format!("{target:.128}"));
@@ -221,6 +221,21 @@ pub async fn route(
             () = sleep_until(deadline) => return Err(status::no_leader()),
         }
     }
+}
+
+/// Commits a mark, at which every member notes its digest, and returns its index. `None` without a leader.
+pub async fn mark(running: &Running) -> Option<u64> {
+    let identity = Identity::of_coordinator(running.name_of(running.id()));
+    let deadline = Instant::now() + MARK_WAIT;
+    let asked = async {
+        let request = call_request::Request::Mark(MarkRequest {});
+        let mut call = route(running, &identity, &Arc::default(), request, false, deadline).await.ok()?;
+        match call.next().await? {
+            Ok(call_response::Response::Mark(mark)) => Some(mark.index),
+            _ => None,
+        }
+    };
+    timeout_at(deadline, asked).await.ok().flatten()
 }
 
 /// The messages of a call, as `pick` reads them.

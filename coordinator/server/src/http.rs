@@ -3,7 +3,7 @@
 use std::{borrow::Cow, convert::Infallible, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use futures::future::{BoxFuture, ready};
+use futures::future::ready;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
@@ -44,17 +44,17 @@ pub async fn serve(member: Arc<Member>, mut connections: mpsc::Receiver<Connecti
 }
 
 /// Answers the requests of one connection. A malformed request or a disconnect affects only this connection.
-pub fn converse(
+pub async fn converse(
     member: Arc<Member>,
     socket: Box<dyn Socket>,
     header_timeout: Duration,
     buffer_bytes: usize,
     handler: Handler,
-) -> BoxFuture<'static, hyper::Result<()>> {
+) -> hyper::Result<()> {
     let service = service_fn(move |request: Request<Incoming>| ready(Ok::<_, Infallible>(handler(&member, &request))));
     let mut builder = http1::Builder::new();
     builder.timer(TokioTimer::new()).header_read_timeout(header_timeout).max_buf_size(buffer_bytes);
-    Box::pin(builder.serve_connection(TokioIo::new(socket), service))
+    builder.serve_connection(TokioIo::new(socket), service).await
 }
 
 fn refuse(_: &Member, _: &Request<Incoming>) -> Response<Full<Bytes>> {

@@ -1,4 +1,4 @@
-//! A coordinator process: network, disk and clock around [`coordinator_core::Core`].
+//! Network, disk and clock around [`coordinator_core::Core`]. The crate `coordinator-program` makes a process of them.
 //!
 //! ```text
 //!  gRPC port: front ---- own core, or one relay to the leader ----.
@@ -13,53 +13,51 @@
 //! between them has a bound.
 
 pub mod anew;
+pub mod audit;
 pub mod backups;
+pub mod bucket;
+pub mod calls;
 pub mod checkpoints;
+pub mod clock;
 pub mod cloudwatch;
 pub mod config;
 pub mod ending;
 pub mod events;
+pub mod front;
 pub mod issuing;
+pub mod leadership;
+pub mod listener;
 pub mod member;
 pub mod permissions;
-pub mod private;
-pub mod program;
+pub mod permits;
+pub mod routes;
 pub mod serve;
 pub mod status;
 pub mod tls;
 
 mod accounts;
-mod audit;
 mod balancer;
-mod bucket;
-mod calls;
 mod channels;
 mod claim;
-mod clock;
-mod credentials;
 mod culprits;
 mod disk;
 mod duty;
 mod fleet;
-mod front;
 mod health;
 mod history;
 mod http;
 mod inbox;
-mod leadership;
-mod listener;
 mod metrics;
 mod open_calls;
 mod peers;
-mod permits;
 mod relay;
 mod reports;
 mod roster;
-mod routes;
 mod threads;
 
 pub use coordinator_door::identity;
 
-fn hexadecimal(bytes: &[u8]) -> String {
+/// Bytes as lower-case hexadecimal digits.
+pub fn hexadecimal(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }

@@ -43,9 +43,9 @@ pub struct Member {
     /// This member's TLS configuration.
     pub tls: Arc<Tls>,
     /// The OpenID Connect provider, if configured.
-    pub(crate) provider: Option<Provider>,
+    pub provider: Option<Provider>,
     /// The verifier of AWS identities, if configured.
-    pub(crate) sts: Option<Sts>,
+    pub sts: Option<Sts>,
     /// The revocations, as far as this member has applied them.
     pub(crate) revoked: Arc<watch::Sender<Revocations>>,
     identity: replication::Identity,
@@ -57,7 +57,7 @@ pub struct Member {
     /// The runtime for traffic between coordinators.
     pub(crate) peer_runtime: Handle,
     /// The grid's own objects.
-    pub(crate) bucket: Bucket,
+    pub bucket: Bucket,
     /// The lock that is held while a backup is being made.
     backups: Arc<Mutex<()>>,
     places: claiming::MemberAddresses,

@@ -14,7 +14,8 @@ use tower::{Service, ServiceExt, util::BoxCloneSyncService};
 
 use crate::permissions;
 
-type Boxed = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
+/// A gRPC service.
+pub type Boxed = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
 /// The services of one port.
 #[derive(Clone, Default)]

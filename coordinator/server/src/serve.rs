@@ -3,16 +3,9 @@
 use std::{convert::Infallible, io, net::SocketAddr, sync::Arc, time::Duration};
 
 use proto::internal::{peer_service_server::PeerServiceServer, relay_service_server::RelayServiceServer};
-use proto::v1::cluster_service_server::ClusterServiceServer;
 use tokio::{net::TcpListener, sync::mpsc};
 use tokio_stream::{StreamExt, wrappers::ReceiverStream};
 use tonic::transport::Server;
-use tonic_health::{
-    ServingStatus,
-    pb::health_server::HealthServer,
-    server::{HealthReporter, HealthService},
-};
-use tower::util::BoxCloneSyncService;
 use tracing::{error, warn};
 
 use crate::{
@@ -20,23 +13,18 @@ use crate::{
     channels,
     config::{Config, HEALTH},
     ending::{Ending, Exit},
-    front::{Front, Methods},
     health, http,
     listener::{self, Connection, Terms},
     member::Member,
     peers::PeerListener,
     relay::Relays,
     routes::Routes,
-    status::MESSAGE_BYTES,
     tls::Port,
 };
 
 /// Bytes with which every HTTP/2 connection begins (RFC 9113, section 3.4). From then on it has to answer pings, which
 /// it can't in the middle of a frame.
 const HTTP2_PREFACE: usize = 24;
-
-/// Bytes of a request to the identity service. The limit is low because anonymous callers reach it.
-const IDENTITY_BYTES: usize = 64 << 10;
 
 /// Bound ports, before anything is served on them.
 pub struct Listeners {
@@ -92,8 +80,8 @@ impl Listeners {
         Ok(Addresses { grpc, peer, http, health })
     }
 
-    /// Serves `member` on all bound ports.
-    pub fn serve(self, member: Arc<Member>, ending: &Ending) -> io::Result<()> {
+    /// Serves `public` to clients and workers, and the peer port. The HTTP ports are served by the returned value.
+    pub fn serve(self, member: Arc<Member>, public: Routes, ending: &Ending) -> io::Result<HttpPorts> {
         let tls = &member.tls;
         let (most, accounts) = (member.config.max_connections, Accounts::default());
         let terms = |port, first_bytes| Terms {
@@ -111,7 +99,7 @@ impl Listeners {
         let grpc = listener::accept(self.grpc, Arc::clone(tls), terms(Port::Public, HTTP2_PREFACE));
         // After the first byte, the HTTP server's own header timeout applies.
         let web = listener::accept(self.http, Arc::clone(tls), terms(Port::Http, 1));
-        run(server(1 << 20, 4 << 20), public(&member).map_err(io::Error::other)?, grpc, ending.clone());
+        run(server(1 << 20, 4 << 20), public, grpc, ending.clone());
         {
             let _runtime = member.peer_runtime.enter();
             // A socket is watched by the runtime in which it was registered.
@@ -119,36 +107,26 @@ impl Listeners {
             let peer = listener::accept(socket, Arc::clone(tls), terms(Port::Peers, HTTP2_PREFACE));
             run(server(8 << 20, 16 << 20), internal(&member), peer, ending.clone());
         }
-        if let Some(health) = self.health {
-            tokio::spawn(health::serve(Arc::clone(&member), health));
-        }
-        tokio::spawn(http::serve(member, web));
-        Ok(())
+        Ok(HttpPorts { member, web, health: self.health })
     }
 }
 
-/// The services for clients and workers, with health and reflection.
-fn public(member: &Arc<Member>) -> Result<Routes, tonic_reflection::server::Error> {
-    let front = Front::new(Arc::clone(member));
-    let methods = |most_bytes| BoxCloneSyncService::new(Methods { front: front.clone(), most_bytes });
-    let reporter = HealthReporter::new();
-    let health = HealthServer::new(HealthService::from_health_reporter(reporter.clone()));
-    tokio::spawn(report_health(Arc::clone(member), reporter));
-    let reflection = || {
-        tonic_reflection::server::Builder::configure()
-            .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
-            .register_encoded_file_descriptor_set(tonic_health::pb::FILE_DESCRIPTOR_SET)
-    };
-    Ok(Routes::default()
-        .named("millgrid.v1.JobService", methods(MESSAGE_BYTES))
-        .named("millgrid.v1.QueueService", methods(MESSAGE_BYTES))
-        .named("millgrid.v1.WorkerService", methods(MESSAGE_BYTES))
-        .named("millgrid.v1.WorkerSessionService", methods(MESSAGE_BYTES))
-        .with(ClusterServiceServer::new(front.clone()).max_decoding_message_size(MESSAGE_BYTES))
-        .named("millgrid.v1.IdentityService", methods(IDENTITY_BYTES))
-        .with(health)
-        .with(reflection().build_v1()?)
-        .with(reflection().build_v1alpha()?))
+/// The ports for metrics and health checks.
+#[must_use = "nothing answers on these ports before `serve` is awaited"]
+pub struct HttpPorts {
+    member: Arc<Member>,
+    web: mpsc::Receiver<Connection>,
+    health: Option<TcpListener>,
+}
+
+impl HttpPorts {
+    /// Serves for as long as the process lives.
+    pub async fn serve(self) {
+        if let Some(health) = self.health {
+            tokio::spawn(health::serve(Arc::clone(&self.member), health));
+        }
+        http::serve(self.member, self.web).await;
+    }
 }
 
 /// The services for the other members.
@@ -168,25 +146,6 @@ fn server(stream_window: u32, connection_window: u32) -> Server {
         .http2_keepalive_interval(Some(Duration::from_secs(10)))
         .http2_keepalive_timeout(Some(Duration::from_secs(10)))
         .http2_max_header_list_size(16 << 10)
-}
-
-/// Reports the health status as serving while a leader is known, until this coordinator is about to stop.
-async fn report_health(member: Arc<Member>, reporter: HealthReporter) {
-    reporter.set_service_status("", ServingStatus::NotServing).await;
-    let Some(running) = member.wait_until_running().await else { return };
-    let (mut leadership, mut leaves) = (running.leadership(), member.leaves());
-    loop {
-        let serves = leadership.borrow_and_update().leader.is_some() && !*leaves.borrow_and_update();
-        let status = if serves { ServingStatus::Serving } else { ServingStatus::NotServing };
-        reporter.set_service_status("", status).await;
-        let changed = tokio::select! {
-            changed = leadership.changed() => changed,
-            changed = leaves.changed() => changed,
-        };
-        if changed.is_err() {
-            return;
-        }
-    }
 }
 
 fn run(server: Server, routes: Routes, connections: mpsc::Receiver<Connection>, ending: Ending) {

@@ -26,7 +26,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 24] = [
+const LAYERS: [Layer; 25] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -50,6 +50,21 @@ const LAYERS: [Layer; 24] = [
             "stored-logs",
         ],
         others: Others::Not(&[]),
+    },
+    Layer {
+        package: "coordinator-program",
+        members: &[
+            "proto",
+            "scheduler",
+            "replication",
+            "coordinator",
+            "coordinator-core",
+            "coordinator-door",
+            "fetch",
+            "settings",
+            "storage",
+        ],
+        others: Others::Not(&["raft"]),
     },
     Layer { package: "worker-core", members: &["proto"], others: Others::Pure(&["globset"]) },
     Layer { package: "worker-keeper", members: &["worker-core"], others: Others::Not(&OUTSIDE) },

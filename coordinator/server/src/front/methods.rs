@@ -23,15 +23,20 @@ use tonic::{
 use tower::Service;
 
 use super::{Answers, Front, weighed};
-use crate::status;
+use crate::{routes::Boxed, status};
 
-/// The methods of all public services but `ClusterService`.
+impl Front {
+    /// The service for all streams, and all unary calls that the core answers alone. It reads requests of at most
+    /// `most_bytes`.
+    pub fn methods(&self, most_bytes: usize) -> Boxed {
+        Boxed::new(Methods { front: self.clone(), most_bytes })
+    }
+}
+
 #[derive(Clone)]
-pub struct Methods {
-    /// The front that handles the calls.
-    pub front: Front,
-    /// The size of the largest request that is read.
-    pub most_bytes: usize,
+struct Methods {
+    front: Front,
+    most_bytes: usize,
 }
 
 impl Service<http::Request<Body>> for Methods {
@@ -45,7 +50,7 @@ impl Service<http::Request<Body>> for Methods {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { front, most_bytes } = self.clone();
-        // Streams, and methods to whose answer the front adds something, have a function of their own.
+        // Each stream has a function of its own.
         macro_rules! own {
             ($shape:ident $function:ident($asked:ty) -> $answer:ty) => {{
                 struct Handler(Front);
@@ -80,11 +85,6 @@ impl Service<http::Request<Body>> for Methods {
             }
             "/millgrid.v1.WorkerSessionService/Session" => {
                 own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
-            }
-            "/millgrid.v1.IdentityService/GetCaller" => own!(unary get_caller(v1::GetCallerRequest) -> v1::CallerInfo),
-            "/millgrid.v1.IdentityService/GetFolders" => own!(unary get_folders(v1::GetFoldersRequest) -> v1::Folders),
-            "/millgrid.v1.IdentityService/IssueCertificate" => {
-                own!(unary issue_certificate(v1::IssueCertificateRequest) -> v1::IssuedCertificate)
             }
             _ => Box::pin(async move {
                 let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };

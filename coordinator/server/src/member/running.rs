@@ -54,7 +54,7 @@ pub struct Running {
     pub(super) leadership: watch::Receiver<Leadership>,
     pub(super) links: watch::Receiver<Option<Arc<Link>>>,
     /// Connections to the other members.
-    pub(crate) channels: Arc<Channels>,
+    pub channels: Arc<Channels>,
     /// The snapshots on this disk.
     pub(crate) snapshots: Arc<Mutex<SnapshotFiles>>,
     pub(super) newest_snapshot: watch::Receiver<Option<Newest>>,

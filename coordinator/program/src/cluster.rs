@@ -7,9 +7,7 @@ use std::{
 
 use futures::future::join_all;
 use proto::Timestamp;
-use proto::internal::{
-    GetMemberStatusRequest, MarkRequest, call_request, call_response, relay_service_client::RelayServiceClient,
-};
+use proto::internal::{GetMemberStatusRequest, call_request, relay_service_client::RelayServiceClient};
 use proto::v1::{cluster_service_server::ClusterService, *};
 use replication::Configuration;
 use tokio::{
@@ -19,12 +17,12 @@ use tokio::{
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Extensions, Request, Response, Status};
 
-use super::{Answers, Front, route};
-use crate::{
+use coordinator::{
     audit,
     backups::{self, Manifest, NotMade},
     bucket::Trouble,
-    identity::Identity,
+    clock,
+    front::{Answers, Front, identity, mark, route},
     leadership::Leadership,
     member::{Member as Coordinator, Running},
     status,
@@ -38,13 +36,19 @@ const TRANSFER_WAIT: Duration = Duration::from_secs(3);
 /// Lines of one message.
 const AUDIT_LINES: usize = 500;
 
+/// The cluster service of one member.
+pub struct Cluster {
+    front: Front,
+    member: Arc<Coordinator>,
+}
+
 #[tonic::async_trait]
-impl ClusterService for Front {
+impl ClusterService for Cluster {
     async fn get_cluster_status(
         &self,
         request: Request<GetClusterStatusRequest>,
     ) -> Result<Response<ClusterStatus>, Status> {
-        self.check_caller(request.extensions()).await?;
+        self.front.check_caller(request.extensions()).await?;
         let running = self.member.running()?;
         let settled = running.roster().configuration();
         let mark = mark(&running).await;
@@ -75,25 +79,25 @@ impl ClusterService for Front {
         request: Request<TransferLeaderRequest>,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
         let (_, extensions, request) = request.into_parts();
-        self.check_admin(&extensions, "TransferLeader").await?;
+        self.front.check_admin(&extensions, "TransferLeader").await?;
         let target = request.member.clone();
         let moved = self.transfer(&extensions, request).await;
-        self.audit(&extensions, "TransferLeader", &target, moved.as_ref().err());
+        self.front.audit(&extensions, "TransferLeader", &target, moved.as_ref().err());
         moved
     }
 
     async fn get_member(&self, request: Request<GetMemberRequest>) -> Result<Response<Member>, Status> {
-        self.check_caller(request.extensions()).await?;
+        self.front.check_caller(request.extensions()).await?;
         Ok(Response::new(self.member.describe()))
     }
 
     async fn bootstrap(&self, request: Request<BootstrapRequest>) -> Result<Response<Member>, Status> {
-        self.check_admin(request.extensions(), "Bootstrap").await?;
+        self.front.check_admin(request.extensions(), "Bootstrap").await?;
         self.member.bootstrap(request.get_ref()).await.map(Response::new)
     }
 
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
-        self.check_admin(request.extensions(), "CreateBackup").await?;
+        self.front.check_admin(request.extensions(), "CreateBackup").await?;
         let (running, member) = (self.member.running()?, Arc::clone(&self.member));
         let turn = member.backups().try_lock_owned().map_err(|_| {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
@@ -107,7 +111,7 @@ impl ClusterService for Front {
         });
         let made = making.await.map_err(|_| status::internal("the backup ended"))?;
         let made = made.map_err(|trouble| no_backup(&trouble));
-        self.audit(request.extensions(), "CreateBackup", "", made.as_ref().err());
+        self.front.audit(request.extensions(), "CreateBackup", "", made.as_ref().err());
         made.map(Response::new)
     }
 
@@ -115,7 +119,7 @@ impl ClusterService for Front {
         &self,
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
-        self.check_admin(request.extensions(), "ListBackups").await?;
+        self.front.check_admin(request.extensions(), "ListBackups").await?;
         let all = backups::list(&self.member.bucket).await.map_err(|trouble| no_backup(&trouble.into()))?;
         let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
         Ok(Response::new(ListBackupsResponse { backups }))
@@ -124,13 +128,12 @@ impl ClusterService for Front {
     type ReadAuditStream = Answers<ReadAuditResponse>;
 
     async fn read_audit(&self, request: Request<ReadAuditRequest>) -> Result<Response<Self::ReadAuditStream>, Status> {
-        self.check_admin(request.extensions(), "ReadAudit").await?;
+        self.front.check_admin(request.extensions(), "ReadAudit").await?;
         let files = audit::Files::of(&self.member.config.data_dir);
         let ReadAuditRequest { since, owner } = request.into_inner();
         // RFC 3339 in UTC sorts as times do.
-        let since = since
-            .and_then(|time| u64::try_from(time.seconds.min(crate::clock::LAST_SECOND)).ok())
-            .map(Duration::from_secs);
+        let since =
+            since.and_then(|time| u64::try_from(time.seconds.min(clock::LAST_SECOND)).ok()).map(Duration::from_secs);
         let since = since.and_then(|since| UNIX_EPOCH.checked_add(since));
         let since = since.map(|since| humantime::format_rfc3339_millis(since).to_string()).unwrap_or_default();
         // The small channel keeps the read from running ahead of the caller.
@@ -158,7 +161,7 @@ impl ClusterService for Front {
         &self,
         request: Request<ChangeMembersRequest>,
     ) -> Result<Response<ChangeMembersResponse>, Status> {
-        self.check_admin(request.extensions(), "ChangeMembers").await?;
+        self.front.check_admin(request.extensions(), "ChangeMembers").await?;
         let running = self.member.running()?;
         let leader = led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
         let (_, extensions, request) = request.into_parts();
@@ -169,18 +172,22 @@ impl ClusterService for Front {
             let channel = running.channels.relay(leader).ok_or_else(status::no_leader)?;
             RelayServiceClient::new(channel).change_members(request).await
         };
-        self.audit(&extensions, "ChangeMembers", &target, changed.as_ref().err());
+        self.front.audit(&extensions, "ChangeMembers", &target, changed.as_ref().err());
         changed
     }
 }
 
-impl Front {
+impl Cluster {
+    pub fn new(front: Front) -> Self {
+        Self { member: Arc::clone(front.member()), front }
+    }
+
     async fn transfer(
         &self,
         extensions: &Extensions,
         request: TransferLeaderRequest,
     ) -> Result<Response<TransferLeaderResponse>, Status> {
-        let identity = super::identity(extensions)?;
+        let identity = identity(extensions)?;
         let running = self.member.running()?;
         let wanted = match request.member.as_str() {
             "" => None,
@@ -259,21 +266,6 @@ async fn led(leadership: &mut tokio::sync::watch::Receiver<Leadership>, deadline
         Ok(Ok(now)) => now.leader.ok_or_else(status::no_leader),
         _ => Err(status::no_leader()),
     }
-}
-
-/// Commits a mark, at which every member notes its digest, and returns its index. `None` without a leader.
-pub async fn mark(running: &Running) -> Option<u64> {
-    let identity = Identity::of_coordinator(running.name_of(running.id()));
-    let deadline = Instant::now() + MEMBER_TIMEOUT;
-    let asked = async {
-        let request = call_request::Request::Mark(MarkRequest {});
-        let mut call = route(running, &identity, &Arc::default(), request, false, deadline).await.ok()?;
-        match call.next().await? {
-            Ok(call_response::Response::Mark(mark)) => Some(mark.index),
-            _ => None,
-        }
-    };
-    tokio::time::timeout_at(deadline, asked).await.ok().flatten()
 }
 
 /// A member's state: voter, joining or removed. `members` are those from before a mark was committed: that entry has

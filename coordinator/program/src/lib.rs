@@ -1,5 +1,15 @@
 //! `millgrid-coordinator`: reads its configuration, serves until it is told to stop, and says by its exit code why it
 //! ended.
+//!
+//! This crate is compiled without optimisation, and with it every `async fn` of [`coordinator`] that is awaited here.
+//! So it starts only what no figure depends on: background duties, operators' calls and the issuing of certificates.
+
+pub mod services;
+
+mod cluster;
+mod credentials;
+mod identities;
+mod private;
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,17 +23,19 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use crate::{
+use coordinator::{
     anew::{self, Begun, NotBegun},
-    backups,
+    backups, checkpoints, cloudwatch,
     config::{self, Config, Task},
     ending::{Ending, Exit},
+    events,
     issuing::Issuer,
     member::{Member, Running},
-    private::keep_private,
     serve::Listeners,
     tls,
 };
+
+use crate::private::keep_private;
 
 /// A planned stop waits so long for another member to lead.
 const HANDOVER: Duration = Duration::from_secs(2);
@@ -121,7 +133,7 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     let ending = Ending::default();
     let member = Member::open(config, tls, ending.clone(), peers).await;
     let member = member.map_err(|error| failed(error.exit(), "can't start", &error))?;
-    listeners.serve(Arc::clone(&member), &ending).map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
+    services::serve(listeners, &member, &ending).map_err(|error| failed(Exit::Failed, "can't serve", &error))?;
     info!(address = member.config.address, "serving");
     let (tls, config) = (Arc::clone(&member.tls), member.config.clone());
     let renewing = std::thread::Builder::new().name("certificates".to_owned()).spawn(move || tls.keep_fresh(config));
@@ -130,9 +142,9 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());
     tokio::spawn(Arc::clone(&member).keep_founding());
-    tokio::spawn(crate::events::send(Arc::clone(&member)));
-    tokio::spawn(crate::cloudwatch::publish(Arc::clone(&member)));
-    tokio::spawn(crate::checkpoints::collect(Arc::clone(&member)));
+    tokio::spawn(events::send(Arc::clone(&member)));
+    tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
+    tokio::spawn(checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());
     tokio::spawn(backups::keep(Arc::clone(&member)));
     tokio::select! {

@@ -20,7 +20,7 @@ use tokio::{
 };
 use tonic::{Code, Status};
 
-use crate::{config::Config, status};
+use coordinator::{config::Config, status};
 
 /// Credentials live for an hour, and are handed out for the first half of it.
 const REUSE: Duration = Duration::from_secs(1_800);

@@ -5,27 +5,34 @@ use std::{net::IpAddr, sync::Arc, time::Duration};
 use bytes::Bytes;
 use proto::internal::{AdmitRequest, Caller, Grant, admit_request::Proof, call_request, call_response};
 use proto::v1::{issue_certificate_request as asked, issue_certificate_request::TokenProof, *};
-use proto::{Timestamp, grant};
+use proto::{Timestamp, codec::WireCodec, grant};
 use sha2::{Digest, Sha256};
 use tokio::time::{Instant, sleep};
-use tonic::{Code, Extensions, Request, Response, Status};
+use tonic::{Code, Extensions, Request, Response, Status, body::Body, codegen::http, server::Grpc};
+use tower::{ServiceExt, service_fn};
 
-use super::{CALL_WAIT, Front, identity, route};
-use crate::{
+use coordinator::{
     clock,
     config::Invalid,
+    front::{CALL_WAIT, Front, identity, route},
     identity::Identity,
     issuing::{
         self, NotIssued,
         proven::{Proven, Refused},
     },
     listener::{Peer, network},
-    permits::Permit,
+    member::Member,
+    permits::{Permit, Permits},
+    routes::Boxed,
     status,
 };
 
+use crate::credentials::Broker;
+
+/// Bytes of a request. The limit is low because anonymous callers reach this service.
+const REQUEST_BYTES: usize = 64 << 10;
 /// Calls for a certificate that are under way at one time, over all addresses.
-pub(super) const MOST_KNOCKS: usize = 256;
+const MOST_KNOCKS: usize = 256;
 /// The delay before an invalid proof is refused. The call keeps its slot meanwhile, which slows guessing.
 const WRONG_PROOF: Duration = Duration::from_secs(1);
 /// Bytes of the name that a worker asks for.
@@ -35,7 +42,40 @@ const KEY_DIGITS: usize = 20;
 /// The time for which a client can renew its certificate before it must prove its identity again.
 const PEOPLES_TIME_S: i64 = 7 * 86_400;
 
-impl Front {
+/// The identity service of one member.
+#[derive(Clone)]
+pub struct Identities {
+    front: Front,
+    member: Arc<Member>,
+    /// Limits concurrent certificate requests, by address.
+    knocks: Permits<IpAddr>,
+    broker: Option<Arc<Broker>>,
+}
+
+impl Identities {
+    pub fn service(front: Front) -> Boxed {
+        let (member, of_core) = (Arc::clone(front.member()), front.methods(REQUEST_BYTES));
+        let broker = Broker::new(&member.config).map(Arc::new);
+        let identities = Self { front, member, knocks: Permits::new(MOST_KNOCKS), broker };
+        Boxed::new(service_fn(move |request: http::Request<Body>| {
+            let (identities, of_core) = (identities.clone(), of_core.clone());
+            async move {
+                macro_rules! own {
+                    ($function:ident) => {{
+                        let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(REQUEST_BYTES);
+                        Ok(grpc.unary(service_fn(|asked| identities.clone().$function(asked)), request).await)
+                    }};
+                }
+                match request.uri().path() {
+                    "/millgrid.v1.IdentityService/GetCaller" => own!(get_caller),
+                    "/millgrid.v1.IdentityService/GetFolders" => own!(get_folders),
+                    "/millgrid.v1.IdentityService/IssueCertificate" => own!(issue_certificate),
+                    _ => of_core.oneshot(request).await,
+                }
+            }
+        }))
+    }
+
     /// A place among the calls for certificates, if the caller's address hasn't used up its share.
     fn knock(&self, extensions: &Extensions) -> Result<Permit<IpAddr>, Status> {
         let address = extensions.get::<Peer>().map(|peer| peer.address.ip());
@@ -46,9 +86,9 @@ impl Front {
         })
     }
 
-    pub(super) async fn get_caller(&self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
+    async fn get_caller(self, request: Request<GetCallerRequest>) -> Result<Response<CallerInfo>, Status> {
         let (_, extensions, message) = request.into_parts();
-        match self.unary(&extensions, call_request::Request::GetCaller(message)).await? {
+        match self.front.unary(&extensions, call_request::Request::GetCaller(message)).await? {
             call_response::Response::Caller(caller) => {
                 let expires_s = identity(&extensions)?.expires_s;
                 let certificate_expire_time = Some(Timestamp { seconds: expires_s, nanos: 0 });
@@ -58,10 +98,10 @@ impl Front {
         }
     }
 
-    pub(super) async fn get_folders(&self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
+    async fn get_folders(self, request: Request<GetFoldersRequest>) -> Result<Response<Folders>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let broker = self.broker.clone().filter(|_| message.credentials);
-        let answer = self.unary(&extensions, call_request::Request::GetFolders(message)).await?;
+        let broker = self.broker.filter(|_| message.credentials);
+        let answer = self.front.unary(&extensions, call_request::Request::GetFolders(message)).await?;
         let call_response::Response::Folders(mut folders) = answer else {
             return Err(status::internal("an answer of another kind"));
         };
@@ -71,15 +111,15 @@ impl Front {
         Ok(Response::new(folders))
     }
 
-    pub(super) async fn issue_certificate(
-        &self,
+    async fn issue_certificate(
+        self,
         request: Request<IssueCertificateRequest>,
     ) -> Result<Response<IssuedCertificate>, Status> {
         let (_, extensions, message) = request.into_parts();
-        let (permit, front) = (self.knock(&extensions)?, self.clone());
+        let permit = self.knock(&extensions)?;
         // Issuing runs in its own task, so that a guesser who hangs up doesn't get the permit back sooner.
         let issuing = tokio::spawn(async move {
-            let issued = front.issue(&extensions, message).await;
+            let issued = self.issue(&extensions, message).await;
             if issued.as_ref().is_err_and(|status| status.code() == Code::PermissionDenied) {
                 sleep(WRONG_PROOF).await;
             }
@@ -220,7 +260,7 @@ impl Front {
 
 /// The hash that binds a proof to this grid and this key, so that the proof is useless elsewhere.
 fn binding(cluster_id: &str, public_key: &[u8]) -> String {
-    crate::hexadecimal(&Sha256::digest(grant::bound_to(cluster_id, public_key)))
+    coordinator::hexadecimal(&Sha256::digest(grant::bound_to(cluster_id, public_key)))
 }
 
 fn address_of(extensions: &Extensions) -> String {

@@ -148,7 +148,7 @@ impl Node {
                     config.peer_address = addresses.peer.to_string();
                     let member =
                         Member::open(config.clone(), tls, ending.clone(), peers.handle().clone()).await.unwrap();
-                    listeners.serve(Arc::clone(&member), &ending).unwrap();
+                    coordinator_program::services::serve(listeners, &member, &ending).unwrap();
                     (addresses, member)
                 })
             });
