@@ -20,7 +20,7 @@ const REGION: &str = "us-east-1";
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
 
 /// A future that is compiled here. An `async fn` is compiled anew in each crate that awaits it, with the SDK's code in it.
-pub(crate) type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A program's own S3 settings; all else is found as the AWS SDK does.
 #[derive(Debug, Clone, Default)]
@@ -42,7 +42,11 @@ pub struct Access {
 
 /// Builds an S3 client. Region and credentials come from the first of these that has them: `access`, the environment,
 /// the profile (`~/.aws/config`), the instance's metadata.
-pub async fn connect(access: Access) -> Client {
+pub fn connect(access: Access) -> Boxed<Client> {
+    Box::pin(connect_in_place(access))
+}
+
+async fn connect_in_place(access: Access) -> Client {
     let (endpoint, foreign) = (access.endpoint.clone(), access.endpoint.is_some() || named().is_some());
     let on_try = access.on_try;
     let mut config = aws_sdk_s3::config::Builder::from(&load(access).await).force_path_style(foreign);

@@ -50,6 +50,7 @@ use aws_sdk_s3::{
 use bytes::Bytes;
 use fetch::download::Origin;
 use storage::Access;
+use storage::S3Request;
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::{files, staging::tried};
@@ -205,8 +206,8 @@ impl Stage {
     pub async fn put_object(&self, url: &str, body: Bytes) -> Result<(), StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let client = self.own_client().await;
-        let send = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone())).send();
-        self.ask(send).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        let request = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone()));
+        self.ask(request).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.
@@ -218,7 +219,7 @@ impl Stage {
         let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
         let body = body.map_err(|error| StageFailure::permanent(url, error))?;
         let request = self.own_client().await.put_object().bucket(bucket).key(key).body(body);
-        request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        request.send_boxed().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// The client for inputs and outputs.

@@ -7,6 +7,7 @@
 use std::{collections::BTreeSet, time::Duration};
 
 use proto::folders::Use;
+use storage::S3Request;
 
 use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Selected};
 
@@ -55,7 +56,7 @@ impl Stage {
         for _ in 0..PAGES {
             let request = self.client().await.list_multipart_uploads().bucket(&bucket).prefix(&key);
             let request = request.set_key_marker(key_marker).set_upload_id_marker(upload_marker);
-            let page = request.send().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
+            let page = request.send_boxed().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
             for upload in page.uploads() {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
                     && is_left(key, upload_id)

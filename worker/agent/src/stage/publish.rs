@@ -5,6 +5,7 @@ use std::time::Duration;
 use aws_sdk_s3::types::ChecksumType;
 use futures::{StreamExt, TryStreamExt, stream};
 use proto::{folders::Use, v1};
+use storage::S3Request;
 
 use super::{
     MAX_REQUESTS, Stage, StageFailure, UploadLabels,
@@ -85,7 +86,7 @@ impl Stage {
                 .checksum_crc32_c(base64(entry.checksum))
                 .checksum_type(ChecksumType::FullObject)
                 .multipart_upload(parts.clone());
-            let error = match self.ask(|| request.clone().send()).await {
+            let error = match self.ask(|| request.clone()).await {
                 Ok(output) => return Ok(output.e_tag().unwrap_or_default().to_owned()),
                 Err(error) => error,
             };
@@ -106,7 +107,7 @@ impl Stage {
 
     /// Whether the object there is the one that the upload was to become.
     async fn completed_before(&self, object: &ObjectUrl, labels: &UploadLabels) -> Settled {
-        match self.client().await.head_object().bucket(&object.bucket).key(&object.key).send().await {
+        match self.client().await.head_object().bucket(&object.bucket).key(&object.key).send_boxed().await {
             Ok(output) if output.metadata().is_some_and(|found| labels.are_in(found)) => {
                 Settled::Ours(output.e_tag().unwrap_or_default().to_owned())
             }

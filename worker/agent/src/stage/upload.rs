@@ -80,8 +80,7 @@ impl Stage {
             .set_metadata(labels.map(UploadLabels::metadata))
             .checksum_algorithm(ChecksumAlgorithm::Crc32C)
             .checksum_type(ChecksumType::FullObject);
-        let created =
-            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let created = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 named no upload"))?;
         Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
@@ -89,7 +88,7 @@ impl Stage {
     /// Aborts a multipart upload. If that fails, the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
         let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
-        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id).send()).await {
+        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id)).await {
             tracing::debug!(%object, error = %super::failure::describe(&error), "cannot abort an upload");
         }
     }
@@ -117,7 +116,7 @@ impl Upload {
 
     async fn send_by_sdk(&self, number: u64, bytes: Bytes, checksum: u32) -> Result<String, StageFailure> {
         let (url, client) = (self.object.to_string(), self.stage.client().await);
-        let send = || {
+        let request = || {
             client
                 .upload_part()
                 .bucket(&self.object.bucket)
@@ -127,9 +126,8 @@ impl Upload {
                 .checksum_algorithm(ChecksumAlgorithm::Crc32C)
                 .checksum_crc32_c(base64(checksum))
                 .body(ByteStream::from(bytes.clone()))
-                .send()
         };
-        let output = self.stage.ask(send).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output = self.stage.ask(request).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))
     }
 
@@ -179,7 +177,7 @@ impl Upload {
             .checksum_type(ChecksumType::FullObject)
             .checksum_crc32_c(base64(checksum_of(&parts)))
             .multipart_upload(completed(parts.iter().map(|part| &part.etag)));
-        let done = self.stage.ask(|| request.clone().send()).await;
+        let done = self.stage.ask(|| request.clone()).await;
         done.map_err(|error| StageFailure::of_request(&self.object.to_string(), &error))?;
         self.keep();
         Ok(())
