@@ -12,7 +12,7 @@ use std::{
 
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::{config::Config, files, joining::Files};
+use crate::{config::Config, files};
 
 /// Time to connect, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -56,7 +56,7 @@ pub struct Coordinators {
     urls: Vec<String>,
     /// The HTTP/2 flow-control windows of one call and of the connection, in bytes.
     windows: Option<(u32, u32)>,
-    files: Files,
+    files: client::CertificateFiles,
     endpoints: Mutex<Endpoints>,
     next: AtomicUsize,
     /// The connection for the session's stream, with its URL.
@@ -164,7 +164,7 @@ impl Coordinators {
     }
 }
 
-fn written(files: &Files) -> [Option<SystemTime>; 3] {
+fn written(files: &client::CertificateFiles) -> [Option<SystemTime>; 3] {
     [&files.ca, &files.cert, &files.key].map(|path| fs::metadata(path).and_then(|file| file.modified()).ok())
 }
 

@@ -18,6 +18,7 @@ use std::{
 
 use anyhow::Context;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::{
     runtime::Handle,
@@ -40,7 +41,7 @@ use crate::{
     exec::Execs,
     files, fork_server,
     image::Images,
-    inside, joining,
+    inside,
     keeper::{self, Keeper},
     launch::Launcher,
     machine,
@@ -148,7 +149,7 @@ struct Agent {
 }
 
 /// Runs the agent until it can't go on. What moves data or waits for S3 runs on `staging`.
-pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
+pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: Handle) -> anyhow::Result<()> {
     let tasks = config.state_dir.join("tasks");
     std::fs::create_dir_all(&tasks)?;
     let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
@@ -165,8 +166,7 @@ pub async fn run(mut config: Config, staging: Handle) -> anyhow::Result<()> {
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
-    joining::warn_of_labels(&config);
-    staging.spawn(joining::keep_fresh(config.endpoints.clone(), config.files.clone(), config.grounds.clone()));
+    staging.spawn(renewal);
     let secrets = inside::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
     inside::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {

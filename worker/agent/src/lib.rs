@@ -1,26 +1,24 @@
-//! `millgrid-worker`: the agent of one worker, and, as `millgrid-worker keeper`, the parent of its tasks.
+//! The agent of one worker: sessions, staging and logs around its core. The crate `worker-program` makes a process of it.
 
 #![deny(missing_docs)]
 
+pub mod config;
+pub mod files;
+pub mod machine;
+
 mod blobs;
-mod certificate;
 mod cloudwatch;
-mod config;
 mod connection;
 mod core_loop;
 mod disks;
 mod exec;
-mod files;
 mod fork_server;
 mod image;
 mod inside;
 mod job_outputs;
-mod joining;
 mod keeper;
 mod launch;
-mod machine;
 mod prepare;
-mod pythons;
 mod record;
 mod removal;
 mod reuse;
@@ -38,88 +36,16 @@ mod sweeper;
 mod users;
 mod vault;
 
-use std::{path::PathBuf, process::ExitCode};
-
 use anyhow::Context;
-use clap::{Parser, Subcommand};
-use settings::{
-    log::{self, EnvFilter},
-    worker::Keys,
-};
+use futures::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 
 use config::Config;
+pub use image::unpack;
 
-/// The exit code for an invalid configuration.
-const EXIT_CONFIG: u8 = 2;
-
-/// Runs the tasks of a Millgrid grid on this machine.
-#[derive(Parser)]
-#[command(name = "millgrid-worker", version)]
-struct Arguments {
-    #[command(subcommand)]
-    command: Option<Command>,
-    #[command(flatten)]
-    flags: Keys,
-}
-
-#[derive(Subcommand)]
-enum Command {
-    /// Be the parent of the tasks of the worker whose state is in a directory. Started by the agent.
-    Keeper {
-        /// The worker's state directory.
-        #[arg(long)]
-        dir: PathBuf,
-    },
-    /// Parse the layer of an image on standard input, without any rights. Started by the agent.
-    #[command(hide = true)]
-    Unpack {
-        /// The user to become; 0 keeps the caller's.
-        user: u32,
-        /// The bytes of the layer.
-        size: u64,
-    },
-}
-
-/// Runs the program.
-pub fn main() -> ExitCode {
-    let arguments = Arguments::parse();
-    match arguments.command {
-        Some(Command::Keeper { dir }) => match worker_keeper::run(&dir) {
-            Ok(()) => ExitCode::SUCCESS,
-            Err(failure) => {
-                eprintln!("millgrid-worker keeper: {failure}");
-                ExitCode::FAILURE
-            }
-        },
-        Some(Command::Unpack { user, size }) => {
-            image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
-        }
-        None => match Config::read(&arguments.flags) {
-            Ok(config) => run(config),
-            Err(problem) => {
-                eprintln!("millgrid-worker: {problem}");
-                ExitCode::from(EXIT_CONFIG)
-            }
-        },
-    }
-}
-
-fn run(config: Config) -> ExitCode {
-    let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
-    log::start(filter, config.log);
-    tracing::info!(config = %config.redacted(), "starts");
-    certificate::look_at(&config.cert_pem);
-    match serve(config) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            tracing::error!("{error:#}");
-            ExitCode::FAILURE
-        }
-    }
-}
-
-fn serve(config: Config) -> anyhow::Result<()> {
+/// Runs the agent until a signal stops it, or it can't go on. `renewal` keeps the certificate fresh; it is started once the
+/// state directory is this agent's.
+pub fn serve(config: Config, renewal: BoxFuture<'static, ()>) -> anyhow::Result<()> {
     stage::memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -131,7 +57,7 @@ fn serve(config: Config) -> anyhow::Result<()> {
         // SIGHUP is caught and discarded: a closed terminal must not end the agent.
         let _hangup = signal(SignalKind::hangup())?;
         tokio::select! {
-            served = core_loop::run(config, staging.handle().clone()) => served.context("the agent can't go on"),
+            served = core_loop::run(config, renewal, staging.handle().clone()) => served.context("the agent can't go on"),
             _ = terminate.recv() => Ok(()),
             _ = tokio::signal::ctrl_c() => Ok(()),
         }

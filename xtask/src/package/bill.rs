@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use crate::workspace::Workspace;
 
 /// The crates that have the programs of a release.
-const PACKAGES: [&str; 4] = ["cli", "coordinator-program", "worker-agent", "machine"];
+const PACKAGES: [&str; 4] = ["cli", "coordinator-program", "worker-program", "machine"];
 
 /// Lists the crates of others that are linked into the programs.
 pub fn of_materials(workspace: &Workspace) -> anyhow::Result<Value> {

@@ -26,7 +26,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 25] = [
+const LAYERS: [Layer; 26] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -82,6 +82,11 @@ const LAYERS: [Layer; 25] = [
             "stored-logs",
             "dev-s3",
         ],
+        others: Others::Not(&["raft"]),
+    },
+    Layer {
+        package: "worker-program",
+        members: &["proto", "worker-agent", "worker-keeper", "client", "fetch", "settings", "storage", "dev-s3"],
         others: Others::Not(&["raft"]),
     },
     Layer { package: "client", members: &["proto"], others: Others::Not(&["raft", "aws-config", "aws-sdk-s3"]) },

@@ -10,7 +10,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use crate::files;
+use millgrid_worker::files;
 
 /// The newest minor version of Python 3 that is looked for.
 const NEWEST: u32 = 40;

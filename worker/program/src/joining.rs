@@ -5,18 +5,15 @@ use std::{
     fs, io,
     os::unix::fs::DirBuilderExt,
     path::Path,
-    sync::Arc,
     time::{Duration, SystemTime},
 };
 
 pub use client::CertificateFiles as Files;
 use client::{Error, JoinToken, Settings, certificate_validity, new_key, obtain, renewal_window};
+use millgrid_worker::{config::Config, files};
 use proto::v1::issue_certificate_request::{AwsProof, Proof, RenewalProof};
 
-use crate::{
-    config::{Config, Problem},
-    files,
-};
+use crate::config::Problem;
 
 /// The folder of the key and the certificates, in the state directory.
 const FOLDER: &str = "identity";
@@ -147,10 +144,10 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
     }
 }
 
-/// Says which labels of the configuration the grid won't take from this worker.
+/// Says which labels of the configuration the grid won't take from a worker that obtained its own certificate.
 pub fn warn_of_labels(config: &Config) {
     let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
-    if config.grounds.is_some() && !ignored.is_empty() {
+    if !ignored.is_empty() {
         let hint = "give them by `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
         tracing::warn!("the labels {ignored:?} count only as this worker's certificate has them; {hint}");
     }
@@ -165,7 +162,7 @@ fn host_name() -> String {
 
 /// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
 /// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
-pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Arc<Grounds>>) {
+pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Grounds>) {
     let mut told = false;
     loop {
         tokio::time::sleep(LOOK).await;

@@ -1,9 +1,8 @@
 //! The name and expiry of this worker's certificate. A near expiry is logged at startup, since no coordinator accepts
 //! an expired certificate.
 
+use millgrid_worker::machine;
 use x509_parser::pem::Pem;
-
-use crate::machine;
 
 /// The lead time of the warning about the expiry, in seconds.
 const SOON_S: i64 = 14 * 86_400;
