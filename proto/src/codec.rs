@@ -2,7 +2,7 @@
 
 use std::marker::PhantomData;
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use tonic::{
     Status,
     codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
@@ -39,7 +39,8 @@ impl<S: Wire, R> Encoder for WireCodec<S, R> {
     type Error = Status;
 
     fn encode(&mut self, message: S, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        message.send(buffer);
+        // The copy costs less than a second encoder of every message would, for this kind of buffer.
+        buffer.put_slice(&message.to_vec());
         Ok(())
     }
 }

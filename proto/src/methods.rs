@@ -51,11 +51,10 @@ macro_rules! methods {
             }
         }
 
-        /// Writes the message inside an answer, as the method's caller expects it.
-        #[cfg(feature = "grpc")]
-        pub fn send_answer(answer: &Response, buffer: &mut tonic::codec::EncodeBuf<'_>) {
+        /// The message inside an answer, encoded as the method's caller expects it.
+        pub fn encode_answer(answer: &Response) -> Vec<u8> {
             match answer {
-                $(Response::$kind(message) => message.send(buffer),)*
+                $(Response::$kind(message) => message.encode_to_vec(),)*
             }
         }
     };
@@ -82,7 +81,7 @@ mod tests {
     use crate::v1::{HoldJobRequest, Job};
 
     #[test]
-    fn a_method_reads_and_weighs_the_messages_of_its_service() {
+    fn a_method_reads_and_writes_the_messages_of_its_service() {
         let method = Method::at("/millgrid.v1.JobService/HoldJob").expect("the method and its message are valid");
         let asked = HoldJobRequest { job_id: 7, ..HoldJobRequest::default() };
         assert_eq!(
@@ -91,6 +90,7 @@ mod tests {
         );
         let job = Job { id: 7, ..Job::default() };
         let answer = Response::Job(job.clone());
+        assert_eq!(encode_answer(&answer), job.encode_to_vec());
         assert_eq!(method.answer_bytes(&answer), Some(job.encode_to_vec().len()));
         assert_eq!(Method::GetQueue.answer_bytes(&answer), None);
         for path in ["JobService/WatchJobs", "JobService/Admit", "QueueService/HoldJob"] {

@@ -17,10 +17,6 @@ pub trait Wire: Sized + Send + 'static {
 
     /// Appends the encoded message to `bytes`.
     fn append_to(&self, bytes: &mut Vec<u8>);
-
-    /// Appends the encoded message to the buffer of a gRPC call.
-    #[cfg(feature = "grpc")]
-    fn send(&self, buffer: &mut tonic::codec::EncodeBuf<'_>);
 }
 
 macro_rules! messages {
@@ -42,12 +38,6 @@ macro_rules! messages {
             #[inline(never)]
             fn append_to(&self, bytes: &mut Vec<u8>) {
                 self.encode_raw(bytes);
-            }
-
-            #[cfg(feature = "grpc")]
-            #[inline(never)]
-            fn send(&self, buffer: &mut tonic::codec::EncodeBuf<'_>) {
-                self.encode_raw(buffer);
             }
         }
 

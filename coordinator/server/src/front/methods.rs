@@ -8,10 +8,10 @@ use std::{
     task::{Context, Poll},
 };
 
-use bytes::Buf;
+use bytes::{Buf, BufMut};
 use proto::codec::{WireCodec, undecodable};
 use proto::internal::{call_request, call_response};
-use proto::methods::{Method, send_answer};
+use proto::methods::{Method, encode_answer};
 use proto::v1;
 use tonic::{
     Request, Response, Status, Streaming,
@@ -137,7 +137,7 @@ impl Encoder for CallCodec {
     type Error = Status;
 
     fn encode(&mut self, answer: call_response::Response, bytes: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        send_answer(&answer, bytes);
+        bytes.put_slice(&encode_answer(&answer));
         Ok(())
     }
 }
