@@ -1,7 +1,7 @@
 //! Pieces of data that jobs refer to by their hash, fetched from the grid.
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{HashMap, VecDeque},
     io,
     path::Path,
     sync::{Arc, Mutex, PoisonError},
@@ -11,7 +11,7 @@ use bytes::Bytes;
 use proto::v1::{Blob, Cause, FetchBlobRequest, LocalFile, worker_session_service_client::WorkerSessionServiceClient};
 use worker_core::{Failure, outputs};
 
-use crate::{connection::Coordinators, files, prepare};
+use crate::{background, connection::Coordinators, files, prepare};
 
 /// Bytes of blobs kept in memory: an array's tasks all want the same ones.
 const KEPT_BYTES: usize = 32 << 20;
@@ -27,7 +27,7 @@ pub struct Blobs {
 
 #[derive(Debug, Default)]
 struct Kept {
-    chunks: BTreeMap<Bytes, Bytes>,
+    chunks: HashMap<Bytes, Bytes>,
     order: VecDeque<Bytes>,
     bytes: usize,
 }
@@ -58,7 +58,7 @@ impl Blobs {
         // Writing a small file is faster than waking another thread.
         let written = match small {
             true => write(),
-            false => tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|written| written),
+            false => background::blocking(write).await.map_err(io::Error::other).and_then(|written| written),
         };
         written.map_err(|error| prepare::system(&format!("write `{}`", file.path), &error))
     }

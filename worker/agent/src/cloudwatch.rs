@@ -15,6 +15,7 @@ use worker_core::Key;
 
 use self::events::Piece;
 use crate::{
+    background,
     config::Config,
     files, machine,
     record::{Calls, Record},
@@ -56,7 +57,7 @@ impl TaskLogs {
     /// Starts the sender on `runtime`; `None` if the worker has no log group.
     pub fn start(config: &Config, runtime: &Handle) -> Option<Self> {
         let (queue, queued) = mpsc::unbounded_channel();
-        runtime.spawn(sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
+        background::spawn(runtime, sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
         Some(Self::new(queue))
     }
 

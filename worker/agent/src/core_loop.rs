@@ -9,7 +9,7 @@ mod streaming;
 mod work;
 
 use std::{
-    collections::{BTreeMap, BTreeSet, VecDeque},
+    collections::{BTreeMap, HashMap, HashSet, VecDeque},
     io,
     path::PathBuf,
     sync::Arc,
@@ -33,6 +33,7 @@ use worker_keeper::{
 };
 
 use crate::{
+    background,
     blobs::Blobs,
     cloudwatch::TaskLogs,
     config::Config,
@@ -108,10 +109,10 @@ struct Agent {
     session_stream: Option<u64>,
     records: BTreeMap<Key, Record>,
     /// The directories of discarded attempts whose logs are still being uploaded.
-    lingering: BTreeMap<Key, PathBuf>,
+    lingering: HashMap<Key, PathBuf>,
     /// Publications that are under way on the threads for staging.
-    publishing: BTreeMap<Key, AbortHandle>,
-    copying: BTreeMap<Key, copies::Copying>,
+    publishing: HashMap<Key, AbortHandle>,
+    copying: HashMap<Key, copies::Copying>,
     task_logs: Option<TaskLogs>,
     launcher: Launcher,
     /// The pool of user ids; none: tasks run as the worker.
@@ -122,7 +123,7 @@ struct Agent {
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
     /// Fork servers that this keeper knows.
-    servers_told: BTreeSet<Bytes>,
+    servers_told: HashSet<Bytes>,
     spools: Spools,
     execs: Execs,
     sweeper: Sweeper,
@@ -166,7 +167,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
-    staging.spawn(renewal);
+    background::spawn(&staging, renewal);
     let secrets = inside::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
     inside::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {
@@ -195,9 +196,9 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
         leaving: false,
         staging,
         works: Works::default(),
-        lingering: BTreeMap::new(),
-        publishing: BTreeMap::new(),
-        copying: BTreeMap::new(),
+        lingering: HashMap::new(),
+        publishing: HashMap::new(),
+        copying: HashMap::new(),
         core: Core::new(Settings {
             pool: config.pool.clone(),
             labels: config.labels.clone().into_iter().collect(),
@@ -212,7 +213,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
         sandbox,
         images: Arc::new(images),
         keeper_knows_images: false,
-        servers_told: BTreeSet::new(),
+        servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),
         execs: Execs::new(&config.state_dir),
         sweeper: Sweeper::start(tasks)?,
@@ -231,7 +232,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     }
     agent.look_at_disks();
     agent.step(agent.stage.noted_large_inputs());
-    agent.staging.spawn(agent.stage.clone().sync_cache());
+    background::spawn(&agent.staging, agent.stage.clone().sync_cache());
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISKS_PERIOD);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -421,7 +422,7 @@ impl Agent {
             Effect::Feed { input } => self.feed(input),
             Effect::Exec { order } => {
                 if let Some(open) = &self.stream {
-                    self.staging.spawn(self.execs.step(order, open.sender()));
+                    background::spawn(&self.staging, self.execs.step(order, open.sender()));
                 }
             }
             Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {

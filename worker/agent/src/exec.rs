@@ -6,7 +6,7 @@
 mod process;
 
 use std::{
-    collections::{BTreeMap, VecDeque},
+    collections::{HashMap, VecDeque},
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -44,7 +44,7 @@ type Started = Shared<BoxFuture<'static, Result<Arc<Process>, Arc<io::Error>>>>;
 /// All commands of this agent. They end with it.
 pub struct Execs {
     state_dir: PathBuf,
-    commands: BTreeMap<Name, Command>,
+    commands: HashMap<Name, Command>,
     closed: VecDeque<Name>,
 }
 
@@ -57,7 +57,7 @@ struct Command {
 impl Execs {
     /// Commands are started by the keeper of this directory.
     pub fn new(state_dir: &Path) -> Self {
-        Self { state_dir: state_dir.to_owned(), commands: BTreeMap::new(), closed: VecDeque::new() }
+        Self { state_dir: state_dir.to_owned(), commands: HashMap::new(), closed: VecDeque::new() }
     }
 
     /// Takes a step. The future does it and sends the answer, within [`HOLD`].

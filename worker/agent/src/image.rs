@@ -19,7 +19,7 @@ mod wanted;
 mod zstd;
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     io,
     path::PathBuf,
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
@@ -30,7 +30,7 @@ use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
-use crate::{config::Config, sandbox};
+use crate::{background, config::Config, sandbox};
 use failure::Failure;
 use manifest::Resolved;
 pub use store::Entry;
@@ -60,8 +60,8 @@ pub struct Images {
     mount_points: Vec<(PathBuf, bool)>,
     registries: Vec<Origin>,
     store: Arc<Store>,
-    resolved: Mutex<BTreeMap<String, Arc<Resolved>>>,
-    flights: Mutex<BTreeMap<String, Weak<tokio::sync::Mutex<()>>>>,
+    resolved: Mutex<HashMap<String, Arc<Resolved>>>,
+    flights: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     unpacking: Arc<Semaphore>,
 }
 
@@ -116,7 +116,7 @@ impl Images {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {
-    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
+    background::blocking(work).await.map_err(io::Error::other)?
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

@@ -1,7 +1,7 @@
 //! From a grant to a command line: placeholders, environment, script.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     os::unix::ffi::OsStrExt,
     path::Path,
     sync::{
@@ -78,7 +78,7 @@ pub struct Launch {
 pub struct Launcher {
     inherited: Vec<Bytes>,
     secrets: Secrets,
-    plans: BTreeMap<u64, Arc<Plan>>,
+    plans: HashMap<u64, Arc<Plan>>,
     /// The total size of the cached plans' specs.
     planned_bytes: usize,
 }
@@ -124,7 +124,7 @@ impl Launcher {
                 None => inherited.extend(own("AWS_REGION")),
             }
         }
-        Self { inherited, secrets, plans: BTreeMap::new(), planned_bytes: 0 }
+        Self { inherited, secrets, plans: HashMap::new(), planned_bytes: 0 }
     }
 
     /// The plan of a task's job.
@@ -401,7 +401,7 @@ mod tests {
     fn plan(task: &Task) -> Arc<Plan> {
         let secrets = Secrets::of(tempfile::tempdir().unwrap().path()).unwrap();
         let inherited = vec![entry("PATH", b"/bin")];
-        Launcher { inherited, secrets, plans: BTreeMap::new(), planned_bytes: 0 }.plan(&task.job)
+        Launcher { inherited, secrets, plans: HashMap::new(), planned_bytes: 0 }.plan(&task.job)
     }
 
     fn launch(task: &Task, script: Option<&Path>) -> Result<Launch, Malformed> {

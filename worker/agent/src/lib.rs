@@ -6,6 +6,7 @@ pub mod config;
 pub mod files;
 pub mod machine;
 
+mod background;
 mod blobs;
 mod cloudwatch;
 mod connection;

@@ -11,6 +11,7 @@ use proto::v1::{Cause, Output};
 use worker_core::{Failure, Task};
 
 use crate::{
+    background,
     blobs::Blobs,
     connection::Coordinators,
     files,
@@ -148,7 +149,7 @@ pub async fn fetch(
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
     let (places, task) = (places.clone(), task.clone());
-    let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
+    let handed_over = background::blocking(move || places.hand_over(&task)).await;
     handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
 }
 

@@ -11,6 +11,7 @@ use tokio::{
 use worker_core::Key;
 
 use crate::{
+    background,
     stage::checkpoint::{Checkpoints, Folder},
     staging::{self, Works},
 };
@@ -40,7 +41,7 @@ impl Saver {
     ) -> Self {
         let (hurry, (tell, saved)) = (Arc::new(Notify::new()), watch::channel(None));
         let hurried = Arc::clone(&hurry);
-        let work = runtime.spawn(async move {
+        let work = background::spawn(runtime, async move {
             let (mut known, mut began) = (None, Instant::now());
             loop {
                 let _ = timeout(interval.saturating_sub(began.elapsed()), hurried.notified()).await;

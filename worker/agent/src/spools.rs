@@ -1,7 +1,7 @@
 //! Spools of standard output and error, read live by whoever asks through a coordinator.
 
 use std::{
-    collections::BTreeMap,
+    collections::HashMap,
     io,
     os::unix::fs::FileExt,
     path::{Path, PathBuf},
@@ -13,13 +13,14 @@ use bytes::Bytes;
 use proto::v1::{LogData, LogStream, ReadLog, WorkerMessage, worker_message};
 use stored_logs::times::{self, Mark};
 use tokio::{
+    runtime::Handle,
     sync::mpsc,
     time::{Instant, sleep},
 };
 use worker_core::Key;
 
 use crate::{
-    files,
+    background, files,
     sweeper::{STDERR, STDOUT},
 };
 
@@ -34,7 +35,7 @@ const MAX_BYTES: u32 = 256 << 10;
 #[derive(Debug, Clone)]
 pub struct Spools {
     tasks: Arc<PathBuf>,
-    known: Arc<Mutex<BTreeMap<Key, SpoolState>>>,
+    known: Arc<Mutex<HashMap<Key, SpoolState>>>,
 }
 
 /// The state of an attempt's spools. Spools without a state are deleted, or never were on this worker.
@@ -85,7 +86,7 @@ impl Spools {
     /// held, so missing spools may still appear.
     pub fn answer(&self, request: ReadLog, expected: bool, answers: mpsc::UnboundedSender<WorkerMessage>) {
         let spools = self.clone();
-        tokio::spawn(async move {
+        background::spawn(&Handle::current(), async move {
             let data = spools.read(&request, expected, &answers).await;
             let _ = answers.send(WorkerMessage { message: Some(worker_message::Message::LogData(data)) });
         });
@@ -141,7 +142,7 @@ impl Spools {
             return 0;
         }
         let (spool, since_ms) = (self.path(key, request.stream()), request.since_ms);
-        tokio::task::spawn_blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
+        background::blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
     }
 
     fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<Found> {
@@ -177,7 +178,7 @@ impl Spools {
         Ok(Found::Data(LogData { request: request.request, offset, data: Bytes::from(data), end, gone: false }))
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<Key, SpoolState>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<Key, SpoolState>> {
         self.known.lock().expect("nothing panics under this lock")
     }
 }

@@ -53,7 +53,7 @@ use storage::Access;
 use storage::S3Request;
 use tokio::sync::{OnceCell, Semaphore};
 
-use crate::{files, staging::tried};
+use crate::{background, files, staging::tried};
 pub use failure::StageFailure;
 use object::ObjectUrl;
 pub use output::Earlier;
@@ -239,7 +239,7 @@ async fn on_disk<T: Send + 'static>(
     bytes: u64,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    if bytes <= QUICK_BYTES { work() } else { tokio::task::spawn_blocking(work).await? }
+    if bytes <= QUICK_BYTES { work() } else { background::blocking(work).await? }
 }
 
 #[cfg(test)]

@@ -5,12 +5,13 @@ use std::sync::Arc;
 use proto::v1::{
     WorkerMessage, coordinator_message::Message, worker_session_service_client::WorkerSessionServiceClient,
 };
-use tokio::{sync::mpsc, task::AbortHandle};
+use tokio::{runtime::Handle, sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic_types::StatusExt;
 use worker_core::Input;
 
 use crate::{
+    background,
     connection::{Coordinators, Failure},
     core_loop::Event,
 };
@@ -38,7 +39,7 @@ impl Stream {
     pub fn open(number: u64, elsewhere: bool, grid: Arc<Coordinators>, events: mpsc::UnboundedSender<Event>) -> Self {
         // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
-        let task = tokio::spawn(async move {
+        let task = background::spawn(&Handle::current(), async move {
             let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
                 Ok(()) => true,
                 Err(End::Moved { endpoint }) => {

@@ -7,7 +7,7 @@ use worker_core::{Input, Key};
 
 use super::{Agent, Event};
 use crate::{
-    prepare,
+    background, prepare,
     record::Record,
     saver::{ACTIVITY, Saver},
     stage::checkpoint::Folder,
@@ -53,7 +53,7 @@ impl Agent {
 
     pub(super) fn delete_checkpoints(&self, key: Key) {
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
-        self.staging.spawn(async move { checkpoints.delete().await });
+        background::spawn(&self.staging, async move { checkpoints.delete().await });
     }
 }
 

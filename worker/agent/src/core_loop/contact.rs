@@ -7,6 +7,7 @@ use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event};
 use crate::{
+    background,
     keeper::{self, Keeper},
     record::{Memo, Record},
     sandbox,
@@ -17,7 +18,7 @@ impl Agent {
         let (events, state_dir, with_rooms) =
             (self.events.clone(), self.config.state_dir.clone(), self.users.is_some());
         let with_sandboxes = self.sandbox.is_some();
-        tokio::spawn(async move {
+        background::spawn(&tokio::runtime::Handle::current(), async move {
             let (keeper, welcome) = Keeper::find(&state_dir, with_rooms, with_sandboxes).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
         });

@@ -6,7 +6,7 @@ use worker_core::Key;
 
 use super::Agent;
 use crate::{
-    files,
+    background, files,
     record::Calls,
     sweeper::{STDERR, STDOUT},
 };
@@ -34,8 +34,10 @@ impl Agent {
                 None => Copying::Seen,
                 Some(Copying::Seen | Copying::Inherited { .. }) if has_written(STDOUT) || has_written(STDERR) => {
                     let folder = self.folder_of_copies(*key);
-                    let work =
-                        self.staging.spawn(self.stage.clone().copy_logs(record.directory.clone(), folder.clone()));
+                    let work = background::spawn(
+                        &self.staging,
+                        self.stage.clone().copy_logs(record.directory.clone(), folder.clone()),
+                    );
                     Copying::Begun { folder, work: work.abort_handle() }
                 }
                 Some(_) => continue,
@@ -72,7 +74,7 @@ impl Agent {
     /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
     pub(super) fn delete_copies(&mut self, key: Key) {
         if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) = self.copying.remove(&key) {
-            self.staging.spawn(self.stage.clone().delete_copies(folder));
+            background::spawn(&self.staging, self.stage.clone().delete_copies(folder));
         }
     }
 }

@@ -6,7 +6,7 @@ use worker_core::{Exit, Input, Key};
 
 use super::{Agent, EVENTS, Event};
 use crate::{
-    files,
+    background, files,
     record::{Calls, Logs},
     stage::logs::{LeftLog, LogUploads, are_long, hashes},
     standing::Grounds,
@@ -55,7 +55,7 @@ impl Agent {
         });
         self.uploads = Some(uploads);
         let events = self.events.clone();
-        self.staging.spawn(async move {
+        background::spawn(&self.staging, async move {
             let mut batch = Vec::new();
             while uploaded.recv_many(&mut batch, EVENTS).await > 0 {
                 let keys = batch.drain(..).map(Key::from).collect();

@@ -26,6 +26,8 @@ use worker_keeper::{
     protocol::{End, Exec, Exited, Window},
 };
 
+use crate::background;
+
 /// Output that is still read after the command's end: two pipes of the largest size. A daemon may write for ever.
 const LAST_BYTES: usize = 2 << 20;
 /// Ctrl-D twice: the first may only end a line that was begun.
@@ -66,7 +68,7 @@ impl Process {
         let order =
             Exec { key: Some(key.into()), argv: start.command, terminal: start.terminal.map(window), term: start.term };
         let Guest { control, stdin, stdout, stderr } =
-            task::spawn_blocking(move || Guest::start(&state_dir, &order)).await??;
+            background::blocking(move || Guest::start(&state_dir, &order)).await??;
         Ok(Self {
             control: register(control)?,
             stdout: register(stdout)?,

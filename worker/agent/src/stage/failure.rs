@@ -95,11 +95,13 @@ pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(error: &SdkErr
     match (error.code(), error.message()) {
         (Some(code), Some(message)) => format!("{code}: {message}"),
         (Some(code), None) => code.to_owned(),
-        (None, _) => {
-            let chain = std::iter::successors(Some(error as &dyn Error), |error| (*error).source());
-            chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
-        }
+        (None, _) => with_causes(error),
     }
+}
+
+fn with_causes(error: &dyn Error) -> String {
+    let chain = std::iter::successors(Some(error), |error| (*error).source());
+    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
 }
 
 fn one_line(mut text: String) -> String {

@@ -11,7 +11,7 @@ use worker_core::{Input, Task, outputs::parts};
 
 use super::{Stage, cache::LARGE_INPUTS};
 use crate::{
-    files,
+    background, files,
     launch::{Plan, Values},
 };
 
@@ -30,7 +30,7 @@ impl Stage {
             Some((fingerprint(&input.source, task.key.job, task.index, || task.row.clone()), path))
         };
         let located = plan.spec().inputs.iter().take(CACHED_INPUTS).filter_map(locate).collect();
-        let inputs = tokio::task::spawn_blocking(move || measure(located)).await.ok()?;
+        let inputs = background::blocking(move || measure(located)).await.ok()?;
         (!inputs.is_empty()).then_some(Input::Cached { inputs, cache_mib: self.inner.cache.limit >> 20 })
     }
 

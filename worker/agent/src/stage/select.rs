@@ -4,7 +4,7 @@
 //! by its name.
 
 use std::{
-    collections::{BTreeMap, btree_map::Entry},
+    collections::{HashMap, hash_map::Entry},
     path::Path,
 };
 
@@ -50,7 +50,7 @@ pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec
         let what = format!("{} files; at most {MAX_FILES} are allowed", all.len());
         return Err(StageFailure::permanent("outputs", what));
     }
-    let mut taken = BTreeMap::new();
+    let mut taken = HashMap::new();
     for selected in &all {
         match taken.entry(selected.object.to_string()) {
             Entry::Vacant(free) => _ = free.insert(&selected.path),

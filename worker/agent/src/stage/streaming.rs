@@ -15,19 +15,14 @@ use std::{
 };
 
 use futures::{StreamExt, TryStreamExt, future::ready, stream};
-use tokio::{
-    runtime::Handle,
-    sync::watch,
-    task::{JoinHandle, spawn_blocking},
-    time::timeout,
-};
+use tokio::{runtime::Handle, sync::watch, task::JoinHandle, time::timeout};
 
 use super::{
     MAX_TRANSFERS, PART_LEN, ResolvedOutput, Stage, StageFailure, UploadLabels,
     select::{Selected, select},
     upload::{Part, Upload, open, part_count, part_len},
 };
-use crate::{room::Rights, staging};
+use crate::{background, room::Rights, staging};
 
 /// The time between two looks at the task's directory, at least.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -140,7 +135,7 @@ impl Stage {
         let (mut streamed, mut pause) = (Streamed::default(), PERIOD);
         while timeout(pause, stopped.changed()).await.is_err() {
             let (began, walked) = (Instant::now(), Arc::clone(&source));
-            let files = spawn_blocking(move || walked.files()).await;
+            let files = background::blocking(move || walked.files()).await;
             pause = PERIOD.max(began.elapsed() * REST);
             // The task may have renamed something during the walk. A lasting error is reported at its end.
             let Ok(Some(files)) = files else { continue };

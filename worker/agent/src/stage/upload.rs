@@ -18,7 +18,7 @@ use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, on_disk, place, select::Selected,
     streaming::Begun,
 };
-use crate::{room::Rights, staging};
+use crate::{background, room::Rights, staging};
 
 /// S3's bound on the parts of an upload (docs.aws.amazon.com/AmazonS3/latest/userguide/qfacts.html).
 const MAX_PARTS: u64 = 10_000;
@@ -195,7 +195,7 @@ impl Drop for Upload {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (stage, object, id) = (self.stage.clone(), self.object.clone(), std::mem::take(&mut self.id));
-            runtime.spawn(async move { stage.abort(&object, &id).await });
+            background::spawn(&runtime, async move { stage.abort(&object, &id).await });
         }
     }
 }
