@@ -178,7 +178,8 @@ enum Verb {
     Version,
 }
 
-fn main() -> ExitCode {
+/// Runs the program.
+pub fn main() -> ExitCode {
     let arguments: Vec<std::ffi::OsString> = std::env::args_os().collect();
     if let Some(code) = slurm::called(&arguments) {
         return code;
