@@ -42,6 +42,7 @@ impl Grid {
                 let segment = self.state.segments()[number as usize - 1].clone();
                 assert_eq!(segment.checksum, *blake3::hash(&data).as_bytes());
                 assert!(data.len() < 600 << 10, "{} bytes", data.len());
+                assert!(Archive::read(number, &data.slice(..data.len() - 1)).is_err(), "a piece was cut short");
                 self.archives.push(Arc::new(Archive::read(number, &data).unwrap()));
             }
         }

@@ -8,7 +8,6 @@ use std::{
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use prost::Message;
 use proto::internal::{HistoryHeader, HistoryPiece, StateTasks, history_piece::Piece, state_tasks};
 
 use crate::{
@@ -120,7 +119,8 @@ impl State {
     /// any more; the others are written again. This bypasses the log, so the state must not be under replication.
     pub fn lose_segment(&mut self, number: u32) -> Bytes {
         let header = HistoryHeader { rules_version: self.rules, number };
-        let data = HistoryPiece { piece: Some(Piece::Header(header)) }.encode_length_delimited_to_vec();
+        let mut data = Vec::new();
+        super::cut::append_piece(Piece::Header(header), &mut data);
         let written =
             self.history.cuts.iter().filter(|(_, cut)| (cut.first_segment..=cut.last_segment()).contains(&number));
         let part = self.history.part.filter(|part| part.first_segment <= number);

@@ -148,11 +148,14 @@ impl Writer {
         let pieces =
             [Piece::Header(self.header)].into_iter().chain(jobs).chain(self.tasks.into_iter().map(Piece::Tasks));
         let mut data = Vec::with_capacity(self.bytes + self.bytes / 8 + 64);
-        for piece in pieces {
-            let piece = HistoryPiece { piece: Some(piece) };
-            prost::encode_length_delimiter(piece.encoded_len(), &mut data).expect("a vector grows");
-            piece.append_to(&mut data);
-        }
+        pieces.for_each(|piece| append_piece(piece, &mut data));
         Some((data.into(), count))
     }
+}
+
+/// Appends a piece to the bytes of a segment, behind its length.
+pub(super) fn append_piece(piece: Piece, data: &mut Vec<u8>) {
+    let piece = HistoryPiece { piece: Some(piece) };
+    prost::encode_length_delimiter(piece.encoded_len(), data).expect("a vector grows");
+    piece.append_to(data);
 }
