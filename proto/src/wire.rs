@@ -63,3 +63,21 @@ macro_rules! messages {
 }
 
 include!(concat!(env!("OUT_DIR"), "/wire.rs"));
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::v1::{Job, JobSpec};
+
+    #[test]
+    fn the_inherent_methods_agree_with_those_of_prost() {
+        let spec = JobSpec { queue: "long".to_owned(), ..JobSpec::default() };
+        let job = Job { id: 300, spec: Some(spec.into()), ..Job::default() };
+        let bytes = job.encode_to_vec();
+        assert_eq!(bytes, Message::encode_to_vec(&job));
+        assert_eq!(job.encoded_len(), bytes.len());
+        let (start, rest) = bytes.split_at(2);
+        assert_eq!(Job::decode(start.chain(rest)), Ok(job), "a buffer in two pieces is read whole");
+        assert!(Job::decode(&bytes[..bytes.len() - 1]).is_err());
+    }
+}
