@@ -36,6 +36,7 @@ pub mod status;
 pub mod tls;
 
 mod accounts;
+mod background;
 mod balancer;
 mod channels;
 mod claim;

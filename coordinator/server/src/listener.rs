@@ -30,7 +30,7 @@ use tracing::{debug, warn};
 
 use crate::{
     accounts::{Account, Accounts},
-    balancer, clock,
+    background, balancer, clock,
     identity::{Identity, Unidentified},
     permits::{Permit, Permits},
     tls::{Port, Tls},
@@ -106,7 +106,7 @@ pub struct Peer {
 /// Serves `tcp` until the receiver is dropped.
 pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<Connection> {
     let (sender, receiver) = mpsc::channel(64);
-    tokio::spawn(accept_loop(tcp, tls, terms, sender));
+    background::spawn(accept_loop(tcp, tls, terms, sender));
     receiver
 }
 
@@ -121,7 +121,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
         let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
         let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
         let (handshakes, places, strangers) = (handshakes.clone(), places.clone(), strangers.clone());
-        tokio::spawn(async move {
+        background::spawn(async move {
             let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
                 Ok(caller) => caller,
                 Err(error) => return debug!(%address, %error, "the load balancer named no caller"),
@@ -161,7 +161,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                     let is_worker = identity.as_ref().is_ok_and(|identity| identity.role == Role::Worker);
                     let account_of_tasks = is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
                     let (end, over) = oneshot::channel();
-                    tokio::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
+                    background::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
                     let peer = Peer { identity, address, account, account_of_tasks };
                     // The send fails only when the process is ending.
                     let _ = sender.send(Connection { stream, peer, silence: Some(silence), over, _place: place }).await;

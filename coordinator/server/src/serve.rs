@@ -10,7 +10,7 @@ use tracing::{error, warn};
 
 use crate::{
     accounts::Accounts,
-    channels,
+    background, channels,
     config::{Config, HEALTH},
     ending::{Ending, Exit},
     health, http,
@@ -149,7 +149,7 @@ fn server(stream_window: u32, connection_window: u32) -> Server {
 }
 
 fn run(server: Server, routes: Routes, connections: mpsc::Receiver<Connection>, ending: Ending) {
-    tokio::spawn(async move {
+    background::spawn(async move {
         let incoming = ReceiverStream::new(connections).map(Ok::<_, Infallible>);
         if let Err(error) = server.serve_with_incoming(routes, incoming).await {
             error!(%error, "a listener ended");

@@ -18,7 +18,7 @@ const BACKGROUND: i32 = 10;
 
 /// Starts a thread under a name that debuggers show.
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> std::io::Result<JoinHandle<()>> {
-    Builder::new().name(name.to_owned()).spawn(body)
+    Builder::new().name(name.to_owned()).spawn(Box::new(body) as Box<dyn FnOnce() + Send>)
 }
 
 /// Starts a named thread with a lower scheduling priority.

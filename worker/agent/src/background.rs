@@ -10,7 +10,7 @@ use tokio::{
 };
 
 /// Runs `work` on `runtime`. Dropping the handle leaves the work running.
-pub fn spawn(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+pub fn spawn_on(runtime: &Handle, work: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
     runtime.spawn(Box::pin(work) as BoxFuture<'static, ()>)
 }
 

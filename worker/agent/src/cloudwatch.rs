@@ -57,7 +57,7 @@ impl TaskLogs {
     /// Starts the sender on `runtime`; `None` if the worker has no log group.
     pub fn start(config: &Config, runtime: &Handle) -> Option<Self> {
         let (queue, queued) = mpsc::unbounded_channel();
-        background::spawn(runtime, sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
+        background::spawn_on(runtime, sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
         Some(Self::new(queue))
     }
 

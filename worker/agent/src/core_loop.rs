@@ -167,7 +167,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
-    background::spawn(&staging, renewal);
+    background::spawn_on(&staging, renewal);
     let secrets = inside::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
     inside::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {
@@ -232,7 +232,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     }
     agent.look_at_disks();
     agent.step(agent.stage.noted_large_inputs());
-    background::spawn(&agent.staging, agent.stage.clone().sync_cache());
+    background::spawn_on(&agent.staging, agent.stage.clone().sync_cache());
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISKS_PERIOD);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -422,7 +422,7 @@ impl Agent {
             Effect::Feed { input } => self.feed(input),
             Effect::Exec { order } => {
                 if let Some(open) = &self.stream {
-                    background::spawn(&self.staging, self.execs.step(order, open.sender()));
+                    background::spawn_on(&self.staging, self.execs.step(order, open.sender()));
                 }
             }
             Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {

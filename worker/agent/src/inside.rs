@@ -74,7 +74,10 @@ pub fn serve(
     let listener = socket::listen(&config.state_dir, config.task_users != TaskUsers::Worker)?;
     let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
     let _context = runtime.enter();
-    background::spawn(runtime, accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })));
+    background::spawn_on(
+        runtime,
+        accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })),
+    );
     Ok(())
 }
 
@@ -83,7 +86,7 @@ async fn accept(listener: UnixListener, inside: Arc<Inside>) {
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                background::spawn(&Handle::current(), carry(stream, Arc::clone(&inside), permit));
+                background::spawn_on(&Handle::current(), carry(stream, Arc::clone(&inside), permit));
             }
             Err(error) => {
                 // Out of file descriptors, most likely: without a pause this would spin until one is free.

@@ -41,7 +41,7 @@ impl Saver {
     ) -> Self {
         let (hurry, (tell, saved)) = (Arc::new(Notify::new()), watch::channel(None));
         let hurried = Arc::clone(&hurry);
-        let work = background::spawn(runtime, async move {
+        let work = background::spawn_on(runtime, async move {
             let (mut known, mut began) = (None, Instant::now());
             loop {
                 let _ = timeout(interval.saturating_sub(began.elapsed()), hurried.notified()).await;

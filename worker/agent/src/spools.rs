@@ -86,7 +86,7 @@ impl Spools {
     /// held, so missing spools may still appear.
     pub fn answer(&self, request: ReadLog, expected: bool, answers: mpsc::UnboundedSender<WorkerMessage>) {
         let spools = self.clone();
-        background::spawn(&Handle::current(), async move {
+        background::spawn_on(&Handle::current(), async move {
             let data = spools.read(&request, expected, &answers).await;
             let _ = answers.send(WorkerMessage { message: Some(worker_message::Message::LogData(data)) });
         });

@@ -21,6 +21,7 @@ use tracing::{debug, warn};
 
 use super::Answers;
 use crate::{
+    background,
     bucket::{Bucket, Patience, Trouble},
     config::Config,
     status,
@@ -88,7 +89,7 @@ impl Stored {
     /// The pieces of a log that its caller asked for; what is not to be found counts as lost.
     pub fn read(self: Arc<Self>, log: StoredLog) -> Answers<ReadLogsResponse> {
         let (sender, receiver) = mpsc::channel(4);
-        tokio::spawn(async move {
+        background::spawn(async move {
             // The receiver is gone: its caller hung up.
             let _ = self.send(&log, &sender).await;
         });

@@ -8,7 +8,10 @@ use tokio::{sync::oneshot, time::sleep};
 use tonic::Streaming;
 
 use super::{Answers, answers};
-use crate::calls::{Call, Way};
+use crate::{
+    background,
+    calls::{Call, Way},
+};
 
 /// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
 const NO_ROOM: Duration = Duration::from_millis(2);
@@ -16,7 +19,7 @@ const NO_ROOM: Duration = Duration::from_millis(2);
 /// Carries both directions of a stream.
 pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<StreamJobsResponse> {
     let (way, closed) = call.way();
-    tokio::spawn(forward(messages, way, closed));
+    background::spawn(forward(messages, way, closed));
     answers(call, |response| match response {
         call_response::Response::StreamJobs(message) => Some(message),
         _ => None,

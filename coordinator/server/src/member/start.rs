@@ -11,7 +11,7 @@ use tracing::{error, info, warn};
 
 use super::{Member, Running};
 use crate::{
-    audit,
+    audit, background,
     calls::CoreHandle,
     channels::Channels,
     clock,
@@ -162,7 +162,7 @@ pub(super) fn start(
     threads.extend(handles);
     let to_others = watch::Sender::default();
     let duty = Arc::new(Duty::default());
-    tokio::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
+    background::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
     let (lives, core_lives) = mpsc::channel();
     let watchdog = watchdog::Parts {
         look: watchdog::LOOK,
@@ -216,11 +216,11 @@ pub(super) fn start(
     )?);
     let disk = Arc::new(Disk::default());
     if let Some(reserve) = directory.reserve() {
-        tokio::spawn(disk::watch(reserve.clone(), Arc::clone(&disk), Arc::clone(&inbox), leads.clone()));
+        background::spawn(disk::watch(reserve.clone(), Arc::clone(&disk), Arc::clone(&inbox), leads.clone()));
     }
     let links = watch::Sender::new(None);
     let linked = links.subscribe();
-    tokio::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
+    background::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
 
     Ok(Arc::new(Running {
         membership,

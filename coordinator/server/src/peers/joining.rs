@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 
 use super::snapshot;
-use crate::{identity::Identity, member::Running, status};
+use crate::{background, identity::Identity, member::Running, status};
 
 /// A snapshot on its way.
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
@@ -101,7 +101,7 @@ pub(super) fn snapshot_for(running: &Running, request: &FetchSnapshotRequest) ->
     };
     let (sender, chunks) = mpsc::channel(4);
     let cluster_id = running.cluster_id().to_owned();
-    tokio::spawn(async move {
+    background::spawn(async move {
         let message = PeerMessage { snapshot: Some(metadata), ..PeerMessage::default() };
         if let Err(status) = snapshot::feed(&files, &cluster_id, message, sender).await {
             warn!(member = id, %status, "a snapshot could not be sent to a newcomer");

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status, Streaming};
 use tracing::warn;
 
 use crate::{
+    background,
     calls::{CoreHandle, Delivery, Sink, not_leading, overloaded, wrong_role},
     identity::Identity,
     inbox::Lane,
@@ -88,7 +89,7 @@ impl RelayService for Relays {
         }
         let (down, frames) = Down::new();
         let stream = Front { running, identity: front, down, calls: Arc::default() };
-        tokio::spawn(stream.serve(request.into_inner(), leadership.term));
+        background::spawn(stream.serve(request.into_inner(), leadership.term));
         Ok(Response::new(Box::pin(frames)))
     }
 

@@ -53,7 +53,7 @@ impl Agent {
 
     pub(super) fn delete_checkpoints(&self, key: Key) {
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
-        background::spawn(&self.staging, async move { checkpoints.delete().await });
+        background::spawn_on(&self.staging, async move { checkpoints.delete().await });
     }
 }
 

@@ -18,7 +18,7 @@ impl Agent {
         let (events, state_dir, with_rooms) =
             (self.events.clone(), self.config.state_dir.clone(), self.users.is_some());
         let with_sandboxes = self.sandbox.is_some();
-        background::spawn(&tokio::runtime::Handle::current(), async move {
+        background::spawn_on(&tokio::runtime::Handle::current(), async move {
             let (keeper, welcome) = Keeper::find(&state_dir, with_rooms, with_sandboxes).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
         });

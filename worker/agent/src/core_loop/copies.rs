@@ -34,7 +34,7 @@ impl Agent {
                 None => Copying::Seen,
                 Some(Copying::Seen | Copying::Inherited { .. }) if has_written(STDOUT) || has_written(STDERR) => {
                     let folder = self.folder_of_copies(*key);
-                    let work = background::spawn(
+                    let work = background::spawn_on(
                         &self.staging,
                         self.stage.clone().copy_logs(record.directory.clone(), folder.clone()),
                     );
@@ -74,7 +74,7 @@ impl Agent {
     /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
     pub(super) fn delete_copies(&mut self, key: Key) {
         if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) = self.copying.remove(&key) {
-            background::spawn(&self.staging, self.stage.clone().delete_copies(folder));
+            background::spawn_on(&self.staging, self.stage.clone().delete_copies(folder));
         }
     }
 }

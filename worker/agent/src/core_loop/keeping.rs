@@ -55,7 +55,7 @@ impl Agent {
         });
         self.uploads = Some(uploads);
         let events = self.events.clone();
-        background::spawn(&self.staging, async move {
+        background::spawn_on(&self.staging, async move {
             let mut batch = Vec::new();
             while uploaded.recv_many(&mut batch, EVENTS).await > 0 {
                 let keys = batch.drain(..).map(Key::from).collect();

@@ -189,7 +189,7 @@ impl LogUploads {
 
     fn start(&self, bundle: u32, spools: Vec<Spools>, session: u64, note: Note) {
         let inner = self.inner.clone();
-        background::spawn(&self.inner.runtime, async move {
+        background::spawn_on(&self.inner.runtime, async move {
             match bundle {
                 0 => inner.upload_alone(spools, session, note).await,
                 number => inner.upload_bundle(number, spools, session, note).await,
@@ -205,7 +205,7 @@ impl Inner {
         if open.spools.is_empty() {
             let inner = shared.clone();
             let age = if self.hurried.load(Ordering::Relaxed) { HURRIED_AGE } else { BUNDLE_AGE };
-            background::spawn(&self.runtime, async move {
+            background::spawn_on(&self.runtime, async move {
                 tokio::time::sleep(age).await;
                 inner.close(number);
             });
@@ -235,7 +235,7 @@ impl Inner {
             (std::mem::take(&mut open.spools), std::mem::replace(&mut open.note, next))
         };
         let runtime = self.runtime.clone();
-        background::spawn(&runtime, async move { self.upload_bundle(number, spools, self.session, note).await });
+        background::spawn_on(&runtime, async move { self.upload_bundle(number, spools, self.session, note).await });
     }
 
     async fn upload_bundle(&self, number: u32, spools: Vec<Spools>, session: u64, note: Note) {

@@ -195,7 +195,7 @@ impl Drop for Upload {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (stage, object, id) = (self.stage.clone(), self.object.clone(), std::mem::take(&mut self.id));
-            background::spawn(&runtime, async move { stage.abort(&object, &id).await });
+            background::spawn_on(&runtime, async move { stage.abort(&object, &id).await });
         }
     }
 }

@@ -1,5 +1,5 @@
 //! Tokens of our own making, against a provider on this machine. A provider that others have made and certified is in
-//! `coordinator/server/tests/coordinator/oidc.rs`.
+//! `coordinator/program/tests/coordinator/oidc.rs`.
 #![allow(clippy::unwrap_used)]
 
 use std::time::Duration;
