@@ -1,4 +1,4 @@
-//! The keys of a worker's configuration. `config.rs` of the agent checks their values.
+//! The keys of a worker's configuration. `worker/program/src/config.rs` checks their values.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
