@@ -39,7 +39,7 @@ impl<S: Wire, R> Encoder for WireCodec<S, R> {
     type Error = Status;
 
     fn encode(&mut self, message: S, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        // The copy costs less than a second encoder of every message would, for this kind of buffer.
+        // Encoding straight into `buffer` would save this copy, but compile the encoder of every message a second time.
         buffer.put_slice(&message.to_vec());
         Ok(())
     }

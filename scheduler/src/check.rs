@@ -1,6 +1,6 @@
 //! Checks the invariants of a state: all derived data is recomputed from the records, slowly and plainly, and compared.
 //!
-//! The checks are `#[inline]` so that only their callers compile them: no program of the grid is one.
+//! The checks are `#[inline]` so that they are compiled only where they are called: in tests and in the simulator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

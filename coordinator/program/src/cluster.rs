@@ -140,7 +140,7 @@ impl ClusterService for Cluster {
         let (sender, receiver) = mpsc::channel(2);
         tokio::task::spawn_blocking(move || {
             let mut lines = Vec::new();
-            let read = files.read(0, |text, line| {
+            let read = files.read(0, &mut |text, line| {
                 if line.time < since || (!owner.is_empty() && line.owner != owner) {
                     return !sender.is_closed();
                 }

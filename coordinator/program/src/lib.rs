@@ -2,7 +2,7 @@
 //! ended.
 //!
 //! This crate is compiled without optimisation, and with it every `async fn` of [`coordinator`] that is awaited here.
-//! So it starts only what no figure depends on: background duties, operators' calls and the issuing of certificates.
+//! So it holds only work that is rare or mostly waits: backups, joining, the HTTP ports, and the cluster and identity services.
 
 pub mod services;
 
@@ -142,7 +142,7 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());
     tokio::spawn(Arc::clone(&member).keep_founding());
-    tokio::spawn(events::send(Arc::clone(&member)));
+    events::start(Arc::clone(&member));
     tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
     tokio::spawn(checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());

@@ -92,8 +92,8 @@ impl Files {
     }
 
     /// Passes the lines after index `behind` to `take`, oldest first, until it returns false. A line that a crash cut
-    /// short is skipped.
-    pub fn read(&self, behind: u64, mut take: impl FnMut(&str, &Line) -> bool) -> io::Result<()> {
+    /// short is skipped. `take` is no generic parameter, so that an unoptimised caller gets the optimised parser.
+    pub fn read(&self, behind: u64, take: &mut dyn FnMut(&str, &Line) -> bool) -> io::Result<()> {
         let files = self.list()?;
         let first = files.iter().rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1)).unwrap_or(0);
         for path in &files[first..] {
@@ -132,7 +132,7 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
     // A restart replays the log from the last snapshot; entries that are already on file are skipped.
     let mut written = 0;
     let newest = files.list().ok().and_then(|all| index_of(all.last()?)).unwrap_or(1);
-    let known = files.read(newest.saturating_sub(1), |_, line| {
+    let known = files.read(newest.saturating_sub(1), &mut |_, line| {
         written = written.max(line.index);
         true
     });
@@ -199,7 +199,7 @@ mod tests {
     fn indexes(files: &Files, behind: u64) -> Vec<u64> {
         let mut found = Vec::new();
         files
-            .read(behind, |_, line| {
+            .read(behind, &mut |_, line| {
                 found.push(line.index);
                 true
             })

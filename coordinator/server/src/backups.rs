@@ -224,7 +224,7 @@ async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through
         let files = running.audit();
         let read = spawn_blocking(move || {
             let (mut text, mut last) = (String::new(), behind);
-            files.read(behind, |line, read| {
+            files.read(behind, &mut |line, read| {
                 // Lines of one entry stay together.
                 let wanted = read.index <= through && ((text.len() as u64) < PIECE || read.index == last);
                 if wanted {

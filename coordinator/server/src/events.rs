@@ -15,7 +15,10 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use self::{bridge::Bridge, ends::Reader, traces::Collector};
-use crate::member::{Member, Running};
+use crate::{
+    background,
+    member::{Member, Running},
+};
 
 /// The pause after finding the outbox empty, and after a first failure.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -35,8 +38,13 @@ enum NotSent {
     History { job: u64 },
 }
 
-/// Sends events whenever this coordinator leads. Returns at once if none are asked for.
-pub async fn send(member: Arc<Member>) {
+/// Starts sending events whenever this coordinator leads, if any are asked for. The work grows with the tasks that end, so
+/// it is spawned, and thereby compiled, in this optimised crate.
+pub fn start(member: Arc<Member>) {
+    background::spawn(send(member));
+}
+
+async fn send(member: Arc<Member>) {
     let config = &member.config;
     if !config.sends_ends() {
         return;
