@@ -4,6 +4,7 @@
 //! This crate is compiled without optimisation, and with it every `async fn` of [`coordinator`] that is awaited here.
 //! So it holds only work that is rare or mostly waits: backups, joining, the HTTP ports, and the cluster and identity services.
 
+pub mod config;
 pub mod services;
 
 mod cluster;
@@ -15,7 +16,10 @@ use std::{sync::Arc, time::Duration};
 
 use replication::DataDirectory;
 use sd_notify::NotifyState;
-use settings::log::{self, EnvFilter};
+use settings::{
+    coordinator::Task,
+    log::{self, EnvFilter},
+};
 use tokio::{
     runtime::{Builder, Handle, Runtime},
     signal::unix::{SignalKind, signal},
@@ -26,7 +30,7 @@ use tracing::{error, info, warn};
 use coordinator::{
     anew::{self, Begun, NotBegun},
     backups, checkpoints, cloudwatch,
-    config::{self, Config, Task},
+    config::Config,
     ending::{Ending, Exit},
     events,
     issuing::Issuer,

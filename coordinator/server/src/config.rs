@@ -1,10 +1,8 @@
-//! The coordinator's configuration, from file, environment and flags. Each value is checked at start.
+//! The coordinator's configuration, as `coordinator-program` has read and checked it.
 
-mod check;
 mod secret;
 
 use std::{
-    ffi::OsString,
     net::{IpAddr, Ipv4Addr, SocketAddr},
     path::PathBuf,
     time::Duration,
@@ -18,7 +16,7 @@ use crate::issuing::{aws, oidc};
 
 pub use replication::Election;
 pub use secret::{Secret, SecretUrl};
-pub use settings::{coordinator::Task, log::LogFormat};
+pub use settings::log::LogFormat;
 
 /// The default address for load balancers' health checks.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);
@@ -131,13 +129,6 @@ pub struct EventBus {
     pub url: String,
 }
 
-/// Reads the task and the configuration as [`settings::coordinator::read`] does, and checks every value.
-pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
-    let read = settings::coordinator::read(line.into_iter().map(Into::into).collect());
-    let (task, keys) = read.map_err(|error| Invalid::Unreadable(error.to_string()))?;
-    Ok((task, check::check(keys)?))
-}
-
 /// An invalid configuration. The message names the key and the way out.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
@@ -155,6 +146,3 @@ pub enum Invalid {
         hint: &'static str,
     },
 }
-
-#[cfg(test)]
-mod tests;

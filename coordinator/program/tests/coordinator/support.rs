@@ -7,7 +7,7 @@ use std::{
 };
 
 use coordinator::{
-    config::{self, Config},
+    config::Config,
     ending::{Ending, Exit},
     member::Member,
     serve::{Addresses, Listeners},
@@ -129,7 +129,7 @@ impl Node {
              --snapshot-mib 1 --log-entries-kept 10 --history-pause 100ms",
             folder = authority.folder.path().display()
         );
-        Node::start(config::load(line.split(' ')).unwrap().1)
+        Node::start(coordinator_program::config::load(line.split(' ')).unwrap().1)
     }
 
     /// Starts a coordinator on the data directory and ports of `config`.

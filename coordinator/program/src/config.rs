@@ -1,18 +1,19 @@
-//! Validates each value of the configuration before the process acts on any.
+//! Reads the configuration from file, environment and flags, and validates each value before the process acts on any.
 
-use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration};
 
+use coordinator::{
+    config::{Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl},
+    issuing::{aws, oidc},
+};
 use coordinator_core::folders::Patterns;
 use coordinator_door::proxy::Subnet;
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 use settings::{
-    coordinator::{Keys, LargestWorker, missing},
+    coordinator::{Keys, LargestWorker, Task, missing},
     log::EnvFilter,
 };
-
-use super::{Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl};
-use crate::issuing::{aws, oidc};
 
 /// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
 const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
@@ -22,8 +23,15 @@ const SHORTEST_CERTIFICATE: Duration = Duration::from_secs(10);
 /// The longest certificate lifetime. Revocations are remembered for a day longer.
 const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
 
+/// Reads the task and the configuration as [`settings::coordinator::read`] does, and checks every value.
+pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
+    let read = settings::coordinator::read(line.into_iter().map(Into::into).collect());
+    let (task, keys) = read.map_err(|error| Invalid::Unreadable(error.to_string()))?;
+    Ok((task, check(keys)?))
+}
+
 /// Validates the raw keys, and converts them to a configuration.
-pub(super) fn check(keys: Keys) -> Result<Config, Invalid> {
+fn check(keys: Keys) -> Result<Config, Invalid> {
     let election = match keys.election.as_str() {
         "default" => Election::Default,
         "fast" => Election::Fast,
@@ -346,3 +354,6 @@ fn pools(all: Vec<LargestWorker>) -> Result<Vec<Pool>, Invalid> {
         })
         .collect()
 }
+
+#[cfg(test)]
+mod tests;

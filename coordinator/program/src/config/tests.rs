@@ -1,6 +1,6 @@
 #![allow(clippy::unwrap_used)]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::*;
 
@@ -56,7 +56,7 @@ fn a_byte_order_mark_is_no_part_of_a_file() {
 fn the_history_has_a_pause_and_the_newest_rules_unless_something_else_is_said() {
     let config = check(GOOD, &[]).unwrap();
     assert_eq!(config.history_pause, Duration::from_secs(60));
-    assert_eq!(config.newest_rules, scheduler::NEWEST_RULES);
+    assert_eq!(config.newest_rules, NEWEST_RULES);
     let file = format!("history_pause = \"1s\"\nnewest_rules = 1\n{GOOD}");
     let config = check(&file, &[]).unwrap();
     assert_eq!(config.history_pause, Duration::from_secs(1));
