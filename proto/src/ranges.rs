@@ -157,10 +157,12 @@ pub fn validate_within(effort: &mut Effort, ranges: &[IndexRange]) -> Result<u64
     if total > MAX_ARRAY_TASKS {
         return Err(Malformed::TooManyTasks(total));
     }
-    match first_repeated(effort, ranges.iter().filter_map(Progression::of).collect())? {
-        Some(index) => Err(Malformed::Repeated(index)),
-        None => Ok(total),
+    if ranges.len() > 1
+        && let Some(index) = first_repeated(effort, ranges.iter().filter_map(Progression::of).collect())?
+    {
+        return Err(Malformed::Repeated(index));
     }
+    Ok(total)
 }
 
 /// A number that occurs in two of the progressions, if there is any.
