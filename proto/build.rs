@@ -53,22 +53,26 @@ fn messages(descriptors: &FileDescriptorSet) -> String {
     format!("messages! {{\n{list}}}")
 }
 
-/// The rows of `src/methods.rs`.
+/// The implementations of `Unary` and the rows of `src/methods.rs`.
 fn methods(descriptors: &FileDescriptorSet) -> Result<String, String> {
     let (calls, answers) = (variants(descriptors, "CallRequest"), variants(descriptors, "CallResponse"));
-    let mut rows = String::new();
+    let (mut rows, mut unary) = (String::new(), String::new());
     let public = descriptors.file.iter().filter(|file| file.package() == "millgrid.v1");
     for service in public.flat_map(|file| &file.service) {
         for method in service.method.iter().filter(|method| !method.server_streaming()) {
-            let Some(call) = calls.get(method.input_type()) else { continue };
-            let output = method.output_type();
+            let (input, output) = (method.input_type(), method.output_type());
+            let path = format!("/millgrid.v1.{}/{}", service.name(), method.name());
+            let [request, response] = [input, output].map(|name| name.replace(".millgrid.v1.", "crate::v1::"));
+            unary +=
+                &format!("impl Unary for {request} {{ const PATH: &str = {path:?}; type Answer = {response}; }}\n");
+            let Some(call) = calls.get(input) else { continue };
             let answer = answers.get(output).ok_or_else(|| format!("{output} has no number in CallResponse"))?;
-            rows += &format!("\"/millgrid.v1.{}/{}\" {call} -> {answer};\n", service.name(), method.name());
+            rows += &format!("{path:?} {call} -> {answer};\n");
         }
     }
     let numbers: String =
         fields(descriptors, "CallRequest").map(|(field, call)| format!("{} {call} ", field.number())).collect();
-    Ok(format!("methods! {{\n{rows}[{}] [{numbers}] }}", answers.into_values().collect::<Vec<_>>().join(" ")))
+    Ok(format!("{unary}methods! {{\n{rows}[{}] [{numbers}] }}", answers.into_values().collect::<Vec<_>>().join(" ")))
 }
 
 /// The Rust names of the variants in a message's `oneof`, by the type that each carries.

@@ -32,6 +32,7 @@ mod services;
 mod settings;
 mod skew;
 mod stream;
+mod unary;
 mod watch;
 
 pub use certificate::{certificate_validity, is_renewable, renewal_window};

@@ -1,20 +1,13 @@
 //! The methods of the API, each as a call that looks after endpoints, retries and request ids.
 
-use proto::v1::{
-    self, cluster_service_client::ClusterServiceClient, identity_service_client::IdentityServiceClient,
-    job_service_client::JobServiceClient, queue_service_client::QueueServiceClient,
-    worker_service_client::WorkerServiceClient,
-};
+use proto::v1;
 
 use crate::{Error, Grid, JobStream, Logs, Watch, request_id};
-
-/// Largest answer that is read: a page of a thousand tasks with their attempts is below it.
-const MAX_ANSWER_BYTES: usize = 32 << 20;
 
 /// A service: its handle, the method of [`Grid`] that gives it, and a row for each call. A request that carries jobs is
 /// followed by the name of the field that has them.
 macro_rules! calls {
-    ($about:literal $service:ident -> $handle:ident, $client:ident: $($kind:ident $name:ident = $method:ident($request:ident $(, $specs:ident)?) -> $response:ident, $doc:literal;)*) => {
+    ($about:literal $service:ident -> $handle:ident: $($kind:ident $name:ident($request:ident $(, $specs:ident)?) -> $response:ident, $doc:literal;)*) => {
         #[doc = $about]
         #[derive(Clone, Copy)]
         pub struct $handle<'a> {
@@ -34,15 +27,7 @@ macro_rules! calls {
                 pub async fn $name(self, request: v1::$request) -> Result<v1::$response, Error> {
                     $(self.check_fields(request.$specs.as_slice()).await?;)?
                     let request = calls!(@prepare $kind request);
-                    let id = calls!(@id $kind request);
-                    let call = self.grid.call_as(&id, |channel| {
-                        let request = request.clone();
-                        async move {
-                            let mut client = $client::new(channel).max_decoding_message_size(MAX_ANSWER_BYTES);
-                            client.$method(request).await
-                        }
-                    });
-                    call.await
+                    self.grid.unary(calls!(@id $kind request), &request).await
                 }
             )*
         }
@@ -56,83 +41,83 @@ macro_rules! calls {
         }
         request
     }};
-    (@id read $request:ident) => { String::new() };
-    (@id write $request:ident) => { $request.request_id.clone() };
+    (@id read $request:ident) => { "" };
+    (@id write $request:ident) => { &$request.request_id };
 }
 
-calls! { "Jobs and their tasks." jobs -> Jobs, JobServiceClient:
-    write submit = submit_job(SubmitJobRequest, spec) -> Job, "Submits one job; draws a request id when there is none.";
-    write submit_all = submit_jobs(SubmitJobsRequest, specs) -> SubmitJobsResponse, "Submits several jobs, all or none.";
-    read plan = plan_jobs(PlanJobsRequest, specs) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
-    read upload = upload_blob(UploadBlobRequest) -> UploadBlobResponse, "Stores a chunk by its hash; a repeat changes nothing.";
-    read get = get_job(GetJobRequest) -> Job, "One job, with its spec and its failures.";
-    read list = list_jobs(ListJobsRequest) -> ListJobsResponse, "A page of jobs.";
-    read list_tasks = list_tasks(ListTasksRequest) -> ListTasksResponse, "A page of tasks.";
-    read list_outputs = list_outputs(ListOutputsRequest) -> ListOutputsResponse, "A page of published objects.";
-    write cancel = cancel_job(CancelJobRequest) -> CancelJobResponse, "Cancels a job or some of its tasks.";
-    write retry = retry_job(RetryJobRequest) -> Job, "New attempts for ended tasks.";
-    write hold = hold_job(HoldJobRequest) -> Job, "Keeps what is queued from being started.";
-    write release = release_job(ReleaseJobRequest) -> Job, "Undoes a hold.";
-    write remove = remove_job(RemoveJobRequest) -> RemoveJobResponse, "Removes a job that has ended.";
-    write set = set_job(SetJobRequest) -> Job, "Changes limits and priority, also while it runs.";
-    read history = get_history(GetHistoryRequest) -> History, "How long ended jobs stay at hand, and what has moved.";
-    write set_history = set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay at hand.";
-    read write_input = write_input(WriteInputRequest) -> WriteInputResponse, "Sends a piece of a task's standard input.";
-    read exec = exec_task(ExecTaskRequest) -> ExecTaskResponse, "One step of a command beside a running task.";
-    read report_progress = report_progress(ReportProgressRequest) -> ReportProgressResponse, "Says how far the calling task is.";
-    read progress = list_progress(ListProgressRequest) -> ListProgressResponse, "What running tasks have reported.";
-    read explain = explain_job(ExplainJobRequest) -> Explanation, "Why a job or a task is where it is.";
+calls! { "Jobs and their tasks." jobs -> Jobs:
+    write submit(SubmitJobRequest, spec) -> Job, "Submits one job; draws a request id when there is none.";
+    write submit_all(SubmitJobsRequest, specs) -> SubmitJobsResponse, "Submits several jobs, all or none.";
+    read plan(PlanJobsRequest, specs) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
+    read upload(UploadBlobRequest) -> UploadBlobResponse, "Stores a chunk by its hash; a repeat changes nothing.";
+    read get(GetJobRequest) -> Job, "One job, with its spec and its failures.";
+    read list(ListJobsRequest) -> ListJobsResponse, "A page of jobs.";
+    read list_tasks(ListTasksRequest) -> ListTasksResponse, "A page of tasks.";
+    read list_outputs(ListOutputsRequest) -> ListOutputsResponse, "A page of published objects.";
+    write cancel(CancelJobRequest) -> CancelJobResponse, "Cancels a job or some of its tasks.";
+    write retry(RetryJobRequest) -> Job, "New attempts for ended tasks.";
+    write hold(HoldJobRequest) -> Job, "Keeps what is queued from being started.";
+    write release(ReleaseJobRequest) -> Job, "Undoes a hold.";
+    write remove(RemoveJobRequest) -> RemoveJobResponse, "Removes a job that has ended.";
+    write set(SetJobRequest) -> Job, "Changes limits and priority, also while it runs.";
+    read history(GetHistoryRequest) -> History, "How long ended jobs stay at hand, and what has moved.";
+    write set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay at hand.";
+    read write_input(WriteInputRequest) -> WriteInputResponse, "Sends a piece of a task's standard input.";
+    read exec(ExecTaskRequest) -> ExecTaskResponse, "One step of a command beside a running task.";
+    read report_progress(ReportProgressRequest) -> ReportProgressResponse, "Says how far the calling task is.";
+    read progress(ListProgressRequest) -> ListProgressResponse, "What running tasks have reported.";
+    read explain(ExplainJobRequest) -> Explanation, "Why a job or a task is where it is.";
 }
 
-calls! { "Queues." queues -> Queues, QueueServiceClient:
-    read get = get_queue(GetQueueRequest) -> Queue, "One queue.";
-    read list = list_queues(ListQueuesRequest) -> ListQueuesResponse, "A page of queues.";
-    write create = create_queue(CreateQueueRequest) -> Queue, "Makes a queue.";
-    write set = set_queue(SetQueueRequest) -> Queue, "Changes what is named of a queue.";
-    write delete = delete_queue(DeleteQueueRequest) -> DeleteQueueResponse, "Deletes a queue without jobs.";
-    write set_quota = set_quota(SetQuotaRequest) -> Queue, "What one owner may have in a queue.";
-    read fair_share = get_fair_share(GetFairShareRequest) -> FairShare, "How the grid is shared among queues.";
-    write set_fair_share = set_fair_share(SetFairShareRequest) -> FairShare, "Sets how the grid is shared.";
-    read licenses = list_licenses(ListLicensesRequest) -> ListLicensesResponse, "All licenses.";
-    write set_license = set_license(SetLicenseRequest) -> License, "How many of a license there are.";
-    read owners = list_owners(ListOwnersRequest) -> ListOwnersResponse, "Who has how much in the grid.";
+calls! { "Queues." queues -> Queues:
+    read get(GetQueueRequest) -> Queue, "One queue.";
+    read list(ListQueuesRequest) -> ListQueuesResponse, "A page of queues.";
+    write create(CreateQueueRequest) -> Queue, "Makes a queue.";
+    write set(SetQueueRequest) -> Queue, "Changes what is named of a queue.";
+    write delete(DeleteQueueRequest) -> DeleteQueueResponse, "Deletes a queue without jobs.";
+    write set_quota(SetQuotaRequest) -> Queue, "What one owner may have in a queue.";
+    read fair_share(GetFairShareRequest) -> FairShare, "How the grid is shared among queues.";
+    write set_fair_share(SetFairShareRequest) -> FairShare, "Sets how the grid is shared.";
+    read licenses(ListLicensesRequest) -> ListLicensesResponse, "All licenses.";
+    write set_license(SetLicenseRequest) -> License, "How many of a license there are.";
+    read owners(ListOwnersRequest) -> ListOwnersResponse, "Who has how much in the grid.";
 }
 
-calls! { "Workers." workers -> Workers, WorkerServiceClient:
-    read get = get_worker(GetWorkerRequest) -> Worker, "One worker.";
-    read list = list_workers(ListWorkersRequest) -> ListWorkersResponse, "A page of workers.";
-    write drain = drain_worker(DrainWorkerRequest) -> Worker, "Gives a worker no further tasks.";
-    write cordon = cordon_worker(CordonWorkerRequest) -> Worker, "Gives it none until it is uncordoned.";
-    read pool = get_pool(GetPoolRequest) -> Pool, "One pool, with what was decided of late.";
-    read pools = list_pools(ListPoolsRequest) -> ListPoolsResponse, "All pools.";
-    write set_pool = set_pool(SetPoolRequest) -> Pool, "Makes a pool, or changes what is named of it.";
-    write delete_pool = delete_pool(DeletePoolRequest) -> DeletePoolResponse, "Deletes a pool without machines.";
-    write uncordon = uncordon_worker(UncordonWorkerRequest) -> Worker, "Ends a cordon, and a quarantine.";
+calls! { "Workers." workers -> Workers:
+    read get(GetWorkerRequest) -> Worker, "One worker.";
+    read list(ListWorkersRequest) -> ListWorkersResponse, "A page of workers.";
+    write drain(DrainWorkerRequest) -> Worker, "Gives a worker no further tasks.";
+    write cordon(CordonWorkerRequest) -> Worker, "Gives it none until it is uncordoned.";
+    read pool(GetPoolRequest) -> Pool, "One pool, with what was decided of late.";
+    read pools(ListPoolsRequest) -> ListPoolsResponse, "All pools.";
+    write set_pool(SetPoolRequest) -> Pool, "Makes a pool, or changes what is named of it.";
+    write delete_pool(DeletePoolRequest) -> DeletePoolResponse, "Deletes a pool without machines.";
+    write uncordon(UncordonWorkerRequest) -> Worker, "Ends a cordon, and a quarantine.";
 }
 
-calls! { "The coordinators themselves." cluster -> Cluster, ClusterServiceClient:
-    read status = get_cluster_status(GetClusterStatusRequest) -> ClusterStatus, "All members, their places in the log and digests.";
-    read transfer_leader = transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, "Moves leadership; a repeat moves it to the same member.";
-    read member = get_member(GetMemberRequest) -> Member, "The coordinator that answers, bootstrapped or not.";
-    read change_members = change_members(ChangeMembersRequest) -> ChangeMembersResponse, "Lets a coordinator in, or takes one out; a repeat changes nothing more.";
-    read create_backup = create_backup(CreateBackupRequest) -> Backup, "Makes a backup; a repeat makes another one.";
-    read backups = list_backups(ListBackupsRequest) -> ListBackupsResponse, "All backups, the newest first.";
-    read bootstrap = bootstrap(BootstrapRequest) -> Member, "Names the first members; a repeat changes nothing.";
+calls! { "The coordinators themselves." cluster -> Cluster:
+    read status(GetClusterStatusRequest) -> ClusterStatus, "All members, their places in the log and digests.";
+    read transfer_leader(TransferLeaderRequest) -> TransferLeaderResponse, "Moves leadership; a repeat moves it to the same member.";
+    read member(GetMemberRequest) -> Member, "The coordinator that answers, bootstrapped or not.";
+    read change_members(ChangeMembersRequest) -> ChangeMembersResponse, "Lets a coordinator in, or takes one out; a repeat changes nothing more.";
+    read create_backup(CreateBackupRequest) -> Backup, "Makes a backup; a repeat makes another one.";
+    read backups(ListBackupsRequest) -> ListBackupsResponse, "All backups, the newest first.";
+    read bootstrap(BootstrapRequest) -> Member, "Names the first members; a repeat changes nothing.";
 }
 
-calls! { "Certificates, tokens and roles." identities -> Identities, IdentityServiceClient:
-    read issue = issue_certificate(IssueCertificateRequest) -> IssuedCertificate, "A certificate for a proof; a repeat for the same key is free.";
-    read caller = get_caller(GetCallerRequest) -> CallerInfo, "Who the caller is to the grid.";
-    read folders = get_folders(GetFoldersRequest) -> Folders, "The folders of S3 that the caller's jobs may use.";
-    write create_token = create_token(CreateTokenRequest) -> Token, "Makes a token.";
-    read tokens = list_tokens(ListTokensRequest) -> ListTokensResponse, "All tokens that let somebody in.";
-    write revoke_token = revoke_token(RevokeTokenRequest) -> Token, "Puts out whoever came in by a token.";
-    read roles = list_roles(ListRolesRequest) -> ListRolesResponse, "Who may do what.";
-    write set_role = set_role(SetRoleRequest) -> RoleBinding, "Gives a role, or takes it away.";
-    read revocations = list_revocations(ListRevocationsRequest) -> ListRevocationsResponse, "What isn't believed any more.";
-    read secrets = list_secrets(ListSecretsRequest) -> ListSecretsResponse, "Who may have which secret.";
-    write set_secret = set_secret(SetSecretRequest) -> SecretGrant, "Lets jobs have a secret, or takes that back.";
-    write set_revocation = set_revocation(SetRevocationRequest) -> Revocation, "Puts somebody out, or lets them in again.";
+calls! { "Certificates, tokens and roles." identities -> Identities:
+    read issue(IssueCertificateRequest) -> IssuedCertificate, "A certificate for a proof; a repeat for the same key is free.";
+    read caller(GetCallerRequest) -> CallerInfo, "Who the caller is to the grid.";
+    read folders(GetFoldersRequest) -> Folders, "The folders of S3 that the caller's jobs may use.";
+    write create_token(CreateTokenRequest) -> Token, "Makes a token.";
+    read tokens(ListTokensRequest) -> ListTokensResponse, "All tokens that let somebody in.";
+    write revoke_token(RevokeTokenRequest) -> Token, "Puts out whoever came in by a token.";
+    read roles(ListRolesRequest) -> ListRolesResponse, "Who may do what.";
+    write set_role(SetRoleRequest) -> RoleBinding, "Gives a role, or takes it away.";
+    read revocations(ListRevocationsRequest) -> ListRevocationsResponse, "What isn't believed any more.";
+    read secrets(ListSecretsRequest) -> ListSecretsResponse, "Who may have which secret.";
+    write set_secret(SetSecretRequest) -> SecretGrant, "Lets jobs have a secret, or takes that back.";
+    write set_revocation(SetRevocationRequest) -> Revocation, "Puts somebody out, or lets them in again.";
 }
 
 impl Jobs<'_> {

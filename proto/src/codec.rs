@@ -40,7 +40,7 @@ impl<S: Wire, R> Encoder for WireCodec<S, R> {
 
     fn encode(&mut self, message: S, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
         // Encoding straight into `buffer` would save this copy, but compile the encoder of every message a second time.
-        buffer.put_slice(&message.to_vec());
+        buffer.put_slice(&message.encode_to_vec());
         Ok(())
     }
 }

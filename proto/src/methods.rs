@@ -1,5 +1,5 @@
-//! The unary methods that a coordinator's core answers, derived from the `.proto` files by `build.rs`: those whose request
-//! has a number in `CallRequest`.
+//! The public unary methods, derived from the `.proto` files by `build.rs`. Clients find each by its request, [`Unary`].
+//! A coordinator's core answers those whose request has a number in `CallRequest`, [`Method`].
 
 use bytes::Bytes;
 use prost::DecodeError;
@@ -8,6 +8,14 @@ use crate::{
     internal::{call_request::Request, call_response::Response},
     wire::Wire,
 };
+
+/// The request of a public unary method. No two methods have the same.
+pub trait Unary: Wire {
+    /// The method's gRPC path, such as `/millgrid.v1.JobService/GetJob`.
+    const PATH: &str;
+    /// The message that the method returns.
+    type Answer: Wire;
+}
 
 /// Reads rows of `"path" Call -> Answer;`, then all kinds of answers, then all calls behind their numbers.
 macro_rules! methods {
@@ -62,15 +70,9 @@ macro_rules! methods {
 
 include!(concat!(env!("OUT_DIR"), "/methods.rs"));
 
-/// The size of a call as a field of `CallRequest`, in bytes.
-#[inline(never)]
-pub fn call_bytes(call: &Request) -> usize {
-    call.encoded_len()
-}
-
 /// A call, encoded as a field of `CallRequest`.
 pub fn encode_call(call: &Request) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(call_bytes(call));
+    let mut bytes = Vec::with_capacity(call.encoded_len());
     call.encode(&mut bytes);
     bytes
 }

@@ -1,8 +1,8 @@
-//! The encoding and decoding of every message, compiled here once.
+//! The encoding and decoding of this crate's messages, compiled here once.
 //!
 //! prost's methods are generic over the buffer, so each crate that calls them compiles them again, for all messages
-//! inside too. Each message therefore has inherent `decode`, `encode_to_vec` and `encoded_len`, which take precedence
-//! over the methods of [`Message`]. Generic code asks for [`Wire`].
+//! inside too. Each message that isn't declared inside another therefore has inherent `decode`, `encode_to_vec` and
+//! `encoded_len`, which take precedence over the methods of [`Message`]. Generic code asks for [`Wire`].
 
 use bytes::{Buf, Bytes};
 use prost::{DecodeError, Message};
@@ -13,10 +13,25 @@ pub trait Wire: Sized + Send + 'static {
     fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError>;
 
     /// The encoded message.
-    fn to_vec(&self) -> Vec<u8>;
+    fn encode_to_vec(&self) -> Vec<u8>;
 
     /// Appends the encoded message to `bytes`.
     fn append_to(&self, bytes: &mut Vec<u8>);
+}
+
+/// A message that is encoded already, or is decoded later.
+impl Wire for Bytes {
+    fn from_bytes(bytes: Bytes) -> Result<Self, DecodeError> {
+        Ok(bytes)
+    }
+
+    fn encode_to_vec(&self) -> Vec<u8> {
+        self.to_vec()
+    }
+
+    fn append_to(&self, bytes: &mut Vec<u8>) {
+        bytes.extend_from_slice(self);
+    }
 }
 
 macro_rules! messages {
@@ -29,7 +44,7 @@ macro_rules! messages {
             }
 
             #[inline]
-            fn to_vec(&self) -> Vec<u8> {
+            fn encode_to_vec(&self) -> Vec<u8> {
                 let mut bytes = Vec::with_capacity(self.encoded_len());
                 self.append_to(&mut bytes);
                 bytes
@@ -50,7 +65,7 @@ macro_rules! messages {
             /// The encoded message.
             #[inline]
             pub fn encode_to_vec(&self) -> Vec<u8> {
-                self.to_vec()
+                Wire::encode_to_vec(self)
             }
 
             /// The size of the encoded message, in bytes.

@@ -254,7 +254,7 @@ pub(crate) fn stamp<M: Wire>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mu
 }
 
 fn stamp_as(asker: &Asker, id: String, content: &impl Wire) -> Request {
-    let hash = blake3::hash(&content.to_vec());
+    let hash = blake3::hash(&content.encode_to_vec());
     let Caller { name, address, .. } = &asker.caller;
     Request { owner: name.clone(), id, payload_hash: Bytes::copy_from_slice(hash.as_bytes()), from: address.clone() }
 }

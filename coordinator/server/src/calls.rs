@@ -164,7 +164,7 @@ impl CoreHandle {
         self.duty.culprits.check(&asked)?;
         let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
         let lane = Lane::of(&request);
-        let bytes = proto::methods::call_bytes(&request) + 256;
+        let bytes = asked.size + 256;
         self.duty.calls.insert(call, sink, asked);
         let opened = self.inbox.offer(lane, Message::Input(Input::Open { call, caller, request }), bytes);
         opened.map(|()| (call, lane)).map_err(|_| {

@@ -33,6 +33,8 @@ pub struct Asked {
     caller: Caller,
     /// The encoded request, truncated to `KEPT_BYTES`.
     bytes: Vec<u8>,
+    /// The size of the whole encoded request, in bytes.
+    pub size: usize,
     /// The hash of the whole request, if it was truncated.
     hash: Option<blake3::Hash>,
 }
@@ -51,10 +53,11 @@ impl Asked {
             );
         }
         let mut bytes = proto::methods::encode_call(request);
-        let hash = (bytes.len() > KEPT_BYTES).then(|| blake3::hash(&bytes));
+        let size = bytes.len();
+        let hash = (size > KEPT_BYTES).then(|| blake3::hash(&bytes));
         bytes.truncate(KEPT_BYTES);
         bytes.shrink_to_fit();
-        Self { caller: caller.clone(), bytes, hash }
+        Self { caller: caller.clone(), bytes, size, hash }
     }
 
     /// The caller's name.
