@@ -6,7 +6,8 @@ use regex_automata::{meta::Regex, util::syntax};
 
 use super::Malformed;
 
-/// A pattern whose matching takes time in proportion to the line. Classes and case folding are those of ASCII.
+/// A pattern whose matching takes time in proportion to the line. Classes and case folding are those of ASCII, or
+/// after `(?u)` those of Unicode.
 #[derive(Debug, Clone)]
 pub struct Pattern(Arc<Regex>);
 
@@ -37,10 +38,12 @@ mod tests {
 
     #[test]
     fn patterns_match_any_bytes_and_wrong_ones_are_refused() {
-        let table: [(&str, &[u8], bool); 5] = [
+        let table: [(&str, &[u8], bool); 7] = [
             ("(?i)error|warn", b"\xff ERROR", true),
             (r"\bloss \d+$", b"loss 12\r", true),
             ("größe", "die größe".as_bytes(), true),
+            (r"^\w+$", "größe".as_bytes(), false),
+            (r"(?u)^\w+$", "größe".as_bytes(), true),
             ("a.b", b"a\xffb", true),
             ("^b", b"ab", false),
         ];
