@@ -92,6 +92,20 @@ impl Roster {
         }
     }
 
+    /// Records a coordinator's answer about itself and the other members; records of strangers are ignored.
+    ///
+    /// Its list of the others may be stale, so it never replaces what a member has said of itself. A leader that took a stale
+    /// address for the newer one would never reach that member.
+    pub fn note_answer(&self, epoch: u64, mut answer: Member) {
+        let members = self.configuration().members;
+        let others = std::mem::take(&mut answer.members).into_iter().map(|other| (0, other));
+        for (epoch, record) in others.chain([(epoch, answer)]) {
+            if members.iter().any(|member| member.id == record.id) {
+                self.note(epoch, record);
+            }
+        }
+    }
+
     /// All members, each as it is reached now.
     pub fn members(&self) -> Vec<Member> {
         let known = self.read();
@@ -157,6 +171,20 @@ mod tests {
         let addresses: Vec<String> = roster.members().into_iter().map(|member| member.peer_address).collect();
         assert_eq!(addresses, ["old:1", "new:1"]);
         assert!(roster.knows_changes(2) && !roster.knows_changes(1));
+    }
+
+    #[test]
+    fn a_report_about_a_member_never_replaces_its_own_word() {
+        let roster = Roster::new(0, configuration(&[1, 2, 3]));
+        let addresses = || roster.members().into_iter().map(|member| member.peer_address).collect::<Vec<_>>();
+        let answer = |id, members| Member { members, ..member(id, "own:1") };
+        roster.note_answer(7, answer(2, vec![member(1, "reported:1"), member(2, "old:1"), member(9, "stranger:1")]));
+        roster.note_answer(8, answer(3, vec![member(2, "old:1")]));
+        assert_eq!(addresses(), ["reported:1", "own:1", "own:1"]);
+        assert_eq!(roster.find(9), None);
+        // A stream that was opened before the report still corrects it.
+        roster.note(5, member(1, "own:1"));
+        assert_eq!(addresses(), ["own:1"; 3]);
     }
 
     #[test]

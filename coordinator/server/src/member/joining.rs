@@ -94,7 +94,8 @@ impl Member {
         if answer.learner && running.is_none() { self.begin(&answer, client).await } else { Ok(()) }
     }
 
-    /// Discovers the grid's members by asking the endpoints of `join`, or else the addresses that are published on S3.
+    /// The other coordinators that answer at the endpoints of `join`, or else at the addresses that are published on S3.
+    /// Each answer lists the members as that coordinator knows them.
     async fn look_around(&self) -> Vec<v1::Member> {
         let found = self.ask_at(&self.config.join).await;
         if found.is_empty() { self.ask_at(&self.addresses_on_bucket().await).await } else { found }
@@ -104,12 +105,11 @@ impl Member {
         let mut found = Vec::new();
         for url in urls {
             // A coordinator that isn't bootstrapped knows no members.
-            if let Some(mut member) = ask_who(url, &self.tls.client()).await
+            if let Some(member) = ask_who(url, &self.tls.client()).await
                 && !member.cluster_id.is_empty()
                 && member.id != self.id()
             {
-                let others = std::mem::take(&mut member.members);
-                found.extend(std::iter::once(member).chain(others));
+                found.push(member);
             }
         }
         found
@@ -127,11 +127,8 @@ impl Member {
             if timeout(ALONE, leadership.wait_for(|now| now.leader.is_some())).await.is_ok() {
                 continue;
             }
-            for member in self.look_around().await {
-                let is_ours = running.members().iter().any(|known| known.id == member.id) && member.id != self.id();
-                if is_ours {
-                    running.roster().note(clock::wall_ns(), member);
-                }
+            for answer in self.look_around().await {
+                running.roster().note_answer(clock::wall_ns(), answer);
             }
         }
     }
