@@ -93,8 +93,11 @@ async fn a_stream_through_a_follower_goes_on_behind_a_dead_leader_and_nothing_is
     let mut page_token = String::new();
     loop {
         let request = ListJobsRequest { page_size: 1_000, page_token, ..ListJobsRequest::default() };
-        let page = JobServiceClient::new(authority.client(&nodes[0]).await).list_jobs(request).await.unwrap();
-        let page = page.into_inner();
+        // The stream may have ended before the leader died, and then the election is still under way.
+        let page = eventually("the jobs are listed", || async {
+            JobServiceClient::new(authority.client(&nodes[0]).await).list_jobs(request.clone()).await.ok()
+        });
+        let page = page.await.into_inner();
         listed.extend(page.jobs.into_iter().map(|job| (job.id, job.name)));
         page_token = page.next_page_token;
         if page_token.is_empty() {
