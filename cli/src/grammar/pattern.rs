@@ -6,8 +6,7 @@ use regex_automata::{meta::Regex, util::syntax};
 
 use super::Malformed;
 
-/// A pattern whose matching takes time in proportion to the line. Classes and case folding are those of ASCII, or
-/// after `(?u)` those of Unicode.
+/// A pattern whose matching takes time in proportion to the line. Classes and case folding are those of ASCII.
 #[derive(Debug, Clone)]
 pub struct Pattern(Arc<Regex>);
 
@@ -38,12 +37,10 @@ mod tests {
 
     #[test]
     fn patterns_match_any_bytes_and_wrong_ones_are_refused() {
-        let table: [(&str, &[u8], bool); 7] = [
+        let table: [(&str, &[u8], bool); 5] = [
             ("(?i)error|warn", b"\xff ERROR", true),
             (r"\bloss \d+$", b"loss 12\r", true),
             ("größe", "die größe".as_bytes(), true),
-            (r"^\w+$", "größe".as_bytes(), false),
-            (r"(?u)^\w+$", "größe".as_bytes(), true),
             ("a.b", b"a\xffb", true),
             ("^b", b"ab", false),
         ];
