@@ -102,7 +102,7 @@ impl Broker {
 
 fn unavailable(why: &str) -> Status {
     let message = format!("AWS STS gives no credentials for `data_role`: {why}");
-    tracing::warn!("{message}");
+    tracing::warn!(target: "coordinator::credentials", "{message}");
     status::refused(Code::Unavailable, "NO_CREDENTIALS", &message, "the coordinators need sts:AssumeRole for it", "")
 }
 

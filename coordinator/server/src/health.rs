@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 
 use hyper::{Method, StatusCode};
 use tokio::{net::TcpListener, time::timeout};
+use tracing::warn;
 
 use crate::{
     balancer,
@@ -25,7 +26,8 @@ const LIFE: Duration = Duration::from_secs(60);
 pub async fn serve(member: Arc<Member>, listener: TcpListener) {
     let permits = Permits::new(CONNECTIONS);
     loop {
-        let (mut stream, address) = next_connection(&listener).await;
+        let (mut stream, address) =
+            next_connection(&listener, |error| warn!(%error, "can't accept a question for health")).await;
         let Some(permit) = permits.take(&address.ip()) else { continue };
         let member = Arc::clone(&member);
         tokio::spawn(async move {

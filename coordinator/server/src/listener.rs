@@ -115,7 +115,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
     let strangers = Permits::new(terms.most.div_ceil(STRANGERS));
     loop {
         let (mut stream, address) = tokio::select! {
-            accepted = next_connection(&tcp) => accepted,
+            accepted = next_connection(&tcp, |error| warn!(%error, "can't accept a connection")) => accepted,
             () = sender.closed() => return,
         };
         let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
@@ -173,12 +173,12 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
     }
 }
 
-/// Accepts a connection, however many tries that takes.
-pub async fn next_connection(tcp: &TcpListener) -> (TcpStream, SocketAddr) {
+/// Accepts a connection, however many tries that takes. `failed` is told of each try that fails.
+pub async fn next_connection(tcp: &TcpListener, failed: fn(io::Error)) -> (TcpStream, SocketAddr) {
     loop {
         match tcp.accept().await {
             Ok(accepted) => return accepted,
-            Err(error) => warn!(%error, "can't accept a connection"),
+            Err(error) => failed(error),
         }
         // Out of file descriptors, most likely: without a pause this would spin until one is free.
         sleep(Duration::from_millis(100)).await;

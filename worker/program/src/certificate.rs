@@ -4,6 +4,8 @@
 use millgrid_worker::machine;
 use x509_parser::pem::Pem;
 
+/// The name by which log filters select this file's lines.
+const LOG_TARGET: &str = "millgrid_worker::certificate";
 /// The lead time of the warning about the expiry, in seconds.
 const SOON_S: i64 = 14 * 86_400;
 
@@ -36,9 +38,11 @@ pub fn look_at(pem: &str) {
     let left_s = Certificate::read(pem).map(|known| known.end_s.saturating_sub(machine::wall_ms() / 1000));
     let hint = "issue one with `millgrid cluster issue-cert`, and put it in the place of this one";
     match left_s {
-        Ok(..=0) => tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}"),
+        Ok(..=0) => {
+            tracing::error!(target: LOG_TARGET, "this worker's certificate has expired: no coordinator accepts it; {hint}")
+        }
         Ok(left_s @ 1..SOON_S) => {
-            tracing::warn!("this worker's certificate ends in {} days; {hint}", left_s / 86_400);
+            tracing::warn!(target: LOG_TARGET, "this worker's certificate ends in {} days; {hint}", left_s / 86_400);
         }
         Ok(_) | Err(_) => {}
     }

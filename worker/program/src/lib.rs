@@ -21,6 +21,8 @@ use settings::{
 
 use joining::Grounds;
 
+/// The name by which log filters select this file's lines.
+const LOG_TARGET: &str = "millgrid_worker";
 /// The exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
@@ -79,7 +81,7 @@ pub fn main() -> ExitCode {
 fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     log::start(filter, config.log);
-    tracing::info!(config = %config.redacted(), "starts");
+    tracing::info!(target: LOG_TARGET, config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
     if grounds.is_some() {
         joining::warn_of_labels(&config);
@@ -88,7 +90,7 @@ fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
     match millgrid_worker::serve(config, renewal) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!("{error:#}");
+            tracing::error!(target: LOG_TARGET, "{error:#}");
             ExitCode::FAILURE
         }
     }

@@ -129,7 +129,7 @@ impl Node {
              --snapshot-mib 1 --log-entries-kept 10 --history-pause 100ms",
             folder = authority.folder.path().display()
         );
-        Node::start(coordinator_program::config::load(line.split(' ')).unwrap().1)
+        Node::start(millgrid_coordinator::config::load(line.split(' ')).unwrap().1)
     }
 
     /// Starts a coordinator on the data directory and ports of `config`.
@@ -148,7 +148,7 @@ impl Node {
                     config.peer_address = addresses.peer.to_string();
                     let member =
                         Member::open(config.clone(), tls, ending.clone(), peers.handle().clone()).await.unwrap();
-                    coordinator_program::services::serve(listeners, &member, &ending).unwrap();
+                    millgrid_coordinator::services::serve(listeners, &member, &ending).unwrap();
                     (addresses, member)
                 })
             });
