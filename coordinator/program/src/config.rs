@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration};
 
 use coordinator::{
-    config::{Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl},
+    config::{Config, Counted, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl},
     issuing::{aws, oidc},
 };
 use coordinator_core::folders::Patterns;
@@ -70,7 +70,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         issuer_key: match (&keys.issuer_cert, keys.issuer_key) {
             (Some(_), None) => return Err(word("issuer_cert", "", "set `issuer_key`, too")),
             (None, Some(_)) => return Err(word("issuer_key", "", "set `issuer_cert`, too")),
-            (_, key) => key.map(Secret),
+            (_, key) => Secret(key),
         },
         issuer_cert: keys.issuer_cert,
         oidc: match keys.oidc_issuer.filter(|issuer| !issuer.is_empty()) {
@@ -114,7 +114,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
             Some(text) if !text.is_empty() => Some(SecretUrl(url("s3_endpoint", text, "http")?)),
             _ => None,
         },
-        pools: pools(keys.pool)?,
+        pools: Counted(pools(keys.pool)?),
         fleet_command: keys.fleet_command.filter(|command| !command.trim().is_empty()),
         max_connections: match keys.max_connections {
             0 => return Err(word("max_connections", "0", "write at least 1")),

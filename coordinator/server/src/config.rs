@@ -1,6 +1,6 @@
 //! The coordinator's configuration, as `coordinator-program` has read and checked it.
 
-mod secret;
+mod logged;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -14,8 +14,8 @@ use scheduler::Pool;
 
 use crate::issuing::{aws, oidc};
 
+pub use logged::{Counted, Secret, SecretUrl};
 pub use replication::Election;
-pub use secret::{Secret, SecretUrl};
 pub use settings::log::LogFormat;
 
 /// The default address for load balancers' health checks.
@@ -61,7 +61,7 @@ pub struct Config {
     /// PEM file of the authority by which this member issues certificates; absent: it issues none.
     pub issuer_cert: Option<PathBuf>,
     /// PEM file of the private key of `issuer_cert`.
-    pub issuer_key: Option<Secret<PathBuf>>,
+    pub issuer_key: Secret<Option<PathBuf>>,
     /// The OpenID Connect provider whose users are admitted; absent: no such logins.
     pub oidc: Option<oidc::Settings>,
     /// The AWS roles and accounts that are admitted; absent: no logins by AWS.
@@ -82,11 +82,11 @@ pub struct Config {
     /// The S3 endpoint; absent: AWS.
     pub s3_endpoint: Option<SecretUrl>,
     /// The largest workers that could ever be launched; a job that fits none is refused. Empty: nothing is refused.
-    pub pools: Vec<Pool>,
-    /// Connections served at one time on each port.
-    pub max_connections: usize,
+    pub pools: Counted<Pool>,
     /// The shell command that starts and stops machines of pools.
     pub fleet_command: Option<String>,
+    /// Connections served at one time on each port.
+    pub max_connections: usize,
     /// Applied commands between two snapshots, so that a restart is bounded.
     pub snapshot_commands: u64,
     /// Applied bytes between two snapshots.

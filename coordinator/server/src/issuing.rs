@@ -59,7 +59,7 @@ pub enum NotIssued {
 impl Issuer {
     /// Reads the files that `config` names; nothing where it names none.
     pub fn load(config: &Config) -> Result<Option<Self>, Invalid> {
-        let (Some(cert), Some(key)) = (&config.issuer_cert, &config.issuer_key) else { return Ok(None) };
+        let (Some(cert), Some(key)) = (&config.issuer_cert, &*config.issuer_key) else { return Ok(None) };
         let pem = read("issuer_cert", cert)?;
         let der =
             CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable("issuer_cert", cert, &error))?;

@@ -1,4 +1,4 @@
-//! Values that keep their secrets out of `Debug`, and so out of the log.
+//! Values of which `Debug`, and so the log, shows only a part.
 
 use std::{fmt, ops::Deref};
 
@@ -31,5 +31,15 @@ impl fmt::Debug for SecretUrl {
             (Some(scheme), Some(at)) if at > scheme => write!(f, "\"{}://(redacted){}\"", &url[..scheme], &url[at..]),
             _ => write!(f, "{url:?}"),
         }
+    }
+}
+
+/// A list of which `Debug` shows the length.
+#[derive(Clone)]
+pub struct Counted<T>(pub Vec<T>);
+
+impl<T> fmt::Debug for Counted<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.len().fmt(f)
     }
 }
