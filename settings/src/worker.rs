@@ -7,7 +7,10 @@ use figment::{
     providers::{Env, Format, Serialized},
     value::Value,
 };
-use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Deserializer, Serialize,
+    de::{DeserializeOwned, Error},
+};
 
 use crate::{ListOrText, Unreadable, log::LogFormat};
 
@@ -194,7 +197,8 @@ impl Format for Toml {
 
 /// A list, or as in a variable one text with commas.
 fn listed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<Vec<String>>, D::Error> {
-    Ok(Option::<ListOrText>::deserialize(deserializer)?.map(|written| match written {
+    let written = Option::<ListOrText>::deserialize(deserializer);
+    Ok(written.map_err(|_| D::Error::custom("a list, or texts with commas in between"))?.map(|written| match written {
         ListOrText::List(list) => list,
         ListOrText::Text(text) => text.split(',').map(|one| one.trim().to_owned()).collect(),
     }))

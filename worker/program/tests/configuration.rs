@@ -40,6 +40,8 @@ fn a_mistake_is_told_with_its_key_and_its_source() {
     let many = "invalid type: found string \"many\", expected u32 for key";
     refused("gpus = 'many'", None, &[], &format!("{many} \"default.gpus\" in TOML source string"));
     refused("", Some(("GPUS", "many")), &[], &format!("{many} \"GPUS\" {variables}"));
+    let list = "a list, or texts with commas in between for key \"default.input_servers\" in TOML source string";
+    refused("input_servers = 1", None, &[], list);
     let missing = "the key `cert` is missing; give it in the file, as --cert or as MILLGRID_WORKER_CERT";
     refused("", None, &[], missing);
 }
