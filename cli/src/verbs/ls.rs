@@ -120,7 +120,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
         return Ok(());
     }
     let mut part = Part::new(scope.output);
-    let mut pages = pages(grid.clone(), request, limit.unwrap_or(usize::MAX));
+    let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit.unwrap_or(usize::MAX));
     while let Some(jobs) = pages.recv().await {
         let mut jobs = jobs?;
         reported::fill(&grid, &mut jobs).await;
@@ -129,16 +129,18 @@ pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     part.end()
 }
 
-/// Up to `limit` jobs in pages. The next page is fetched while the last is written, and memory stays flat.
+/// Up to `limit` jobs in pages, the first of `first_page` jobs. The next page is fetched while the last is written, and
+/// memory stays flat.
 fn pages(
     grid: client::Grid,
     mut request: ListJobsRequest,
+    first_page: usize,
     limit: usize,
 ) -> mpsc::Receiver<Result<Vec<v1::Job>, client::Error>> {
     let (sender, pages) = mpsc::channel(1);
     tokio::spawn(async move {
         let mut left = limit;
-        request.page_size = left.min(FIRST_PAGE) as u32;
+        request.page_size = left.min(first_page) as u32;
         loop {
             let page = grid.jobs().list(request.clone()).await.map(|page| {
                 left = left.saturating_sub(page.jobs.len());

@@ -38,7 +38,7 @@ impl By {
 pub async fn run(request: ListJobsRequest, by: &By, scope: &Scope) -> Result<(), Failure> {
     let grid = scope.grid()?;
     let mut sums: BTreeMap<Option<String>, Sum> = BTreeMap::new();
-    let mut pages = super::pages(grid, request.clone(), usize::MAX);
+    let mut pages = super::pages(grid, request.clone(), super::PAGE, usize::MAX);
     while let Some(jobs) = pages.recv().await.transpose()? {
         for job in &jobs {
             sums.entry(by.name_of(job)).or_insert_with_key(|name| Sum::new(name.clone())).add(job);

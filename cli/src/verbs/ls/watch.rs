@@ -100,7 +100,7 @@ async fn lines(grid: &client::Grid, filter: &ListJobsRequest, limit: usize, mut 
             continue;
         }
         let mut missing = written.unended();
-        let mut pages = super::pages(grid.clone(), filter.clone(), limit);
+        let mut pages = super::pages(grid.clone(), filter.clone(), super::FIRST_PAGE, limit);
         while let Some(jobs) = pages.recv().await.transpose()? {
             jobs.iter().for_each(|job| _ = missing.remove(&job.id));
             write(&mut written, &jobs)?;
