@@ -14,6 +14,8 @@ use tokio::sync::watch;
 
 /// The most coordinators remembered that are not members yet, or no longer.
 const STRANGERS: usize = 64;
+/// The epoch of what one member says of another: older than anything that a member says of itself.
+const REPORTED: u64 = 0;
 /// Past configurations that are kept, so that a snapshot being written finds the one of its index.
 const CHANGES: usize = 256;
 
@@ -98,7 +100,7 @@ impl Roster {
     /// address for the newer one would never reach that member.
     pub fn note_answer(&self, epoch: u64, mut answer: Member) {
         let members = self.configuration().members;
-        let others = std::mem::take(&mut answer.members).into_iter().map(|other| (0, other));
+        let others = std::mem::take(&mut answer.members).into_iter().map(|other| (REPORTED, other));
         for (epoch, record) in others.chain([(epoch, answer)]) {
             if members.iter().any(|member| member.id == record.id) {
                 self.note(epoch, record);
