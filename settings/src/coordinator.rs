@@ -152,7 +152,7 @@ pub struct Keys {
     /// Roles whose instances are workers.
     #[arg(skip)]
     #[serde(skip_serializing)]
-    pub aws_role: Vec<WorkerRole>,
+    pub aws_role: Vec<AwsRole>,
     /// Folders that jobs may read; with this or `data_write`, they reach no others.
     #[arg(long, value_name = "URL,...")]
     #[serde(deserialize_with = "with_commas")]
@@ -224,7 +224,7 @@ pub struct Keys {
 /// A role that makes an instance a worker.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub struct WorkerRole {
+pub struct AwsRole {
     /// The role's ARN, e.g. `arn:aws:iam::123456789012:role/millgrid/worker`. Its trust policy may allow
     /// `ec2.amazonaws.com` alone to assume it: anyone else would choose the session's name, which is the worker's.
     pub arn: String,

@@ -75,14 +75,14 @@ pub struct Keys {
     pub task_users: Option<String>,
     /// Whether tasks that have users of their own run in a sandbox; `auto`, where the machine allows it, by default.
     #[arg(long)]
-    pub sandbox: Option<SandboxMode>,
+    pub sandbox: Option<Mode>,
     /// The same as `--sandbox off`.
     #[arg(long, conflicts_with = "sandbox")]
     #[serde(skip)]
     pub no_sandbox: bool,
     /// The network of sandboxed tasks; `no-metadata` by default.
     #[arg(long)]
-    pub sandbox_network: Option<SandboxNetwork>,
+    pub sandbox_network: Option<Network>,
     /// Paths that sandboxed tasks may write to besides their own, e.g. shared file systems and devices.
     #[arg(long, value_delimiter = ',')]
     #[serde(deserialize_with = "listed")]
@@ -143,7 +143,7 @@ impl Keys {
         let sources = sources.merge(Env::prefixed("MILLGRID_WORKER_")).merge(Serialized::defaults(given));
         let mut written: Self = sources.extract().map_err(unreadable)?;
         if self.no_sandbox {
-            written.sandbox = Some(SandboxMode::Off);
+            written.sandbox = Some(Mode::Off);
         }
         Ok(written)
     }
@@ -160,7 +160,7 @@ pub enum Identity {
 /// Whether tasks run in a sandbox.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "lowercase")]
-pub enum SandboxMode {
+pub enum Mode {
     /// Where the machine allows it.
     #[default]
     Auto,
@@ -173,7 +173,7 @@ pub enum SandboxMode {
 /// The network of a sandbox.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "kebab-case")]
-pub enum SandboxNetwork {
+pub enum Network {
     /// The machine's, without the addresses that hand out its credentials.
     NoMetadata,
     /// The machine's.

@@ -173,7 +173,7 @@ fn aws(
     region: Option<String>,
     endpoint: Option<String>,
     accounts: Option<String>,
-    roles: Vec<aws::WorkerRole>,
+    roles: Vec<aws::AwsRole>,
 ) -> Result<Option<aws::Settings>, Invalid> {
     let Some(region) = region.filter(|region| !region.is_empty()) else {
         if roles.is_empty() && accounts.is_none() {

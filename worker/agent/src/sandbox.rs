@@ -6,7 +6,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
-pub use settings::worker::{SandboxMode as Mode, SandboxNetwork as Network};
+pub use settings::worker::{Mode, Network};
 use worker_core::Key;
 use worker_keeper::{Support, TEMPORARY, protocol};
 

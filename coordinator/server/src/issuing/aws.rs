@@ -17,7 +17,7 @@ use std::{
 use coordinator_door::signed::Signed;
 use hyper::Uri;
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
-pub use settings::coordinator::WorkerRole;
+pub use settings::coordinator::AwsRole;
 
 use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused, refused};
@@ -33,7 +33,7 @@ pub struct Settings {
     /// URL in place of AWS's, for tests and VPC endpoints.
     pub endpoint: Option<String>,
     /// The IAM roles whose instances are admitted as workers.
-    pub roles: Vec<WorkerRole>,
+    pub roles: Vec<AwsRole>,
     /// Accounts whose other roles and users are clients, 12 digits each.
     pub accounts: Vec<String>,
 }

@@ -4,13 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use proto::v1::Role;
 
-use super::{Proven, Refused, Settings, Unusable, WorkerRole, refused, service::Caller};
+use super::{AwsRole, Proven, Refused, Settings, Unusable, refused, service::Caller};
 
 /// Roles and accounts that are let in.
 pub struct Callers {
     /// Each role that makes workers, by account and name. Partitions don't matter: the STS of one knows
     /// nobody of another.
-    workers: BTreeMap<(String, String), WorkerRole>,
+    workers: BTreeMap<(String, String), AwsRole>,
     accounts: BTreeSet<String>,
 }
 

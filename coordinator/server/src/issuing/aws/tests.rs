@@ -28,7 +28,7 @@ fn settings(endpoint: String) -> Settings {
     Settings {
         region: REGION.to_owned(),
         endpoint: Some(endpoint),
-        roles: vec![WorkerRole {
+        roles: vec![AwsRole {
             arn: "arn:aws:iam::123456789012:role/millgrid/worker".to_owned(),
             pool: "cpu".to_owned(),
             labels: [("team".to_owned(), "ml".to_owned())].into(),
@@ -168,7 +168,7 @@ fn settings_that_would_let_in_others_are_refused() {
         assert!(found.starts_with(expected), "{found}, expected: {expected}");
     };
     fn also(settings: &mut Settings, arn: &str) {
-        settings.roles.push(WorkerRole { arn: arn.to_owned(), pool: "gpu".to_owned(), labels: Default::default() });
+        settings.roles.push(AwsRole { arn: arn.to_owned(), pool: "gpu".to_owned(), labels: Default::default() });
     }
     check(|_| (), "good");
     check(|settings| settings.endpoint = None, "good");
