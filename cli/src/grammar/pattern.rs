@@ -37,10 +37,11 @@ mod tests {
 
     #[test]
     fn patterns_match_any_bytes_and_wrong_ones_are_refused() {
-        let table: [(&str, &[u8], bool); 5] = [
+        let table: [(&str, &[u8], bool); 6] = [
             ("(?i)error|warn", b"\xff ERROR", true),
             (r"\bloss \d+$", b"loss 12\r", true),
             ("größe", "die größe".as_bytes(), true),
+            (r"^\w+$", "größe".as_bytes(), false),
             ("a.b", b"a\xffb", true),
             ("^b", b"ab", false),
         ];
