@@ -175,15 +175,15 @@ pub fn default_is_stopped() -> bool {
 }
 
 /// The S3 access of the context `dev`, if its grid was ever started.
-pub fn s3_access() -> Option<storage::Access> {
+pub fn s3_access() -> Option<millgrid_aws::Access> {
     let state = State::existing(None).ok()?;
     let record = state.started().ok()?;
     let dev_s3::Credentials { access_key, secret_key } = state.s3_credentials().ok()?;
-    Some(storage::Access {
+    Some(millgrid_aws::Access {
         endpoint: Some(record.s3_url()),
         region: Some(settings::REGION.to_owned()),
         credentials: Some((access_key, secret_key)),
-        ..storage::Access::default()
+        ..millgrid_aws::Access::default()
     })
 }
 

@@ -7,7 +7,7 @@
 use std::{env, ffi::OsString};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
-use fetch::Service;
+use millgrid_http::Service;
 use serde::Deserialize;
 
 use crate::{
@@ -101,7 +101,7 @@ struct Login<'a> {
 #[derive(Debug)]
 enum NoToken {
     Said(Problem),
-    Failed(fetch::Failure),
+    Failed(millgrid_http::Failure),
 }
 
 /// An error as OAuth has it: RFC 6749, sections 4.1.2.1 and 5.2.
@@ -159,8 +159,8 @@ fn has_nonce(token: &str, nonce: &str) -> bool {
     claims.is_some_and(|claims| claims.nonce.as_deref() == Some(nonce))
 }
 
-impl From<fetch::Failure> for Failure {
-    fn from(error: fetch::Failure) -> Self {
+impl From<millgrid_http::Failure> for Failure {
+    fn from(error: millgrid_http::Failure) -> Self {
         Self::unavailable(format!("the provider of identities doesn't help: {error}"))
     }
 }

@@ -68,7 +68,7 @@ impl Store {
     pub async fn connect(dev: bool) -> Self {
         let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
         let access = if dev && !own { crate::dev::s3_access() } else { None };
-        Self { client: storage::connect(access.unwrap_or_default()).await }
+        Self { client: millgrid_aws::connect(access.unwrap_or_default()).await }
     }
 
     /// Whether S3 answers and knows the credentials. They need no right for that.

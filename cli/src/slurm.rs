@@ -1,6 +1,6 @@
 //! The commands of Slurm, for tools and users that know them: one program that acts by the name it is called by.
 //!
-//! Stdout and exit codes match those of Slurm's own commands, recorded in `e2e/slurm/`. Options without a meaning here
+//! Stdout and exit codes match those of Slurm's own commands, recorded in `tests/e2e/slurm/`. Options without a meaning here
 //! are named on stderr.
 
 mod accounting;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use aws_config::SdkConfig;
 use aws_sdk_autoscaling::error::{ProvideErrorMetadata, SdkError};
-use storage::Access;
+use millgrid_aws::Access;
 
 /// The timeout of one try of a call.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -16,13 +16,13 @@ pub async fn config() -> SdkConfig {
 
 /// Like [`config()`], with this timeout for each try.
 pub async fn patient_config(patience: Duration) -> SdkConfig {
-    storage::load(Access { attempt_timeout: Some(patience), ..Access::default() }).await
+    millgrid_aws::load(Access { attempt_timeout: Some(patience), ..Access::default() }).await
 }
 
 /// The reason for a failed call: the service's own message if there is one, since the SDK's message has no details.
 pub fn why(error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> String {
     match (error.code(), error.message()) {
         (Some(code), Some(message)) => format!("{message} ({code})"),
-        _ => storage::root_cause(error),
+        _ => millgrid_aws::root_cause(error),
     }
 }

@@ -10,7 +10,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use aws_config::SdkConfig;
 use aws_smithy_xml::decode::XmlDecodeError;
-use storage::NotProven;
+use millgrid_aws::NotProven;
 
 use crate::query::{self, Form};
 
@@ -33,7 +33,7 @@ const PASSING: [&str; 9] = [
 /// An EC2 client with this machine's credentials.
 #[derive(Debug, Clone)]
 pub struct Ec2 {
-    service: storage::Service,
+    service: millgrid_aws::Service,
 }
 
 /// A volume of EBS.
@@ -114,7 +114,7 @@ pub enum Failure {
     NotProven(#[from] NotProven),
     /// No answer.
     #[error("AWS EC2 can't be asked: {0}; the machine needs a way to it, over NAT or a VPC endpoint")]
-    Unreachable(#[from] fetch::Failure),
+    Unreachable(#[from] millgrid_http::Failure),
     /// The response doesn't have the documented form.
     #[error("AWS EC2 answers {call} with something else than was asked for: {why}")]
     Unreadable {
@@ -155,7 +155,7 @@ impl Failure {
 impl Ec2 {
     /// EC2 in the region of this configuration.
     pub fn new(shared: SdkConfig) -> Result<Self, Failure> {
-        Ok(Self { service: storage::Service::new(shared, "ec2", "AWS_ENDPOINT_URL_EC2")? })
+        Ok(Self { service: millgrid_aws::Service::new(shared, "ec2", "AWS_ENDPOINT_URL_EC2")? })
     }
 
     /// A client of a fake EC2, for tests.
@@ -163,8 +163,9 @@ impl Ec2 {
     pub async fn at(url: &str) -> Self {
         let credentials = Some(("of-the-role".to_owned(), "secret".to_owned()));
         let region = Some("eu-central-1".to_owned());
-        let shared = storage::load(storage::Access { region, credentials, ..storage::Access::default() }).await;
-        Self { service: storage::Service::at(shared, "ec2", url.to_owned()) }
+        let shared =
+            millgrid_aws::load(millgrid_aws::Access { region, credentials, ..millgrid_aws::Access::default() }).await;
+        Self { service: millgrid_aws::Service::at(shared, "ec2", url.to_owned()) }
     }
 
     /// The volumes of a zone that have a tag.
@@ -247,7 +248,7 @@ impl Ec2 {
     async fn ask<T>(&self, form: Form, read: fn(&[u8]) -> Result<T, XmlDecodeError>) -> Result<T, Failure> {
         let call = form.call;
         let answer = query::send::<Failure>(&self.service, form, PATIENCE).await?;
-        if answer.status == fetch::StatusCode::OK {
+        if answer.status == millgrid_http::StatusCode::OK {
             return read(&answer.body).map_err(|why| Failure::Unreadable { call, why });
         }
         match answers::refusal(&answer.body) {

@@ -61,7 +61,7 @@ pub enum NoMetadata {
 impl Metadata {
     /// The service of this machine. Nothing is asked yet.
     pub fn new() -> Self {
-        let config = ProviderConfig::without_region().with_http_client(storage::network());
+        let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
         Self { client: Client::builder().configure(&config).build() }
     }
 
@@ -95,7 +95,7 @@ impl Metadata {
         match self.client.get(path).await {
             Ok(answer) => Ok(Some(answer.into())),
             Err(ImdsError::ErrorResponse(answer)) if answer.response().status().as_u16() == NOT_FOUND => Ok(None),
-            Err(error) => Err(NoMetadata::Failed { path: path.to_owned(), why: storage::root_cause(&error) }),
+            Err(error) => Err(NoMetadata::Failed { path: path.to_owned(), why: millgrid_aws::root_cause(&error) }),
         }
     }
 }

@@ -32,9 +32,9 @@ pub async fn publish(config: SdkConfig, group: &str) -> anyhow::Result<()> {
         form.add(&key("Dimensions.member.1.Name"), "AutoScalingGroupName")
             .add(&key("Dimensions.member.1.Value"), group);
     }
-    let service = storage::Service::new(config, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH")?;
+    let service = millgrid_aws::Service::new(config, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH")?;
     let answer = query::send::<anyhow::Error>(&service, form, PATIENCE).await.context("CloudWatch can't be asked")?;
-    if answer.status == fetch::StatusCode::FORBIDDEN {
+    if answer.status == millgrid_http::StatusCode::FORBIDDEN {
         bail!(
             "CloudWatch refuses the call; allow cloudwatch:PutMetricData for `{NAMESPACE}` to the coordinators' roles"
         );

@@ -109,7 +109,7 @@ fn efs_call(efs: &Efs, region: &str, place: &Path) -> Call {
             Call::new("mount", ["-t", "efs", "-o", &options, &format!("{id}:/")]).with([place])
         }
         None => {
-            let host = storage::caller::host_of("efs", region).unwrap_or_default();
+            let host = millgrid_aws::caller::host_of("efs", region).unwrap_or_default();
             Call::new("mount", ["-t", "nfs4", "-o", NFS, &format!("{id}.{host}:/")]).with([place])
         }
     }

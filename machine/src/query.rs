@@ -2,16 +2,22 @@
 
 use std::time::Duration;
 
-use storage::{NotProven, caller::CONTENT_TYPE};
+use millgrid_aws::{NotProven, caller::CONTENT_TYPE};
 
 /// Sends a call once. A refusal is an answer like any other.
-pub async fn send<E>(service: &storage::Service, form: Form, patience: Duration) -> Result<fetch::Answer, E>
+pub async fn send<E>(
+    service: &millgrid_aws::Service,
+    form: Form,
+    patience: Duration,
+) -> Result<millgrid_http::Answer, E>
 where
-    E: From<NotProven> + From<fetch::Failure>,
+    E: From<NotProven> + From<millgrid_http::Failure>,
 {
     let signed = service.sign(&[("content-type", CONTENT_TYPE)], form.finish()).await?;
     let headers: Vec<(&str, &str)> = signed.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-    Ok(fetch::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.clone().into(), patience).await?)
+    Ok(millgrid_http::Service::at(&signed.url)?
+        .send(&signed.url, &headers, signed.body.clone().into(), patience)
+        .await?)
 }
 
 /// The fields of a call.

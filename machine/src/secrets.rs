@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use millgrid_aws::NotProven;
 use serde::Deserialize;
-use storage::NotProven;
 use tokio::time::{Instant, sleep};
 
 /// The timeout of one request.
@@ -58,14 +58,14 @@ pub async fn read(region: &str, name: &str) -> Result<String, NoSecret> {
 }
 
 async fn ask(region: &str, name: &str) -> Result<String, Problem> {
-    let asked = storage::ask_parameter(Some(region.to_owned()), name).await;
+    let asked = millgrid_aws::ask_parameter(Some(region.to_owned()), name).await;
     let asked = asked.map_err(|error| {
         let passes = matches!(error, NotProven::Credentials { .. });
         Problem { text: error.to_string(), passes }
     })?;
     let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
     let answer = async {
-        let service = fetch::Service::at(&asked.url)?;
+        let service = millgrid_http::Service::at(&asked.url)?;
         let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await?;
         if answer.status.is_server_error() { Err(answer.succeeded().expect_err("it isn't 200")) } else { answer.json() }
     };

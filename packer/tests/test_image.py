@@ -15,7 +15,7 @@ import pytest
 from moto.server import ThreadedMotoServer
 
 REPOSITORY = Path(__file__).parents[2]
-sys.path.append(str(REPOSITORY / "terraform/day"))
+sys.path.append(str(REPOSITORY / "tests/emulated-aws/day"))
 from terminal import Terminal  # noqa: E402
 
 PACKER = os.environ.get("MILLGRID_PACKER") or shutil.which("packer") or ""
@@ -100,9 +100,9 @@ def test_an_image_is_baked_and_proven(ec2: str, baked: tuple[Path, Terminal, str
 def test_the_guide_leads_from_that_image_to_a_job_and_to_an_empty_account(
     baked: tuple[Path, Terminal, str], tmp_path: Path
 ) -> None:
-    command = [sys.executable, REPOSITORY / "terraform/day", "--guide", baked[0], "--logs", tmp_path / "logs"]
+    command = [sys.executable, REPOSITORY / "tests/emulated-aws/day", "--guide", baked[0], "--logs", tmp_path / "logs"]
     command += ["--programs", baked[1].variables["programs"], "--bindings", os.environ["MILLGRID_AWS_BINDINGS"]]
-    environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "terraform/offline")}
+    environment = {**os.environ, "PYTHONPATH": str(REPOSITORY / "tests/emulated-aws/offline")}
     ended = subprocess.run(command, env=environment, stderr=subprocess.PIPE, text=True, check=False)
     if ended.returncode == UNFIT:
         pytest.skip(ended.stderr.strip())

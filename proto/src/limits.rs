@@ -208,5 +208,5 @@ pub const LIST_SCAN: usize = 20_000;
 pub const DEPENDENTS_LOOKED_AT: usize = 1_000;
 /// Jobs in a row that are too old for a list, after which it ends.
 pub const OLDER_JOBS: usize = 1_000;
-/// Bytes of the proof of an attempt's logs (storage/logs/src/proof.rs).
+/// Bytes of the proof of an attempt's logs (lib/log-format/src/proof.rs).
 pub const LOG_PROOF_BYTES: usize = 12;

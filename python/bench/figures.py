@@ -2,7 +2,7 @@
 
     python figures.py [NAME] [-o json]
 
-`cargo xtask bench python` makes the environment and runs it. The figures are told as those of `bench/` are, whose
+`cargo xtask bench python` makes the environment and runs it. The figures are told as those of `tests/bench/` are, whose
 README says what they mean; ends with 1 if one is not where it must be.
 """
 

@@ -151,7 +151,7 @@ fn inputs(root: &Path, folder: Option<&Path>) -> anyhow::Result<Vec<Input>> {
             let top = WalkDir::new(root).max_depth(1).into_iter().flatten().map(walkdir::DirEntry::into_path);
             let mut places: Vec<PathBuf> =
                 top.filter(|path| path.extension().is_some_and(|extension| extension == "md")).collect();
-            places.extend([root.join("docs"), root.join("scheduler/src")]);
+            places.extend([root.join("docs"), root.join("coordinator/scheduler/src")]);
             (root.to_owned(), places)
         }
     };

@@ -106,8 +106,8 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         }
         Command::Bench { name: Some(name), output } if name == "pools" => {
             anyhow::ensure!(output == "table", "`bench pools` prints a table alone");
-            let traces = workspace.root.join("bench/traces");
-            let mut compare = workspace.built("forecast", &interrupt)?;
+            let traces = workspace.root.join("tests/bench/traces");
+            let mut compare = workspace.built("pool-sim", &interrupt)?;
             compare.arg("compare").arg(traces);
             process::replace(compare)
         }

@@ -69,7 +69,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, options: &Options) -> a
     Ok(if total.failed == 0 && total.passed > 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-/// `cargo xtask day`: the test that is too long for every change (`terraform/day/`).
+/// `cargo xtask day`: the test that is too long for every change (`tests/emulated-aws/day/`).
 pub fn day(workspace: &Workspace, interrupt: &Interrupt, tasks: u32) -> anyhow::Result<ExitCode> {
     workspace.build(package::programs(), interrupt)?;
     infrastructure::day(&Surroundings { workspace, interrupt, logs: &logs(workspace)?, filter: None }, tasks)

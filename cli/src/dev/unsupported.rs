@@ -14,7 +14,7 @@ pub fn default_is_stopped() -> bool {
 }
 
 /// There is no local S3 endpoint.
-pub fn s3_access() -> Option<storage::Access> {
+pub fn s3_access() -> Option<millgrid_aws::Access> {
     None
 }
 

@@ -65,7 +65,7 @@ pub fn next(interval: Duration, reason: NoToken) -> Result<Duration, Failure> {
             "expired_token" => Err(Failure::timed_out("the code has expired").hint("run the command again")),
             _ => Err(problem.into()),
         },
-        NoToken::Failed(fetch::Failure::Unreachable { .. } | fetch::Failure::Slow { .. }) => {
+        NoToken::Failed(millgrid_http::Failure::Unreachable { .. } | millgrid_http::Failure::Slow { .. }) => {
             Ok((interval * 2).min(PATIENCE))
         }
         NoToken::Failed(error) => Err(error.into()),

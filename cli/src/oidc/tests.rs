@@ -64,7 +64,8 @@ fn a_device_asks_as_often_as_it_may() {
     assert_eq!(next(said("authorization_pending")).unwrap(), 5);
     assert_eq!(next(said("slow_down")).unwrap(), 10);
     assert_eq!(
-        next(NoToken::Failed(fetch::Failure::Slow { host: "a".to_owned(), patience: fetch::DEADLINE })).unwrap(),
+        next(NoToken::Failed(millgrid_http::Failure::Slow { host: "a".to_owned(), patience: millgrid_http::DEADLINE }))
+            .unwrap(),
         10
     );
     for (error, code) in [("access_denied", 4), ("expired_token", 124), ("invalid_client", 4)] {
@@ -98,9 +99,9 @@ async fn people_sign_in_at_a_certified_provider() {
     assert!(refused.to_string().contains("calls itself"), "{refused}");
 }
 
-const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/oidc/browser.mjs");
+const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/oidc/browser.mjs");
 
-/// The provider of `e2e/oidc`, which ends with its input.
+/// The provider of `tests/e2e/oidc`, which ends with its input.
 struct Certified {
     process: Child,
     issuer: String,
@@ -109,7 +110,7 @@ struct Certified {
 impl Certified {
     /// Starts the provider; `None` where it cannot run. Only a CI that has Node.js must run it.
     fn start() -> Option<Self> {
-        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../e2e/oidc/provider.mjs");
+        let script = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/oidc/provider.mjs");
         // npm's packages are kept in cargo's target folder; this program is `release/deps/cli-...`.
         let program = env::current_exe().unwrap();
         let mut node = Command::new("node");

@@ -175,8 +175,8 @@ async fn by_others(
         Shown::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
         Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
         Shown::Aws => {
-            let signed = storage::prove_caller(&door.aws_region, &binding).await;
-            let storage::CallerProof { date, authorization, session_token } = signed.map_err(|not_proven| {
+            let signed = millgrid_aws::prove_caller(&door.aws_region, &binding).await;
+            let millgrid_aws::CallerProof { date, authorization, session_token } = signed.map_err(|not_proven| {
                 Failure::denied(not_proven.to_string())
                     .hint("check your credentials with `aws sts get-caller-identity`")
             })?;

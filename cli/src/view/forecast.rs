@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use forecast::Outcome;
+use pool_sim::Outcome;
 use serde::Serialize;
 
 use super::{Column, Row, or_dash};

@@ -6,8 +6,8 @@ use coordinator::{
     config::{Config, Counted, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl},
     issuing::{aws, oidc},
 };
+use coordinator_auth::proxy::Subnet;
 use coordinator_core::folders::Patterns;
-use coordinator_door::proxy::Subnet;
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 use settings::{
@@ -293,7 +293,7 @@ fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<Eve
     };
     if let ["arn", _, "events", region, _, bus] = arn.split(':').collect::<Vec<_>>()[..]
         && bus.strip_prefix("event-bus/").is_some_and(|name| (1..=256).contains(&name.len()))
-        && let Some(host) = storage::caller::host_of("events", region)
+        && let Some(host) = millgrid_aws::caller::host_of("events", region)
     {
         let url = endpoint.unwrap_or_else(|| format!("https://{host}/"));
         return Ok(Some(EventBus { region: region.to_owned(), url, arn }));
@@ -313,7 +313,7 @@ fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
 /// The URL of a service that [`fetch`] will agree to ask.
 fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, Invalid> {
     let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
-    match fetch::Service::at(&url) {
+    match millgrid_http::Service::at(&url) {
         Ok(_) => Ok(Some(url)),
         Err(failure) => {
             Err(Invalid::Value { field, problem: failure.to_string(), hint: "http:// is for this machine alone" })

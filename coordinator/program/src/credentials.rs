@@ -8,12 +8,12 @@ use std::{
     time::Duration,
 };
 
+use millgrid_aws::{Access, Role};
 use proto::{
     folders::Use,
     v1::{Folders, folders::Credentials},
 };
 use serde_json::json;
-use storage::{Access, Role};
 use tokio::{
     sync::OnceCell,
     time::{Instant, timeout},

@@ -2,7 +2,7 @@
 
 use std::{io, net::SocketAddr, time::Duration};
 
-use coordinator_door::proxy::{FIXED_BYTES, Header, SIGNATURE, Subnet};
+use coordinator_auth::proxy::{FIXED_BYTES, Header, SIGNATURE, Subnet};
 use tokio::{io::AsyncReadExt, net::TcpStream, time::timeout};
 
 /// A connection whose header isn't complete by then is closed.

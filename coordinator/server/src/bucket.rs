@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_sdk_s3::{Client, error::SdkError, primitives::ByteStream};
 use bytes::Bytes;
-use storage::{Access, S3Request, connect};
+use millgrid_aws::{Access, S3Request, connect};
 use tokio::sync::OnceCell;
 
 use crate::config::Config;

@@ -27,17 +27,17 @@ type Datum = (&'static str, &'static str, u64);
 #[derive(Debug, thiserror::Error)]
 enum NotPublished {
     #[error(transparent)]
-    Unsigned(#[from] storage::NotProven),
+    Unsigned(#[from] millgrid_aws::NotProven),
     #[error(transparent)]
-    Refused(#[from] fetch::Failure),
+    Refused(#[from] millgrid_http::Failure),
 }
 
 /// Publishes for as long as the coordinator runs. Returns at once without `cloudwatch_grid`.
 pub async fn publish(member: Arc<Member>) {
     let Some(grid) = &member.config.cloudwatch_grid else { return };
     let Some(running) = member.wait_until_running().await else { return };
-    let shared = storage::load(storage::Access::default()).await;
-    let service = match storage::Service::new(shared, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH") {
+    let shared = millgrid_aws::load(millgrid_aws::Access::default()).await;
+    let service = match millgrid_aws::Service::new(shared, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH") {
         Ok(service) => service,
         Err(error) => return error!(%error, "no metrics are published to CloudWatch"),
     };
@@ -96,10 +96,10 @@ fn form(grid: &str, data: &[Datum]) -> String {
     form.finish()
 }
 
-async fn put(service: &storage::Service, form: String) -> Result<(), NotPublished> {
-    let signed = service.sign(&[("content-type", storage::caller::CONTENT_TYPE)], form).await?;
+async fn put(service: &millgrid_aws::Service, form: String) -> Result<(), NotPublished> {
+    let signed = service.sign(&[("content-type", millgrid_aws::caller::CONTENT_TYPE)], form).await?;
     let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let http = fetch::Service::at(&signed.url)?;
-    http.send(&signed.url, &headers, signed.body.into(), fetch::DEADLINE).await?.succeeded()?;
+    let http = millgrid_http::Service::at(&signed.url)?;
+    http.send(&signed.url, &headers, signed.body.into(), millgrid_http::DEADLINE).await?.succeeded()?;
     Ok(())
 }

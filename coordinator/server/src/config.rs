@@ -8,8 +8,8 @@ use std::{
     time::Duration,
 };
 
+use coordinator_auth::proxy::Subnet;
 use coordinator_core::folders::Patterns;
-use coordinator_door::proxy::Subnet;
 use scheduler::Pool;
 
 use crate::issuing::{aws, oidc};

@@ -29,9 +29,9 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 #[derive(Debug, thiserror::Error)]
 enum NotSent {
     #[error(transparent)]
-    Unsigned(#[from] storage::NotProven),
+    Unsigned(#[from] millgrid_aws::NotProven),
     #[error(transparent)]
-    Unanswered(#[from] fetch::Failure),
+    Unanswered(#[from] millgrid_http::Failure),
     #[error("EventBridge refuses with {code}: {message}")]
     Refused { code: String, message: String },
     #[error("job {job} has moved to the history, and no coordinator that can be reached has its segment")]

@@ -5,7 +5,7 @@ pub mod oidc;
 
 use std::{fs, path::Path, time::Duration};
 
-pub use coordinator_door::proven;
+pub use coordinator_auth::proven;
 use proto::{
     Timestamp, grant,
     internal::{Caller, Grant},

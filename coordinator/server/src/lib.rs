@@ -56,7 +56,7 @@ mod reports;
 mod roster;
 mod threads;
 
-pub use coordinator_door::identity;
+pub use coordinator_auth::identity;
 
 /// Bytes as lower-case hexadecimal digits.
 pub fn hexadecimal(bytes: &[u8]) -> String {

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use coordinator_door::proxy::Subnet;
+use coordinator_auth::proxy::Subnet;
 use proto::v1::Role;
 use scheduler::Revocations;
 use tokio::{

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, path::PathBuf};
 
 use client::CertificateFiles;
-use fetch::download::Origin;
+use millgrid_http::download::Origin;
 use proto::v1::Capacity;
 use settings::log::LogFormat;
 

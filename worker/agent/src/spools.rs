@@ -10,8 +10,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use log_format::times::{self, Mark};
 use proto::v1::{LogData, LogStream, ReadLog, WorkerMessage, worker_message};
-use stored_logs::times::{self, Mark};
 use tokio::{
     runtime::Handle,
     sync::mpsc,

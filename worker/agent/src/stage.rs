@@ -48,9 +48,9 @@ use aws_sdk_s3::{
     primitives::{ByteStream, Length},
 };
 use bytes::Bytes;
-use fetch::download::Origin;
-use storage::Access;
-use storage::S3Request;
+use millgrid_aws::Access;
+use millgrid_aws::S3Request;
+use millgrid_http::download::Origin;
 use tokio::sync::{OnceCell, Semaphore};
 
 use crate::{background, files, staging::tried};
@@ -136,7 +136,7 @@ struct Inner {
     access: Access,
     /// The S3 client, created on first use, since the region may have to come from the instance metadata.
     client: OnceCell<Client>,
-    direct: OnceCell<storage::direct::Direct>,
+    direct: OnceCell<millgrid_aws::direct::Direct>,
     placer: place::Placer,
     cache: cache::Cache,
     cache_dir: PathBuf,
@@ -230,7 +230,7 @@ impl Stage {
 
     /// The client for the grid's own objects.
     async fn own_client(&self) -> &Client {
-        self.inner.client.get_or_init(|| Box::pin(storage::connect(self.inner.access.clone()))).await
+        self.inner.client.get_or_init(|| Box::pin(millgrid_aws::connect(self.inner.access.clone()))).await
     }
 }
 

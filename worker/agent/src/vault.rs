@@ -6,13 +6,13 @@
 use std::{path::PathBuf, time::Duration};
 
 use bytes::Bytes;
-use fetch::StatusCode;
+use millgrid_aws::NotProven;
+use millgrid_http::StatusCode;
 use proto::{
     secrets::Source,
     v1::{Cause, CheckSecretsRequest, JobSpec, worker_session_service_client::WorkerSessionServiceClient},
 };
 use serde::Deserialize;
-use storage::NotProven;
 use worker_core::{Failure, Key};
 
 use crate::{config::Config, connection::Coordinators, files};
@@ -105,12 +105,12 @@ impl Vault {
 
     /// Reads a parameter from AWS Systems Manager. The error is a message and whether a retry may help.
     async fn ask(&self, name: &str) -> Result<String, (String, bool)> {
-        let asked = storage::ask_parameter(self.region.clone(), name).await;
+        let asked = millgrid_aws::ask_parameter(self.region.clone(), name).await;
         // Credentials may be late when the instance metadata is slow; an invalid region stays invalid.
         let asked = asked.map_err(|error| (error.to_string(), matches!(error, NotProven::Credentials { .. })))?;
         let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
         let answer = async {
-            let service = fetch::Service::at(&asked.url)?;
+            let service = millgrid_http::Service::at(&asked.url)?;
             let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await?;
             let passes = answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS;
             if passes { Err(answer.succeeded().expect_err("it isn't 200")) } else { answer.json::<Answer>() }

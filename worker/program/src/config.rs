@@ -6,7 +6,7 @@ use std::{
 };
 
 use client::JoinToken;
-use fetch::download::Origin;
+use millgrid_http::download::Origin;
 use millgrid_worker::{
     config::{Config, ImageSettings, SandboxMode, SandboxSettings, TaskUsers, closed_above, log_group},
     files, machine,

@@ -76,8 +76,8 @@ impl Grounds {
             return Ok(token.proof(name));
         }
         let door = client::door(self.nobody()).await?;
-        let signed = storage::prove_caller(&door.aws_region, &client::binding(&door, key)?).await?;
-        let storage::CallerProof { date, authorization, session_token } = signed;
+        let signed = millgrid_aws::prove_caller(&door.aws_region, &client::binding(&door, key)?).await?;
+        let millgrid_aws::CallerProof { date, authorization, session_token } = signed;
         Ok(Proof::Aws(AwsProof { date, authorization, session_token }))
     }
 }
@@ -88,7 +88,7 @@ enum NoProof {
     #[error(transparent)]
     Grid(#[from] Error),
     #[error(transparent)]
-    Aws(#[from] storage::NotProven),
+    Aws(#[from] millgrid_aws::NotProven),
 }
 
 /// The worker's certificate files: the stored ones while valid, else new ones. Blocks until a coordinator answers.

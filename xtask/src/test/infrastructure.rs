@@ -1,4 +1,4 @@
-//! Terraform's configurations and the machine image, without AWS: with stand-ins that `terraform/offline` and `packer/tests` have.
+//! Terraform's configurations and the machine image, without AWS: with stand-ins that `tests/emulated-aws/offline` and `packer/tests` have.
 
 use std::{
     env, fs,
@@ -45,7 +45,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
     let home = workspace.target.join(HOME);
     let environment = Environment::open(&home.join("python"), interrupt)?;
-    let sources = workspace.root.join("terraform/offline");
+    let sources = workspace.root.join("tests/emulated-aws/offline");
     // The downloads run in parallel, since each waits for a different server.
     let (installed, bindings, packer) = thread::scope(|scope| {
         let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[]));
@@ -108,14 +108,14 @@ fn last_line(error: &anyhow::Error) -> String {
 /// Installs what the emulated day needs, and gives this process over to it.
 pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> {
     let workspace = surroundings.workspace;
-    let (home, sources) = (workspace.target.join(HOME), workspace.root.join("terraform/offline"));
+    let (home, sources) = (workspace.target.join(HOME), workspace.root.join("tests/emulated-aws/offline"));
     let environment = Environment::open(&home.join("python"), surroundings.interrupt)?;
     if install(surroundings, &environment, &sources)?.failed > 0 {
         bail!("the emulator can't be installed");
     }
     let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[])?;
     let mut day = environment.command([]);
-    day.arg(workspace.root.join("terraform/day")).args(["--tasks", &tasks.to_string()]);
+    day.arg(workspace.root.join("tests/emulated-aws/day")).args(["--tasks", &tasks.to_string()]);
     day.arg("--programs").arg(workspace.target.join("release")).arg("--logs").arg(surroundings.logs.join("day"));
     day.arg("--bindings").arg(bindings.join("package/lib"));
     day.env("PYTHONPATH", sources).env("PYTHONPYCACHEPREFIX", home.join("bytecode"));

@@ -17,7 +17,7 @@ pub fn unshared(workspace: &Workspace) -> anyhow::Result<Vec<Broken>> {
     Ok(gone
         .map(|line| Broken {
             place: name(line),
-            problem: "a dependency of tests gives it other features; ask for that one in `fuzz/Cargo.toml`, too"
+            problem: "a dependency of tests gives it other features; ask for that one in `tests/fuzz/Cargo.toml`, too"
                 .to_owned(),
         })
         .collect())

@@ -5,19 +5,31 @@ use super::{Broken, Source};
 /// Folders of crates that must give the same result for the same input, on every machine, in every run.
 const PURE: [Pure; 6] = [
     // Planning and views may use floats; the code that applies the log may not.
-    Pure { folder: "scheduler/src/", files: &[], floats: &["scheduler/src/plan", "scheduler/src/view"] },
+    Pure {
+        folder: "coordinator/scheduler/src/",
+        files: &[],
+        floats: &["coordinator/scheduler/src/plan", "coordinator/scheduler/src/view"],
+    },
     // The log and the snapshot store are the only ones here that know files.
     Pure {
-        folder: "replication/src/",
-        files: &["replication/src/directory", "replication/src/volume/file"],
-        floats: &["replication/src/"],
+        folder: "coordinator/replication/src/",
+        files: &["coordinator/replication/src/directory", "coordinator/replication/src/volume/file"],
+        floats: &["coordinator/replication/src/"],
     },
     Pure { folder: "coordinator/core/src/", files: &[], floats: &["coordinator/core/src/"] },
     Pure { folder: "worker/core/src/", files: &[], floats: &["worker/core/src/"] },
     // The simulator's `main` prints, and measures its speed against real time.
-    Pure { folder: "simulation/src/", files: &["simulation/src/main.rs"], floats: &["simulation/src/"] },
+    Pure {
+        folder: "tests/simulation/src/",
+        files: &["tests/simulation/src/main.rs"],
+        floats: &["tests/simulation/src/"],
+    },
     // The forecast's `main` reads traces and prints.
-    Pure { folder: "forecast/src/", files: &["forecast/src/main.rs"], floats: &["forecast/src/"] },
+    Pure {
+        folder: "coordinator/pool-sim/src/",
+        files: &["coordinator/pool-sim/src/main.rs"],
+        floats: &["coordinator/pool-sim/src/"],
+    },
 ];
 
 struct Pure {
@@ -84,7 +96,7 @@ const KILLED_PROCESS: &str = concat!("#[ig", "nore = \"the process that other te
 /// Words that stand where they do for a reason.
 const EXCUSED: [(&str, &str); 1] = [
     // This test is the process that the other tests start and kill, and does nothing by itself.
-    ("cli/s3/tests/endpoint/main.rs", KILLED_PROCESS),
+    ("cli/dev-s3/tests/endpoint/main.rs", KILLED_PROCESS),
 ];
 
 /// Notes to oneself and tests that don't run.
@@ -134,18 +146,26 @@ mod tests {
 
     #[test]
     fn a_pure_crate_that_reads_a_clock_is_found() {
-        check("scheduler/src/state.rs", "use std::time::Instant;\n", &["scheduler/src/state.rs:1"]);
+        check(
+            "coordinator/scheduler/src/state.rs",
+            "use std::time::Instant;\n",
+            &["coordinator/scheduler/src/state.rs:1"],
+        );
         check("worker/core/src/lib.rs", "\nlet m: HashMap<u8, u8>;\n", &["worker/core/src/lib.rs:2"]);
-        check("scheduler/src/apply.rs", "fn weight() -> f64 {\n", &["scheduler/src/apply.rs:1"]);
+        check(
+            "coordinator/scheduler/src/apply.rs",
+            "fn weight() -> f64 {\n",
+            &["coordinator/scheduler/src/apply.rs:1"],
+        );
     }
 
     #[test]
     fn comments_tests_and_other_crates_are_free() {
-        check("scheduler/src/state.rs", "// Instant would be wrong here\nfn instantly() {}\n", &[]);
-        check("scheduler/src/state.rs", "fn a() {}\n#[cfg(test)]\nmod tests { use std::fs; }\n", &[]);
-        check("scheduler/src/plan.rs", "let share: f64 = 0.5;\n", &[]);
-        check("client/src/lib.rs", "use std::time::Instant;\n", &[]);
-        check("replication/src/volume/file.rs", "use std::fs::File;\n", &[]);
+        check("coordinator/scheduler/src/state.rs", "// Instant would be wrong here\nfn instantly() {}\n", &[]);
+        check("coordinator/scheduler/src/state.rs", "fn a() {}\n#[cfg(test)]\nmod tests { use std::fs; }\n", &[]);
+        check("coordinator/scheduler/src/plan.rs", "let share: f64 = 0.5;\n", &[]);
+        check("lib/client/src/lib.rs", "use std::time::Instant;\n", &[]);
+        check("coordinator/replication/src/volume/file.rs", "use std::fs::File;\n", &[]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::{env, error::Error, fs};
 
 use aws_config::{imds, provider_config::ProviderConfig};
 use aws_smithy_xml::decode::{Document, try_data};
-use storage::{NotProven, caller};
+use millgrid_aws::{NotProven, caller};
 use tokio::time::timeout;
 
 use super::PATIENCE;
@@ -46,7 +46,7 @@ async fn metadata(applies: bool) -> Finding {
     if env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true")) {
         return Finding::good(name, "not asked, since AWS_EC2_METADATA_DISABLED is set");
     }
-    let config = ProviderConfig::without_region().with_http_client(storage::network());
+    let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
     let client = imds::Client::builder().configure(&config).max_attempts(2).operation_timeout(PATIENCE).build();
     let is_expected = env::var_os(IMDS_VARIABLE).is_some()
         || fs::read_to_string("/sys/class/dmi/id/sys_vendor").is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
@@ -86,10 +86,12 @@ async fn identity(applies: bool) -> Finding {
 
 /// The caller's ARN, or the code with which STS refuses.
 async fn ask_sts() -> Result<Result<String, String>, Box<dyn Error>> {
-    let service = storage::Service::new(storage::load(storage::Access::default()).await, "sts", STS_VARIABLE)?;
+    let service =
+        millgrid_aws::Service::new(millgrid_aws::load(millgrid_aws::Access::default()).await, "sts", STS_VARIABLE)?;
     let signed = service.sign(&[("content-type", caller::CONTENT_TYPE)], caller::BODY.to_owned()).await?;
     let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let answer = fetch::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
+    let answer =
+        millgrid_http::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
     let said = element(&answer.body, "Arn").map(Ok).or_else(|| element(&answer.body, "Code").map(Err));
     said.ok_or_else(|| format!("{} answers with status {}, and not as STS does", signed.url, answer.status).into())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::Write;
 
-use forecast::{Moment, Outcome};
+use pool_sim::{Moment, Outcome};
 
 const WIDTH: usize = 900;
 /// The height of each of the two panels.

@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use client::Grid;
-use forecast::{Job, Trace};
 use futures::{StreamExt, TryStreamExt, stream};
 use jiff::Timestamp;
+use pool_sim::{Job, Trace};
 use proto::v1::{GetJobRequest, JobState, ListJobsRequest, ListTasksRequest, Resources};
 
 use crate::{failure::Failure, view::times};

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use forecast::{Outcome, Policy, Terms, Trace};
+use pool_sim::{Outcome, Policy, Terms, Trace};
 use proto::v1::{self, Capacity, GetPoolRequest};
 
 use super::{Idle, chart, past};
@@ -104,7 +104,7 @@ pub async fn run(args: Args, scope: &Scope) -> Result<(), Failure> {
     let trace = std::sync::Arc::new(trace);
     let play = |policy| {
         let (trace, terms) = (trace.clone(), terms.clone());
-        tokio::task::spawn_blocking(move || forecast::play(&trace, &terms, policy))
+        tokio::task::spawn_blocking(move || pool_sim::play(&trace, &terms, policy))
     };
     let playing = [Policy::Pool, Policy::Tracking, Policy::Always].map(play);
     let mut outcomes = Vec::new();

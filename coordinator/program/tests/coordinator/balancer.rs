@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
-use coordinator_door::proxy::Subnet;
+use coordinator_auth::proxy::Subnet;
 use proto::v1::{
     IssueCertificateRequest, ReadAuditRequest, cluster_service_client::ClusterServiceClient,
     identity_service_client::IdentityServiceClient, job_service_client::JobServiceClient,

@@ -1,4 +1,4 @@
-//! An id token of the certified provider in `e2e/oidc`, got as `millgrid login` does, and checked as coordinators do.
+//! An id token of the certified provider in `tests/e2e/oidc`, got as `millgrid login` does, and checked as coordinators do.
 
 use std::{
     env,
@@ -7,10 +7,10 @@ use std::{
 };
 
 use coordinator::issuing::oidc::{Provider, Settings};
-use fetch::Service;
+use millgrid_http::Service;
 use serde_json::Value;
 
-const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../e2e/oidc");
+const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../tests/e2e/oidc");
 
 /// RFC 7636, appendix B.
 const VERIFIER: &str = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";

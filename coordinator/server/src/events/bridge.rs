@@ -1,9 +1,9 @@
 //! `PutEvents` of Amazon EventBridge, which may take some entries of a request and refuse the others.
 
 use futures::{StreamExt, stream};
+use millgrid_aws::Access;
 use serde::Deserialize;
 use serde_json::json;
-use storage::Access;
 use tokio::sync::OnceCell;
 use tracing::error;
 
@@ -24,7 +24,7 @@ const HEADERS: [(&str, &str); 2] =
 /// A client for one event bus.
 pub struct Bridge {
     bus: EventBus,
-    services: OnceCell<(storage::Service, fetch::Service)>,
+    services: OnceCell<(millgrid_aws::Service, millgrid_http::Service)>,
 }
 
 #[derive(Deserialize)]
@@ -88,16 +88,19 @@ impl Bridge {
         let (signer, http) = self.services.get_or_try_init(|| self.connect()).await?;
         let signed = signer.sign(&HEADERS, format!("{{\"Entries\":[{}]}}", batch.join(","))).await?;
         let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let answer = http.send(&signed.url, &headers, signed.body.into(), fetch::DEADLINE).await?;
+        let answer = http.send(&signed.url, &headers, signed.body.into(), millgrid_http::DEADLINE).await?;
         if !answer.status.is_success() {
             return Err(refused(answer.status.as_str(), &String::from_utf8_lossy(&answer.body)));
         }
         Ok(answer.json::<Response>()?.entries)
     }
 
-    async fn connect(&self) -> Result<(storage::Service, fetch::Service), NotSent> {
-        let shared = storage::load(Access { region: Some(self.bus.region.clone()), ..Access::default() }).await;
-        Ok((storage::Service::at(shared, "events", self.bus.url.clone()), fetch::Service::at(&self.bus.url)?))
+    async fn connect(&self) -> Result<(millgrid_aws::Service, millgrid_http::Service), NotSent> {
+        let shared = millgrid_aws::load(Access { region: Some(self.bus.region.clone()), ..Access::default() }).await;
+        Ok((
+            millgrid_aws::Service::at(shared, "events", self.bus.url.clone()),
+            millgrid_http::Service::at(&self.bus.url)?,
+        ))
     }
 }
 

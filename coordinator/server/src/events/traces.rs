@@ -34,7 +34,7 @@ const ERROR: u8 = 2;
 /// An OpenTelemetry collector.
 pub struct Collector {
     url: String,
-    http: Option<fetch::Service>,
+    http: Option<millgrid_http::Service>,
     failed: Option<Instant>,
 }
 
@@ -59,10 +59,10 @@ impl Collector {
         self.failed = sent.is_err().then(Instant::now);
     }
 
-    async fn post(&mut self, body: String) -> Result<(), fetch::Failure> {
+    async fn post(&mut self, body: String) -> Result<(), millgrid_http::Failure> {
         let http = match &self.http {
             Some(http) => http,
-            None => self.http.insert(fetch::Service::at(&self.url)?),
+            None => self.http.insert(millgrid_http::Service::at(&self.url)?),
         };
         let headers = [("content-type", "application/json")];
         http.send(&self.url, &headers, body.into(), PATIENCE).await?.succeeded().map(drop)

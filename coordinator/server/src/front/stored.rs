@@ -7,13 +7,13 @@ use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 
-use proto::internal::StoredLog;
-use proto::v1::{LogStream, ReadLogsResponse};
-use stored_logs::{
+use log_format::{
     bundle, bundle_key, hashes_key,
     proof::{CHUNK, HASH, hashes_len, proof},
     stream_key, times, times_key,
 };
+use proto::internal::StoredLog;
+use proto::v1::{LogStream, ReadLogsResponse};
 use tokio::{sync::mpsc, time::sleep};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Status};

@@ -14,7 +14,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use coordinator_door::signed::Signed;
+use coordinator_auth::signed::Signed;
 use hyper::Uri;
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
 pub use settings::coordinator::AwsRole;
@@ -75,7 +75,7 @@ impl Settings {
 
     /// The host that callers sign for, and the URL that is asked.
     fn place(&self) -> Result<(String, Uri), Unusable> {
-        let host = storage::caller::sts_host(&self.region).ok_or_else(|| Unusable::Region(self.region.clone()))?;
+        let host = millgrid_aws::caller::sts_host(&self.region).ok_or_else(|| Unusable::Region(self.region.clone()))?;
         let url = self.endpoint.clone().unwrap_or_else(|| format!("https://{host}"));
         match url.parse::<Uri>() {
             Ok(uri) if is_safe(&uri) && uri.path() == "/" && uri.query().is_none() => Ok((host, uri)),

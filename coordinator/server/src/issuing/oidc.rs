@@ -1,6 +1,6 @@
 //! Authentication of people and CI by the id tokens of a trusted OpenID Connect provider.
 
-pub use coordinator_door::id_token::{Algorithm, Settings, Unusable, algorithm};
+pub use coordinator_auth::id_token::{Algorithm, Settings, Unusable, algorithm};
 
 use super::proven::{Proven, Refused};
 

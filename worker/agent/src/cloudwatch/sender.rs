@@ -19,8 +19,8 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Sends until the queue is closed.
 pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiver<Queued>) {
-    let shared = storage::load(storage::Access::default()).await;
-    let signer = match storage::Service::new(shared, "logs", "AWS_ENDPOINT_URL_CLOUDWATCH_LOGS") {
+    let shared = millgrid_aws::load(millgrid_aws::Access::default()).await;
+    let signer = match millgrid_aws::Service::new(shared, "logs", "AWS_ENDPOINT_URL_CLOUDWATCH_LOGS") {
         Ok(signer) => signer,
         Err(error) => return tracing::error!(%error, "nothing is sent to CloudWatch Logs"),
     };
@@ -50,8 +50,8 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
 }
 
 struct Stream {
-    signer: storage::Service,
-    http: Option<fetch::Service>,
+    signer: millgrid_aws::Service,
+    http: Option<millgrid_http::Service>,
     /// The fields that name the stream in a request.
     names: Value,
     exists: bool,
@@ -80,7 +80,7 @@ impl Stream {
         let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
         let http = match &self.http {
             Some(http) => http,
-            None => self.http.insert(fetch::Service::at(&signed.url)?),
+            None => self.http.insert(millgrid_http::Service::at(&signed.url)?),
         };
         let answer = http.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
         let refusal = || format!("{action}: {}: {:.500}", answer.status, String::from_utf8_lossy(&answer.body));

@@ -1,6 +1,6 @@
 //! Starts, stops and deletes the copies of running attempts' logs on S3.
 
-use stored_logs::copies;
+use log_format::copies;
 use tokio::task::AbortHandle;
 use worker_core::Key;
 

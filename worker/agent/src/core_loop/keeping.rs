@@ -1,7 +1,7 @@
 //! Logs of attempts: measured when their process ends, stored, and let go.
 
 use bytes::Bytes;
-use stored_logs::proof::{Chunks, proof};
+use log_format::proof::{Chunks, proof};
 use worker_core::{Exit, Input, Key};
 
 use super::{Agent, EVENTS, Event};

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use fetch::download;
+use millgrid_http::download;
 use proto::image::Digest;
 
 use crate::stage::StageFailure;

@@ -2,7 +2,7 @@
 
 use std::sync::Mutex;
 
-use fetch::download::{self, Download, Options, Origin};
+use millgrid_http::download::{self, Download, Options, Origin};
 use serde::Deserialize;
 
 use super::{Failure, lock, manifest, source::Body};

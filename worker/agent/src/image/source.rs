@@ -10,7 +10,7 @@ use std::{
 
 use aws_sdk_s3::primitives::ByteStream;
 use bytes::{Bytes, BytesMut};
-use fetch::download::Download;
+use millgrid_http::download::Download;
 use proto::image::Digest;
 use rustix::fs::{CWD, Mode, OFlags, ResolveFlags, openat2};
 use tokio::{io::AsyncReadExt, time::timeout};

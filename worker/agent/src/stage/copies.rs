@@ -1,4 +1,4 @@
-//! The logs of a running attempt, copied to the grid's own objects every few seconds: see [`stored_logs::copies`].
+//! The logs of a running attempt, copied to the grid's own objects every few seconds: see [`log_format::copies`].
 
 use std::{
     io,
@@ -7,8 +7,8 @@ use std::{
     time::Duration,
 };
 
+use log_format::copies::{self, CHUNK};
 use proto::v1::LogStream;
-use stored_logs::copies::{self, CHUNK};
 
 use super::{Stage, StageFailure};
 use crate::{

@@ -1,4 +1,4 @@
-//! The requests that staging makes for each object, as first tries (see [`storage::direct`]). `None` leaves one to the SDK.
+//! The requests that staging makes for each object, as first tries (see [`millgrid_aws::direct`]). `None` leaves one to the SDK.
 
 use aws_sdk_s3::{config::http::HttpResponse, primitives::ByteStream};
 use aws_smithy_xml::{
@@ -6,8 +6,8 @@ use aws_smithy_xml::{
     encode::XmlWriter,
 };
 use bytes::Bytes;
+use millgrid_aws::direct::{Direct, Request};
 use proto::v1;
-use storage::direct::{Direct, Request};
 use tokio::time::timeout;
 
 use super::{ATTEMPT_TIMEOUT, Stage, UploadLabels, object::ObjectUrl, upload::base64};

@@ -6,8 +6,8 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use millgrid_aws::S3Request;
 use proto::folders::Use;
-use storage::S3Request;
 
 use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Selected};
 

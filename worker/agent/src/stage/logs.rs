@@ -16,8 +16,8 @@ use std::{
 };
 
 use bytes::Bytes;
+use log_format::{bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key, times, times_key};
 use proto::v1::{AttemptKey, LogStream};
-use stored_logs::{bundle::Bundle, bundle_key, hashes_key, proof::Chunks, stream_key, times, times_key};
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, mpsc},

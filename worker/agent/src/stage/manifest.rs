@@ -1,8 +1,8 @@
 //! Manifests, too long for an entry of the log, as objects of the grid's own.
 
 use bytes::Bytes;
+use millgrid_aws::S3Request;
 use proto::v1;
-use storage::S3Request;
 
 use super::{Stage, StageFailure, object::ObjectUrl};
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use aws_sdk_s3::types::ChecksumType;
 use futures::{StreamExt, TryStreamExt, stream};
+use millgrid_aws::S3Request;
 use proto::{folders::Use, v1};
-use storage::S3Request;
 
 use super::{
     MAX_REQUESTS, Stage, StageFailure, UploadLabels,

@@ -7,7 +7,7 @@ use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use storage::S3Request;
+use millgrid_aws::S3Request;
 use tokio::sync::SemaphorePermit;
 
 use super::{MAX_REQUESTS, Stage, StageFailure, TRANSFER_MIB, download::Head, object::ObjectUrl};

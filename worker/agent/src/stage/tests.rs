@@ -13,8 +13,8 @@ use std::{
 };
 
 use aws_sdk_s3::config::{BehaviorVersion, Credentials, Region};
+use log_format::proof::Chunks;
 use proto::v1::{AttemptKey, Manifest, StoredManifest};
-use stored_logs::proof::Chunks;
 
 use super::{
     logs::{LogUploads, leftovers},

@@ -3,8 +3,8 @@
 use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
-use fetch::download::{Download, Failure, Options};
 use futures::FutureExt;
+use millgrid_http::download::{Download, Failure, Options};
 
 use super::{
     Stage, StageFailure,

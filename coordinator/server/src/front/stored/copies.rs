@@ -1,9 +1,9 @@
 //! Reads the copies that a lost worker made of an attempt's logs while the attempt ran.
 
 use bytes::Bytes;
+use log_format::copies;
 use proto::internal::StoredLog;
 use proto::v1::{LogStream, ReadLogsResponse};
-use stored_logs::copies;
 
 use super::{Missing, PIECE, Sender, Stored, range};
 use crate::bucket::Trouble;

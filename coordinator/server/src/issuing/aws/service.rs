@@ -5,7 +5,7 @@ use std::{fmt::Display, time::Duration};
 use aws_smithy_xml::decode::{Document, try_data};
 use bytes::Bytes;
 use hyper::{StatusCode, Uri};
-use storage::caller;
+use millgrid_aws::caller;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{Refused, Signed, refused};
@@ -51,12 +51,12 @@ impl Service {
         }
         let answer = async {
             let _place = self.places.acquire().await.expect("it is never closed");
-            let service = fetch::Service::at(&self.url)?;
+            let service = millgrid_http::Service::at(&self.url)?;
             service.send(&self.url, &headers, Bytes::from_static(caller::BODY.as_bytes()), self.patience).await
         };
         let slow = |_| self.unreachable(&format!("no answer within {} s", self.patience.as_secs_f32()));
         let answer = timeout(self.patience, answer).await.map_err(slow)?;
-        let fetch::Answer { status, body, .. } = answer.map_err(|failure| self.unreachable(&failure))?;
+        let millgrid_http::Answer { status, body, .. } = answer.map_err(|failure| self.unreachable(&failure))?;
         if status == StatusCode::OK {
             let named = texts(&body, ["GetCallerIdentityResponse", "GetCallerIdentityResult"], ["Account", "Arn"]);
             let [account, arn] =

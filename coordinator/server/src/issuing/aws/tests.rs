@@ -2,7 +2,7 @@
 #![allow(clippy::unwrap_used)]
 
 use aws_sdk_s3::config::Credentials;
-use storage::caller::sign_caller;
+use millgrid_aws::caller::sign_caller;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpListener,
@@ -51,7 +51,7 @@ async fn stranger(answer: Option<String>) -> String {
     tokio::spawn(async move {
         while let Ok((mut stream, _)) = listener.accept().await {
             let mut request = Vec::new();
-            let asked = |request: &[u8]| request.ends_with(storage::caller::BODY.as_bytes());
+            let asked = |request: &[u8]| request.ends_with(millgrid_aws::caller::BODY.as_bytes());
             while !asked(&request) && stream.read_buf(&mut request).await.unwrap() > 0 {}
             match &answer {
                 // The client may stop reading before the end.

@@ -8,11 +8,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use fetch::{Failure, Service};
 use jsonwebtoken::{
     Algorithm, DecodingKey,
     jwk::{Jwk, KeyAlgorithm, PublicKeyUse},
 };
+use millgrid_http::{Failure, Service};
 use serde::Deserialize;
 use tokio::sync::watch;
 
@@ -162,7 +162,7 @@ impl Source {
     }
 
     async fn get<T: serde::de::DeserializeOwned>(&self, url: &str) -> Result<T, String> {
-        let answer = self.service.get(url).await.and_then(fetch::Answer::succeeded);
+        let answer = self.service.get(url).await.and_then(millgrid_http::Answer::succeeded);
         answer.and_then(|answer| answer.json()).map_err(|error| error.to_string())
     }
 }

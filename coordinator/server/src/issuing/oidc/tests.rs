@@ -4,7 +4,7 @@
 
 use std::time::Duration;
 
-use coordinator_door::id_token::MOST_TOKEN_BYTES;
+use coordinator_auth::id_token::MOST_TOKEN_BYTES;
 use jsonwebtoken::get_current_timestamp;
 use serde_json::{Value, json};
 

@@ -1,0 +1,75 @@
+//! The list of measurements; `tests/bench/README.md` describes them.
+
+mod array;
+mod command_line;
+mod dispatch;
+mod failover;
+mod grid_start;
+mod latency;
+mod million;
+mod pool_decision;
+mod pool_start;
+mod reads;
+mod sessions;
+mod spawn;
+mod staging;
+mod submits;
+
+use std::{fs, path::Path, process::Command, time::Duration};
+
+use anyhow::{Context, ensure};
+
+use crate::{
+    figure::{Bar, Figure},
+    load::{Loaded, carry},
+};
+
+/// Figures that are measured together.
+pub struct Measurement {
+    /// The names and bounds of the figures.
+    pub bars: &'static [Bar],
+    /// The measuring function, which starts and stops its own processes.
+    pub measure: fn() -> anyhow::Result<Vec<Figure>>,
+}
+
+/// This measurement runs only on request, since it needs other programs to compare with.
+pub const STAGING: Measurement = Measurement { bars: &staging::BARS, measure: staging::measure };
+
+/// The measurements that run by default.
+pub const MEASUREMENTS: [Measurement; 13] = [
+    Measurement { bars: &[spawn::RATIO, spawn::SANDBOXED], measure: spawn::measure },
+    Measurement { bars: &dispatch::BARS, measure: || without_workers(dispatch::measure) },
+    Measurement { bars: &submits::BARS, measure: || without_workers(submits::measure) },
+    Measurement { bars: &latency::BARS, measure: latency::measure },
+    Measurement { bars: &array::BARS, measure: || without_workers(array::measure) },
+    Measurement { bars: &million::BARS, measure: || without_workers(million::measure) },
+    Measurement { bars: &sessions::BARS, measure: || without_workers(sessions::measure) },
+    Measurement { bars: &reads::BARS, measure: || without_workers(reads::measure) },
+    Measurement { bars: &command_line::BARS, measure: command_line::measure },
+    Measurement { bars: &[pool_start::START], measure: pool_start::measure },
+    Measurement { bars: &[pool_decision::DECISION], measure: pool_decision::measure },
+    Measurement { bars: &failover::BARS, measure: || without_workers(failover::measure) },
+    Measurement { bars: &[grid_start::START], measure: grid_start::measure },
+];
+
+/// A generous timeout against hangs; the figures have the real bounds.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+fn milliseconds(time: Duration) -> f64 {
+    time.as_secs_f64() * 1000.0
+}
+
+/// Measures on a new grid that has no workers of its own.
+fn without_workers(measure: impl AsyncFnOnce(&Loaded) -> anyhow::Result<Vec<Figure>>) -> anyhow::Result<Vec<Figure>> {
+    let grid = Loaded::start(0)?;
+    carry(measure(&grid))
+}
+
+/// Makes `program` from a source in C, with one more option for the compiler.
+fn compile(program: &Path, source: &str, option: &str) -> anyhow::Result<()> {
+    let file = program.with_extension("c");
+    fs::write(&file, source)?;
+    let compiled = Command::new("cc").args(["-O2", option, "-o"]).arg(program).arg(&file).status();
+    ensure!(compiled.context("can't run cc")?.success(), "cc failed");
+    Ok(())
+}

@@ -1,0 +1,32 @@
+"""The root, each module and each example by itself, and all scripts."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from conftest import ROOT, Terraform
+
+FOLDERS = [".", *sorted(f"{kind}/{path.name}" for kind in ["examples", "modules"] for path in (ROOT / kind).iterdir())]
+
+
+def test_configurations_are_formatted(terraform: Terraform) -> None:
+    terraform(ROOT, "fmt", "-check", "-diff", "-recursive")
+
+
+@pytest.mark.parametrize("name", FOLDERS)
+def test_the_configuration_holds(terraform: Terraform, name: str) -> None:
+    terraform(ROOT / name, "init", "-backend=false", "-no-color")
+    terraform(ROOT / name, "validate", "-no-color")
+    assert re.search(r"[1-9]\d* passed, 0 failed", terraform(ROOT / name, "test", "-no-color"))
+
+
+def test_scripts_are_sound() -> None:
+    scripts = [path for folder in ("terraform", "packer", "tests/emulated-aws") for path in (ROOT.parent / folder).rglob("*.sh")]
+    assert scripts
+    subprocess.run(["shellcheck", *scripts], check=True)
+    for script in scripts:
+        assert "\nset -euo pipefail\n" in Path(script).read_text(), script
