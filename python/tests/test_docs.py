@@ -22,7 +22,9 @@ CODE: dict[str, Callable[[str], str]] = {
         f"__import__('subprocess').run({line[2:]!r}, shell=True, check=True)" for line in text.splitlines()
     ),
 }
-PAGES = [*sorted((HERE / "docs").glob("*.md")), HERE / "README.md"]
+#: The API reference is generated and has no examples to run.
+GUIDE = sorted(page for page in (HERE.parent / "docs" / "python").iterdir() if page.name != "api.md")
+PAGES = [*GUIDE, HERE / "README.md"]
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.name))

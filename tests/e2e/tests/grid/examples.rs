@@ -64,11 +64,12 @@ fn every_example_of_every_help_runs() {
 fn every_line_of_the_phrase_books_and_of_the_overview_runs() {
     let page =
         |name: &str| fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs").join(name)).unwrap();
-    let overview = page("command-line.md");
+    let overview = page("guide/command-line.md");
     let block = overview.lines().skip_while(|line| *line != "```sh").skip(1).take_while(|line| *line != "```");
     let mut examples: Vec<String> = block.map(str::to_owned).collect();
-    let slurm = page("slurm.md");
-    let books = page("phrase-book.md") + slurm.split_once("## Phrase book").unwrap().1;
+    let slurm = page("migrate/slurm.md");
+    let others = ["migrate/nomad.md", "migrate/aws-batch.md", "migrate/hyperqueue.md"].map(page).concat();
+    let books = others + slurm.split_once("## Command equivalents").unwrap().1;
     for row in books.lines().filter(|line| line.starts_with("| ")) {
         for (column, cell) in row.split('|').enumerate() {
             for code in cell.split('`').skip(1).step_by(2) {

@@ -1,6 +1,10 @@
-//! The README and the pages beside it do what they say.
+//! The `console` examples of the README and the manual print what they show.
 
-use std::{fs, path::Path, process::Stdio};
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Stdio,
+};
 
 use e2e::{COORDINATORS, CommandLine, Grid, Options, Running, blocks, matches};
 
@@ -8,41 +12,48 @@ use e2e::{COORDINATORS, CommandLine, Grid, Options, Running, blocks, matches};
 const MARK: &str = "=-= end of step";
 
 #[test]
-fn every_console_block_of_the_readme_does_what_it_shows() {
-    check("README.md");
+fn every_console_block_of_the_readme_and_the_quickstart_does_what_it_shows() {
+    check(&["README.md", "docs/quickstart.md"]);
+}
+
+#[test]
+fn every_console_block_of_the_user_guide_does_what_it_shows() {
+    let entries = fs::read_dir(root().join("docs/guide")).unwrap();
+    let mut pages: Vec<String> =
+        entries.map(|entry| format!("docs/guide/{}", entry.unwrap().file_name().to_str().unwrap())).collect();
+    pages.sort();
+    check(&pages.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
 #[test]
 fn every_console_block_about_queues_does_what_it_shows() {
-    check("docs/queues.md");
-}
-
-#[test]
-fn every_console_block_about_looking_does_what_it_shows() {
-    check("docs/looking.md");
-}
-
-#[test]
-fn every_console_block_about_jobs_does_what_it_shows() {
-    check("docs/jobs.md");
+    check(&["docs/operate/queues.md"]);
 }
 
 #[test]
 fn every_console_block_about_the_history_does_what_it_shows() {
-    check("docs/history.md");
+    check(&["docs/operate/history.md"]);
 }
 
-fn check(page: &str) {
-    let text = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(page)).unwrap();
-    let blocks = blocks(&text);
-    assert!(blocks.len() >= 3, "{page} shows how it is used");
+fn root() -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("../..")
+}
+
+/// Runs the `console` blocks of the pages, in order, on one grid.
+fn check(pages: &[&str]) {
+    let mut examples = Vec::new();
+    for page in pages {
+        let text = fs::read_to_string(root().join(page)).unwrap();
+        examples.extend(blocks(&text).into_iter().map(|block| (page, block)));
+    }
+    assert!(examples.len() >= 3, "{pages:?} have too few examples");
     // The test uses the default state, so that the context `dev` is found without any variable.
     let grid = Grid::start(Options { default_state: true, ..Options::default() });
     let millgrid = grid.bare_command().get_program().to_owned();
     let path = format!("{}:{}", Path::new(&millgrid).parent().unwrap().display(), std::env::var("PATH").unwrap());
     // All blocks share one shell: a later block may use what an earlier one left.
     let mut script = String::new();
-    for step in blocks.iter().flat_map(|block| &block.steps) {
+    for step in examples.iter().flat_map(|(_, block)| &block.steps) {
         script += &format!("{{ {}\n}} 2>&1\nprintf '\\n{MARK} %s\\n' $?\n", step.command);
     }
     let mut shell = e2e::bare("/bin/bash");
@@ -50,7 +61,7 @@ fn check(page: &str) {
     shell.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let output = Running::start(&mut shell).output();
     let mut rest = output.stdout.as_str();
-    for block in &blocks {
+    for (page, block) in &examples {
         for step in &block.steps {
             let what = format!("{page}, block at line {}: {}", block.line, step.command);
             let Some((found, after)) = rest.split_once(&format!("\n{MARK} ")) else {
@@ -64,7 +75,7 @@ fn check(page: &str) {
             assert!(matches(&expected, &found), "{what}\n--- expected\n{expected:#?}\n--- found\n{found:#?}");
         }
     }
-    // The README kills the leader; it is restarted, so that all three can be compared.
+    // The quickstart kills the leader; it is restarted, so that all three can be compared.
     for name in COORDINATORS {
         if grid.process(name)["pid"].is_null() {
             grid.dev("restart", &[name]).ok();
