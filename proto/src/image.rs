@@ -1,4 +1,4 @@
-//! References to OCI images, as `--image` takes them (`docs/images.md`).
+//! References to OCI images, as `--image` takes them (`docs/guide/images.md`).
 
 use std::fmt;
 

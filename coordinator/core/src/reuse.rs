@@ -1,4 +1,4 @@
-//! The validation of jobs that ask for `reuse`. Workers decide what is reused (`docs/reuse.md`).
+//! The validation of jobs that ask for `reuse`. Workers decide what is reused (`docs/guide/reuse.md`).
 
 use std::collections::BTreeMap;
 

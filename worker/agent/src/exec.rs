@@ -1,4 +1,4 @@
-//! Commands beside running tasks (`docs/exec.md`): whose they are, how many there may be, and for how long.
+//! Commands beside running tasks (`docs/guide/debugging.md`): whose they are, how many there may be, and for how long.
 //!
 //! A start only records the command; the next step runs it. A caller repeats a start whose answer was lost, perhaps to
 //! another agent or attempt, and no command has run by then.

@@ -1,4 +1,4 @@
-//! OCI images as the root file systems of tasks (`docs/images.md`).
+//! OCI images as the root file systems of tasks (`docs/guide/images.md`).
 //!
 //! A reference is resolved to a [`manifest`] at its [`source`]. Each [`layer`] is downloaded, verified and unpacked into the
 //! [`store`], and the image's [`root`] is assembled there of hard links. The keeper mounts it as the root of a sandbox, and

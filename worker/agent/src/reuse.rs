@@ -1,4 +1,5 @@
-//! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start (`docs/reuse.md`).
+//! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start
+//! (`docs/guide/reuse.md`).
 
 use std::sync::Arc;
 

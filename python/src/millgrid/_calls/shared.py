@@ -22,7 +22,7 @@ from . import pickles
 #: Smaller buffers travel with each call.
 SHARED_BYTES = 1 << 20
 #: A stored buffer isn't sent again for so long. A rule of the bucket that removes old objects must leave them for
-#: longer: `docs/3-data.md` advises a week.
+#: longer: `docs/python/data.md` asks for two days at least.
 KNOWN_SECONDS = 24 * 3600.0
 #: The pickle of a buffer that lies beside it, and that may be written to once it is unpickled.
 _BUFFER = pickle.dumps(pickle.PickleBuffer(bytearray()), 5, buffer_callback=lambda _: None)
