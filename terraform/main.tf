@@ -1,4 +1,4 @@
-# The shortest way to a grid: docs/aws.md goes it step by step. Whoever wants more writes a root of her own around modules/grid, as
+# The shortest way to a grid: docs/deploy/aws.md goes it step by step. Whoever wants more writes a root of her own around modules/grid, as
 # examples/ do.
 
 provider "aws" {

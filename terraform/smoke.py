@@ -1,6 +1,6 @@
 """Checks on a real account what the grid assumes of AWS and no emulator can confirm.
 
-It needs a grid as docs/aws.md deploys it, `millgrid` on the PATH with an admin's identity, AWS credentials that may use the
+It needs a grid as docs/deploy/aws.md deploys it, `millgrid` on the PATH with an admin's identity, AWS credentials that may use the
 pool's group, and a pool that is empty and that nobody else uses meanwhile. It starts two machines, one after the other.
 """
 

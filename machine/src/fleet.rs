@@ -1,4 +1,4 @@
-//! The fleet of pools with Auto Scaling groups: what coordinators call as their `fleet_command` (`docs/pools.md`).
+//! The fleet of pools with Auto Scaling groups: what coordinators call as their `fleet_command` (`docs/operate/autoscaling.md`).
 //!
 //! `start` launches one instance by the group's own template and names it; asked again for the same machine, AWS names the same
 //! instance. `stop` ends an instance and lowers the group's desired capacity by it, so that it isn't replaced. `list` names what

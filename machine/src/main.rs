@@ -1,6 +1,6 @@
 //! `millgrid-machine`: the EC2-specific work on a machine, so that workers and coordinators need not know EC2.
 //!
-//! [`prepare`] runs once at boot, before them; [`watch`] as long as the machine lives. `docs/machines.md` is for operators.
+//! [`prepare`] runs once at boot, before them; [`watch`] as long as the machine lives. `docs/deploy/ec2-machines.md` is for operators.
 
 #![deny(missing_docs)]
 

@@ -1,4 +1,4 @@
-"""`docs/aws.md` is followed: packer bakes the image against moto, and a grid boots from that image on an emulated AWS."""
+"""`docs/deploy/aws.md` is followed: packer bakes the image against moto, and a grid boots from that image on an emulated AWS."""
 
 from __future__ import annotations
 

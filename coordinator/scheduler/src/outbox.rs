@@ -1,4 +1,4 @@
-//! The outbox: ends of jobs and tasks that have not been sent to the outside yet (`docs/events.md`).
+//! The outbox: ends of jobs and tasks that have not been sent to the outside yet (`docs/operate/events.md`).
 //!
 //! An end enters with the entry that causes it and leaves with a later entry that confirms it as sent, so every leader
 //! continues where the last one stopped. Only numbers are kept: the sender reads the rest from the job, which is free to

@@ -1,4 +1,4 @@
-//! Sends the ends in the replicated outbox to Amazon EventBridge, and as spans to a collector (`docs/events.md`).
+//! Sends the ends in the replicated outbox to Amazon EventBridge, and as spans to a collector (`docs/operate/events.md`).
 //!
 //! The leader works in rounds, on a clone of the state and outside the core's thread. A round is confirmed to the core only
 //! when EventBridge has taken all of it, so a leader that dies causes repeats and no gap.

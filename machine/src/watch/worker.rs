@@ -1,4 +1,4 @@
-//! Drains a worker through its notice file (`docs/grid.md`), and checks whether it has finished.
+//! Drains a worker through its notice file (`docs/deploy/ec2-machines.md`), and checks whether it has finished.
 
 use std::{
     fs::{self, OpenOptions},

@@ -1,4 +1,4 @@
-"""An AWS Lambda function that submits a job and waits for it; docs/events.md says how to deploy it.
+"""An AWS Lambda function that submits a job and waits for it; docs/operate/events.md says how to deploy it.
 
     {"submit": {"command": ["echo", "hello"], "cpus": 2}, "request_id": "order-17", "wait_seconds": 60}
     {"job": 42}

@@ -66,7 +66,7 @@ variable "owner_folders" {
   type        = object({ read = optional(list(string), []), write = optional(list(string), []), kms_key_arns = optional(list(string), []) })
   default     = null
   description = <<-TEXT
-    Keeps the data of users apart (docs/access.md). Jobs then reach `jobs/{owner}/` in the grid's bucket and these folders, written as
+    Keeps the data of users apart (docs/deploy/authorization.md). Jobs then reach `jobs/{owner}/` in the grid's bucket and these folders, written as
     BUCKET/PREFIX/ with `{owner}` or `{queue}`, by credentials of their owner. `read` and `write` of pools no longer count. Null: all users
     share what a pool reaches.
   TEXT
@@ -147,7 +147,7 @@ variable "shared_files" {
 variable "event_bus_arn" {
   type        = string
   default     = null
-  description = "The bus of EventBridge that gets an event when a job ends (docs/events.md); null: none."
+  description = "The bus of EventBridge that gets an event when a job ends (docs/operate/events.md); null: none."
 
   validation {
     condition     = var.event_bus_arn == null || can(regex("^arn:[a-z-]+:events:[a-z0-9-]+:[0-9]{12}:event-bus/[A-Za-z0-9._/-]+$", var.event_bus_arn))
@@ -158,7 +158,7 @@ variable "event_bus_arn" {
 variable "traces" {
   type        = bool
   default     = false
-  description = "Whether X-Ray gets a trace of each job (docs/events.md). The image needs its CloudWatch agent for that."
+  description = "Whether X-Ray gets a trace of each job (docs/operate/events.md). The image needs its CloudWatch agent for that."
 }
 
 variable "alarms" {

@@ -5,7 +5,7 @@ locals {
   grid_alarms = {
     no-leader = {
       metric = "Leader", statistic = "Maximum", comparison = "LessThanThreshold", threshold = 1, minutes = 3
-      advice = "No coordinator leads, or none can publish its metrics. Run `millgrid doctor`, and see docs/operations.md."
+      advice = "No coordinator leads, or none can publish its metrics. Run `millgrid doctor`, and see docs/operate/troubleshooting.md."
     }
     oldest-waiting-task = {
       metric = "OldestWaitingTask", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.waiting_hours * 3600, minutes = 15
@@ -17,7 +17,7 @@ locals {
     }
     certificate-expiry = {
       metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3
-      advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operations.md."
+      advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operate/certificates.md."
     }
     pool-stuck = {
       metric = "PoolStuck", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.pool_stuck_minutes * 60, minutes = 1

@@ -40,7 +40,7 @@ resource "aws_sns_topic_subscription" "email" {
 
 resource "aws_cloudwatch_metric_alarm" "coordinator_lost" {
   alarm_name          = "${var.name}-coordinator-lost"
-  alarm_description   = "A coordinator hasn't been ready for ten minutes. The grid works on, and bears no second loss: see docs/operations.md."
+  alarm_description   = "A coordinator hasn't been ready for ten minutes. The grid works on, and bears no second loss: see docs/operate/coordinators.md."
   namespace           = local.healthy[0]
   metric_name         = local.healthy[1]
   dimensions          = { TargetGroup = local.healthy[3], LoadBalancer = local.healthy[5] }
@@ -56,7 +56,7 @@ resource "aws_cloudwatch_metric_alarm" "coordinator_lost" {
 
 resource "aws_cloudwatch_metric_alarm" "grid_down" {
   alarm_name          = "${var.name}-grid-down"
-  alarm_description   = "Most coordinators aren't ready: nothing is accepted and nothing is started. See docs/operations.md."
+  alarm_description   = "Most coordinators aren't ready: nothing is accepted and nothing is started. See docs/operate/backup.md."
   namespace           = local.healthy[0]
   metric_name         = local.healthy[1]
   dimensions          = { TargetGroup = local.healthy[3], LoadBalancer = local.healthy[5] }

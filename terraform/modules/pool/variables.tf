@@ -122,7 +122,7 @@ variable "tasks_use_role" {
 variable "sandbox" {
   type        = string
   default     = "auto"
-  description = "The sandbox of tasks (docs/sandbox.md): `auto`, where the machine allows it; `required`, no worker starts without it; or `off`."
+  description = "The sandbox of tasks (docs/deploy/sandbox.md): `auto`, where the machine allows it; `required`, no worker starts without it; or `off`."
 
   validation {
     condition     = contains(["auto", "required", "off"], var.sandbox)
@@ -144,7 +144,7 @@ variable "task_log_group" {
 variable "config" {
   type        = map(string)
   default     = {}
-  description = "More keys of `millgrid-worker`, as docs/grid.md has them: those whose value is a text."
+  description = "More keys of `millgrid-worker`, as docs/reference/configuration.md has them: those whose value is a text."
 
   validation {
     condition     = alltrue([for key in keys(var.config) : can(regex("^[a-z0-9_]+$", key))])

@@ -1,4 +1,4 @@
-//! A grid without `millgrid dev`, set up as `docs/grid.md` shows it: each program by itself, with what a test wants
+//! A grid without `millgrid dev`, set up as `docs/deploy/self-managed.md` shows it: each program by itself, with what a test wants
 //! around it.
 
 use std::{

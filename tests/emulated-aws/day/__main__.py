@@ -1,4 +1,4 @@
-"""A day of a grid on an emulated AWS: `cargo xtask day`. README.md beside this file says what is real in it."""
+"""A day of a grid on an emulated AWS: `cargo xtask day`. `tests/emulated-aws/README.md` says what is real in it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     what = parser.add_mutually_exclusive_group(required=True)
     what.add_argument("--tasks", type=int, help="play the day with so many")
-    what.add_argument("--guide", type=Path, metavar="ROOT", help="follow docs/aws.md, with the image that packer baked")
+    what.add_argument("--guide", type=Path, metavar="ROOT", help="follow docs/deploy/aws.md, with the image that packer baked")
     for name in ["programs", "bindings", "logs"]:
         parser.add_argument(f"--{name}", type=Path, required=True)
     parser.add_argument("--inside", type=Path, nargs=2, help=argparse.SUPPRESS)

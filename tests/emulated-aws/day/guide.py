@@ -1,4 +1,4 @@
-"""A newcomer follows `docs/aws.md` on the emulated account. `packer/tests` runs this with the image that it has baked."""
+"""A newcomer follows `docs/deploy/aws.md` on the emulated account. `packer/tests` runs this with the image that it has baked."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A reader's terminal, into which the blocks of `docs/aws.md` are typed as they are written."""
+"""A reader's terminal, into which the blocks of `docs/deploy/aws.md` are typed as they are written."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from pathlib import Path
 
 from shell import Failed
 
-GUIDE = Path(__file__).parents[3] / "docs/aws.md"
+GUIDE = Path(__file__).parents[3] / "docs/deploy/aws.md"
 BLOCKS: list[str] = re.findall(r"```sh\n(.*?)```", GUIDE.read_text(), re.S)
 
 

@@ -89,8 +89,8 @@ def test_the_example_can_be_planned(terraform: Terraform, name: str, tmp_path: P
 
 
 def keys_of(program: str) -> set[str]:
-    """The keys of a program's configuration, as docs/grid.md has them."""
-    text = (ROOT.parent / "docs/grid.md").read_text()
+    """The keys of a program's configuration, as docs/reference/configuration.md has them."""
+    text = (ROOT.parent / "docs/reference/configuration.md").read_text()
     _, _, table = text.partition(f"| key of `{program}` |")
     rows, _, _ = table.partition("\n\n")
     return set(re.findall(r"^\| `(\w+)` \|", rows, re.M))

@@ -1,4 +1,4 @@
-//! The sandbox of this worker's tasks: what the configuration asks for, and what the machine allows (`docs/sandbox.md`).
+//! The sandbox of this worker's tasks: what the configuration asks for, and what the machine allows (`docs/deploy/sandbox.md`).
 
 use std::{
     collections::BTreeMap,

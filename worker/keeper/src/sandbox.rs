@@ -1,4 +1,4 @@
-//! Sandboxes of tasks and fork servers (`docs/sandbox.md`).
+//! Sandboxes of tasks and fork servers (`docs/deploy/sandbox.md`).
 //!
 //! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Cell`],
 //! and holds one task after the other for as long as none leaves anything in it.

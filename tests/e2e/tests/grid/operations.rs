@@ -1,4 +1,4 @@
-//! The steps of `docs/operations.md` that `members.rs` and `backups.rs` don't take: all coordinators upgraded or replaced one
+//! The steps of `docs/operate/coordinators.md` that `members.rs` and `backups.rs` don't take: all coordinators upgraded or replaced one
 //! after the other, and a certificate that has expired.
 
 use std::fs;
