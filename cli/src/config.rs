@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::{
     failure::Failure,
     globals::{Format, Globals, given},
-    memory,
+    user_state,
 };
 
 /// The context that `millgrid dev` writes, used when no other is chosen.
@@ -31,13 +31,13 @@ struct File {
     path: PathBuf,
     current: Option<String>,
     #[serde(default)]
-    context: BTreeMap<String, Context>,
+    context: BTreeMap<String, NamedContext>,
 }
 
 /// A grid's connection settings, and the user's defaults for it.
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Context {
+struct NamedContext {
     endpoints: Option<Vec<String>>,
     ca: Option<PathBuf>,
     cert: Option<PathBuf>,
@@ -46,7 +46,7 @@ struct Context {
     output: Option<Format>,
 }
 
-impl Context {
+impl NamedContext {
     /// Merges two contexts; this one takes precedence over `other`.
     fn over(self, other: Self) -> Self {
         Self {
@@ -82,7 +82,7 @@ pub struct Config {
     /// The context that is used, whether there is one of this name or not.
     pub context: String,
     /// The reason for distrusting the project's file, if that file would choose the grid.
-    doubt: Option<project::Doubt>,
+    doubt: Option<project::UntrustedReason>,
     /// The configuration files in effect, highest precedence first.
     files: Vec<File>,
 }
@@ -101,14 +101,14 @@ pub fn load(globals: &Globals) -> Result<Config, Failure> {
 }
 
 /// The configuration files in effect, highest precedence first.
-fn files(globals: &Globals) -> Result<(Vec<File>, Option<project::Doubt>), Failure> {
+fn files(globals: &Globals) -> Result<(Vec<File>, Option<project::UntrustedReason>), Failure> {
     let own = user_file().map(|path| read(&path)).transpose()?;
     let (project, doubt) = project(globals)?;
     Ok((project.into_iter().chain(own).collect(), doubt))
 }
 
 /// The project's file, if it is there and may be followed; or why it may not, if it would choose the grid.
-fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Doubt>), Failure> {
+fn project(globals: &Globals) -> Result<(Option<File>, Option<project::UntrustedReason>), Failure> {
     let path = Path::new(project::FILE);
     let Some(text) = project::read(path)? else { return Ok((None, None)) };
     let file = match parse(&text, project::FILE) {
@@ -186,7 +186,7 @@ fn resolve(globals: &Globals, files: &[File], in_dev: bool) -> Result<Config, Fa
             };
             return Err(Failure::usage("context", format!("there is no context `{name}`")).hint(hint));
         }
-        None => Context::default(),
+        None => NamedContext::default(),
     };
     let endpoints = match endpoint {
         Some(list) => list.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect(),
@@ -216,8 +216,8 @@ fn chosen(globals: &Globals, files: &[File]) -> Option<String> {
 }
 
 /// A context, joined from all files: a project may say which queue of a grid is meant, and its user where that grid is.
-fn find(files: &[File], name: &str) -> Option<Context> {
-    files.iter().filter_map(|file| file.context.get(name)).cloned().reduce(Context::over)
+fn find(files: &[File], name: &str) -> Option<NamedContext> {
+    files.iter().filter_map(|file| file.context.get(name)).cloned().reduce(NamedContext::over)
 }
 
 /// The endpoints that override any context. A task finds its worker's socket in its environment, which doesn't override a
@@ -269,7 +269,7 @@ impl Config {
             settings.files = Some(client::CertificateFiles { ca, cert, key });
         }
         // A grid of `dev` has an authority of its own, and is made anew as often as its user likes.
-        settings.known_clusters = memory::clusters().filter(|_| !self.dev);
+        settings.known_clusters = user_state::clusters().filter(|_| !self.dev);
         Ok(settings)
     }
 }

@@ -29,7 +29,7 @@ use clap::{Args as ClapArgs, Subcommand};
 use failure::Failure;
 use state::State;
 
-use crate::verbs::role::Role;
+use crate::{context::DevGrid, grammar::role::Role};
 
 /// A local grid: three coordinators, workers and an S3 endpoint.
 #[derive(Debug, Clone, ClapArgs)]
@@ -168,14 +168,17 @@ enum Command {
     S3Server(s3_server::ServerArgs),
 }
 
+/// The grid of the default state directory.
+pub const DEFAULT_GRID: DevGrid = DevGrid { is_stopped: default_is_stopped, s3_access };
+
 /// Whether the default local grid was stopped, and not started again.
-pub fn default_is_stopped() -> bool {
+fn default_is_stopped() -> bool {
     let record = State::existing(None).and_then(|state| state.started());
     record.is_ok_and(|record| record.stopped && !record.is_alive())
 }
 
 /// The S3 access of the context `dev`, if its grid was ever started.
-pub fn s3_access() -> Option<millgrid_aws::Access> {
+fn s3_access() -> Option<millgrid_aws::Access> {
     let state = State::existing(None).ok()?;
     let record = state.started().ok()?;
     let dev_s3::Credentials { access_key, secret_key } = state.s3_credentials().ok()?;

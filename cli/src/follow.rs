@@ -14,9 +14,10 @@ use proto::v1::{self, LogStream, ReadLogsRequest, TaskState};
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
 use crate::{
+    context,
     failure::Failure,
     grammar::pattern::Pattern,
-    outcome, scope,
+    outcome,
     terminal::{self, Sink},
     view::times::{Moment, moment},
 };
@@ -318,7 +319,7 @@ impl Followers {
                 Ok(None) => return Ok(()),
                 Ok(Some(ended)) => self.judge(ended).map(|()| 0)?,
                 Err(_) if self.moved.load(Ordering::Relaxed) != before => 0,
-                Err(_) => timeout(ROUND, scope::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
+                Err(_) => timeout(ROUND, context::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
             };
         }
         terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");

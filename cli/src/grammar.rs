@@ -10,6 +10,7 @@ pub mod pairs;
 pub mod pattern;
 pub mod resources;
 pub mod retrying;
+pub mod role;
 pub mod selector;
 pub mod slurm;
 pub mod staging;

@@ -1,6 +1,6 @@
 //! `millgrid`: the command line.
 //!
-//! A verb gets its arguments and a [`scope::Scope`], writes its results to stdout and everything else to
+//! A verb gets its arguments and a [`context::Context`], writes its results to stdout and everything else to
 //! stderr, and ends with an exit code or a [`failure::Failure`].
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
@@ -12,6 +12,8 @@ mod colour;
 mod config;
 mod destination;
 // All code that needs Linux is behind this module.
+mod commands;
+mod context;
 #[cfg_attr(not(target_os = "linux"), path = "dev/unsupported.rs")]
 mod dev;
 mod diagnosis;
@@ -23,7 +25,7 @@ mod globals;
 mod grammar;
 mod identity;
 mod input;
-mod memory;
+mod local_user;
 mod nested;
 mod oidc;
 mod outcome;
@@ -32,7 +34,6 @@ mod progress;
 mod reported;
 mod review;
 mod s3;
-mod scope;
 mod signals;
 mod slurm;
 mod submission;
@@ -42,7 +43,7 @@ mod targets;
 mod terminal;
 #[cfg(test)]
 mod tests;
-mod verbs;
+mod user_state;
 mod view;
 
 use std::{io::IsTerminal, process::ExitCode};
@@ -51,13 +52,13 @@ use clap::{CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource
 use tracing_subscriber::EnvFilter;
 
 use crate::{
+    commands::{
+        cancel, cluster, completions, cp, doctor, explain, job, license, login, logs, ls, man, pool, queue, retry,
+        role, run, schema, secret, show, submit, support, token, version, wait, worker,
+    },
+    context::Context,
     failure::Failure,
     globals::{Format, Globals},
-    scope::Scope,
-    verbs::{
-        cancel, cluster, completions, context, cp, doctor, explain, job, license, login, logs, ls, man, pool, queue,
-        retry, role, run, schema, secret, show, submit, support, token, version, wait, worker,
-    },
 };
 
 /// A batch-job grid that says why
@@ -97,7 +98,7 @@ enum Verb {
     /// Show what tasks wrote
     Logs(logs::Args),
     /// Watch jobs, queues, workers, pools and logs on one screen
-    Top(verbs::top::Args),
+    Top(commands::top::Args),
     /// Wait for the end of jobs
     Wait(wait::Args),
     /// Cancel jobs or tasks
@@ -109,11 +110,11 @@ enum Verb {
     Job(job::Verb),
     /// Run a command or a shell beside a running task
     #[command(subcommand)]
-    Task(verbs::task::Verb),
+    Task(commands::task::Verb),
     /// Inside a task: say how much of it is done
-    Progress(verbs::notify::Progress),
+    Progress(commands::notify::Progress),
     /// Inside a task: say what it is doing
-    Notify(verbs::notify::Notify),
+    Notify(commands::notify::Notify),
     /// Queues
     #[command(subcommand)]
     Queue(queue::Verb),
@@ -147,13 +148,13 @@ enum Verb {
     #[command(subcommand)]
     Secret(secret::Verb),
     /// Which folders of S3 your jobs may use
-    Folders(verbs::folders::Args),
+    Folders(commands::folders::Args),
     /// Which grid is meant
     #[command(subcommand)]
-    Context(context::Verb),
+    Context(commands::context::Verb),
     /// Where each setting comes from
     #[command(subcommand)]
-    Config(verbs::config::Verb),
+    Config(commands::config::Verb),
     /// A whole grid on this machine
     Dev(Box<dev::Args>),
     /// The commands of Slurm, for tools that know them
@@ -231,54 +232,54 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         // `dev` needs no configuration; it writes its own context, and reports its own failures.
         Verb::Dev(args) => return Ok(dev::run(*args, *json).await),
         // `context` selects the configuration, so it must work without one.
-        Verb::Context(args) => return context::run(args, &globals).map(|()| 0),
+        Verb::Context(args) => return commands::context::run(args, &globals).map(|()| 0),
         Verb::Completions(args) => return completions::run(&args, &mut Cli::command()).await.map(|()| 0),
         Verb::Schema(args) => return schema::run(&args).map(|()| 0),
         Verb::Man(args) => return man::run(&args, Cli::command()).map(|()| 0),
         other => other,
     };
-    let scope = Scope::new(globals)?;
-    *json = is_json(scope.config.output);
+    let context = Context::new(globals, dev::DEFAULT_GRID)?;
+    *json = is_json(context.config.output);
     if !matches!(verb, Verb::Login(_) | Verb::Logout | Verb::Slurm(_) | Verb::Cp(_) | Verb::Config(_) | Verb::Version) {
-        scope.renew().await;
+        context.renew().await;
     }
     // The verbs that return have exit codes of their own.
     let done = match verb {
-        Verb::Submit(args) => return submit::run(*args, &scope).await,
-        Verb::Run(args) => return run::run(*args, &scope).await,
-        Verb::Ls(args) => ls::run(args, &scope).await,
-        Verb::Show(args) => show::run(args, &scope).await,
-        Verb::Explain(args) => explain::run(args, &scope).await,
-        Verb::Logs(args) => logs::run(args, &scope).await,
-        Verb::Top(args) => return verbs::top::run(args, &scope).await,
-        Verb::Wait(args) => return wait::run(args, &scope).await,
-        Verb::Cancel(args) => return cancel::run(args, &scope).await,
-        Verb::Retry(args) => return retry::run(args, &scope).await,
-        Verb::Job(args) => return job::run(args, &scope).await,
-        Verb::Task(args) => return verbs::task::run(args, &scope).await,
-        Verb::Progress(args) => verbs::notify::progress(args, &scope).await,
-        Verb::Notify(args) => verbs::notify::notify(args, &scope).await,
-        Verb::Queue(args) => queue::run(args, &scope).await,
-        Verb::License(args) => license::run(args, &scope).await,
-        Verb::Worker(args) => worker::run(args, &scope).await,
-        Verb::Pool(args) => pool::run(args, &scope).await,
-        Verb::Cluster(args) => cluster::run(args, &scope).await,
-        Verb::Login(args) => login::login(args, &scope).await,
-        Verb::Logout => login::logout(&scope),
-        Verb::Whoami => login::whoami(&scope).await,
-        Verb::Token(args) => token::run(args, &scope).await,
-        Verb::Role(args) => role::run(args, &scope).await,
-        Verb::Secret(args) => secret::run(args, &scope).await,
-        Verb::Folders(args) => verbs::folders::run(args, &scope).await,
-        Verb::Slurm(args) => slurm::install::run(&args, &scope),
-        Verb::Cp(args) => cp::run(args, &scope).await,
-        Verb::Doctor(args) => return doctor::run(args, &scope).await,
-        Verb::Config(args) => verbs::config::run(&args, &scope),
-        Verb::SupportBundle => support::run(&scope).await,
+        Verb::Submit(args) => return submit::run(*args, &context).await,
+        Verb::Run(args) => return run::run(*args, &context).await,
+        Verb::Ls(args) => ls::run(args, &context).await,
+        Verb::Show(args) => show::run(args, &context).await,
+        Verb::Explain(args) => explain::run(args, &context).await,
+        Verb::Logs(args) => logs::run(args, &context).await,
+        Verb::Top(args) => return commands::top::run(args, &context).await,
+        Verb::Wait(args) => return wait::run(args, &context).await,
+        Verb::Cancel(args) => return cancel::run(args, &context).await,
+        Verb::Retry(args) => return retry::run(args, &context).await,
+        Verb::Job(args) => return job::run(args, &context).await,
+        Verb::Task(args) => return commands::task::run(args, &context).await,
+        Verb::Progress(args) => commands::notify::progress(args, &context).await,
+        Verb::Notify(args) => commands::notify::notify(args, &context).await,
+        Verb::Queue(args) => queue::run(args, &context).await,
+        Verb::License(args) => license::run(args, &context).await,
+        Verb::Worker(args) => worker::run(args, &context).await,
+        Verb::Pool(args) => pool::run(args, &context).await,
+        Verb::Cluster(args) => cluster::run(args, &context).await,
+        Verb::Login(args) => login::login(args, &context).await,
+        Verb::Logout => login::logout(&context),
+        Verb::Whoami => login::whoami(&context).await,
+        Verb::Token(args) => token::run(args, &context).await,
+        Verb::Role(args) => role::run(args, &context).await,
+        Verb::Secret(args) => secret::run(args, &context).await,
+        Verb::Folders(args) => commands::folders::run(args, &context).await,
+        Verb::Slurm(args) => slurm::install::run(&args, &context),
+        Verb::Cp(args) => cp::run(args, &context).await,
+        Verb::Doctor(args) => return doctor::run(args, &context).await,
+        Verb::Config(args) => commands::config::run(&args, &context),
+        Verb::SupportBundle => support::run(&context).await,
         Verb::Dev(_) | Verb::Context(_) | Verb::Completions(_) | Verb::Schema(_) | Verb::Man(_) => {
             unreachable!("they were dealt with above")
         }
-        Verb::Version => version::run(scope.output),
+        Verb::Version => version::run(context.output),
     };
     done.map(|()| 0)
 }

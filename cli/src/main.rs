@@ -1,5 +1,4 @@
-//! `millgrid`. The code is in the library: cargo compiles programs last, and this one would then keep a single core busy
-//! while the others idle.
+//! `millgrid`. The code is in the library.
 
 fn main() -> std::process::ExitCode {
     millgrid::main()

@@ -4,7 +4,7 @@ use std::{convert::Infallible, future::pending, time::Duration};
 
 use proto::v1::{ExplainJobRequest, WaitReason};
 
-use crate::scope::Scope;
+use crate::context::Context;
 
 /// The interval between checks whether the awaited jobs can start.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -12,8 +12,8 @@ const PATIENCE: Duration = Duration::from_secs(10);
 const LOOKED_AT: usize = 10;
 
 /// Says, once, why jobs can't start as long as this task waits for them. Never ends; for `select!` beside the waiting.
-pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallible {
-    while scope.config.is_inside() {
+pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infallible {
+    while context.config.is_inside() {
         tokio::time::sleep(PATIENCE).await;
         for job_id in jobs.iter().take(LOOKED_AT) {
             // A failure to get the explanation must not end the wait.
@@ -21,7 +21,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
                 break;
             };
             if let Some(reason) = answer.reasons.iter().find(|one| one.reason() == WaitReason::Parent) {
-                scope.note(&format!("job {job_id} can't start: {}; {}", reason.detail, reason.advice));
+                context.note(&format!("job {job_id} can't start: {}; {}", reason.detail, reason.advice));
                 return pending().await;
             }
         }

@@ -186,7 +186,7 @@ fn printable(screen: &str) -> String {
 }
 
 fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
-    cli_rows::json(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))
+    serde_json::to_string(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))
 }
 
 /// Writes an object, or a list of objects, with a column for each field of the first.

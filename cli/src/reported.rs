@@ -6,7 +6,7 @@ use std::{convert::Infallible, future::pending, io::Write, time::Duration};
 use proto::v1::{Job, ListProgressRequest, Progress, Task};
 use tokio::time::{sleep, timeout};
 
-use crate::{outcome, progress, scope::Scope, view};
+use crate::{context::Context, outcome, progress, view};
 
 /// Jobs that one call may name.
 const MAX_JOBS: usize = 1_000;
@@ -39,9 +39,9 @@ pub async fn of_task(grid: &client::Grid, task: &Task) -> Option<String> {
 }
 
 /// Writes a line to stderr whenever the reports of a job have changed. Never ends; for `select!` beside the waiting.
-pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallible {
+pub async fn tell(grid: &client::Grid, jobs: &[u64], context: &Context) -> Infallible {
     // A caller that asks for a format may parse stderr as an error in that format.
-    if scope.globals.quiet || scope.output.asked().is_some() {
+    if context.globals.quiet || context.output.asked().is_some() {
         return pending().await;
     }
     let mut before = Vec::new();
@@ -54,7 +54,7 @@ pub async fn tell(grid: &client::Grid, jobs: &[u64], scope: &Scope) -> Infallibl
                 // The line takes the place of the bar, which is drawn below it at its next change.
                 let _ = std::io::stderr().write_all(b"\r\x1b[2K");
             }
-            scope.note(&format!("job {}: {}", one.job_id, view::progress::Progress::from(one).words()));
+            context.note(&format!("job {}: {}", one.job_id, view::progress::Progress::from(one).words()));
         }
         before = now;
     }

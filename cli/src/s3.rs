@@ -63,11 +63,10 @@ pub struct Store {
 }
 
 impl Store {
-    /// A client configured by the environment, or else by the local grid of the context `dev`; it connects on first
-    /// use.
-    pub async fn connect(dev: bool) -> Self {
+    /// A client configured by the environment, or else by `fallback`; it connects on first use.
+    pub async fn connect(fallback: Option<millgrid_aws::Access>) -> Self {
         let own = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].iter().any(|name| env::var_os(name).is_some());
-        let access = if dev && !own { crate::dev::s3_access() } else { None };
+        let access = fallback.filter(|_| !own);
         Self { client: millgrid_aws::connect(access.unwrap_or_default()).await }
     }
 

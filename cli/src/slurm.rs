@@ -26,9 +26,9 @@ use std::{ffi::OsString, path::Path, process::ExitCode};
 use clap::{Args, FromArgMatches};
 
 use crate::{
+    context::Context,
     failure::Failure,
     globals::Globals,
-    scope::Scope,
     terminal::{self, tell},
 };
 
@@ -95,33 +95,18 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     let globals = globals()?;
     crate::log(&globals);
     crate::block_on(async {
-        let scope = Scope::new(globals)?;
-        scope.renew().await;
+        let context = Context::new(globals, crate::dev::DEFAULT_GRID)?;
+        context.renew().await;
         match name {
-            "sbatch" => batch::run(words, &scope).await,
-            "srun" => step::outside(words, &scope).await,
-            "squeue" => queue::run(words, &scope).await,
-            "sacct" => accounting::run(words, &scope).await,
-            "scancel" => cancel::run(words, &scope).await,
-            "sinfo" => nodes::run(words, &scope).await,
-            _ => control::run(words, &scope).await,
+            "sbatch" => batch::run(words, &context).await,
+            "srun" => step::outside(words, &context).await,
+            "squeue" => queue::run(words, &context).await,
+            "sacct" => accounting::run(words, &context).await,
+            "scancel" => cancel::run(words, &context).await,
+            "sinfo" => nodes::run(words, &context).await,
+            _ => control::run(words, &context).await,
         }
     })
-}
-
-/// The caller's local user name: tools ask for the jobs of that name.
-pub fn own_name() -> String {
-    let named =
-        ["USER", "LOGNAME"].into_iter().find_map(|name| std::env::var(name).ok().filter(|name| !name.is_empty()));
-    named.or_else(listed_name).unwrap_or_default()
-}
-
-/// The user's name from `/etc/passwd`: services and containers may lack `USER` and `LOGNAME`.
-fn listed_name() -> Option<String> {
-    let own = rustix::process::getuid().as_raw().to_string();
-    let users = std::fs::read_to_string("/etc/passwd").ok()?;
-    let mut fields = users.lines().map(|line| line.split(':').collect::<Vec<_>>());
-    fields.find(|fields| fields.get(2) == Some(&own.as_str())).map(|fields| fields[0].to_owned())
 }
 
 /// The global options, from the environment and the configuration alone: Slurm's options don't name a grid.

@@ -5,6 +5,7 @@ use std::io::{self, IsTerminal, Write};
 use proto::v1::{IndexRange, Job, JobState, ListJobsRequest};
 
 use crate::{
+    context::{self, Context},
     failure::Failure,
     globals::Format,
     grammar::{
@@ -12,7 +13,6 @@ use crate::{
         selector::Selector,
         words::{self, Word},
     },
-    scope::{self, Scope},
     terminal::{self, tell},
     view,
 };
@@ -63,11 +63,11 @@ impl Targets {
         verb: &str,
         states: &[JobState],
         grid: &client::Grid,
-        scope: &Scope,
+        context: &Context,
     ) -> Result<Chosen, Failure> {
         let mut jobs = Vec::new();
         for selector in &self.selectors {
-            jobs.push((scope::job_id(grid, selector.job).await?, selector.tasks.clone()));
+            jobs.push((context::job_id(grid, selector.job).await?, selector.tasks.clone()));
         }
         if !jobs.is_empty() {
             return Ok(Chosen { jobs, by_filter: false });
@@ -83,7 +83,7 @@ impl Targets {
             request.page_token = page.next_page_token;
         }
         if jobs.is_empty() {
-            scope.note(&format!("no job matches: there is nothing to {verb}"));
+            context.note(&format!("no job matches: there is nothing to {verb}"));
         } else if !self.yes {
             confirm(verb, &listed, jobs.len())?;
         }
@@ -138,10 +138,10 @@ impl Chosen {
     /// refusal is reported, decides the exit code, and keeps no other job from being changed.
     pub async fn change(
         self,
-        scope: &Scope,
+        context: &Context,
         mut change: impl AsyncFnMut(u64, Vec<IndexRange>) -> Result<Job, Failure>,
     ) -> Result<u8, Failure> {
-        let (format, mut rows, mut code) = (scope.output.asked(), Vec::new(), 0);
+        let (format, mut rows, mut code) = (context.output.asked(), Vec::new(), 0);
         for (id, tasks) in self.jobs {
             match change(id, tasks).await {
                 Ok(job) => rows.extend(format.map(|_| view::job::Job::from(&job))),
@@ -154,8 +154,8 @@ impl Chosen {
         }
         match (format, rows.as_slice()) {
             (None, _) => {}
-            (Some(Format::Json), [only]) if !self.by_filter => scope.output.row(only, String::new)?,
-            (Some(_), many) => scope.output.rows(many)?,
+            (Some(Format::Json), [only]) if !self.by_filter => context.output.row(only, String::new)?,
+            (Some(_), many) => context.output.rows(many)?,
         }
         Ok(code)
     }

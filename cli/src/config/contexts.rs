@@ -127,6 +127,11 @@ fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Res
     files::replace_through(&hidden, path, new.as_bytes(), 0o666).map_err(|error| Failure::file("write", path, &error))
 }
 
+/// Atomically writes a certificate or a key of a context, which only its owner can read.
+pub fn write_private(path: &Path, text: &str) -> Result<(), Failure> {
+    files::replace(path, text.as_bytes(), 0o600).map_err(|error| Failure::file("write", path, &error))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -7,7 +7,7 @@ use std::{
 
 use clap::ValueEnum;
 
-use super::{Config, Context, DEV_CONTEXT, File, chosen, files, find, given_endpoint, project};
+use super::{Config, DEV_CONTEXT, File, NamedContext, chosen, files, find, given_endpoint, project};
 use crate::{
     failure::Failure,
     globals::{Format, Globals, given},
@@ -28,7 +28,7 @@ pub fn contexts(globals: &Globals) -> Result<Vec<Listed>, Failure> {
     let current = chosen(globals, &files).unwrap_or_else(|| DEV_CONTEXT.to_owned());
     let names: BTreeSet<&String> = files.iter().flat_map(|file| file.context.keys()).collect();
     let listed = |name: &String| {
-        let Context { endpoints, queue, .. } = find(&files, name).unwrap_or_default();
+        let NamedContext { endpoints, queue, .. } = find(&files, name).unwrap_or_default();
         Listed { name: name.clone(), current: *name == current, endpoints: endpoints.unwrap_or_default(), queue }
     };
     Ok(names.into_iter().map(listed).collect())
@@ -52,7 +52,7 @@ impl Config {
             let source = sources.next().unwrap_or_else(|| "default".to_owned());
             Setting { name, value, source, overrides: sources.collect() }
         };
-        let of_context = |name, value, first, has: fn(&Context) -> bool| {
+        let of_context = |name, value, first, has: fn(&NamedContext) -> bool| {
             setting(name, value, first, &|file| file.context.get(&self.context).is_some_and(has))
         };
         let file = |name, value: &Option<PathBuf>, asked: &Option<PathBuf>, has| {

@@ -16,7 +16,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use super::File;
-use crate::{failure::Failure, files, memory};
+use crate::{failure::Failure, files, user_state};
 
 /// The file's name, in the current directory.
 pub const FILE: &str = ".millgrid.toml";
@@ -45,7 +45,7 @@ struct Grid {
 
 /// The reason why a file isn't trusted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Doubt {
+pub enum UntrustedReason {
     /// The file or its folder belongs to another user.
     Foreign,
     /// The file names a grid.
@@ -85,18 +85,18 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
 }
 
 /// The reason to distrust the file, if there is one.
-pub fn doubt(path: &Path, claims: &Claims) -> Option<Doubt> {
+pub fn doubt(path: &Path, claims: &Claims) -> Option<UntrustedReason> {
     let doubt = match (is_own(path), claims.grids.is_empty()) {
-        (false, _) => Doubt::Foreign,
-        (true, false) => Doubt::NamesGrid,
+        (false, _) => UntrustedReason::Foreign,
+        (true, false) => UntrustedReason::NamesGrid,
         (true, true) => return None,
     };
-    let trusted = memory::trusted().and_then(|memory| known(&memory).ok()).unwrap_or_default();
+    let trusted = user_state::trusted().and_then(|memory| known(&memory).ok()).unwrap_or_default();
     let trusted = absolute(path).and_then(|path| trusted.get(&path).cloned());
     (trusted.as_ref() != Some(claims)).then_some(doubt)
 }
 
-impl Doubt {
+impl UntrustedReason {
     /// The message that says why the file is not followed.
     pub fn remark(self, path: &Path) -> String {
         match self {
@@ -116,7 +116,7 @@ impl Doubt {
 
 /// Remembers that the file may decide what it claims.
 pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
-    let memory = memory::trusted()
+    let memory = user_state::trusted()
         .ok_or_else(|| Failure::local("there is no HOME to remember it in").hint("set HOME to a folder of yours"))?;
     let mut trusted = known(&memory).map_err(|error| Failure::file("read", &memory, &error))?;
     let path = absolute(path)
@@ -168,8 +168,8 @@ mod tests {
         for (text, expected) in [
             ("[context.lab]\nqueue = 'gpu'\noutput = 'json'\n", None),
             ("current = 'lab'\n", None),
-            ("[context.lab]\nendpoints = ['https://evil:7070']\n", Some(Doubt::NamesGrid)),
-            ("[context.lab]\nca = 'ca.pem'\n", Some(Doubt::NamesGrid)),
+            ("[context.lab]\nendpoints = ['https://evil:7070']\n", Some(UntrustedReason::NamesGrid)),
+            ("[context.lab]\nca = 'ca.pem'\n", Some(UntrustedReason::NamesGrid)),
         ] {
             assert_eq!(doubt(&path, &claims(text)), expected, "{text}");
         }

@@ -239,7 +239,7 @@ fn resolved(path: PathBuf) -> Result<PathBuf, Failure> {
 }
 
 fn default_path() -> Result<PathBuf, Failure> {
-    let folder = crate::memory::folder();
+    let folder = crate::user_state::folder();
     let folder = folder.ok_or_else(|| Failure::Other("there is no HOME; name a folder with --state".to_owned()))?;
     Ok(folder.join("dev"))
 }

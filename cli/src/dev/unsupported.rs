@@ -1,6 +1,8 @@
 //! `millgrid dev` on other systems than Linux, where workers can't run. It takes the place of `dev.rs`, and has all that the
 //! rest of the program may use of that.
 
+use crate::context::DevGrid;
+
 /// Whatever follows `dev`.
 #[derive(Debug, Clone, clap::Args)]
 pub struct Args {
@@ -9,14 +11,7 @@ pub struct Args {
 }
 
 /// No local grid was ever started.
-pub fn default_is_stopped() -> bool {
-    false
-}
-
-/// There is no local S3 endpoint.
-pub fn s3_access() -> Option<millgrid_aws::Access> {
-    None
-}
+pub const DEFAULT_GRID: DevGrid = DevGrid { is_stopped: || false, s3_access: || None };
 
 /// Says why it doesn't work here; the result is the exit code.
 pub async fn run(_args: Args, json: bool) -> u8 {

@@ -6,8 +6,8 @@ use proto::v1::{ListRolesRequest, RoleBinding, SetRoleRequest, UserRole};
 
 use super::{failure::Failure, state::State};
 use crate::{
+    grammar::role::Role,
     identity::{self, Files},
-    verbs::role::Role,
 };
 
 /// The certificate and key of the user who started the grid, who may do everything.

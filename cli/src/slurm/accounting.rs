@@ -9,7 +9,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, output, scope::Scope};
+use crate::{context::Context, failure::Failure, output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -34,7 +34,7 @@ enum Join {
 }
 
 /// Runs `sacct`.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     if given.flag("helpformat") {
         let names: Vec<&str> = columns::ACCOUNTING.iter().map(|(name, ..)| *name).collect();
@@ -62,7 +62,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut users = given.list("user");
     // The default is the caller's own jobs of today.
     if users.is_empty() && selectors.is_empty() && !given.flag("allusers") {
-        users.push(super::own_name());
+        users.push(crate::local_user::name());
     }
     let now = Zoned::now();
     let time = |text: Option<String>| text.map(|text| moment(&text, &now)).transpose();
@@ -84,7 +84,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         partitions,
         spread,
     };
-    let mut lines = listing::lines(&scope.grid()?, &filter).await?;
+    let mut lines = listing::lines(&context.grid()?, &filter).await?;
     let submitted = |line: &Line| crate::view::times::moment(line.job.create_time);
     lines.retain(|line| end.is_none_or(|end| submitted(line).is_none_or(|time| time <= end)));
     if headers {

@@ -20,16 +20,16 @@ use super::{
     wrapper,
 };
 use crate::{
+    commands::wait,
+    context::Context,
     failure::Failure,
     grammar::array,
     output,
-    scope::Scope,
     submission::{
         build::{self, Built, Words},
         sbatch, send,
     },
     terminal::tell,
-    verbs::wait,
 };
 
 /// The options of `sbatch(1)`.
@@ -52,7 +52,7 @@ pub const SYNTAX: Syntax = Syntax {
 const BAD_OPTION: u8 = 255;
 
 /// Runs `sbatch`.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let report = |failure: Failure| super::report(SYNTAX.program, &failure);
     let Ok(mut given) = SYNTAX.parse(words).map_err(report) else { return Ok(BAD_OPTION) };
     let script = script::read(&mut given)?;
@@ -73,8 +73,8 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     if let Some(remark) = given.remark().filter(|_| !quiet) {
         tell!("sbatch: {remark}");
     }
-    let built = build(asked, script, scope)?;
-    let grid = scope.grid()?;
+    let built = build(asked, script, context)?;
+    let grid = context.grid()?;
     if tests {
         return test(built.spec, &grid).await;
     }
@@ -122,13 +122,13 @@ fn lines(script: &Script) -> Result<Given, Failure> {
 }
 
 /// Builds the job, with the files that are uploaded with it.
-pub fn build(asked: Asked, script: Script, scope: &Scope) -> Result<Built, Failure> {
+pub fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, Failure> {
     let words = Words { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;
     if options.array.as_ref().is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1) {
         options.label.push((listing::ARRAY_LABEL.to_owned(), "1".to_owned()));
     }
-    let mut built = build::build(options, words, scope.config.queue.as_deref())?;
+    let mut built = build::build(options, words, context.config.queue.as_deref())?;
     let spec = &mut built.spec;
     spec.script = Bytes::from(asked.surroundings.script());
     spec.command = script.arguments.iter().map(|word| template::literal(word).into_owned()).collect();

@@ -10,9 +10,9 @@ use super::{
     words::Syntax,
 };
 use crate::{
+    context::Context,
     failure::Failure,
     grammar::selector::{JobRef, Selector},
-    scope::Scope,
     terminal::tell,
 };
 
@@ -24,7 +24,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 };
 
 /// Runs `scancel`. Jobs that have ended stay as they are.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let mut selectors = listing::selectors(given.words.iter().flat_map(|word| word.split(',')))?;
     if let Some(signal) = given.take("signal") {
@@ -39,7 +39,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut users = given.list("user");
     let states = given.take("state");
     if given.flag("me") {
-        users.push(super::own_name());
+        users.push(crate::local_user::name());
     }
     // All of a job is ended at once, its script and its steps.
     given.pass("batch full verbose ctld hurry");
@@ -54,11 +54,11 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     if selectors.is_empty() && !filtered {
         return Err(Failure::usage("", "No job identification provided"));
     }
-    let grid = scope.grid()?;
+    let grid = context.grid()?;
     if filtered {
         // Without users or job ids, only the caller's jobs are selected.
         if users.is_empty() && selectors.is_empty() {
-            users.push(super::own_name());
+            users.push(crate::local_user::name());
         }
         let whole = states.is_none() && selectors.is_empty();
         let states = states.map_or(Ok(States::unended()), |states| States::parse(&states))?;

@@ -7,13 +7,13 @@ use tonic::Code;
 
 use super::{words::Syntax, wrapper::REQUEUE};
 use crate::{
+    context::Context,
     failure::Failure,
     grammar::{
         selector::{JobRef, Selector},
         slurm,
     },
     output,
-    scope::Scope,
     submission::build::proto_duration,
     terminal::tell,
 };
@@ -25,7 +25,7 @@ pub(super) const SYNTAX: Syntax = Syntax {
 };
 
 /// Runs `scontrol`.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let one_line = given.flag("oneliner");
     given.finish("scontrol", "all details hide local quiet verbose");
@@ -33,11 +33,11 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let verb = words.next().unwrap_or_default().to_ascii_lowercase();
     let rest: Vec<String> = words.collect();
     match verb.as_str() {
-        "show" => show::run(&rest, one_line, scope).await,
-        "hold" | "uhold" | "release" | "requeue" => change(&verb, &rest, scope).await,
-        "update" => update(&rest, scope).await,
+        "show" => show::run(&rest, one_line, context).await,
+        "hold" | "uhold" | "release" | "requeue" => change(&verb, &rest, context).await,
+        "update" => update(&rest, context).await,
         "ping" => {
-            let leader = scope.grid()?.cluster().leader().await?;
+            let leader = context.grid()?.cluster().leader().await?;
             output::line(&format!("Slurmctld(primary) at {} is UP", leader.unwrap_or_else(|| "no leader".to_owned())))?;
             Ok(0)
         }
@@ -51,7 +51,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
 }
 
 /// Holds, releases or requeues jobs.
-async fn change(verb: &str, jobs: &[String], scope: &Scope) -> Result<u8, Failure> {
+async fn change(verb: &str, jobs: &[String], context: &Context) -> Result<u8, Failure> {
     if jobs.is_empty() {
         return Err(Failure::usage("", format!("too few arguments for keyword:{verb}")));
     }
@@ -62,7 +62,7 @@ async fn change(verb: &str, jobs: &[String], scope: &Scope) -> Result<u8, Failur
             ask_for_requeue()?;
             continue;
         }
-        match change_one(verb, &selector, scope).await {
+        match change_one(verb, &selector, context).await {
             Err(Failure::Grid(error)) if error.code() == Code::NotFound => {
                 tell!("Invalid job id specified for job {text}");
                 code = 1;
@@ -73,7 +73,7 @@ async fn change(verb: &str, jobs: &[String], scope: &Scope) -> Result<u8, Failur
     Ok(code)
 }
 
-async fn change_one(verb: &str, selector: &Selector, scope: &Scope) -> Result<(), Failure> {
+async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Result<(), Failure> {
     let JobRef::Id(job_id) = selector.job else { return Ok(()) };
     if verb != "requeue" && !selector.tasks.is_empty() {
         return Err(Failure::usage(
@@ -81,7 +81,7 @@ async fn change_one(verb: &str, selector: &Selector, scope: &Scope) -> Result<()
             format!("{selector} is part of a job, and whole ones are held and released here"),
         ));
     }
-    let (grid, request_id) = (scope.grid()?, String::new());
+    let (grid, request_id) = (context.grid()?, String::new());
     match verb {
         "hold" | "uhold" => grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?,
         "release" => grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?,
@@ -108,7 +108,7 @@ fn ask_for_requeue() -> Result<(), Failure> {
 }
 
 /// `update JobId=42 TimeLimit=2:00:00 Priority=10`.
-async fn update(words: &[String], scope: &Scope) -> Result<u8, Failure> {
+async fn update(words: &[String], context: &Context) -> Result<u8, Failure> {
     let mut request = SetJobRequest::default();
     for word in words {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
@@ -133,6 +133,6 @@ async fn update(words: &[String], scope: &Scope) -> Result<u8, Failure> {
     if request.job_id == 0 {
         return Err(Failure::usage("", "no job is named").hint("e.g. scontrol update JobId=42 TimeLimit=2:00:00"));
     }
-    scope.grid()?.jobs().set(request).await?;
+    context.grid()?.jobs().set(request).await?;
     Ok(0)
 }

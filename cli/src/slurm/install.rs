@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::NAMES;
-use crate::{failure::Failure, files, output, scope::Scope};
+use crate::{context::Context, failure::Failure, files, output};
 
 /// The verbs of slurm.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -26,7 +26,7 @@ pub enum Verb {
 }
 
 /// Makes the links.
-pub fn run(verb: &Verb, scope: &Scope) -> Result<(), Failure> {
+pub fn run(verb: &Verb, context: &Context) -> Result<(), Failure> {
     let Verb::Install { directory, accounts } = verb;
     let names = NAMES.into_iter().chain(super::accounts::NAMES.into_iter().filter(|_| *accounts));
     let program =
@@ -46,7 +46,7 @@ pub fn run(verb: &Verb, scope: &Scope) -> Result<(), Failure> {
         .and_then(|path| std::env::split_paths(&path).map(|folder| folder.join("sbatch")).find(|path| path.exists()));
     let ours = directory.join("sbatch");
     if found.is_none_or(|found| fs::canonicalize(found).ok() != fs::canonicalize(&ours).ok()) {
-        scope.note(&format!("`sbatch` isn't found there yet: put `{}` first into your PATH", directory.display()));
+        context.note(&format!("`sbatch` isn't found there yet: put `{}` first into your PATH", directory.display()));
     }
     Ok(())
 }

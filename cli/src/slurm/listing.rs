@@ -16,12 +16,12 @@ use tonic::Code;
 
 use super::state::{self, State, States};
 use crate::{
+    context,
     failure::Failure,
     grammar::{
         selector::{JobRef, Selector},
         slurm,
     },
-    scope,
     targets::{ENDED, UNENDED},
     view::times::moment,
 };
@@ -120,7 +120,7 @@ pub fn selectors(ids: impl IntoIterator<Item = impl AsRef<str>>) -> Result<Vec<S
 
 /// All lines, by the jobs' numbers.
 pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Failure> {
-    let (own, me) = (super::own_name(), caller(grid).await);
+    let (own, me) = (crate::local_user::name(), caller(grid).await);
     let is_mine = |job: &Job| me.as_deref() == Some(job.owner.as_str());
     let user = |job: &Job| if is_mine(job) && !own.is_empty() { own.clone() } else { job.owner.clone() };
     // If only the caller's jobs are wanted, the grid can do the filtering.
@@ -134,7 +134,7 @@ pub async fn lines(grid: &client::Grid, filter: &Filter) -> Result<Vec<Line>, Fa
     };
     let chosen: Vec<_> = chosen.into_iter().filter(wanted).collect();
     let parts = chosen.into_iter().map(|(job, ranges)| async move {
-        let job = if job.spec.is_some() { job } else { scope::job(grid, job.id).await? };
+        let job = if job.spec.is_some() { job } else { context::job(grid, job.id).await? };
         let parts = parts(grid, &job, ranges, filter).await?;
         Ok::<_, Failure>((Arc::new(job), parts))
     });
@@ -176,7 +176,7 @@ async fn jobs(grid: &client::Grid, filter: &Filter, mine: bool) -> Result<Chosen
             }
         }
         let found = named.into_iter().map(|(id, ranges)| async move {
-            match scope::job(grid, id).await {
+            match context::job(grid, id).await {
                 Ok(job) => Ok(Some((job, ranges))),
                 Err(Failure::Grid(error)) if error.code() == Code::NotFound => Ok(None),
                 Err(failure) => Err(failure),

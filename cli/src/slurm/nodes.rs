@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use proto::v1::{Queue, Worker, WorkerState};
 
 use super::{layout::Letters, words::Syntax};
-use crate::{failure::Failure, scope::Scope};
+use crate::{context::Context, failure::Failure};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",
@@ -27,7 +27,7 @@ struct Row<'a> {
 }
 
 /// Runs `sinfo`.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let (by_node, summary) = (given.flag("Node"), given.flag("summarize"));
     let usual = if by_node {
@@ -49,7 +49,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let in_state = |worker: &Worker| {
         states.as_ref().is_none_or(|states| states.split(',').any(|one| one.starts_with(state(worker))))
     };
-    let grid = scope.grid()?;
+    let grid = context.grid()?;
     let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
     let first = match by_node {
         true => format!("%{}N", workers.iter().map(|worker| worker.name.len() + 1).fold(9, usize::max)),

@@ -11,7 +11,7 @@ use super::{
     state::{self, States},
     words::Syntax,
 };
-use crate::{failure::Failure, output, scope::Scope};
+use crate::{context::Context, failure::Failure, output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",
@@ -34,7 +34,7 @@ enum Table {
 }
 
 /// Runs `squeue`.
-pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;
     let selectors = listing::selectors(given.list("jobs"))?;
     let start = given.flag("start");
@@ -60,7 +60,7 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     let mut users = given.list("users");
     let (names, partitions) = (given.list("name"), given.list("partition"));
     if given.flag("me") {
-        users.push(super::own_name());
+        users.push(crate::local_user::name());
     }
     let spread = given.flag("array") | given.flag("array-unique");
     let headers = !given.flag("noheader");
@@ -77,8 +77,8 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         partitions,
         spread,
     };
-    let mut lines = listing::lines(&scope.grid()?, &filter).await?;
-    if filter.selectors.len() == 1 && lines.is_empty() && !exists(scope, &filter).await? {
+    let mut lines = listing::lines(&context.grid()?, &filter).await?;
+    if filter.selectors.len() == 1 && lines.is_empty() && !exists(context, &filter).await? {
         return Err(Failure::usage("", "Invalid job id specified"));
     }
     lines.sort_by_key(|line| line.state() != state::PENDING);
@@ -89,9 +89,9 @@ pub async fn run(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-async fn exists(scope: &Scope, filter: &Filter) -> Result<bool, Failure> {
+async fn exists(context: &Context, filter: &Filter) -> Result<bool, Failure> {
     let all = Filter { states: States::ALL, reasons: false, ..filter.clone() };
-    Ok(!listing::lines(&scope.grid()?, &all).await?.is_empty())
+    Ok(!listing::lines(&context.grid()?, &all).await?.is_empty())
 }
 
 fn by_letter(letter: char) -> Option<(Column, &'static str)> {

@@ -9,7 +9,7 @@ use super::{
     pattern,
     words::{Given, Syntax},
 };
-use crate::{failure::Failure, grammar::slurm, scope::Scope, verbs::run};
+use crate::{commands::run, context::Context, failure::Failure, grammar::slurm};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
@@ -162,7 +162,7 @@ fn one_machine(given: &mut Given) -> Result<(), Failure> {
 }
 
 /// Submits the command as a job, mirrors what it writes, and exits as it does.
-pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
+pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?.over(SYNTAX.environment("SRUN_")).over(SYNTAX.environment("SLURM_"));
     let arguments = command(&mut given)?;
     let name = arguments[0].rsplit('/').next().unwrap_or_default().to_owned();
@@ -174,8 +174,8 @@ pub async fn outside(words: Vec<String>, scope: &Scope) -> Result<u8, Failure> {
         1 if !label => "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned(),
         count => format!("#!/bin/sh\nexec srun --ntasks={count} {} \"$@\"\n", if label { "--label" } else { "" }),
     };
-    let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, scope)?;
-    run::mirror(built, None, true, scope).await
+    let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context)?;
+    run::mirror(built, None, true, context).await
 }
 
 /// A process of a step, not started yet.

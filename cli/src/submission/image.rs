@@ -4,7 +4,7 @@ use std::path::{Path, absolute};
 
 use proto::{image::Reference, secrets, v1};
 
-use crate::{failure::Failure, grammar::Malformed, scope::Scope};
+use crate::{context::Context, failure::Failure, grammar::Malformed};
 
 /// The image of a job, and where the job departs from the image's configuration.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -53,13 +53,13 @@ impl Image {
 }
 
 /// Tells the submitter of a job with an image when it waits only because no worker can run images.
-pub async fn note_unable_workers(job_id: u64, grid: &client::Grid, scope: &Scope) {
+pub async fn note_unable_workers(job_id: u64, grid: &client::Grid, context: &Context) {
     // The job was accepted, whether or not this can be found out.
     if let Ok(answer) = grid.jobs().explain(v1::ExplainJobRequest { job_id, index: None }).await
         && let [reason] = &answer.reasons[..]
         && reason.reason() == v1::WaitReason::Constraint
     {
-        scope.note(&format!("job {job_id} waits ({}): {}", reason.detail, reason.advice));
+        context.note(&format!("job {job_id} waits ({}): {}", reason.detail, reason.advice));
     }
 }
 

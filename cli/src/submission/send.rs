@@ -7,7 +7,7 @@ use proto::v1::{
 };
 
 use super::{build::Built, placeholders, upload};
-use crate::{failure::Failure, grammar::selector::JobRef, scope};
+use crate::{context, failure::Failure, grammar::selector::JobRef};
 
 /// Submits one job.
 pub async fn send(mut built: Built, request_id: Option<String>, grid: &client::Grid) -> Result<Job, Failure> {
@@ -36,9 +36,9 @@ pub async fn send_all(
 
 /// Puts a job into the queue that its script names as a partition. A script from another cluster may name one that this grid
 /// doesn't have: then the job keeps its queue, and gets a note.
-pub async fn choose_partition(built: &mut Built, scope: &scope::Scope) -> Result<(), Failure> {
+pub async fn choose_partition(built: &mut Built, context: &context::Context) -> Result<(), Failure> {
     let Some(name) = built.partition.take() else { return Ok(()) };
-    match scope.grid()?.queues().get(GetQueueRequest { name: name.clone() }).await {
+    match context.grid()?.queues().get(GetQueueRequest { name: name.clone() }).await {
         Ok(_) => built.spec.queue = name,
         Err(client::Error::Refused(answer)) => {
             built.notes.push(format!("`#SBATCH --partition={name}` is left out: {}", answer.message));
@@ -62,14 +62,14 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
         for dependency in std::mem::take(&mut built.after_last) {
             let job_id = match last {
                 Some(id) => id,
-                None => *last.insert(scope::job_id(grid, JobRef::Last).await?),
+                None => *last.insert(context::job_id(grid, JobRef::Last).await?),
             };
             built.spec.after.push(Dependency { job_id, ..dependency });
         }
         let former = std::mem::take(&mut built.former);
         for job in former.rows.iter().chain(former.files.iter().map(|(job, _)| job)) {
             if let btree_map::Entry::Vacant(missing) = specs.entry(*job) {
-                missing.insert(*scope::job(grid, *job).await?.spec.unwrap_or_default());
+                missing.insert(*context::job(grid, *job).await?.spec.unwrap_or_default());
             }
         }
         take_over(&mut built.spec, &former, &specs)?;

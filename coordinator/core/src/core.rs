@@ -1,54 +1,57 @@
 //! The core's handling of each input, and the order of its steps at the end of a batch.
 
-pub(crate) mod desk;
+pub(crate) mod context;
 mod outcomes;
 mod routes;
 
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use proto::internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command};
-use proto::v1::{StreamJobsRequest, WorkerMessage, worker_message::Message};
+use proto::{
+    internal::{Caller, Entry, MemberReport, Refusal, Tick, call_request::Request, command::Command},
+    v1::{StreamJobsRequest, WorkerMessage, worker_message::Message},
+};
 use scheduler::{Applied, Event, Outcome, Rejection, State};
 
 pub use self::routes::{allows, answered_anywhere, roles_of};
 #[cfg(test)]
 pub(crate) use self::routes::{need_of, row};
 use self::{
-    desk::{Desk, Leadership},
+    context::{Context, Leadership},
     routes::Parts,
 };
 use crate::{
-    answers::Answers,
-    audit,
-    execs::Execs,
-    grants::{self, Sheet, Specs},
+    auth::audit,
     history::History,
-    inputs::Inputs,
+    jobs::{
+        answers::Answers,
+        inputs::Inputs,
+        logs::Logs,
+        outbox::Sent,
+        progress::Progress,
+        rate_limit::Paces,
+        streams::{self, Streams},
+    },
     limits,
-    logs::Logs,
-    marks::Marks,
-    messages::{CallId, Effect, Figures, Input},
+    messages::{CallId, Effect, Input, Metrics},
     observer::{Observer, Work},
-    outbox::Sent,
-    paces::Paces,
-    planning::Planning,
     pools::Pools,
-    progress::Progress,
-    proposals::Waiter,
-    reads::Reader,
+    raft::{consistency::Marks, proposals::Waiter, reads::Reader, snapshots::Snapshots},
     refusal,
-    sessions::{self, Sessions},
     settings::Settings,
-    snapshots::Snapshots,
-    streams::{self, Streams},
     watches::Watches,
+    workers::{
+        execs::Execs,
+        grants::{self, InstructionBatch, Specs},
+        planning::Planning,
+        sessions::{self, Sessions},
+    },
 };
 
 /// The core of one coordinator; see the crate's documentation.
 #[derive(Debug)]
 pub struct Core {
-    desk: Desk,
+    context: Context,
     /// Calls that wait for a newly elected leader to apply the first entry of its term.
     parked: VecDeque<(CallId, Arrived)>,
     sessions: Sessions,
@@ -84,30 +87,30 @@ enum Arrived {
 /// The leader's steps at the end of a batch, in order. Calls that a step ends are removed before the next step.
 const LEADERS_TURNS: &[fn(&mut Core)] = &[
     Core::answer_ready,
-    |core| core.sessions.tend(&mut core.desk),
-    |core| core.logs.tend(&mut core.desk, &core.sessions, &mut core.history),
-    |core| core.inputs.tend(&mut core.desk),
-    |core| core.execs.tend(&mut core.desk),
+    |core| core.sessions.tick(&mut core.context),
+    |core| core.logs.tick(&mut core.context, &core.sessions, &mut core.history),
+    |core| core.inputs.tick(&mut core.context),
+    |core| core.execs.tick(&mut core.context),
     Core::plan,
-    |core| core.pools.tend(&mut core.desk, core.sessions.heard(), core.planning.has_just_granted()),
+    |core| core.pools.tick(&mut core.context, core.sessions.heard(), core.planning.has_just_granted()),
     Core::fire_timers,
-    |core| core.marks.propose(&mut core.desk),
-    |core| core.history.tend(&mut core.desk),
-    |core| core.sent.tend(&mut core.desk),
+    |core| core.marks.propose(&mut core.context),
+    |core| core.history.tick(&mut core.context),
+    |core| core.sent.tick(&mut core.context),
     Core::propose,
-    |core| core.desk.begin_round(),
-    |core| core.watches.feed(&mut core.desk, &mut core.history, &core.answers),
-    Core::tend_member,
+    |core| core.context.begin_round(),
+    |core| core.watches.feed(&mut core.context, &mut core.history, &core.answers),
+    Core::tick_member,
 ];
 
 const FOLLOWERS_TURNS: &[fn(&mut Core)] =
-    &[Core::answer_ready, |core| core.desk.tend_followers_reads(), Core::tend_member];
+    &[Core::answer_ready, |core| core.context.tick_followers_reads(), Core::tick_member];
 
 impl Core {
     /// A core that follows, with everything up to `index` in `state`.
     pub fn new(settings: Settings, index: u64, state: State) -> Self {
         let mut core = Self {
-            desk: Desk::new(settings, index, state),
+            context: Context::new(settings, index, state),
             parked: VecDeque::new(),
             sessions: Sessions::default(),
             watches: Watches::beginning(index),
@@ -129,70 +132,70 @@ impl Core {
             tick_not_before_ms: 0,
             stored_snapshots: 0,
         };
-        core.desk.check_rules();
+        core.context.check_rules();
         core
     }
 
     /// Registers a callback that runs before each piece of work begins.
     pub fn observe(&mut self, tell: impl Fn(Work) + Send + 'static) {
-        self.desk.observe(Observer::telling(tell));
+        self.context.observe(Observer::telling(tell));
     }
 
     /// The replicated state as far as it is applied here.
     pub fn state(&self) -> &State {
-        self.desk.state()
+        self.context.state()
     }
 
     /// Highest index that is applied.
     pub fn applied_index(&self) -> u64 {
-        self.desk.applied_index()
+        self.context.applied_index()
     }
 
     /// Whether this coordinator leads and has applied the first entry of its term.
     pub fn leads(&self) -> bool {
-        self.desk.leads()
+        self.context.leads()
     }
 
     /// Counts for the metrics.
-    pub fn figures(&self) -> Figures {
-        Figures {
+    pub fn figures(&self) -> Metrics {
+        Metrics {
             attached_sessions: self.sessions.attached() as u64,
             watches: self.watches.len() as u64,
             granted_tasks: self.planning.granted_tasks(),
             snapshots: self.stored_snapshots,
             split: u64::from(self.is_split()),
-            pool_stuck_ms: self.pools.needs().stuck_ms(self.desk.now_ms()),
-            ..self.desk.figures()
+            pool_stuck_ms: self.pools.needs().stuck_ms(self.context.now_ms()),
+            ..self.context.figures()
         }
     }
 
     /// The number of open calls, not counting watches and the streams of workers and submits.
     pub fn waiting_callers(&self) -> usize {
-        self.desk.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
+        self.context.calls().len().saturating_sub(self.sessions.streams() + self.streams.len() + self.watches.len())
     }
 
     /// Handles one input. `now_ms` is CLOCK_BOOTTIME, `wall_ms` the wall clock, for people alone.
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
-        self.desk.set_time(now_ms, wall_ms);
-        self.desk.begin(Work::Upkeep);
+        self.context.set_time(now_ms, wall_ms);
+        self.context.begin(Work::Upkeep);
         match input {
             Input::Committed { index, term, data } => self.committed(index, term, &data),
             Input::Restored { index, state } => self.restored(index, *state),
             Input::Role { term, leading } => self.role(term, leading),
-            Input::Members { voters, leaving } => self.desk.set_members(voters, leaving),
-            Input::Led(led) => self.desk.set_led(led),
-            Input::ReadReady { context, index } => self.desk.confirm_round(context, index),
-            Input::ReadLost { context } => self.desk.read_lost(context),
+            Input::Members { voters, leaving } => self.context.set_members(voters, leaving),
+            Input::Led(led) => self.context.set_led(led),
+            Input::ReadReady { context, index } => self.context.confirm_round(context, index),
+            Input::ReadLost { context } => self.context.read_lost(context),
             Input::Dropped { sequence } => self.dropped(sequence),
-            Input::Open { call, caller, request } => match self.desk.open(call, &caller, &request) {
+            Input::Open { call, caller, request } => match self.context.open(call, &caller, &request) {
                 Ok(()) => self.arrived(call, Arrived::Call(caller, request)),
-                Err(refused) => self.desk.emit(Effect::Finish { call, result: Err(refused) }),
+                Err(refused) => self.context.emit(Effect::Finish { call, result: Err(refused) }),
             },
             Input::Worker { call, message } => self.arrived(call, Arrived::Worker(message)),
             Input::Stream { call, message } => self.arrived(call, Arrived::Stream(message)),
             Input::Taken { call, count } => {
-                self.watches.taken(call, count, self.desk.now_ms());
-                self.logs.taken(call, count, self.desk.now_ms());
+                self.watches.taken(call, count, self.context.now_ms());
+                self.logs.taken(call, count, self.context.now_ms());
             }
             Input::Hangup { call } => self.hang_up(call),
             Input::SnapshotEnded { stored, .. } => {
@@ -200,7 +203,7 @@ impl Core {
                 self.stored_snapshots += u64::from(stored);
             }
             Input::SnapshotWanted => self.snapshots.want(),
-            Input::DiskLow(low) => self.desk.set_disk_low(low),
+            Input::DiskLow(low) => self.context.set_disk_low(low),
             Input::EndsSent { position } => self.sent.advance(position),
             Input::Digested { index, digest, took_ms } => self.marks.digested(index, digest, took_ms),
             Input::SegmentsHeld { first, last } => {
@@ -209,12 +212,12 @@ impl Core {
                 }
             }
             Input::HistoryRead { ticket, archives } => {
-                if let Some((call, purpose)) = self.history.fetched(&mut self.desk, ticket, archives) {
+                if let Some((call, purpose)) = self.history.fetched(&mut self.context, ticket, archives) {
                     self.parts().go_on(call, purpose);
                 }
             }
             Input::Reported(report) => self.reported(&report),
-            Input::Fleet(done) => self.pools.done(&mut self.desk, done),
+            Input::Fleet(done) => self.pools.done(&mut self.context, done),
             Input::Tick => {}
         }
         self.forget_ended();
@@ -222,14 +225,14 @@ impl Core {
 
     /// Ends a batch of inputs, and returns all effects that it caused.
     pub fn flush(&mut self, now_ms: u64, wall_ms: i64) -> Vec<Effect> {
-        self.desk.set_time(now_ms, wall_ms);
+        self.context.set_time(now_ms, wall_ms);
         let turns: &[fn(&mut Self)] = if self.leads() { LEADERS_TURNS } else { FOLLOWERS_TURNS };
         for turn in turns {
             turn(self);
             self.forget_ended();
         }
-        self.snapshots.take(&mut self.desk, &self.history);
-        self.desk.take_effects()
+        self.snapshots.take(&mut self.context, &self.history);
+        self.context.take_effects()
     }
 
     /// The newest digest of the whole state, with its log index.
@@ -244,58 +247,58 @@ impl Core {
 
     /// The lead of this machine's wall clock over the clock that stamps entries, in milliseconds.
     pub fn clock_off_ms(&self) -> i64 {
-        self.desk.clock_off_ms()
+        self.context.clock_off_ms()
     }
 
     /// Handles another member's status report.
     fn reported(&mut self, report: &MemberReport) {
-        if self.desk.hear(report) {
+        if self.context.hear(report) {
             self.history.note(report.from, report.held_segments, report.newest_rules);
             self.marks.reported(report);
         }
     }
 
     fn committed(&mut self, index: u64, term: u64, data: &Bytes) {
-        if index <= self.desk.applied_index() {
+        if index <= self.context.applied_index() {
             return;
         }
-        self.desk.begin(Work::Entry(index));
+        self.context.begin(Work::Entry(index));
         if data.is_empty() {
-            self.desk.skip(index);
+            self.context.skip(index);
             self.snapshots.applied(term, 0, 0);
         } else {
             match proto::entry::decode(data) {
                 Ok(entry) => {
                     self.apply(index, term, &entry, data.len());
-                    if !self.desk.check_rules() {
+                    if !self.context.check_rules() {
                         return;
                     }
                 }
                 Err(unreadable) => {
-                    self.desk.emit(Effect::Halt { reason: format!("index {index}: {unreadable}") });
+                    self.context.emit(Effect::Halt { reason: format!("index {index}: {unreadable}") });
                     return;
                 }
             }
         }
-        self.desk.emit(Effect::Applied { index });
-        if matches!(self.desk.leadership(), Leadership::Elected { term: elected } if elected == term) {
+        self.context.emit(Effect::Applied { index });
+        if matches!(self.context.leadership(), Leadership::Elected { term: elected } if elected == term) {
             self.take_office(term);
         }
     }
 
     fn apply(&mut self, index: u64, term: u64, entry: &Entry, bytes: usize) {
-        let applied = self.desk.apply(index, entry);
+        let applied = self.context.apply(index, entry);
         self.snapshots.applied(term, bytes, entry.commands.len());
         if audit::is_of_people(&entry.commands) {
-            self.desk.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
+            self.context.emit(Effect::Audit(audit::read(index, entry, &applied.outcomes)));
         }
-        self.history.store_segments(&mut self.desk, &applied.events);
-        self.watches.note(index, &applied.events, self.desk.state(), self.desk.now_ms());
+        self.history.store_segments(&mut self.context, &applied.events);
+        self.watches.note(index, &applied.events, self.context.state(), self.context.now_ms());
         if self.leads() {
             self.tell_workers(index, &applied.events);
             self.logs.wake(&applied.events);
-            self.inputs.end(&mut self.desk, &applied.events);
-            self.progress.forget(self.desk.state(), &applied.events);
+            self.inputs.end(&mut self.context, &applied.events);
+            self.progress.forget(self.context.state(), &applied.events);
             self.planning.state_changed();
         }
         let mut decided = entry.commands.iter().zip(&applied.outcomes);
@@ -305,9 +308,9 @@ impl Core {
             _ => None,
         });
         if let Some(whole) = marks.reduce(|one, other| one | other) {
-            self.marks.note(self.desk.state(), whole);
+            self.marks.note(self.context.state(), whole);
         }
-        if entry.proposer == self.desk.settings().proposer {
+        if entry.proposer == self.context.settings().proposer {
             self.tick_flying = false;
             self.marks.landed();
             self.settle(entry.sequence, applied);
@@ -322,35 +325,35 @@ impl Core {
     fn tell_workers(&mut self, index: u64, events: &[Event]) {
         for event in events {
             match event {
-                Event::SessionOpened { session, .. } => self.sessions.began(*session, self.desk.now_ms()),
+                Event::SessionOpened { session, .. } => self.sessions.began(*session, self.context.now_ms()),
                 Event::SessionEnded { session, reason, .. } => {
-                    self.sessions.ended(&mut self.desk, *session, &reason.to_string());
+                    self.sessions.ended(&mut self.context, *session, &reason.to_string());
                     self.logs.ask_again(*session);
                 }
                 _ => {}
             }
         }
-        for (session, sheet) in grants::sheets(self.desk.state(), events) {
+        for (session, sheet) in grants::sheets(self.context.state(), events) {
             self.instruct(session, index, &sheet);
         }
     }
 
     /// Ends all calls whose callers may have lost rights. The rights are checked again when they retry.
     fn ask_rights_again(&mut self) {
-        for call in self.desk.calls().bound() {
-            self.desk.finish(call, Err(refusal::rights_changed()));
+        for call in self.context.calls().bound() {
+            self.context.finish(call, Err(refusal::rights_changed()));
         }
     }
 
-    fn instruct(&mut self, session: u64, index: u64, sheet: &Sheet) {
+    fn instruct(&mut self, session: u64, index: u64, sheet: &InstructionBatch) {
         if let Some(stream) = self.sessions.attachment(session) {
-            self.specs.instruct(&mut self.desk, stream, index, sheet);
+            self.specs.instruct(&mut self.context, stream, index, sheet);
         }
     }
 
     /// Answers the waiters of this entry, and fails the waiters of earlier proposals, which were lost.
     fn settle(&mut self, sequence: u64, applied: Applied) {
-        let (waiters, lost) = self.desk.settle(sequence);
+        let (waiters, lost) = self.context.settle(sequence);
         for waiter in lost {
             self.abandon(waiter, refusal::leader_changed());
         }
@@ -364,33 +367,33 @@ impl Core {
         match waiter {
             Waiter::Nobody | Waiter::Expiry(_) | Waiter::Reclaim(_) => {}
             Waiter::Plan => self.planning.settled(),
-            Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms(), false),
+            Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), false),
             Waiter::Exec(call) => match outcome {
-                Ok(_) => self.execs.send(&mut self.desk, call),
-                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
+                Ok(_) => self.execs.send(&mut self.context, call),
+                Err(rejection) => self.context.finish(call, Err(rejection.into())),
             },
-            Waiter::OpenSession(call) => self.sessions.opened(&mut self.desk, call, outcome),
+            Waiter::OpenSession(call) => self.sessions.opened(&mut self.context, call, outcome),
             Waiter::Resume(call) => {
-                if let Some(back) = self.sessions.resumed(&mut self.desk, call) {
+                if let Some(back) = self.sessions.resumed(&mut self.context, call) {
                     self.logs.ask_again(back.session);
-                    let sheet = Sheet::anew(self.desk.state(), &back);
-                    self.instruct(back.session, self.desk.state().applied_index(), &sheet);
+                    let sheet = InstructionBatch::anew(self.context.state(), &back);
+                    self.instruct(back.session, self.context.state().applied_index(), &sheet);
                 }
             }
             Waiter::Report { call, answers } => {
-                sessions::report_decided(&mut self.desk, &mut self.answers, call, answers, outcome);
+                sessions::report_decided(&mut self.context, &mut self.answers, call, answers, outcome);
             }
-            Waiter::Stream { call, closing } => streams::decided(&mut self.desk, call, closing, outcome),
+            Waiter::Stream { call, closing } => streams::decided(&mut self.context, call, closing, outcome),
             Waiter::Renewal { call, session, nonce } => {
-                self.sessions.silence_cleared(&mut self.desk, call, session, nonce);
+                self.sessions.silence_cleared(&mut self.context, call, session, nonce);
             }
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call) => match outcome {
                 Ok(outcome) => self.parts().answer_write(call, waiter, outcome),
                 // The submit's parts were lost in a change of leader: the client sends the whole submit again.
                 Err(rejection) if rejection.reason == "PART_NOT_FOUND" => {
-                    self.desk.finish(call, Err(refusal::leader_changed()));
+                    self.context.finish(call, Err(refusal::leader_changed()));
                 }
-                Err(rejection) => self.desk.finish(call, Err(rejection.into())),
+                Err(rejection) => self.context.finish(call, Err(rejection.into())),
             },
         }
     }
@@ -401,8 +404,8 @@ impl Core {
             Waiter::Nobody | Waiter::Renewal { .. } => {}
             Waiter::Expiry(session) => self.sessions.expiry_lost(session),
             Waiter::Reclaim(session) => self.sessions.reclaim_lost(session),
-            Waiter::Plan => self.planning.dropped(self.desk.now_ms()),
-            Waiter::Upkeep => self.history.upkeep_ended(self.desk.now_ms(), true),
+            Waiter::Plan => self.planning.dropped(self.context.now_ms()),
+            Waiter::Upkeep => self.history.upkeep_ended(self.context.now_ms(), true),
             Waiter::Write(call) | Waiter::Jobs(call) | Waiter::Removal(call) | Waiter::Mark(call)
             | Waiter::Exec(call)
             | Waiter::OpenSession(call)
@@ -410,21 +413,21 @@ impl Core {
             // The worker comes back and is told from where to send again.
             | Waiter::Report { call, .. }
             // The client reconnects too, and resends its unanswered jobs.
-            | Waiter::Stream { call, .. } => self.desk.finish(call, Err(why)),
+            | Waiter::Stream { call, .. } => self.context.finish(call, Err(why)),
         }
     }
 
     fn dropped(&mut self, sequence: u64) {
         self.tick_flying = false;
         self.marks.landed();
-        self.tick_not_before_ms = self.desk.now_ms() + limits::DROPPED_PAUSE_MS;
-        for waiter in self.desk.dropped(sequence) {
+        self.tick_not_before_ms = self.context.now_ms() + limits::DROPPED_PAUSE_MS;
+        for waiter in self.context.dropped(sequence) {
             self.abandon(waiter, refusal::leader_changed());
         }
     }
 
     fn restored(&mut self, index: u64, state: State) {
-        self.desk.restore(index, state);
+        self.context.restore(index, state);
         self.watches = Watches::beginning(index);
         self.specs = Specs::default();
         self.marks.restored();
@@ -433,14 +436,14 @@ impl Core {
     }
 
     fn role(&mut self, term: u64, leading: bool) {
-        match (leading, self.desk.leadership()) {
+        match (leading, self.context.leadership()) {
             (true, Leadership::Leading { term: before, .. }) if before == term => {}
             // Leadership was lost and won again between two looks: nothing of the earlier term holds.
             (true, Leadership::Leading { .. }) => {
                 self.resign();
-                self.desk.elect(term);
+                self.context.elect(term);
             }
-            (true, Leadership::Following | Leadership::Elected { .. }) => self.desk.elect(term),
+            (true, Leadership::Following | Leadership::Elected { .. }) => self.context.elect(term),
             (false, Leadership::Following) => {}
             (false, Leadership::Elected { .. } | Leadership::Leading { .. }) => self.resign(),
         }
@@ -448,8 +451,8 @@ impl Core {
 
     /// Starts to lead once the term's first entry is applied: log time advances again, and calls are served.
     fn take_office(&mut self, term: u64) {
-        self.desk.take_office(term);
-        self.sessions = Sessions::of_new_leader(self.desk.state(), self.desk.now_ms(), self.desk.settings());
+        self.context.take_office(term);
+        self.sessions = Sessions::of_new_leader(self.context.state(), self.context.now_ms(), self.context.settings());
         self.planning.begin_anew();
         self.pools = Pools::default();
         self.tick_flying = false;
@@ -463,15 +466,15 @@ impl Core {
 
     /// Ends leadership. Pending proposals may still be committed, but their waiters won't learn the outcome.
     fn resign(&mut self) {
-        for waiter in self.desk.resign() {
+        for waiter in self.context.resign() {
             self.abandon(waiter, refusal::leader_changed());
         }
-        self.desk.abandon_reads();
+        self.context.abandon_reads();
         for (call, _) in std::mem::take(&mut self.parked) {
-            self.desk.finish(call, Err(refusal::not_leader()));
+            self.context.finish(call, Err(refusal::not_leader()));
         }
-        for call in self.desk.calls().all() {
-            self.desk.finish(call, Err(refusal::leader_changed()));
+        for call in self.context.calls().all() {
+            self.context.finish(call, Err(refusal::leader_changed()));
         }
         self.sessions = Sessions::default();
         self.watches.forget_watchers();
@@ -485,7 +488,7 @@ impl Core {
     }
 
     fn arrived(&mut self, call: CallId, arrived: Arrived) {
-        match (self.desk.leadership(), arrived) {
+        match (self.context.leadership(), arrived) {
             (Leadership::Following, Arrived::Call(caller, request)) => {
                 self.parts().arrived_at_follower(call, caller, request)
             }
@@ -497,12 +500,12 @@ impl Core {
     }
 
     fn take_in(&mut self, call: CallId, arrived: Arrived) {
-        self.desk.begin(Work::Call(call));
+        self.context.begin(Work::Call(call));
         match arrived {
             Arrived::Call(caller, request) => self.parts().open(call, caller, request),
             Arrived::Worker(message) => self.worker_message(call, message),
             Arrived::Stream(message) => {
-                self.streams.message(&mut self.desk, &self.marks, &mut self.paces, call, message)
+                self.streams.message(&mut self.context, &self.marks, &mut self.paces, call, message)
             }
         }
     }
@@ -510,7 +513,7 @@ impl Core {
     /// Lends the parts that calls need to the routing table.
     fn parts(&mut self) -> Parts<'_> {
         let Self {
-            desk,
+            context,
             specs,
             sessions,
             history,
@@ -525,7 +528,21 @@ impl Core {
             progress,
             ..
         } = self;
-        Parts { desk, specs, sessions, history, marks, inputs, execs, logs, watches, streams, paces, pools, progress }
+        Parts {
+            context,
+            specs,
+            sessions,
+            history,
+            marks,
+            inputs,
+            execs,
+            logs,
+            watches,
+            streams,
+            paces,
+            pools,
+            progress,
+        }
     }
 
     fn park(&mut self, call: CallId, parked: Arrived) {
@@ -533,71 +550,73 @@ impl Core {
             self.parked.push_back((call, parked));
         } else {
             self.parked.retain(|(parked, _)| *parked != call);
-            self.desk.finish(call, Err(refusal::overloaded("calls")));
+            self.context.finish(call, Err(refusal::overloaded("calls")));
         }
     }
 
     /// A worker's message goes to the part of the core that it is for.
     fn worker_message(&mut self, call: CallId, message: WorkerMessage) {
-        let Self { desk, sessions, history, specs, .. } = self;
+        let Self { context, sessions, history, specs, .. } = self;
         match (sessions.session_of(call), message.message) {
-            (Some(session), Some(Message::LogData(data))) => self.logs.data(desk, history, session, data),
-            (Some(session), Some(Message::WantInput(want))) => self.inputs.want(desk, specs, sessions, session, want),
-            (Some(_), Some(Message::Exec(answer))) => self.execs.answered(desk, call, answer),
-            (_, message) => sessions.message(desk, call, message),
+            (Some(session), Some(Message::LogData(data))) => self.logs.data(context, history, session, data),
+            (Some(session), Some(Message::WantInput(want))) => {
+                self.inputs.want(context, specs, sessions, session, want)
+            }
+            (Some(_), Some(Message::Exec(answer))) => self.execs.answered(context, call, answer),
+            (_, message) => sessions.message(context, call, message),
         }
     }
 
     fn answer_ready(&mut self) {
-        for reader in self.desk.take_ready_readers() {
+        for reader in self.context.take_ready_readers() {
             match reader {
                 Reader::Query { asker, request } => self.parts().answer(asker, request),
                 Reader::Renewal { call, session, nonce } => {
-                    self.desk.begin(Work::Upkeep);
-                    self.sessions.answer_renewal(&mut self.desk, call, session, nonce);
+                    self.context.begin(Work::Upkeep);
+                    self.sessions.answer_renewal(&mut self.context, call, session, nonce);
                 }
             }
         }
-        self.desk.begin(Work::Upkeep);
+        self.context.begin(Work::Upkeep);
     }
 
     fn plan(&mut self) {
         if self.sessions.take_newly_heard() {
             self.planning.state_changed();
         }
-        self.planning.plan(&mut self.desk, self.sessions.heard(), self.sessions.caches());
+        self.planning.plan(&mut self.context, self.sessions.heard(), self.sessions.caches());
     }
 
     fn fire_timers(&mut self) {
-        let due = self.desk.state().next_timer_ms().is_some_and(|timer| timer <= self.desk.log_ms());
-        if due && !self.tick_flying && self.desk.now_ms() >= self.tick_not_before_ms {
+        let due = self.context.state().next_timer_ms().is_some_and(|timer| timer <= self.context.log_ms());
+        if due && !self.tick_flying && self.context.now_ms() >= self.tick_not_before_ms {
             self.tick_flying = true;
-            self.desk.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+            self.context.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
     }
 
     fn propose(&mut self) {
-        self.planning.plan_with_submits(&mut self.desk, self.sessions.heard(), self.sessions.caches());
-        for (waiter, refused) in self.desk.take_refused() {
+        self.planning.plan_with_submits(&mut self.context, self.sessions.heard(), self.sessions.caches());
+        for (waiter, refused) in self.context.take_refused() {
             self.abandon(waiter, refused);
         }
-        self.desk.propose_entries();
+        self.context.propose_entries();
     }
 
     /// Runs the upkeep that leaders and followers share.
-    fn tend_member(&mut self) {
-        self.marks.tend(&mut self.desk, self.history.held_through());
-        self.history.keep_segments(&mut self.desk);
+    fn tick_member(&mut self) {
+        self.marks.tick(&mut self.context, self.history.held_through());
+        self.history.keep_segments(&mut self.context);
     }
 
     fn hang_up(&mut self, call: CallId) {
-        self.desk.hang_up(call);
+        self.context.hang_up(call);
         self.parked.retain(|(parked, _)| *parked != call);
     }
 
     /// Tells all parts which calls have ended since the last time.
     fn forget_ended(&mut self) {
-        while let Some(call) = self.desk.next_ended() {
+        while let Some(call) = self.context.next_ended() {
             self.sessions.detach(call);
             self.watches.remove(call);
             self.logs.remove(call);

@@ -8,20 +8,22 @@ mod held;
 
 use std::{collections::BTreeMap, sync::Arc};
 
-use proto::internal::{
-    CutSegment, RaiseRules, Refusal, SettleSegments, call_request::Request as Asked, call_response::Response,
-    command::Command,
+use proto::{
+    internal::{
+        CutSegment, RaiseRules, Refusal, SettleSegments, call_request::Request as Asked, call_response::Response,
+        command::Command,
+    },
+    v1,
 };
-use proto::v1;
 use scheduler::{Archive, Detail, Event, Outcome, Segment, State};
 
 use self::held::Held;
 use crate::{
     calls::Asker,
-    core::desk::Desk,
+    core::context::Context,
     limits,
     messages::{CallId, Effect},
-    proposals::Waiter,
+    raft::proposals::Waiter,
     refusal,
 };
 
@@ -138,11 +140,11 @@ impl History {
     }
 
     /// Stores the segments that an applied entry has cut.
-    pub(crate) fn store_segments(&mut self, desk: &mut Desk, events: &[Event]) {
+    pub(crate) fn store_segments(&mut self, context: &mut Context, events: &[Event]) {
         for event in events {
             if let Event::SegmentCut { number, data, .. } = event {
                 self.unstored.insert(*number, *number);
-                desk.emit(Effect::StoreSegment { number: *number, data: data.clone() });
+                context.emit(Effect::StoreSegment { number: *number, data: data.clone() });
             }
         }
     }
@@ -156,45 +158,45 @@ impl History {
     }
 
     /// Tells the surroundings which segments this member must have.
-    pub(crate) fn keep_segments(&mut self, desk: &mut Desk) {
+    pub(crate) fn keep_segments(&mut self, context: &mut Context) {
         if !std::mem::replace(&mut self.kept, true) {
-            desk.emit(Effect::KeepSegments { segments: desk.state().segments().clone() });
+            context.emit(Effect::KeepSegments { segments: context.state().segments().clone() });
         }
     }
 
     /// Leader only: raises the rules version, settles segments or cuts a segment, one command at a time.
-    pub(crate) fn tend(&mut self, desk: &mut Desk) {
-        if self.flying || desk.now_ms() < self.not_before_ms {
+    pub(crate) fn tick(&mut self, context: &mut Context) {
+        if self.flying || context.now_ms() < self.not_before_ms {
             return;
         }
-        let Some(command) = self.upkeep(desk) else { return };
+        let Some(command) = self.upkeep(context) else { return };
         self.flying = true;
-        desk.propose_urgent(command, Waiter::Upkeep);
+        context.propose_urgent(command, Waiter::Upkeep);
     }
 
-    fn upkeep(&mut self, desk: &Desk) -> Option<Command> {
-        let version = desk.state().rules_version() + 1;
-        if version <= scheduler::NEWEST_RULES && self.all_follow(desk, version) {
+    fn upkeep(&mut self, context: &Context) -> Option<Command> {
+        let version = context.state().rules_version() + 1;
+        if version <= scheduler::NEWEST_RULES && self.all_follow(context, version) {
             return Some(Command::RaiseRules(RaiseRules { version }));
         }
-        let settled = desk.state().settled_segments();
-        let through = self.held_by_majority(desk).min(desk.state().segments().len() as u32);
+        let settled = context.state().settled_segments();
+        let through = self.held_by_majority(context).min(context.state().segments().len() as u32);
         if through > settled {
             return Some(Command::SettleSegments(SettleSegments { through }));
         }
         let cut = || proto::internal::Command { command: Some(Command::CutSegment(CutSegment {})) };
-        let unsettled = desk.state().segments().len() as u32 - settled;
+        let unsettled = context.state().segments().len() as u32 - settled;
         if unsettled >= limits::UNSETTLED_SEGMENTS
-            || !desk.state().is_history_due(desk.log_ms(), desk.wall_ms())
+            || !context.state().is_history_due(context.log_ms(), context.wall_ms())
             // Older rules know no history.
-            || desk.state().check_command(&cut()).is_err()
+            || context.state().check_command(&cut()).is_err()
         {
             self.due_since_ms = None;
             return None;
         }
-        let since = *self.due_since_ms.get_or_insert(desk.now_ms());
-        let waited = desk.now_ms() - since.min(desk.now_ms());
-        (waited >= desk.settings().cut_pause_ms || desk.state().is_history_full())
+        let since = *self.due_since_ms.get_or_insert(context.now_ms());
+        let waited = context.now_ms() - since.min(context.now_ms());
+        (waited >= context.settings().cut_pause_ms || context.state().is_history_full())
             .then_some(Command::CutSegment(CutSegment {}))
     }
 
@@ -209,27 +211,27 @@ impl History {
     }
 
     /// The reports of these members, except this member itself.
-    fn others<'a>(&'a self, desk: &'a Desk, members: &'a [u64]) -> impl Iterator<Item = Option<&'a Peer>> {
-        let mine = desk.settings().member;
+    fn others<'a>(&'a self, context: &'a Context, members: &'a [u64]) -> impl Iterator<Item = Option<&'a Peer>> {
+        let mine = context.settings().member;
         members.iter().filter(move |member| **member != mine).map(|member| self.others.get(member))
     }
 
     /// Whether every member is known to follow this version of the rules.
-    fn all_follow(&self, desk: &Desk, version: u32) -> bool {
-        let settings = desk.settings();
+    fn all_follow(&self, context: &Context, version: u32) -> bool {
+        let settings = context.settings();
         let follows = |other: Option<&Peer>| other.is_some_and(|peer| peer.newest_rules >= version);
-        settings.newest_rules >= version && self.others(desk, &settings.members).all(follows)
+        settings.newest_rules >= version && self.others(context, &settings.members).all(follows)
     }
 
     /// The highest segment up to which a majority has all. During a membership change both voter sets count.
-    fn held_by_majority(&self, desk: &Desk) -> u32 {
+    fn held_by_majority(&self, context: &Context) -> u32 {
         let held = |members: &[u64]| {
-            let others = self.others(desk, members).map(|other| other.map_or(0, |peer| peer.held));
+            let others = self.others(context, members).map(|other| other.map_or(0, |peer| peer.held));
             let mut held: Vec<u32> = others.chain([self.held.through()]).collect();
             held.sort_unstable_by(|one, other| other.cmp(one));
             held[held.len() / 2]
         };
-        let settings = desk.settings();
+        let settings = context.settings();
         match &settings.leaving[..] {
             [] => held(&settings.members),
             leaving => held(&settings.members).min(held(leaving)),
@@ -237,13 +239,13 @@ impl History {
     }
 
     /// A job as this call sees it: in the state, or as it was brought from the history.
-    pub(crate) fn state_for<'a>(&'a self, desk: &'a Desk, call: CallId, job: u64) -> &'a State {
-        self.moved(call, job).unwrap_or(desk.state())
+    pub(crate) fn state_for<'a>(&'a self, context: &'a Context, call: CallId, job: u64) -> &'a State {
+        self.moved(call, job).unwrap_or(context.state())
     }
 
     /// The given jobs that are in the history and not yet fetched for the call.
-    fn away(&self, desk: &Desk, call: CallId, jobs: impl IntoIterator<Item = u64>) -> Vec<u64> {
-        let is_away = |job: &u64| desk.state().gone(*job).is_some() && self.moved(call, *job).is_none();
+    fn away(&self, context: &Context, call: CallId, jobs: impl IntoIterator<Item = u64>) -> Vec<u64> {
+        let is_away = |job: &u64| context.state().gone(*job).is_some() && self.moved(call, *job).is_none();
         jobs.into_iter().filter(is_away).collect()
     }
 
@@ -252,28 +254,28 @@ impl History {
     /// `asked` lists further jobs that the permission check needs.
     pub(crate) fn fetch_first(
         &mut self,
-        desk: &mut Desk,
+        context: &mut Context,
         call: CallId,
         purpose: Purpose,
         asked: &[u64],
     ) -> Option<Purpose> {
-        if desk.state().moved_jobs() == 0 {
+        if context.state().moved_jobs() == 0 {
             return Some(purpose);
         }
         let (mut jobs, detail) = purpose.shows();
         jobs.extend(asked.iter().filter(|job| !jobs.contains(job)).copied().collect::<Vec<_>>());
-        let away = self.away(desk, call, jobs);
+        let away = self.away(context, call, jobs);
         if away.is_empty() {
             return Some(purpose);
         }
-        self.fetch(desk, call, away, detail, purpose);
+        self.fetch(context, call, away, detail, purpose);
         None
     }
 
     /// Whether all of these jobs are at hand for an open watch or log; else it is fed when they are.
     pub(crate) fn has_or_fetches(
         &mut self,
-        desk: &mut Desk,
+        context: &mut Context,
         call: CallId,
         jobs: impl IntoIterator<Item = u64>,
         detail: Detail,
@@ -281,49 +283,49 @@ impl History {
         if self.waits(call) {
             return false;
         }
-        let away = self.away(desk, call, jobs);
+        let away = self.away(context, call, jobs);
         if away.is_empty() {
             return true;
         }
-        self.fetch(desk, call, away, detail, Purpose::Feed);
+        self.fetch(context, call, away, detail, Purpose::Feed);
         false
     }
 
-    fn fetch(&mut self, desk: &mut Desk, call: CallId, jobs: Vec<u64>, detail: Detail, purpose: Purpose) {
-        let mut segments: Vec<u32> = jobs.iter().flat_map(|job| desk.state().segments_of(*job, detail)).collect();
+    fn fetch(&mut self, context: &mut Context, call: CallId, jobs: Vec<u64>, detail: Detail, purpose: Purpose) {
+        let mut segments: Vec<u32> = jobs.iter().flat_map(|job| context.state().segments_of(*job, detail)).collect();
         segments.sort_unstable();
         segments.dedup();
-        self.ask_for(desk, segments, Read { call, jobs, detail, purpose });
+        self.ask_for(context, segments, Read { call, jobs, detail, purpose });
     }
 
-    fn ask_for(&mut self, desk: &mut Desk, segments: Vec<u32>, read: Read) {
-        let caller = desk.calls().caller(read.call);
-        let same = self.reads.values().filter(|other| desk.calls().caller(other.call) == caller);
+    fn ask_for(&mut self, context: &mut Context, segments: Vec<u32>, read: Read) {
+        let caller = context.calls().caller(read.call);
+        let same = self.reads.values().filter(|other| context.calls().caller(other.call) == caller);
         if same.count() >= limits::HISTORY_READS {
-            return desk.finish(read.call, Err(refusal::overloaded("reads of the history")));
+            return context.finish(read.call, Err(refusal::overloaded("reads of the history")));
         }
-        let known = desk.state().segments();
+        let known = context.state().segments();
         let segment = |number: u32| Some((number, known.get(number as usize - 1)?.clone()));
         let segments: Vec<(u32, Segment)> = segments.into_iter().filter_map(segment).collect();
         self.last_ticket += 1;
         let ticket = self.last_ticket;
         self.reads.insert(ticket, read);
-        desk.emit(Effect::ReadHistory { ticket, segments });
+        context.emit(Effect::ReadHistory { ticket, segments });
     }
 
     /// Handles the result of a segment read. Returns the call and its work to resume, or fails the call.
     pub(crate) fn fetched(
         &mut self,
-        desk: &mut Desk,
+        context: &mut Context,
         ticket: u64,
         archives: Option<Vec<Arc<Archive>>>,
     ) -> Option<(CallId, Purpose)> {
-        let read = self.reads.remove(&ticket).filter(|read| desk.calls().contains(read.call))?;
+        let read = self.reads.remove(&ticket).filter(|read| context.calls().contains(read.call))?;
         let brought = match archives {
-            Some(archives) => self.bring(desk.state(), &read, &archives),
+            Some(archives) => self.bring(context.state(), &read, &archives),
             None => Err(unavailable("no member that can be reached has the segment of the history that holds it")),
         };
-        brought.map_err(|refused| desk.finish(read.call, Err(refused))).ok()?;
+        brought.map_err(|refused| context.finish(read.call, Err(refused))).ok()?;
         Some((read.call, read.purpose))
     }
 
@@ -344,14 +346,14 @@ impl History {
     }
 
     /// The state that a page of jobs is read from, including any jobs that were fetched for the call.
-    pub(crate) fn state_for_page<'a>(&'a self, desk: &'a Desk, call: CallId) -> &'a State {
-        self.state_for(desk, call, PAGE)
+    pub(crate) fn state_for_page<'a>(&'a self, context: &'a Context, call: CallId) -> &'a State {
+        self.state_for(context, call, PAGE)
     }
 
     /// Fetches segments for a page that reached a job in the history. Returns false if this call did so before.
     pub(crate) fn fetch_page(
         &mut self,
-        desk: &mut Desk,
+        context: &mut Context,
         Asker { call, caller, .. }: &Asker,
         missing: u64,
         request: &v1::ListJobsRequest,
@@ -359,12 +361,12 @@ impl History {
         if self.moved(*call, PAGE).is_some() {
             return false;
         }
-        let segments = desk.state().segments_below(missing, limits::SEGMENTS_PER_PAGE).into_iter().collect();
+        let segments = context.state().segments_below(missing, limits::SEGMENTS_PER_PAGE).into_iter().collect();
         let purpose = Purpose::Query(
             Asker { call: *call, caller: caller.clone(), parent: None },
             Asked::ListJobs(request.clone()),
         );
-        self.ask_for(desk, segments, Read { call: *call, jobs: Vec::new(), detail: Detail::Record, purpose });
+        self.ask_for(context, segments, Read { call: *call, jobs: Vec::new(), detail: Detail::Record, purpose });
         true
     }
 }

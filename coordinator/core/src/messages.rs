@@ -3,11 +3,13 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use proto::internal::{Caller, MemberReport, Refusal, call_request, call_response};
-use proto::v1::{StreamJobsRequest, WorkerMessage};
+use proto::{
+    internal::{Caller, MemberReport, Refusal, call_request, call_response},
+    v1::{StreamJobsRequest, WorkerMessage},
+};
 use scheduler::{Archive, Backlog, Segment, Segments, State};
 
-use crate::fleet::{FleetDone, FleetOrder};
+use crate::pools::fleet::{FleetDone, FleetOrder};
 
 /// One call of a client or worker, unary or streaming, wherever it entered the grid. Its server draws the number; no
 /// number is used twice in the life of a process.
@@ -127,7 +129,7 @@ pub struct Audited {
 
 /// Counts since the start of the process, for the metrics.
 #[derive(Debug, Clone, Copy, Default)]
-pub struct Figures {
+pub struct Metrics {
     pub applied_index: u64,
     pub applied_entries: u64,
     pub applied_commands: u64,

@@ -9,16 +9,17 @@ use std::collections::BTreeSet;
 
 use proto::internal::{Tick, command::Command};
 
-use self::{look::Look, orders::Orders};
-use crate::{core::desk::Desk, fleet::FleetDone, proposals::Waiter};
+use self::{fleet::FleetDone, orders::Orders, status::Look};
+use crate::{core::context::Context, raft::proposals::Waiter};
 
-mod look;
-mod need;
+mod demand;
+mod explain;
+pub(crate) mod fleet;
 mod orders;
+mod status;
 mod stuck;
-mod words;
 
-pub(crate) use self::{need::Needs, words::explain};
+pub(crate) use self::{demand::Needs, explain::explain};
 
 /// Interval between evaluations of all pools.
 const LOOK_MS: u64 = 500;
@@ -45,64 +46,64 @@ pub(crate) struct Pools {
 
 impl Pools {
     /// Looks whether each pool has the machines that it should. `has_granted`: grants leave with the end of this batch.
-    pub(crate) fn tend(&mut self, desk: &mut Desk, heard: &BTreeSet<u64>, has_granted: bool) {
-        if !desk.state().has_pools() || !self.is_due(desk, has_granted) {
+    pub(crate) fn tick(&mut self, context: &mut Context, heard: &BTreeSet<u64>, has_granted: bool) {
+        if !context.state().has_pools() || !self.is_due(context, has_granted) {
             return;
         }
-        self.seen = (desk.state().next_machine(), is_idle(desk));
-        self.looked_ms = desk.now_ms();
-        let since_ms = *self.since_ms.get_or_insert(desk.now_ms());
-        let unheard = heard.len() < desk.state().sessions().len();
-        let hears_all = !unheard || desk.now_ms() >= since_ms + HEARING_MS;
-        let names = desk.state().pool_names().into_iter().chain(desk.state().deleted_pool_names());
-        let mut looks: Vec<Look> = names.filter_map(|name| Look::at(desk, name)).collect();
+        self.seen = (context.state().next_machine(), is_idle(context));
+        self.looked_ms = context.now_ms();
+        let since_ms = *self.since_ms.get_or_insert(context.now_ms());
+        let unheard = heard.len() < context.state().sessions().len();
+        let hears_all = !unheard || context.now_ms() >= since_ms + HEARING_MS;
+        let names = context.state().pool_names().into_iter().chain(context.state().deleted_pool_names());
+        let mut looks: Vec<Look> = names.filter_map(|name| Look::at(context, name)).collect();
         for look in &looks {
-            self.orders.carry_out(desk, &mut self.needs, look, heard);
-            self.needs.shrink(desk, look, since_ms == self.looked_ms);
-            self.needs.note_progress(desk.now_ms(), look);
+            self.orders.carry_out(context, &mut self.needs, look, heard);
+            self.needs.shrink(context, look, since_ms == self.looked_ms);
+            self.needs.note_progress(context.now_ms(), look);
         }
-        self.keep_time(desk, &looks);
+        self.keep_time(context, &looks);
         if hears_all {
             looks.sort_by_key(Look::expense);
-            self.needs.grow_one(desk, heard, &looks);
+            self.needs.grow_one(context, heard, &looks);
         }
         for look in looks.iter().filter(|look| look.terms.metrics) {
-            self.needs.publish(desk, look);
+            self.needs.publish(context, look);
         }
         let machines = looks.iter().flat_map(|look| look.machines.iter().chain(&look.stopped));
         let there: BTreeSet<&str> = machines.map(|machine| machine.name.as_str()).collect();
         self.orders.keep(&there);
-        self.needs.keep(desk, &there);
+        self.needs.keep(context, &there);
     }
 
     /// Whether an evaluation is due. It would delay grants, so it waits up to one period for a batch without any.
-    fn is_due(&self, desk: &Desk, has_granted: bool) -> bool {
-        let passed_ms = desk.now_ms().saturating_sub(self.looked_ms);
+    fn is_due(&self, context: &Context, has_granted: bool) -> bool {
+        let passed_ms = context.now_ms().saturating_sub(self.looked_ms);
         if has_granted {
             return passed_ms >= 2 * LOOK_MS;
         }
         let (next_machine, was_idle) = self.seen;
-        let has_news = || next_machine != desk.state().next_machine() || (was_idle && !is_idle(desk));
+        let has_news = || next_machine != context.state().next_machine() || (was_idle && !is_idle(context));
         passed_ms >= LOOK_MS || (passed_ms >= PROMPT_LOOK_MS && has_news())
     }
 
     /// The next leader's log time goes on from the last entry. Without entries, leaders that change often would never see a
     /// machine idle or overdue for long enough.
-    fn keep_time(&mut self, desk: &mut Desk, looks: &[Look]) {
+    fn keep_time(&mut self, context: &mut Context, looks: &[Look]) {
         let waits = |look: &Look| {
             let may_shrink = look.count() > look.terms.min;
             look.kept().any(|machine| !machine.joined || (machine.idle && (may_shrink || machine.draining)))
-                || !desk.state().stopped_before(&look.name, u64::MAX).is_empty()
+                || !context.state().stopped_before(&look.name, u64::MAX).is_empty()
         };
-        if desk.log_ms() >= self.ticked_ms.max(desk.state().time_ms()) + TICK_MS && looks.iter().any(waits) {
-            self.ticked_ms = desk.log_ms();
-            desk.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
+        if context.log_ms() >= self.ticked_ms.max(context.state().time_ms()) + TICK_MS && looks.iter().any(waits) {
+            self.ticked_ms = context.log_ms();
+            context.propose_urgent(Command::Tick(Tick {}), Waiter::Nobody);
         }
     }
 
     /// Handles the result of a fleet order.
-    pub(crate) fn done(&mut self, desk: &mut Desk, done: FleetDone) {
-        self.orders.done(desk, &mut self.needs, done);
+    pub(crate) fn done(&mut self, context: &mut Context, done: FleetDone) {
+        self.orders.done(context, &mut self.needs, done);
     }
 
     /// The pools' needs and decisions, for answers to callers.
@@ -111,7 +112,7 @@ impl Pools {
     }
 }
 
-fn is_idle(desk: &Desk) -> bool {
-    let backlog = desk.state().backlog();
+fn is_idle(context: &Context) -> bool {
+    let backlog = context.state().backlog();
     backlog.queued_tasks == 0 && backlog.leased_tasks == 0
 }

@@ -2,7 +2,7 @@
 
 use scheduler::Pool;
 
-use crate::folders::Patterns;
+use crate::auth::folders::Patterns;
 
 /// The settings of one coordinator's core. Times are milliseconds.
 #[derive(Debug, Clone)]

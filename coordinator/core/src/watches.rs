@@ -4,6 +4,7 @@
 //! last one stopped. A message shows each changed job and task as it stands at the message's index: what a slow reader
 //! missed in between is joined, so that no reader makes memory grow.
 
+pub(crate) mod flow_control;
 mod watcher;
 
 use std::{
@@ -11,22 +12,23 @@ use std::{
     sync::Arc,
 };
 
-use proto::internal::Refusal;
-use proto::v1::{WatchJobsRequest, watch_jobs_request::Owners};
-use scheduler::{Event, Sight, State};
+use proto::{
+    internal::Refusal,
+    v1::{WatchJobsRequest, watch_jobs_request::Owners},
+};
+use scheduler::{Event, State, Visibility};
 
 use self::watcher::{Change, Wanted, Watcher, resume_index};
 use crate::{
-    answers::Answers,
+    auth::authorization::{Action, Permission, Rights},
     calls::{Asker, leave, share},
-    core::desk::Desk,
+    core::context::Context,
     history::History,
+    jobs::{answers::Answers, submission::duration_ms},
     limits,
     messages::CallId,
     observer::Work,
     refusal::{self, invalid},
-    rights::{Deed, Need, Rights},
-    submission::duration_ms,
 };
 
 /// Watches by labels, indexed by the name and value of their first label.
@@ -50,13 +52,17 @@ pub(crate) struct Watches {
 }
 
 /// Watching tasks needs the right to read, because their ends carry their output.
-fn deed(request: &WatchJobsRequest) -> Deed {
-    if request.tasks { Deed::Read } else { Deed::See }
+fn deed(request: &WatchJobsRequest) -> Action {
+    if request.tasks { Action::Read } else { Action::See }
 }
 
 /// The caller must be allowed to see every job that is named; other watches are filtered instead.
-pub(crate) fn need(request: &WatchJobsRequest) -> Need {
-    if request.job_ids.is_empty() { Need::AnyRole } else { Need::Jobs(deed(request), request.job_ids.clone()) }
+pub(crate) fn need(request: &WatchJobsRequest) -> Permission {
+    if request.job_ids.is_empty() {
+        Permission::AnyRole
+    } else {
+        Permission::Jobs(deed(request), request.job_ids.clone())
+    }
 }
 
 /// The jobs that a watch request selects.
@@ -78,7 +84,7 @@ fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<W
         return Err(invalid("labels", message, "leave some out"));
     }
     let sight = match request.owners() {
-        Owners::Caller => Some(Sight { owner: caller.to_owned(), queues: Default::default() }),
+        Owners::Caller => Some(Visibility { owner: caller.to_owned(), queues: Default::default() }),
         Owners::Everyone | Owners::Unspecified => rights.sight(deed(request)),
     };
     Ok(Wanted::Labels(request.labels.clone().into_iter().collect(), sight))
@@ -242,35 +248,37 @@ impl Watches {
     /// Begins a watch from its token, or from the present state.
     pub(crate) fn watch(
         &mut self,
-        desk: &mut Desk,
+        context: &mut Context,
         history: &History,
         asker: &Asker,
         request: &WatchJobsRequest,
     ) -> Result<(), Refusal> {
         let call = asker.call;
-        let wanted = wanted(request, &asker.caller.name, &Rights::of(desk.state(), &asker.caller))?;
+        let wanted = wanted(request, &asker.caller.name, &Rights::of(context.state(), &asker.caller))?;
         let patience_ms = patience_ms(request)?;
-        let known = resume_index(desk, &request.resume_token).map_err(|()| {
+        let known = resume_index(context, &request.resume_token).map_err(|()| {
             invalid("resume_token", "the token is not one of this grid's", "begin again without a token")
         })?;
         if let Some(missing) =
-            request.job_ids.iter().find(|job| history.state_for(desk, call, **job).job(**job).is_none())
+            request.job_ids.iter().find(|job| history.state_for(context, call, **job).job(**job).is_none())
         {
             return Err(refusal::job_not_found(*missing));
         }
-        let caller = desk.calls().caller(call).cloned().unwrap_or_else(|| "".into());
+        let caller = context.calls().caller(call).cloned().unwrap_or_else(|| "".into());
         self.admit(&caller, &wanted)?;
         let mut watcher = Watcher::new(wanted, caller, request.tasks, patience_ms);
-        match known.and_then(|index| self.missed(desk, watcher.wanted(), index)) {
-            Some(missed) => missed.into_iter().for_each(|change| watcher.note(change, desk.state(), desk.now_ms())),
-            None => watcher.send_reset(desk, history, call, self.noted),
+        match known.and_then(|index| self.missed(context, watcher.wanted(), index)) {
+            Some(missed) => {
+                missed.into_iter().for_each(|change| watcher.note(change, context.state(), context.now_ms()))
+            }
+            None => watcher.send_reset(context, history, call, self.noted),
         }
         self.add(call, watcher);
         Ok(())
     }
 
     /// The changes above an index, or nothing when some of them are forgotten.
-    fn missed(&self, desk: &Desk, wanted: &Wanted, index: u64) -> Option<Vec<Change>> {
+    fn missed(&self, context: &Context, wanted: &Wanted, index: u64) -> Option<Vec<Change>> {
         if index < self.complete_above {
             return None;
         }
@@ -279,22 +287,22 @@ impl Watches {
         let all = || self.recent.range(known..).map(|(_, change)| *change);
         // The labels of a job in the history aren't known.
         let by_label = matches!(wanted, Wanted::Labels(..));
-        if by_label && all().any(|change| desk.state().labels(change.job()).is_none()) {
+        if by_label && all().any(|change| context.state().labels(change.job()).is_none()) {
             return None;
         }
-        Some(all().filter(|change| wanted.includes(change.job(), desk.state())).collect())
+        Some(all().filter(|change| wanted.includes(change.job(), context.state())).collect())
     }
 
     /// Sends each watch its pending changes if its caller has room, with the tasks' answers from `held`.
-    pub(crate) fn feed(&mut self, desk: &mut Desk, history: &mut History, held: &Answers) {
-        let (index, now_ms) = (self.noted, desk.now_ms());
+    pub(crate) fn feed(&mut self, context: &mut Context, history: &mut History, held: &Answers) {
+        let (index, now_ms) = (self.noted, context.now_ms());
         self.bound_notes(now_ms);
         let due = |one: &Watcher| one.is_due(now_ms) || one.is_forgotten(now_ms);
         for (call, watcher) in self.watchers.iter_mut().filter(|(_, one)| due(one)) {
             let call = *call;
-            desk.begin(Work::Call(call));
-            watcher.feed(desk, history, held, call, index);
+            context.begin(Work::Call(call));
+            watcher.feed(context, history, held, call, index);
         }
-        desk.begin(Work::Upkeep);
+        context.begin(Work::Upkeep);
     }
 }

@@ -130,7 +130,7 @@ fn a_logged_job_that_is_wider_than_a_machine_or_than_the_pool_is_played_whole() 
 
 #[test]
 fn under_steady_load_a_new_pool_waits_less_than_target_tracking_at_no_more_cost() {
-    let trace = Trace::read(include_bytes!("../../tests/bench/traces/day-and-night.csv")).unwrap();
+    let trace = Trace::read(include_bytes!("../../../tests/bench/traces/day-and-night.csv")).unwrap();
     let machine = Capacity { cpu_milli: 4_000, memory_mib: 15_360, ..Capacity::default() };
     let terms = Terms { max: 50, idle_ms: None, backlog_ms: None, boot_ms: 90_000, machine, ..terms() };
     let [pool, tracking] = [Policy::Pool, Policy::Tracking].map(|policy| play(&trace, &terms, policy).unwrap());

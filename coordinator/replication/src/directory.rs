@@ -8,15 +8,15 @@ use proto::{
     v1::{BootstrapRequest, Member},
 };
 
-pub use self::founding::Founding;
+pub use self::bootstrap::Founding;
 use crate::{
     Failure, FileLog, FileVolume, Log, LogSettings, Owner, Recovered, Reserve, SnapshotFiles, Snapshots, Volume,
     recover,
     volume::{failed, read_whole, settle, sync_failed},
 };
 
-mod condemned;
-mod founding;
+mod bootstrap;
+mod failed_marker;
 #[cfg(test)]
 mod tests;
 
@@ -62,10 +62,10 @@ impl DataDirectory {
     /// identity, [`Failure::InUse`] if another process has it, [`Failure::Condemned`] after [`DataDirectory::condemn`].
     pub fn open(path: &Path, name: &str, drawn_id: u64) -> Result<DataDirectory, Failure> {
         let mut volume = FileVolume::open(path)?;
-        if condemned::is_condemned(path) {
+        if failed_marker::is_condemned(path) {
             return Err(Failure::Condemned { path: path.to_owned() });
         }
-        founding::finish(path)?;
+        bootstrap::finish(path)?;
         settle(&mut volume)?;
         let identity = match read_record::<Member>(&volume, IDENTITY)? {
             Some(member) if member.name == name => Identity { member_id: member.id, name: member.name },
@@ -93,7 +93,7 @@ impl DataDirectory {
     /// # Errors
     /// A disk failure; the mark may have been written nevertheless.
     pub fn condemn(path: &Path) -> Result<(), Failure> {
-        condemned::condemn(path).map_err(failed("mark", path.to_owned()))
+        failed_marker::condemn(path).map_err(failed("mark", path.to_owned()))
     }
 
     /// Sets the size of the log's reserve. The space isn't allocated before [`Reserve::make`].

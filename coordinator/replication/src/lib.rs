@@ -47,11 +47,11 @@
 //! replica until `Persisted` was stepped; only the leader's appends leave before its own disk has them.
 
 mod directory;
-mod draw;
 mod failure;
 mod log;
 mod recovered;
 mod replica;
+mod rng;
 mod settings;
 mod snapshots;
 mod step;

@@ -9,13 +9,12 @@ use raft::{
     eraftpb::{Entry, EntryType, Message, MessageType},
 };
 
-use self::{guard::Kind, held::Held, members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout};
+use self::{held::Held, members::Members, reads::Reads, storage::MemoryStorage, timeout::Timeout, validate::Kind};
 use crate::{Committed, Compaction, Failure, Input, Outputs, Proposal, Recovered, Role, Settings, Trailing, Write};
 
-mod asked;
 mod batch;
 mod convert;
-mod guard;
+mod follower_reads;
 mod held;
 mod logger;
 mod members;
@@ -25,10 +24,11 @@ mod storage;
 #[cfg(test)]
 mod tests;
 mod timeout;
+mod validate;
 
 pub use self::{
-    guard::Refused,
     members::{JoinState, Unchanged},
+    validate::Refused,
 };
 
 /// The heartbeat interval, in ticks; the heartbeat carries commit indexes and reads.
@@ -230,9 +230,9 @@ impl Replica {
 
     /// Validates a message and returns its kind; `None` if the message is stale.
     fn examine(&self, message: &PeerMessage) -> Result<Option<Kind>, Refused> {
-        let kind = guard::check(message, self.id, &self.members.configuration.removed)?;
+        let kind = validate::check(message, self.id, &self.members.configuration.removed)?;
         let installing = self.installing.is_some();
-        let current = guard::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
+        let current = validate::check_against(message, kind, &self.node, self.held.must_sync(), installing)?;
         Ok(current.then_some(kind))
     }
 
@@ -445,7 +445,7 @@ impl Replica {
 fn check_recovered(settings: &Settings, recovered: &Recovered) -> Result<(), Failure> {
     let contradiction = |reason, left, right| Err(Failure::Contradiction { reason, left, right });
     let configuration = &recovered.configuration;
-    if guard::check_configuration(configuration, settings.id).is_err() {
+    if validate::check_configuration(configuration, settings.id).is_err() {
         return contradiction("the member isn't part of its own group", settings.id, configuration.voters.len() as u64);
     }
     let applied = recovered.snapshot.as_ref().map_or(recovered.base_index, |snapshot| snapshot.index);

@@ -74,14 +74,14 @@ impl Revocations {
 
 /// The jobs that a caller may see: their own, and all jobs of some queues.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Sight {
+pub struct Visibility {
     /// The caller's name.
     pub owner: String,
     /// Queues in which the caller sees every job.
     pub queues: BTreeSet<String>,
 }
 
-impl Sight {
+impl Visibility {
     /// Whether the caller may see a job of this owner in this queue.
     pub fn includes(&self, owner: &str, queue: &str) -> bool {
         self.owner == owner || self.queues.contains(queue)

@@ -2,7 +2,6 @@
 //! validation (`admit_...`, read-only) is separate from application (which can't fail).
 
 mod access;
-mod anew;
 mod cancel;
 mod deadlines;
 mod dependencies;
@@ -17,6 +16,7 @@ mod queues;
 mod remove;
 mod reports;
 mod reservations;
+mod restore;
 mod retry;
 mod sessions;
 mod set_job;
@@ -24,7 +24,7 @@ mod stream;
 mod submit;
 mod timers;
 
-pub use anew::{Given, Interrupted};
+pub use restore::{Given, Interrupted};
 pub(crate) use retry::ordinals_in;
 pub use sessions::NAME_TAKEN;
 

@@ -10,8 +10,8 @@ use std::{
 use crate::{
     State,
     history::{kept_bytes, time_of_end},
-    indexes::{Bucket, Turn, turn_of},
-    job::{Job, Phase, Place},
+    indexes::{Bucket, QueuePosition, turn_of},
+    job::{Job, Phase, TaskPhase},
     limits,
     owners::{Holdings, bytes_of},
     queue::Load,
@@ -49,11 +49,11 @@ struct Census {
     loads: BTreeMap<(Arc<str>, Arc<str>), Load>,
     timers: BTreeSet<(u64, u64, u32)>,
     deadlines: BTreeSet<(u64, u64, u8)>,
-    grown: BTreeMap<Bucket, BTreeSet<(Turn, u32)>>,
+    grown: BTreeMap<Bucket, BTreeSet<(QueuePosition, u32)>>,
     twins: BTreeSet<(u64, u64)>,
     licenses: BTreeMap<Arc<str>, u64>,
     orphans: BTreeSet<(u64, u32)>,
-    ready: BTreeMap<Bucket, BTreeSet<Turn>>,
+    ready: BTreeMap<Bucket, BTreeSet<QueuePosition>>,
     open_by_owner: BTreeSet<(Arc<str>, u64)>,
     dependents: BTreeSet<(u64, u64)>,
     newest: BTreeMap<Arc<str>, u64>,
@@ -116,7 +116,7 @@ impl State {
             let which = || format!("task {id}/{ordinal}: {record:?}, place {place:?}, newest end of attempt {newest}");
             holds("attempt numbers rise", record.attempt >= 1 && record.attempt <= job.highest_attempt, which)?;
             let in_line = matches!(record.phase, Phase::Pending) && record.memory_mib == 0;
-            let expected = if in_line { Place::Pending } else { Place::Active };
+            let expected = if in_line { TaskPhase::Pending } else { TaskPhase::Active };
             holds("records agree with places", place == expected, which)?;
             holds(
                 "attempts are within their budgets",
@@ -235,7 +235,7 @@ impl State {
     #[inline]
     fn check_indexes(&self, census: &Census) -> Result<(), Violation> {
         let indexes = &self.indexes;
-        let ready: BTreeMap<Bucket, BTreeSet<Turn>> =
+        let ready: BTreeMap<Bucket, BTreeSet<QueuePosition>> =
             indexes.ready.iter().map(|(bucket, line)| (bucket.clone(), line.iter().collect())).collect();
         equal("the order of the queues agrees with the jobs", &ready, &census.ready)?;
         let owned: BTreeSet<(Arc<str>, u64)> =

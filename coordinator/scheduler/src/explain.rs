@@ -11,8 +11,8 @@ use proto::v1::{self, Capacity, JobState, Reason, TaskState, WaitReason};
 use self::feasibility::feasible;
 use crate::{
     State,
-    ask::Ask,
-    job::{Edge, Job, Phase, Place, Record},
+    job::{Edge, Job, Phase, Record, TaskPhase},
+    requirements::Requirements,
     view::state_of,
 };
 
@@ -77,11 +77,11 @@ impl State {
 
     /// The task whose attempts are shown: the requested task if it has failed before, or the job's first such task.
     fn task_to_look_at(&self, job: &Job, ordinal: Option<u32>) -> Option<u32> {
-        let failed = |ordinal: u32| job.newest_fact(ordinal).is_some_and(|fact| fact.place != Place::Succeeded);
+        let failed = |ordinal: u32| job.newest_fact(ordinal).is_some_and(|fact| fact.place != TaskPhase::Succeeded);
         match ordinal {
             Some(ordinal) => failed(ordinal).then_some(ordinal),
             None => {
-                let ended = job.tasks.next(0, Place::Failed).map(|(ordinal, _)| ordinal);
+                let ended = job.tasks.next(0, TaskPhase::Failed).map(|(ordinal, _)| ordinal);
                 let again = || job.records.iter().find(|(_, one)| one.failures > 0).map(|(ordinal, _)| *ordinal);
                 ended.or_else(again).filter(|ordinal| failed(*ordinal))
             }
@@ -151,7 +151,7 @@ impl State {
     }
 
     /// The reason to wait, if the owner's quota in the queue is used up.
-    fn reason_of_quota(&self, job: &Job, ask: &Ask) -> Option<Reason> {
+    fn reason_of_quota(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
         let (name, owner) = (&job.terms.queue, &job.terms.owner);
         let queue = self.queues.get(name).filter(|queue| !queue.quotas.is_empty())?;
         let load = queue.load_of(owner);
@@ -166,7 +166,7 @@ impl State {
 
     fn reasons_of_dependencies(&self, job: &Job, ordinal: Option<u32>) -> Vec<Reason> {
         let blocked = match ordinal {
-            Some(ordinal) => job.tasks.place(ordinal) == Place::Blocked,
+            Some(ordinal) => job.tasks.place(ordinal) == TaskPhase::Blocked,
             None => job.counts.blocked > 0 && job.counts.blocked == job.counts.unended(),
         };
         let holds_up = |edge: &&Edge| if edge.is_by_task() { blocked } else { !edge.met };
@@ -186,7 +186,7 @@ impl State {
     }
 
     /// The effective requirements, with the grown memory of a task that ran out of memory.
-    fn ask_of(&self, job: &Job, ordinal: Option<u32>) -> Ask {
+    fn ask_of(&self, job: &Job, ordinal: Option<u32>) -> Requirements {
         let record = match ordinal {
             Some(ordinal) => job.records.get(&ordinal),
             // The job's only remaining tasks may be tasks whose memory has grown.

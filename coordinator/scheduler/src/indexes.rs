@@ -1,24 +1,24 @@
 //! Indexes derived from the state. They are not in snapshots, and are rebuilt when a snapshot is read.
 
-mod line;
+mod ready_queue;
 
 use std::sync::Arc;
 
 use imbl::{OrdMap, OrdSet};
 
-pub(crate) use self::line::Line;
+pub(crate) use self::ready_queue::ReadyQueue;
 use crate::{
-    ask::Ask,
-    job::{Job, Jobs, Phase, Terms},
+    job::{Job, JobSettings, Jobs, Phase},
     owners::{Holdings, Owners, bytes_of},
+    requirements::Requirements,
 };
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Indexes {
     /// Jobs that may be granted from, in the order of their queue, by what their tasks need.
-    pub ready: OrdMap<Bucket, Line>,
+    pub ready: OrdMap<Bucket, ReadyQueue>,
     /// Queued tasks whose memory request has grown beyond their job's, listed one by one with their ordinals.
-    pub grown: OrdMap<Bucket, OrdSet<(Turn, u32)>>,
+    pub grown: OrdMap<Bucket, OrdSet<(QueuePosition, u32)>>,
     /// Queues with quotas. Their buckets are split by owner, so that a plan can skip an owner whose quota is used up.
     pub by_owner: OrdSet<Arc<str>>,
     /// Log time at which a back-off is over: time, job, ordinal.
@@ -34,17 +34,17 @@ pub(crate) struct Indexes {
     /// Publications whose session has ended.
     pub orphans: OrdSet<(u64, u32)>,
     /// Jobs that have not ended, by owner; all of one priority.
-    pub open: OrdMap<Arc<str>, Line>,
+    pub open: OrdMap<Arc<str>, ReadyQueue>,
     /// Newest job of each owner. Entries of removed jobs can't be derived, and are in the header of a snapshot.
     pub newest: OrdMap<Arc<str>, u64>,
     /// The live session of each worker name.
     pub workers: OrdMap<Arc<str>, u64>,
     /// All terms in use, so that equal ones are shared.
-    pub terms: OrdSet<Arc<Terms>>,
+    pub terms: OrdSet<Arc<JobSettings>>,
     /// All requirements in use, so that equal ones are shared.
-    pub asks: OrdSet<Arc<Ask>>,
+    pub asks: OrdSet<Arc<Requirements>>,
     /// Terms of jobs that left the state, to be dropped once no other job uses them.
-    left_terms: OrdSet<Arc<Terms>>,
+    left_terms: OrdSet<Arc<JobSettings>>,
     /// The number of changes of terms since unused ones were last dropped.
     replaced_terms: usize,
     /// Bytes of all specs.
@@ -57,15 +57,15 @@ pub(crate) struct Indexes {
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Bucket {
     pub queue: Arc<str>,
-    pub ask: Arc<Ask>,
+    pub ask: Arc<Requirements>,
     /// The jobs' owner, where one owner may be held up alone: in queues with quotas, and for jobs with outputs.
     pub owner: Option<Arc<str>>,
 }
 
 /// A job's place in its queue: priority (negated, so that higher comes first), then number.
-pub(crate) type Turn = (i32, u64);
+pub(crate) type QueuePosition = (i32, u64);
 
-pub(crate) fn turn_of(terms: &Terms, id: u64) -> Turn {
+pub(crate) fn turn_of(terms: &JobSettings, id: u64) -> QueuePosition {
     (-terms.priority, id)
 }
 
@@ -76,12 +76,12 @@ fn one_job(job: &Job) -> Holdings {
 
 impl Indexes {
     /// The bucket of jobs with these terms.
-    pub fn bucket(&self, terms: &Terms) -> Bucket {
+    pub fn bucket(&self, terms: &JobSettings) -> Bucket {
         self.bucket_for(terms, terms.ask.clone())
     }
 
     /// The bucket of a job's tasks whose requirements differ from the job's.
-    pub fn bucket_for(&self, terms: &Terms, ask: Arc<Ask>) -> Bucket {
+    pub fn bucket_for(&self, terms: &JobSettings, ask: Arc<Requirements>) -> Bucket {
         let owner = (ask.has_outputs || self.by_owner.contains(&terms.queue)).then(|| terms.owner.clone());
         Bucket { queue: terms.queue.clone(), ask, owner }
     }
@@ -97,7 +97,7 @@ impl Indexes {
             self.by_owner.remove(queue);
         }
         let in_it = |bucket: &&Bucket| bucket.queue == *queue;
-        let terms = |(_, id): Turn| jobs.get(id).expect("what stands in a line is a job").terms.clone();
+        let terms = |(_, id): QueuePosition| jobs.get(id).expect("what stands in a line is a job").terms.clone();
         let ready: Vec<Bucket> = self.ready.keys().filter(in_it).cloned().collect();
         let ready: Vec<_> = ready.into_iter().filter_map(|bucket| self.ready.remove_with_key(&bucket)).collect();
         for turn in ready.iter().flat_map(|(_, line)| line.iter()) {
@@ -131,7 +131,7 @@ impl Indexes {
     }
 
     /// The shared copy of these terms.
-    pub fn intern(&mut self, terms: Terms) -> Arc<Terms> {
+    pub fn intern(&mut self, terms: JobSettings) -> Arc<JobSettings> {
         if let Some(known) = self.terms.get(&terms) {
             return known.clone();
         }
@@ -152,7 +152,7 @@ impl Indexes {
     }
 
     /// The shared copy of these requirements.
-    pub fn intern_ask(&mut self, ask: Ask) -> Arc<Ask> {
+    pub fn intern_ask(&mut self, ask: Requirements) -> Arc<Requirements> {
         if let Some(known) = self.asks.get(&ask) {
             return known.clone();
         }
@@ -258,7 +258,7 @@ impl Indexes {
     }
 
     /// Drops the terms of one job that has left, unless another job or a snapshot has them.
-    pub fn drop_if_unused(&mut self, terms: Arc<Terms>) {
+    pub fn drop_if_unused(&mut self, terms: Arc<JobSettings>) {
         // Three references remain when unused: the two tables and the argument.
         if Arc::strong_count(&terms) == 3 {
             self.left_terms.remove(&terms);

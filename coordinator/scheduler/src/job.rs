@@ -6,14 +6,14 @@
 //! All of this is computed from [`Counts`]; a crash changes nothing of it.
 
 mod array;
-mod facts;
+mod attempt_records;
 mod failures;
 mod jobs;
 mod moment;
 mod record;
+mod settings;
 mod span;
 mod tasks;
-mod terms;
 mod text;
 
 use std::sync::Arc;
@@ -21,17 +21,17 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto::v1::{Cause, DependencyCondition, IndexRange, JobState};
 
-pub use self::jobs::Gone;
+pub use self::jobs::Tombstone;
 pub(crate) use self::{
     array::Array,
-    facts::{Fact, Facts},
+    attempt_records::{AttemptRecords, Fact},
     failures::{Failures, Group},
     jobs::Jobs,
     moment::Moment,
     record::{Kill, Lease, Phase, Publication, Published, Record},
+    settings::{Asked, JobSettings, Rule, admit_terms, admit_time_limit, backoff_of},
     span::Span,
-    tasks::{CHUNK, Chunk, Place, Tasks},
-    terms::{Asked, Rule, Terms, admit_terms, admit_time_limit, backoff_of},
+    tasks::{CHUNK, Chunk, TaskPhase, Tasks},
     text::Text,
 };
 
@@ -42,7 +42,7 @@ static PLAIN: [IndexRange; 1] = [IndexRange { first: 0, last: 0, step: 1 }];
 pub(crate) struct Job {
     pub text: Text,
     /// The job's settings, shared with all jobs that have the same.
-    pub terms: Arc<Terms>,
+    pub terms: Arc<JobSettings>,
     pub tasks: Tasks,
     /// A record for each task that is leased, running, publishing, backing off or requeued, by ordinal.
     pub records: OrdMap<u32, Record>,
@@ -107,13 +107,13 @@ impl Counts {
     }
 
     /// The count of tasks that ended in this place.
-    pub fn ended_mut(&mut self, place: Place) -> &mut u32 {
+    pub fn ended_mut(&mut self, place: TaskPhase) -> &mut u32 {
         match place {
-            Place::Succeeded => &mut self.succeeded,
-            Place::Failed => &mut self.failed,
-            Place::Cancelled => &mut self.cancelled,
-            Place::Skipped => &mut self.skipped,
-            Place::Pending | Place::Active | Place::Blocked => unreachable!("not an end"),
+            TaskPhase::Succeeded => &mut self.succeeded,
+            TaskPhase::Failed => &mut self.failed,
+            TaskPhase::Cancelled => &mut self.cancelled,
+            TaskPhase::Skipped => &mut self.skipped,
+            TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked => unreachable!("not an end"),
         }
     }
 }
@@ -186,7 +186,7 @@ pub(crate) struct Edge {
 
 /// The state of a dependency.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Bearing {
+pub(crate) enum DependencyState {
     Open,
     Met,
     Impossible,
@@ -199,10 +199,12 @@ impl Edge {
     }
 
     /// Evaluates the dependency against the other job's state and exit code.
-    pub fn bearing(&self, state: JobState, exit_code: Option<i32>) -> Bearing {
+    pub fn bearing(&self, state: JobState, exit_code: Option<i32>) -> DependencyState {
         use DependencyCondition as On;
         let ended = match state {
-            JobState::Unspecified | JobState::Waiting | JobState::Queued | JobState::Running => return Bearing::Open,
+            JobState::Unspecified | JobState::Waiting | JobState::Queued | JobState::Running => {
+                return DependencyState::Open;
+            }
             JobState::Succeeded | JobState::Failed | JobState::Cancelled | JobState::Skipped => state,
         };
         let by_code =
@@ -213,7 +215,7 @@ impl Edge {
             On::Failure => ended == JobState::Failed,
             On::ExitCode => by_code(),
         };
-        if met { Bearing::Met } else { Bearing::Impossible }
+        if met { DependencyState::Met } else { DependencyState::Impossible }
     }
 
     /// The condition in words, for messages.

@@ -12,7 +12,6 @@
 
 mod access;
 mod apply;
-mod ask;
 mod blobs;
 mod check;
 mod digest;
@@ -30,6 +29,7 @@ mod queue;
 mod quotas;
 mod rejection;
 mod requests;
+mod requirements;
 mod rules;
 mod session;
 mod shape;
@@ -39,13 +39,12 @@ mod streams;
 mod usage;
 mod view;
 
-pub use access::{Revocations, Sight, TOKEN, token_id};
+pub use access::{Revocations, TOKEN, Visibility, token_id};
 pub use apply::{Given, Interrupted, NAME_TAKEN, name_of, request_of};
-pub use ask::QUEUE_LABEL;
 pub use check::Violation;
 pub use explain::Pool;
 pub use history::{Archive, Detail, Segment, Segments};
-pub use job::Gone;
+pub use job::Tombstone;
 pub use outbox::{Outbox, Unsent};
 pub use outcome::{Applied, Decided, End, Event, Outcome, SessionEnd, Verdict};
 pub use owners::{Holdings, share};
@@ -54,6 +53,7 @@ pub use pools::{GroupTerms, MachineView, PoolTerms};
 pub use proto::limits;
 pub use rejection::{Code, Rejection};
 pub use requests::Note;
+pub use requirements::QUEUE_LABEL;
 pub use rules::{
     ACCESS_RULES, CERTIFIED_RULES, IMAGE_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES,
     SECRET_RULES,

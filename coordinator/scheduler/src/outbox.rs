@@ -12,7 +12,7 @@ use proto::internal::{SetOutbox, StateOutbox};
 use crate::{
     Malformed, Outcome, State,
     apply::{Step, ordinals_in},
-    job::{Job, Place, Span, Tasks},
+    job::{Job, Span, TaskPhase, Tasks},
     limits,
     rules::OUTBOX_SHARE_RULES,
 };
@@ -83,7 +83,7 @@ impl Outbox {
             return;
         }
         let spans = [changed];
-        for place in Place::ENDS {
+        for place in TaskPhase::ENDS {
             self.add_tasks(id, None, ordinals_in(job, &spans, place), job.tasks.count_of(&changed, place));
         }
     }
@@ -186,7 +186,7 @@ impl State {
         if self.shares_outbox()
             && let Some(job) = self.jobs.get(id)
             && wants_task_ends(job)
-            && Place::ENDS.contains(&job.tasks.place(run.first))
+            && TaskPhase::ENDS.contains(&job.tasks.place(run.first))
         {
             self.outbox.add_tasks(id, Some(&job.terms.owner), run.first..run.end, run.end - run.first);
         }

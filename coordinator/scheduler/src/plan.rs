@@ -7,11 +7,11 @@
 //! queue's first job that fits nowhere gets a reservation (module `reserve`).
 
 mod ahead;
+mod backfill;
 mod lanes;
 mod locality;
 mod machines;
 mod packing;
-mod reserve;
 mod spread;
 mod worker;
 
@@ -37,12 +37,12 @@ use self::{
 };
 use crate::{
     State,
-    ask::Ask,
-    indexes::{Bucket, Turn},
-    job::{Job, Place},
+    indexes::{Bucket, QueuePosition},
+    job::{Job, TaskPhase},
     limits,
     queue::{Load, Queue},
-    session::About,
+    requirements::Requirements,
+    session::WorkerDescriptor,
     shape::Shape,
     usage::Usage,
 };
@@ -51,7 +51,7 @@ use crate::{
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Cursor {
     /// For each queue the priority (negated) and number of the first job that was not looked at; absent: none is left.
-    at: BTreeMap<Arc<str>, Option<Turn>>,
+    at: BTreeMap<Arc<str>, Option<QueuePosition>>,
 }
 
 /// The planner's proposals.
@@ -95,11 +95,11 @@ pub fn plan_with(
     cursor: &Cursor,
     budget: usize,
 ) -> Plan {
-    let joining: Vec<About> = joining.iter().map(|open| About::of(open, state.wall_ms)).collect();
+    let joining: Vec<WorkerDescriptor> = joining.iter().map(|open| WorkerDescriptor::of(open, state.wall_ms)).collect();
     run(Planner::new(state, heard, budget), heard, &joining, cursor)
 }
 
-fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [About], cursor: &Cursor) -> Plan {
+fn run<'s>(mut planner: Planner<'s>, heard: &BTreeSet<u64>, joining: &'s [WorkerDescriptor], cursor: &Cursor) -> Plan {
     let publications = planner.publications(heard);
     planner.add_workers(joining);
     planner.take_up_reservations();
@@ -134,9 +134,9 @@ struct Planner<'s> {
     licenses: BTreeMap<&'s str, u64>,
     taken: BTreeMap<u64, Taken>,
     /// Candidate workers, by queue, requirements and index of the alternative shape.
-    spreads: BTreeMap<(&'s str, &'s Ask, usize), Spread>,
+    spreads: BTreeMap<(&'s str, &'s Requirements, usize), Spread>,
     /// Requirements that need no reservation, because no queued task is small enough to overtake them.
-    unpassable: BTreeSet<&'s Ask>,
+    unpassable: BTreeSet<&'s Requirements>,
     reservations: Vec<Reserved>,
     /// Whether any worker may have a reservation; while false, the search for one is skipped.
     keeps_room: bool,
@@ -185,7 +185,7 @@ impl<'s> Planner<'s> {
         }
     }
 
-    fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s About>) {
+    fn add_workers(&mut self, joining: impl IntoIterator<Item = &'s WorkerDescriptor>) {
         for (about, session) in joining.into_iter().zip(self.state.next_session()..) {
             self.capacity.add(&about.capacity);
             let tenure = if self.state.pools.contains_key(&*about.pool) { Tenure::Expected } else { Tenure::Fixed };
@@ -335,7 +335,7 @@ impl<'s> Planner<'s> {
             while left > 0 {
                 let run = match head.grown {
                     Some(ordinal) => Some((ordinal, 1)),
-                    None => job.tasks.next(at, Place::Pending),
+                    None => job.tasks.next(at, TaskPhase::Pending),
                 };
                 let Some((first, run)) = run else { break };
                 let count = run.min(left);

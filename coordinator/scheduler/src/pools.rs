@@ -17,7 +17,7 @@ use crate::{
     State, limits,
     queue::take,
     rules::{AUTO_IDLE_RULES, POOL_LABEL_RULES},
-    session::About,
+    session::WorkerDescriptor,
     shape::Shape,
 };
 
@@ -92,7 +92,7 @@ const VARYING_LABELS: [&str; 2] = [MACHINE_LABEL, "zone"];
 /// The label by which a worker names its instance type.
 pub(crate) const TYPE_LABEL: &str = "instance_type";
 
-impl About {
+impl WorkerDescriptor {
     /// The machine of a pool that a worker says it is on, if it is on one.
     pub fn pool_machine(&self) -> &str {
         self.labels.get(MACHINE_LABEL).map_or(&*self.worker, String::as_str)
@@ -106,7 +106,7 @@ impl About {
 
 impl Machine {
     /// Whether a worker is on this machine, whose name is `name`.
-    pub fn has(&self, name: &str, about: &About) -> bool {
+    pub fn has(&self, name: &str, about: &WorkerDescriptor) -> bool {
         self.worker.as_ref() == Some(&about.worker) && (!self.group.is_empty() || about.pool_machine() == name)
     }
 }
@@ -181,7 +181,7 @@ impl Pool {
     }
 
     /// The worker that the next machine of a group is expected to have; `name` is the pool's.
-    pub fn next_worker(&self, name: &str, group: &Group) -> About {
+    pub fn next_worker(&self, name: &str, group: &Group) -> WorkerDescriptor {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
             // No worker of the group was seen yet. A job with an image must be able to start the first.
@@ -189,7 +189,10 @@ impl Pool {
         }
         labels.extend((*self.labels).clone());
         let capacity = Some(group.shape().into());
-        About { labels, ..About::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0) }
+        WorkerDescriptor {
+            labels,
+            ..WorkerDescriptor::of(&OpenSession { pool: name.to_owned(), capacity, ..OpenSession::default() }, 0)
+        }
     }
 
     /// The number of machines that are not retired.
@@ -198,7 +201,7 @@ impl Pool {
     }
 
     /// The machine that a worker is on: as it says itself, or as the fleet has said.
-    pub fn machine_of(&self, about: &About) -> Option<Arc<str>> {
+    pub fn machine_of(&self, about: &WorkerDescriptor) -> Option<Arc<str>> {
         if let Some((name, _)) = self.machines.get_key_value(about.pool_machine()) {
             return Some(name.clone());
         }
@@ -209,7 +212,7 @@ impl Pool {
     }
 
     /// Updates a group's expected capacity and labels, and the pool's boot time, from a machine's first join.
-    pub fn learn(&mut self, name: &str, about: &About, now_ms: u64, rules: u32) {
+    pub fn learn(&mut self, name: &str, about: &WorkerDescriptor, now_ms: u64, rules: u32) {
         let Some(machine) = self.machines.get_mut(name).filter(|machine| !machine.joined) else { return };
         machine.joined = true;
         let took_ms = now_ms.saturating_sub(machine.since_ms);

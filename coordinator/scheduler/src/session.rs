@@ -14,7 +14,7 @@ use crate::shape::Shape;
 
 #[derive(Debug, Clone)]
 pub(crate) struct Session {
-    pub about: Arc<About>,
+    pub about: Arc<WorkerDescriptor>,
     /// Log time at which the worker was noted as silent for half the session's timeout.
     pub silent_since_ms: Option<u64>,
     /// The reason why the worker is draining, if it is. A draining session never gets tasks again.
@@ -61,7 +61,7 @@ pub(crate) struct Row {
 
 /// The description of a session's worker, as given at its join.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct About {
+pub(crate) struct WorkerDescriptor {
     pub worker: Arc<str>,
     pub pool: String,
     pub labels: BTreeMap<String, String>,
@@ -75,7 +75,7 @@ pub(crate) struct About {
     pub opened_ms: i64,
 }
 
-impl About {
+impl WorkerDescriptor {
     /// The description of a worker that joins at wall-clock time `opened_ms`.
     pub fn of(open: &OpenSession, opened_ms: i64) -> Self {
         Self {

@@ -12,7 +12,7 @@ pub(crate) use self::{
     encode::{chunk_of, job_of, published_of},
     records::{read_chunk, read_job, read_published, read_terms},
 };
-use crate::job::{Fact, Facts};
+use crate::job::{AttemptRecords, Fact};
 
 /// The approximate size of a piece.
 const PIECE_BYTES: usize = 1 << 20;
@@ -24,12 +24,12 @@ pub struct Malformed(pub(crate) &'static str);
 
 /// Encodes a single fact in the format of a chunk's facts.
 fn fact_bytes(fact: &Fact) -> Vec<u8> {
-    let mut facts = Facts::new(1);
+    let mut facts = AttemptRecords::new(1);
     facts.append(0, 0, fact);
     facts.entries
 }
 
 fn fact_from(entries: &[u8]) -> Option<Fact> {
-    let facts = Facts { newest: vec![1].into_boxed_slice(), entries: entries.to_vec() };
+    let facts = AttemptRecords { newest: vec![1].into_boxed_slice(), entries: entries.to_vec() };
     if facts.readable() { facts.newest(0, 0) } else { None }
 }

@@ -16,7 +16,7 @@ use proto::{
     v1::{self, AttemptKey, Cause, IndexRange, JobState, Manifest, Resources},
 };
 
-use crate::Sight;
+use crate::Visibility;
 
 /// The filter of a list of jobs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -24,7 +24,7 @@ pub struct JobFilter {
     /// The owner whose jobs are listed; absent: all owners.
     pub owner: Option<String>,
     /// Only jobs that the caller may see; absent: all.
-    pub sight: Option<Sight>,
+    pub sight: Option<Visibility>,
     /// Whether to include ended jobs. They are also included if `states` names an ended state.
     pub ended: bool,
     /// Only jobs in one of these states; empty: any state.

@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use crate::{
     bucket::{Bucket, Trouble},
-    member::{Member, Running},
+    cluster::member::{Member, Running},
 };
 
 /// Interval between checks of the state.

@@ -1,5 +1,8 @@
-//! The coordinator's configuration, as `coordinator-program` has read and checked it.
+//! The coordinator's configuration: its keys, the checks of their values, and the checked result.
 
+mod check;
+pub mod keys;
+pub(crate) mod log;
 mod logged;
 
 use std::{
@@ -12,11 +15,12 @@ use coordinator_auth::proxy::Subnet;
 use coordinator_core::folders::Patterns;
 use scheduler::Pool;
 
-use crate::issuing::{aws, oidc};
+use crate::auth::issuing::{aws, oidc};
 
+pub use self::log::LogFormat;
+pub use check::load;
 pub use logged::{Counted, Secret, SecretUrl};
 pub use replication::Election;
-pub use settings::log::LogFormat;
 
 /// The default address for load balancers' health checks.
 pub const HEALTH: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), 8071);

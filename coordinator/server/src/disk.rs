@@ -3,6 +3,8 @@
 //! The log may use the last byte, and then the reserve: what workers report must be recorded. New jobs are refused
 //! long before, by the core, which is told here.
 
+pub(crate) mod private;
+
 use std::{
     io,
     sync::{
@@ -20,7 +22,7 @@ use tokio::{
 };
 use tracing::{error, info, warn};
 
-use crate::{config::Election, inbox::Inbox, leadership::Leadership};
+use crate::{cluster::leadership::Leadership, config::Election, threads::inbox::Inbox};
 
 /// Interval between checks: at a gigabyte a second less than [`LOW`] is written meanwhile.
 const LOOK: Duration = Duration::from_millis(250);

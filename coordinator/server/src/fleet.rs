@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{background, inbox::Inbox};
+use crate::{background, threads::inbox::Inbox};
 
 /// Commands that run concurrently.
 const AT_ONCE: usize = 8;

@@ -1,11 +1,14 @@
 //! The dedicated threads, which must never wait for the network: replica, log, core, snapshots, digests and the
 //! history.
 
+pub(crate) mod activity;
 pub mod core;
 pub mod digests;
 pub mod history;
+pub(crate) mod inbox;
 pub mod log;
 mod pauses;
+pub(crate) mod poison_requests;
 pub mod queue;
 pub mod replica;
 pub mod snapshots;

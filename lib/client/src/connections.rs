@@ -21,7 +21,7 @@ use tonic::{
 };
 
 use crate::{
-    belonging::Belonging,
+    cluster_pin::Belonging,
     credentials::{Credentials, Pems},
     error::{Error, Trouble},
     settings::Settings,

@@ -17,14 +17,14 @@
 //! *Invariant*: one client talks to the coordinators of one cluster alone.
 
 mod backoff;
-mod belonging;
 mod certificate;
+mod cluster_pin;
 mod connections;
 mod credentials;
 mod error;
 mod grid;
 mod joining;
-mod known;
+mod known_clusters;
 mod logs;
 mod pages;
 mod request_id;
@@ -41,7 +41,7 @@ pub use credentials::CertificateFiles;
 pub use error::{Answer, Error};
 pub use grid::Grid;
 pub use joining::{JoinToken, NoToken, binding, door, new_key, obtain};
-pub use known::accept_cluster;
+pub use known_clusters::accept_cluster;
 pub use logs::{Logs, Piece};
 pub use request_id::request_id;
 pub use services::{Cluster, Identities, Jobs, Queues, Workers};

@@ -1,18 +1,25 @@
-//! The worker's configuration. Its keys are declared in [`settings::worker`]; the crate `worker-program` checks them.
+//! The worker's configuration: its keys, the checks of their values, and the checked result.
+
+pub mod check;
+pub(crate) mod keys;
+pub(crate) mod log;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use client::CertificateFiles;
 use millgrid_http::download::Origin;
 use proto::v1::Capacity;
-use settings::log::LogFormat;
+
+use self::log::LogFormat;
 
 pub use crate::{
-    cloudwatch::group as log_group,
     image::Settings as ImageSettings,
-    room::closed_above,
-    sandbox::{Mode as SandboxMode, Wanted as SandboxSettings},
-    users::TaskUsers,
+    isolation::{
+        sandbox::{Mode as SandboxMode, Wanted as SandboxSettings},
+        task_user::closed_above,
+        users::TaskUsers,
+    },
+    logs::cloudwatch::group as log_group,
 };
 
 /// A configuration that can be used.

@@ -4,7 +4,7 @@ mod checkpoints;
 mod contact;
 mod copies;
 mod input;
-mod keeping;
+mod logs;
 mod streaming;
 mod work;
 
@@ -33,34 +33,27 @@ use worker_keeper::{
 };
 
 use crate::{
+    attempt::{
+        cleanup::Sweeper, exec::Execs, fork_server, launch::Launcher, prepare::Ready, record::Record, task_proxy,
+    },
     background,
-    blobs::Blobs,
-    cloudwatch::TaskLogs,
     config::Config,
-    connection::Coordinators,
-    disks::Disks,
-    exec::Execs,
-    files, fork_server,
+    files,
     image::Images,
-    inside,
+    isolation::{
+        sandbox,
+        users::{Users, homes},
+    },
     keeper::{self, Keeper},
-    launch::Launcher,
-    machine,
-    prepare::Ready,
-    record::Record,
-    sandbox,
-    spools::Spools,
-    spot,
+    logs::{cloudwatch::TaskLogs, spools::Spools},
+    machine::{self, disks::Disks, spot},
+    session::{blobs::Blobs, connection::Coordinators, session_record::Grounds, stream::Stream},
     stage::{
         self, Stage,
-        logs::{self, LeftLog, Leftover, LogUploads},
+        logs::{LeftLog, Leftover, LogUploads},
+        progress::Works,
     },
-    staging::Works,
-    standing::Grounds,
     state_dir,
-    stream::Stream,
-    sweeper::Sweeper,
-    users::{Users, homes},
 };
 
 /// The interval between checks of free memory.
@@ -86,7 +79,7 @@ pub enum Event {
     /// The logs of these attempts are on S3.
     LogsSafe(Vec<Key>),
     /// A task makes a call to the grid.
-    TaskCalls(Key, inside::Admission),
+    TaskCalls(Key, task_proxy::Admission),
     /// The home of this user has to give way on a nearly full disk.
     LargeHome(u32),
     /// The machine is taken back.
@@ -168,15 +161,15 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
     background::spawn_on(&staging, renewal);
-    let secrets = inside::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
-    inside::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
+    let secrets = task_proxy::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
+    task_proxy::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {
         s3_endpoint: config.s3_endpoint.clone(),
         region: config.s3_region.clone(),
         cache_dir: config.state_dir.join("cache"),
         input_servers: config.input_servers.clone(),
     };
-    let leftovers = logs::leftovers(&settings.cache_dir);
+    let leftovers = stage::logs::leftovers(&settings.cache_dir);
     let in_bundle = |leftover: &Leftover| {
         let bundle = leftover.bundle;
         leftover.logs.iter().map(move |log| (Key::from(log.key), (bundle, *log))).collect::<Vec<_>>()

@@ -30,7 +30,7 @@ use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
-use crate::{background, config::Config, sandbox};
+use crate::{background, config::Config, isolation::sandbox};
 use failure::Failure;
 use manifest::Resolved;
 pub use store::Entry;

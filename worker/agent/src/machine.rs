@@ -1,5 +1,9 @@
 //! The resources of this machine.
 
+pub(crate) mod disks;
+pub(crate) mod pythons;
+pub(crate) mod spot;
+
 use std::path::Path;
 
 /// Cpus that this process may use.

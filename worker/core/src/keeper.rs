@@ -63,7 +63,7 @@ pub enum Signal {
 
 /// An action for the driver.
 #[derive(Debug, Clone)]
-pub enum Deed {
+pub enum Effect {
     /// Send a signal. If the process has ended by itself, and waits to be reaped, send none; and if this was to be the first,
     /// call [`Table::ended_before`].
     Signal {
@@ -140,7 +140,7 @@ pub struct Table<T> {
     /// Sum of the weights, and its bound.
     kept: usize,
     max_kept: usize,
-    deeds: VecDeque<Deed>,
+    deeds: VecDeque<Effect>,
 }
 
 impl<T> Table<T> {
@@ -162,7 +162,7 @@ impl<T> Table<T> {
     }
 
     /// The driver's next action.
-    pub fn next_deed(&mut self) -> Option<Deed> {
+    pub fn next_deed(&mut self) -> Option<Effect> {
         self.deeds.pop_front()
     }
 
@@ -198,7 +198,7 @@ impl<T> Table<T> {
                 self.refused.push_front(key);
                 self.refused.truncate(REFUSED);
             }
-            return self.deeds.push_back(Deed::Exited(key, not_started(refusal)));
+            return self.deeds.push_back(Effect::Exited(key, not_started(refusal)));
         }
         self.kept += order.weight;
         order.after = order.after.filter(|after| self.lives(after));
@@ -220,9 +220,9 @@ impl<T> Table<T> {
             Phase::Waiting | Phase::Starting | Phase::Leaving => {}
             Phase::Running(number) => {
                 let (process, start_time_ms) = (*number, process.start_time_ms);
-                self.deeds.push_back(Deed::Started { key, process, start_time_ms });
+                self.deeds.push_back(Effect::Started { key, process, start_time_ms });
             }
-            Phase::Ended(exit) => self.deeds.push_back(Deed::Exited(key, exit.clone())),
+            Phase::Ended(exit) => self.deeds.push_back(Effect::Exited(key, exit.clone())),
         }
         true
     }
@@ -326,7 +326,7 @@ impl<T> Table<T> {
         let asked = process.reason.take().zip(process.signal.take());
         let (due, start_time_ms) = (process.limit_due_ms(), process.start_time_ms);
         self.set_timer(key, due);
-        self.deeds.push_back(Deed::Started { key, process: number, start_time_ms });
+        self.deeds.push_back(Effect::Started { key, process: number, start_time_ms });
         if let Some((reason, signal)) = asked {
             self.end(key, reason, signal, now);
         }
@@ -388,7 +388,7 @@ impl<T> Table<T> {
     pub fn on_time(&mut self, now: Now) {
         if !self.expired && self.standing.is_some_and(|standing| now.boot_ms >= standing.deadline_ms) {
             self.expired = true;
-            self.deeds.push_back(Deed::Expired);
+            self.deeds.push_back(Effect::Expired);
             for key in self.keys(|_| true) {
                 self.end(key, End::Expired, Signal::Kill, now);
             }
@@ -420,7 +420,7 @@ impl<T> Table<T> {
                 }
                 process.reason.get_or_insert(reason);
                 let first = process.signal.replace(signal).is_none();
-                self.deeds.push_back(Deed::Signal { key, process: number, signal, first });
+                self.deeds.push_back(Effect::Signal { key, process: number, signal, first });
                 if signal == Signal::Ask {
                     let due = now.boot_ms.saturating_add(process.order.grace_ms);
                     self.set_timer(key, Some(due));
@@ -451,7 +451,7 @@ impl<T> Table<T> {
         exit.detail.truncate(exit.detail.floor_char_boundary(MAX_DETAIL));
         process.phase = Phase::Ended(exit.clone());
         let after = process.order.after.take();
-        self.deeds.push_back(Deed::Exited(key, exit));
+        self.deeds.push_back(Effect::Exited(key, exit));
         self.over(key, after);
     }
 }

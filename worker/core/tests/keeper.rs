@@ -2,7 +2,7 @@
 
 use worker_core::{
     End, Exit, KeptSession, Key,
-    keeper::{Deed, Now, Order, Signal, Table},
+    keeper::{Effect, Now, Order, Signal, Table},
 };
 
 const KEY: Key = Key { job: 1, ordinal: 0, attempt: 1 };
@@ -27,10 +27,10 @@ fn running() -> Table<()> {
 #[track_caller]
 fn check(table: &mut Table<()>, expected: &[&str]) {
     let word = |deed| match deed {
-        Deed::Signal { signal, first, .. } => format!("{signal:?}{}", if first { " first" } else { "" }),
-        Deed::Started { .. } => "started".to_owned(),
-        Deed::Exited(_, exit) => format!("{:?} {}", exit.end, exit.exit_code),
-        Deed::Expired => "expired".to_owned(),
+        Effect::Signal { signal, first, .. } => format!("{signal:?}{}", if first { " first" } else { "" }),
+        Effect::Started { .. } => "started".to_owned(),
+        Effect::Exited(_, exit) => format!("{:?} {}", exit.end, exit.exit_code),
+        Effect::Expired => "expired".to_owned(),
     };
     let found: Vec<String> = std::iter::from_fn(|| table.next_deed()).map(word).collect();
     assert_eq!(found, expected);

@@ -20,7 +20,7 @@ use worker_core::{FILLED_DISK, OVER_LIMIT};
 
 use crate::{
     clock::now,
-    family,
+    process_tree,
     protocol::Disk,
     shared::Shared,
     table::{Watch, Watched},
@@ -145,7 +145,7 @@ pub fn folder_to_evict(parent: &Path) -> Option<PathBuf> {
 
 /// The files on this device that a task has open and that have no name any more.
 fn deleted(task: &Watched, device: u64, unit: Unit) -> u64 {
-    let processes = family::with_descendants([vec![task.main], task.orphans()].concat());
+    let processes = process_tree::with_descendants([vec![task.main], task.orphans()].concat());
     let open = processes.iter().flat_map(|pid| fs::read_dir(format!("/proc/{pid}/fd"))).flatten().flatten();
     let deleted =
         open.flat_map(|entry| fs::metadata(entry.path())).filter(|file| file.nlink() == 0 && file.dev() == device);

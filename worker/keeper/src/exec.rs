@@ -33,7 +33,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// The agent's end of a guest. None of its descriptors blocks.
 #[derive(Debug)]
-pub struct Guest {
+pub struct ExecProcess {
     /// The connection, readable when the guest has ended; see [`end`].
     pub control: UnixStream,
     /// The guest's standard input.
@@ -44,9 +44,9 @@ pub struct Guest {
     pub stderr: Option<OwnedFd>,
 }
 
-impl Guest {
+impl ExecProcess {
     /// Has the keeper of this directory start a guest, and waits for that. An error has a text for the user.
-    pub fn start(directory: &Path, order: &Exec) -> io::Result<Guest> {
+    pub fn start(directory: &Path, order: &Exec) -> io::Result<ExecProcess> {
         let mut control = socket::connect_to(directory, socket::EXEC).map_err(|error| {
             io::Error::other(format!("the worker's keeper is gone, or of an older release: {error}"))
         })?;
@@ -61,7 +61,7 @@ impl Guest {
             && let (Some(stdin), Some(stdout)) = (files.next(), files.next())
         {
             control.set_nonblocking(true)?;
-            return Ok(Guest { control, stdin, stdout, stderr: files.next() });
+            return Ok(ExecProcess { control, stdin, stdout, stderr: files.next() });
         }
         Err(end(&control).map_or(io::ErrorKind::TimedOut.into(), |refused| io::Error::other(refused.detail)))
     }

@@ -13,7 +13,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{cgroup::Hierarchy, family, process};
+use crate::{cgroup::Hierarchy, process, process_tree};
 
 /// The guardian's timeout for killed processes to exit: a process may hang in the kernel.
 const PATIENCE: Duration = Duration::from_secs(2);
@@ -92,11 +92,11 @@ fn watch(keeper: i32) -> ! {
 fn end_orphans() {
     let until = Instant::now() + PATIENCE;
     while Instant::now() < until {
-        let left = family::children(std::process::id() as i32);
+        let left = process_tree::children(std::process::id() as i32);
         if left.is_empty() {
             return;
         }
-        left.into_iter().for_each(family::kill);
+        left.into_iter().for_each(process_tree::kill);
         while let Some(pid) = process::ended_child() {
             let _ = process::reap(pid);
         }

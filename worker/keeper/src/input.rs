@@ -18,8 +18,8 @@ use rustix::{
 };
 
 use crate::{
+    isolation::Isolation,
     protocol::{Feed, SavedInput},
-    room::Room,
     upgrade::{Inherited, Passed},
 };
 
@@ -51,7 +51,7 @@ pub(crate) enum Ready {
 
 impl Input {
     /// Makes the pipe. `rooms` is an epoll set that is ready once the pipe has room after [`Ready::Later`].
-    pub fn new(rooms: Arc<OwnedFd>, room: &Room) -> io::Result<Input> {
+    pub fn new(rooms: Arc<OwnedFd>, room: &Isolation) -> io::Result<Input> {
         let (reader, writer) = pipe_with(PipeFlags::CLOEXEC)?;
         room.own(&reader)?;
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;

@@ -35,7 +35,7 @@ use crate::{
     signals, socket,
     spawn::Stack,
     spawner,
-    table::{Leaving, Table},
+    table::{Leaving, ProcessTable},
     upgrade::{self, Obstacle},
 };
 
@@ -73,7 +73,7 @@ pub fn run(directory: &Path) -> Result<(), Failure> {
         None => guardian::part().map_err(Failure::system("start the keeper beside its guardian"))?,
     }
     descriptors::raise_limit(handover.as_ref().and_then(|(saved, _)| saved.open_files));
-    let shared = Arc::new(Shared::new(Table::new(), Cgroups::find())?);
+    let shared = Arc::new(Shared::new(ProcessTable::new(), Cgroups::find())?);
     signals::install(shared.wake_fd());
     let listen = |name| socket::listen(directory, name).map_err(file(directory, name));
     let (listener, guests, adopted) = match handover {

@@ -6,10 +6,10 @@ use std::{collections::HashMap, fs, thread, time::Duration};
 
 use crate::{
     clock::now,
-    family::{self, Stat},
-    marks::Mark,
+    process_tree::{self, Stat},
     shared::Shared,
     table::{Watch, Watched},
+    task_tag::Mark,
 };
 
 /// The interval between two checks. A task can exceed its limit by what it allocates in that time.
@@ -50,7 +50,7 @@ pub(crate) fn run(shared: &Shared) -> ! {
 
 /// The processes of each of these tasks, with their resident memory in KiB.
 fn members(watched: &[Watched]) -> Vec<Vec<(i32, u64)>> {
-    let (all, keeper) = (family::all(), std::process::id() as i32);
+    let (all, keeper) = (process_tree::all(), std::process::id() as i32);
     let mut members = vec![Vec::new(); watched.len()];
     let mut owners: HashMap<i32, Option<usize>> =
         watched.iter().enumerate().map(|(number, task)| (task.main, Some(number))).collect();
@@ -98,7 +98,7 @@ mod tests {
     #[test]
     fn this_process_is_seen_with_its_memory() {
         let own = std::process::id() as i32;
-        let resident_kib = family::all()[&own].resident_kib();
+        let resident_kib = process_tree::all()[&own].resident_kib();
         assert!(resident_kib > 500, "{resident_kib} KiB");
         assert!((100..=resident_kib * 2).contains(&proportional_kib(own).unwrap()));
     }

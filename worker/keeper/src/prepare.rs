@@ -5,7 +5,7 @@ use std::{ffi::CString, os::raw::c_char, ptr};
 use bytes::Bytes;
 use worker_core::End;
 
-use crate::{alias::Alias, protocol::Spawn, room::Room};
+use crate::{alias::Alias, isolation::Isolation, protocol::Spawn};
 
 /// The search path for a program without a slash when the task's environment has no PATH.
 const DEFAULT_PATH: &[u8] = b"/usr/local/bin:/usr/bin:/bin";
@@ -17,7 +17,7 @@ pub(crate) struct Prepared {
     pub arguments: Strings,
     pub environment: Strings,
     pub directory: CString,
-    pub room: Room,
+    pub room: Isolation,
     pub alias: Option<Alias>,
     /// The process's standard output is a terminal, whose session it is to lead.
     pub has_terminal: bool,
@@ -73,7 +73,7 @@ impl Prepared {
         let Some(program) = spawn.argv.first().filter(|program| !program.is_empty()) else {
             return Err((End::CommandNotFound, "the command is empty".into()));
         };
-        let room = Room::of(spawn.room.as_ref());
+        let room = Isolation::of(spawn.room.as_ref());
         if spawn.sandbox().is_some_and(|sandbox| sandbox.root.is_empty()) && !room.is_apart() {
             return Err((End::NotStarted, "a sandbox needs a user other than root".into()));
         }

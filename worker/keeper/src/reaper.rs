@@ -14,13 +14,13 @@ use std::{
 
 use crate::{
     clock::boottime_ms,
-    family::{self, Orphans},
-    marks::Mark,
     process,
+    process_tree::{self, Orphans},
     sandbox::Tenant,
     shared::Shared,
     signals, spawner,
     table::Leaving,
+    task_tag::Mark,
 };
 
 /// A task's end waits so long for what was killed: a process may hang in the kernel.
@@ -187,10 +187,10 @@ impl<'a> Reaper<'a> {
             return left.is_empty();
         }
         // The keeper doesn't reap these, so their cpu time is read while they live.
-        let cpu_ms = if until_ms.is_none() { family::cpu_ms(left.clone()) } else { 0 };
+        let cpu_ms = if until_ms.is_none() { process_tree::cpu_ms(left.clone()) } else { 0 };
         match cell.tenant() {
             Tenant::Task => cell.kill(),
-            Tenant::Server => left.into_iter().for_each(family::kill),
+            Tenant::Server => left.into_iter().for_each(process_tree::kill),
         }
         task.used.cpu_ms += cpu_ms;
         until_ms.get_or_insert(now_ms + PATIENCE_MS);
@@ -215,7 +215,7 @@ impl<'a> Reaper<'a> {
                 self.known.entry(pid).or_insert(Orphan { mark, newest: 0, killed: false });
             }
         }
-        for pid in family::children(std::process::id() as i32) {
+        for pid in process_tree::children(std::process::id() as i32) {
             let mark = Mark::of(pid);
             if !table.knows(pid) && !self.known.contains_key(&pid) && mark.is_some() && mark != self.unmarked {
                 table.suspects.insert(pid, mark);
@@ -239,7 +239,7 @@ impl<'a> Reaper<'a> {
             self.known.iter().filter(|(_, orphan)| !orphan.killed && !may_live(orphan)).map(|(pid, _)| *pid).collect();
         drop(table);
         for pid in doomed {
-            family::kill(pid);
+            process_tree::kill(pid);
             self.known.entry(pid).and_modify(|orphan| orphan.killed = true);
         }
     }
@@ -252,7 +252,7 @@ mod tests {
     use std::process::{Child, Command};
 
     use super::*;
-    use crate::table::Table;
+    use crate::table::ProcessTable;
 
     /// A child that has the mark of a task of which nobody knows.
     fn marked(shared: &Shared) -> (Child, i32, Option<Mark>) {
@@ -264,7 +264,7 @@ mod tests {
 
     #[test]
     fn an_orphan_lives_as_long_as_its_task_may_be_in_the_making() {
-        let shared = Arc::new(Shared::new(Table::new(), None).unwrap());
+        let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let (mut child, pid, mark) = marked(&shared);
         let newest = shared.lock().begin_making();
         let mut reaper = Reaper::new(&shared);
@@ -281,7 +281,7 @@ mod tests {
 
     #[test]
     fn a_stray_is_found_while_other_processes_are_made_all_the_time() {
-        let shared = Arc::new(Shared::new(Table::new(), None).unwrap());
+        let shared = Arc::new(Shared::new(ProcessTable::new(), None).unwrap());
         let mut making = shared.lock().begin_making();
         let (mut child, pid, _) = marked(&shared);
         let mut reaper = Reaper::new(&shared);

@@ -1,6 +1,6 @@
 //! Sandboxes of tasks and fork servers (`docs/deploy/sandbox.md`).
 //!
-//! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Cell`],
+//! Namespaces, mounts and filters cost several times as much as a small process. So a sandbox is built once, as a [`Sandbox`],
 //! and holds one task after the other for as long as none leaves anything in it.
 
 mod cell;
@@ -19,7 +19,7 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub(crate) use cell::{Cell, Tenant, bound_capabilities};
+pub(crate) use cell::{Sandbox, Tenant, bound_capabilities};
 pub use devices::count_gpus;
 use firewall::Firewall;
 pub use mounts::{TEMPORARY, mount_points};
@@ -27,7 +27,7 @@ pub use seccomp::seal;
 
 use crate::{
     cgroup::Hierarchy,
-    protocol::{Network, Sandbox},
+    protocol::{self, Network},
 };
 
 /// A cell that no task has needed for so long is removed.
@@ -45,26 +45,26 @@ pub struct Support {
 }
 
 /// Builds this sandbox and removes it again, to find out what holds on this machine. Fails when it can't be built.
-pub fn probe(sandbox: &Sandbox) -> io::Result<Support> {
-    Cell::build(sandbox, Tenant::Task, None)?.reap();
+pub fn probe(sandbox: &protocol::Sandbox) -> io::Result<Support> {
+    Sandbox::build(sandbox, Tenant::Task, None)?.reap();
     Ok(Support {
         landlock: landlock::version().is_some(),
         cgroups: Hierarchy::find().map(|hierarchy| hierarchy.version()),
-        firewall: Cells::default().firewall(sandbox).map(drop),
+        firewall: Sandboxes::default().firewall(sandbox).map(drop),
     })
 }
 
 /// The cells that wait for a task.
 #[derive(Default)]
-pub(crate) struct Cells {
-    idle: Mutex<Vec<(Arc<Cell>, Instant)>>,
+pub(crate) struct Sandboxes {
+    idle: Mutex<Vec<(Arc<Sandbox>, Instant)>>,
     /// The firewall, shared by the cells that need it, and removed with the last of them.
     firewall: Mutex<Weak<Firewall>>,
 }
 
-impl Cells {
+impl Sandboxes {
     /// An empty cell. All signals must be blocked in the calling thread.
-    pub fn take(&self, sandbox: &Sandbox, tenant: Tenant) -> io::Result<Arc<Cell>> {
+    pub fn take(&self, sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<Arc<Sandbox>> {
         while tenant == Tenant::Task
             && let Some(cell) = self.take_idle(sandbox)
         {
@@ -72,23 +72,23 @@ impl Cells {
                 return Ok(cell);
             }
         }
-        Cell::build(sandbox, tenant, self.firewall(sandbox)?).map(Arc::new)
+        Sandbox::build(sandbox, tenant, self.firewall(sandbox)?).map(Arc::new)
     }
 
     /// Whether a task could get this sandbox now, without a new cell.
-    pub fn has_idle(&self, sandbox: &Sandbox) -> bool {
+    pub fn has_idle(&self, sandbox: &protocol::Sandbox) -> bool {
         self.idle().iter().any(|(cell, _)| cell.sandbox() == sandbox)
     }
 
     /// Cells of other images stay for their own tasks.
-    fn take_idle(&self, sandbox: &Sandbox) -> Option<Arc<Cell>> {
+    fn take_idle(&self, sandbox: &protocol::Sandbox) -> Option<Arc<Sandbox>> {
         let mut idle = self.idle();
         let newest = idle.iter().rposition(|(cell, _)| cell.sandbox() == sandbox)?;
         Some(idle.remove(newest).0)
     }
 
     /// Keeps the cell of a task that has ended, unless the next task could find something in it.
-    pub fn give_back(&self, cell: Arc<Cell>) {
+    pub fn give_back(&self, cell: Arc<Sandbox>) {
         if cell.tenant() == Tenant::Task && cell.is_clean() {
             self.idle().push((cell, Instant::now()));
         }
@@ -99,7 +99,7 @@ impl Cells {
         self.idle().retain(|(_, since)| since.elapsed() < IDLE);
     }
 
-    fn firewall(&self, sandbox: &Sandbox) -> io::Result<Option<Arc<Firewall>>> {
+    fn firewall(&self, sandbox: &protocol::Sandbox) -> io::Result<Option<Arc<Firewall>>> {
         if sandbox.network() != Network::NoMetadata {
             return Ok(None);
         }
@@ -113,7 +113,7 @@ impl Cells {
         Ok(Some(firewall))
     }
 
-    fn idle(&self) -> MutexGuard<'_, Vec<(Arc<Cell>, Instant)>> {
+    fn idle(&self) -> MutexGuard<'_, Vec<(Arc<Sandbox>, Instant)>> {
         self.idle.lock().expect("a panic ends the process")
     }
 }

@@ -12,11 +12,11 @@
 //! again, for tasks of the same group. Each server in use has one fresh spare, forked in advance, so that no start
 //! waits for a fork. No fresh spare is forked while tasks keep reusing the existing processes.
 
-mod keeping;
 mod spares;
+mod spawner;
 
-pub(crate) use keeping::run;
 pub(crate) use spares::{Born, Lent, Spare, Word};
+pub(crate) use spawner::run;
 
 use std::{
     collections::HashMap,
@@ -35,12 +35,12 @@ use bytes::Bytes;
 
 use crate::{
     clock::boottime_ms,
-    marks::Mark,
+    confinement::Confinement,
     process::{self, Reaped},
     protocol::{SetForkServer, Spawn},
-    quarters::Quarters,
-    sandbox::Cell,
+    sandbox::Sandbox,
     shared::Shared,
+    task_tag::Mark,
 };
 
 /// The descriptor of a server's socket.
@@ -82,7 +82,7 @@ pub(crate) enum Offer {
 }
 
 /// An action for the servers' thread.
-pub(crate) enum Deed {
+pub(crate) enum Effect {
     /// Start this server's program.
     Start(Bytes),
     /// Ask this server for a spare.
@@ -122,7 +122,7 @@ enum State {
 struct Process {
     pid: i32,
     reaped: bool,
-    quarters: Quarters,
+    quarters: Confinement,
     /// The server's log, kept open, since a restarted agent removes its name.
     log: Arc<File>,
 }
@@ -283,13 +283,13 @@ impl Servers {
     // Calls of the servers' thread.
 
     /// The actions that are due now.
-    pub fn deeds(&mut self, now_ms: u64) -> Vec<Deed> {
+    pub fn deeds(&mut self, now_ms: u64) -> Vec<Effect> {
         let mut deeds = Vec::new();
         for (id, server) in &mut self.all {
             match &mut server.state {
                 State::Down { until_ms } if server.wanted && *until_ms <= now_ms => {
                     server.state = State::Starting;
-                    deeds.push(Deed::Start(id.clone()));
+                    deeds.push(Effect::Start(id.clone()));
                 }
                 State::Up { .. } if server.used_ms + IDLE_MS <= now_ms => {
                     (server.state, server.wanted) = (State::Down { until_ms: 0 }, false);
@@ -298,7 +298,7 @@ impl Servers {
                 State::Up { coming, spares, wanted_ms, .. } => {
                     spares.retain(|spare| spare.is_new() || now_ms < spare.since_ms + IDLE_SPARE_MS);
                     if coming.is_none() && *wanted_ms <= now_ms && !spares.iter().any(Spare::is_new) {
-                        deeds.push(Deed::Fork(id.clone()));
+                        deeds.push(Effect::Fork(id.clone()));
                     }
                 }
                 State::Down { .. } | State::Starting => {}
@@ -356,13 +356,13 @@ impl Servers {
     }
 
     /// The sandbox of a server that runs.
-    pub fn cell(&self, id: &Bytes) -> Option<Arc<Cell>> {
+    pub fn cell(&self, id: &Bytes) -> Option<Arc<Sandbox>> {
         let State::Up { process, .. } = &self.all.get(id)?.state else { return None };
         process.quarters.cell.clone()
     }
 
     /// Records the result of starting a server's program.
-    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Quarters, Arc<File>)>, now_ms: u64) {
+    pub fn started(&mut self, id: &Bytes, started: io::Result<(i32, UnixStream, Confinement, Arc<File>)>, now_ms: u64) {
         match (started, self.all.get_mut(id)) {
             (Ok((pid, control, quarters, log)), Some(server)) => {
                 self.pids.insert(pid, id.clone());

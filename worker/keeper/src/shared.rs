@@ -19,25 +19,25 @@ use crate::{
     Failure,
     cgroup::{Cgroups, Limits, Slot},
     clock::now,
-    marks::{Mark, Marks},
+    confinement::Confinement,
     protocol::Spawn,
-    quarters::Quarters,
-    sandbox::{Cells, Tenant},
+    sandbox::{Sandboxes, Tenant},
     servers::Lent,
     streams::Streams,
-    table::{Leaving, Left, Table},
+    table::{Leaving, Left, ProcessTable},
+    task_tag::{Mark, Marks},
 };
 
 /// The state that all threads of a keeper share.
 pub(crate) struct Shared {
-    table: Mutex<Table>,
+    table: Mutex<ProcessTable>,
     /// The output pipes of tasks.
     pub streams: Streams,
     /// An epoll set, ready when the pipe of a task that reads has room again.
     pub rooms: Arc<OwnedFd>,
     pub marks: Option<Marks>,
     /// Sandboxes that wait for tasks.
-    pub cells: Cells,
+    pub cells: Sandboxes,
     /// `None` where the keeper may not create cgroups.
     pub cgroups: Option<Arc<Cgroups>>,
     /// A spawning thread has something to do.
@@ -66,7 +66,7 @@ const SOON: Timespec = Timespec { tv_sec: 0, tv_nsec: 10_000_000 };
 const SHORT_CHAIN: usize = 4;
 
 impl Shared {
-    pub fn new(table: Table, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, Failure> {
+    pub fn new(table: ProcessTable, cgroups: Option<Arc<Cgroups>>) -> Result<Shared, Failure> {
         let event =
             || eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK).map_err(Failure::system("make an eventfd"));
         let (wake, servers) = (event()?, event()?);
@@ -77,7 +77,7 @@ impl Shared {
             streams: Streams::new()?,
             rooms: Arc::new(epoll::create(epoll::CreateFlags::CLOEXEC).map_err(Failure::system("make an epoll set"))?),
             marks: Marks::new(),
-            cells: Cells::default(),
+            cells: Sandboxes::default(),
             cgroups,
             ordered: Condvar::new(),
             entered: Condvar::new(),
@@ -93,7 +93,7 @@ impl Shared {
     }
 
     /// The table. A thread that panics aborts the keeper, so the lock is never found poisoned.
-    pub fn lock(&self) -> MutexGuard<'_, Table> {
+    pub fn lock(&self) -> MutexGuard<'_, ProcessTable> {
         self.table.lock().expect("a panic ends the process")
     }
 
@@ -112,9 +112,9 @@ impl Shared {
     }
 
     /// An empty sandbox and an empty cgroup, as far as the order asks for them.
-    pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Quarters> {
+    pub fn quarters(&self, spawn: &Spawn, tenant: Tenant) -> io::Result<Confinement> {
         let cell = spawn.sandbox().map(|sandbox| self.cells.take(sandbox, tenant)).transpose()?;
-        Ok(Quarters { cell, slot: self.slot(Limits::of(spawn))? })
+        Ok(Confinement { cell, slot: self.slot(Limits::of(spawn))? })
     }
 
     /// An empty cgroup with these limits, where they are enforced by one.

@@ -14,7 +14,7 @@ use std::{
 
 use worker_core::End;
 
-use crate::{descriptors, interpreter, marks::Mark, prepare::Prepared, servers::CONTROL};
+use crate::{descriptors, interpreter, prepare::Prepared, servers::CONTROL, task_tag::Mark};
 
 /// Bytes of the stack on which the new process prepares itself; it needs about 1 KiB.
 const STACK_LEN: usize = 64 << 10;

@@ -24,7 +24,7 @@ use crate::{
     signals,
     spawn::{Spawned, Stack},
     streams::Written,
-    table::{Made, Order, Table, Tried},
+    table::{ProcessTable, RunningProcess, SpawnRequest, SpawnResult},
 };
 
 /// Works for as long as the keeper lives: the processes made here die with this very thread.
@@ -68,24 +68,24 @@ pub(crate) fn dispatch(shared: &Arc<Shared>) {
 }
 
 /// `stack` is needed for an order without a sandbox.
-fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, Order { key, spawn, number }: Order) {
+fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, SpawnRequest { key, spawn, number }: SpawnRequest) {
     let (prepared, made, forked) = match prepare(shared, spawn) {
         Ok(ready) => ready,
         Err(failure) => return give_up(shared, key, number, failure),
     };
     if let Some(lent) = &forked {
         let spawned = Ok(Spawned { pid: lent.pid(), failure: None });
-        return enter(shared, shared.lock(), Tried { key, number, spawned, made }, forked);
+        return enter(shared, shared.lock(), SpawnResult { key, number, spawned, made }, forked);
     }
     let inlet = made.input.as_ref().and_then(Input::descriptor);
     let spawn = made.quarters.spawning(prepared, inlet, made.written.descriptors(), made.mark, None);
     let Some(cell) = made.quarters.cell.clone() else {
         let spawned = spawn(stack.expect("only spawning threads take orders without a sandbox"));
-        return enter(shared, shared.lock(), Tried { key, number, spawned, made }, None);
+        return enter(shared, shared.lock(), SpawnResult { key, number, spawned, made }, None);
     };
     let shared = Arc::clone(shared);
     cell.begin(move |stack| {
-        let tried = Tried { key, number, spawned: spawn(stack), made };
+        let tried = SpawnResult { key, number, spawned: spawn(stack), made };
         let mut table = shared.lock();
         // This thread sees the sandbox's files and `/proc`. Cleaning up and signalling need the machine's.
         if tried.spawned.is_err() || table.core.signal(&key).is_some() {
@@ -98,7 +98,7 @@ fn make(shared: &Arc<Shared>, stack: Option<&mut Stack>, Order { key, spawn, num
 }
 
 /// Prepares a task's start, and takes its process from a fork server if one offers it.
-fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, Made, Option<Lent>), (End, String)> {
+fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, RunningProcess, Option<Lent>), (End, String)> {
     let prepared = Prepared::new(&spawn)?;
     let input = spawn.takes_input.then(|| Input::new(Arc::clone(&shared.rooms), &prepared.room));
     let input = input.transpose().map_err(|error| cannot_make("pipe", error))?;
@@ -111,7 +111,8 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, Made, Option<
     match quarters {
         Ok(quarters) => {
             let (disk, memory_mib) = (spawn.disk.take().map(Arc::new), spawn.memory_mib);
-            let made = Made { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn, visits: None };
+            let made =
+                RunningProcess { quarters, disk, verdict: None, input, written, mark, memory_mib, spawn, visits: None };
             Ok((prepared, made, forked))
         }
         Err(error) => {
@@ -122,8 +123,8 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, Made, Option<
 }
 
 /// Enters the outcome of a spawn in the table.
-fn enter(shared: &Shared, mut table: MutexGuard<'_, Table>, tried: Tried, forked: Option<Lent>) {
-    let Tried { key, number, spawned, mut made } = tried;
+fn enter(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, tried: SpawnResult, forked: Option<Lent>) {
+    let SpawnResult { key, number, spawned, mut made } = tried;
     match spawned {
         Ok(spawned) => {
             made.input.iter_mut().for_each(Input::hand_over);
@@ -153,7 +154,7 @@ fn give_up(shared: &Shared, key: Key, number: u64, (end, detail): (End, String))
     finish(shared, table, number);
 }
 
-fn finish(shared: &Shared, mut table: MutexGuard<'_, Table>, number: u64) {
+fn finish(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, number: u64) {
     table.end_making(number);
     drop(table);
     shared.entered.notify_all();

@@ -40,7 +40,7 @@ use rustix::{
     pipe::{PipeFlags, pipe_with},
 };
 
-use crate::{Failure, protocol::Spawn, room::Room};
+use crate::{Failure, isolation::Isolation, protocol::Spawn};
 
 /// Bytes of one read: the default capacity of a pipe.
 const CHUNK: usize = 64 << 10;
@@ -100,13 +100,13 @@ impl Streams {
     }
 
     /// Makes the pipes of a task.
-    pub fn open(&self, spawn: &Spawn, room: &Room) -> io::Result<Written> {
+    pub fn open(&self, spawn: &Spawn, room: &Isolation) -> io::Result<Written> {
         let is_named = !spawn.fork_server.is_empty() && (room.is_apart() || spawn.sandbox().is_some());
         let pipe = |path: &String| self.pipe(path, is_named.then(|| format!("{path}.pipe").into()), room);
         Ok(Written { pipes: [pipe(&spawn.stdout_path)?, pipe(&spawn.stderr_path)?] })
     }
 
-    fn pipe(&self, path: &str, name: Option<PathBuf>, room: &Room) -> io::Result<(u64, Arc<Pipe>)> {
+    fn pipe(&self, path: &str, name: Option<PathBuf>, room: &Isolation) -> io::Result<(u64, Arc<Pipe>)> {
         let (reader, writer) = match &name {
             Some(name) => named_pipe(name)?,
             None => pipe_with(PipeFlags::CLOEXEC)?,

@@ -19,22 +19,22 @@ use bytes::Bytes;
 use prost::Message;
 use worker_core::{
     End, KeptSession, Key,
-    keeper::{self, Deed, MAX_DETAIL, Now, Signal},
+    keeper::{self, Effect, MAX_DETAIL, Now, Signal},
 };
 
 use crate::{
-    family, frames,
+    confinement::Confinement,
+    frames,
     input::Input,
-    marks::Mark,
-    process,
+    process, process_tree,
     protocol::{
         Disk, Expired, FromKeeper, Process, SetSession, SetTimeLimit, Spawn, Started, Stop, Upgrade, Welcome, Withdraw,
         from_agent::Message as FromAgent, from_keeper::Message as ToAgent,
     },
-    quarters::Quarters,
     servers::{Born, Servers},
     spawn::Spawned,
     streams::Written,
+    task_tag::Mark,
     upgrade::{HANDOVER_VERSION, own_program},
     words::exited,
 };
@@ -49,19 +49,19 @@ const MAX_UNSENT: usize = 64 << 20;
 const LISTED_LEN: usize = 128;
 
 /// A process to be made, taken by a spawning thread.
-pub(crate) struct Order {
+pub(crate) struct SpawnRequest {
     pub key: Key,
     pub spawn: Spawn,
-    /// The number of this spawn, for [`Table::end_making`].
+    /// The number of this spawn, for [`ProcessTable::end_making`].
     pub number: u64,
 }
 
-/// The outcome of an [`Order`], before it is entered in the table.
-pub(crate) struct Tried {
+/// The outcome of an [`SpawnRequest`], before it is entered in the table.
+pub(crate) struct SpawnResult {
     pub key: Key,
     pub number: u64,
     pub spawned: io::Result<Spawned>,
-    pub made: Made,
+    pub made: RunningProcess,
 }
 
 /// The main process of a task.
@@ -69,12 +69,12 @@ struct Main {
     key: Key,
     /// The reason why the process could not run the task's program.
     failure: Option<(End, String)>,
-    made: Made,
+    made: RunningProcess,
 }
 
 /// The resources of a running process.
-pub(crate) struct Made {
-    pub quarters: Quarters,
+pub(crate) struct RunningProcess {
+    pub quarters: Confinement,
     pub disk: Option<Arc<Disk>>,
     /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
@@ -106,7 +106,7 @@ pub(crate) struct Watched {
     /// The memory limit; 0: none.
     pub limit_mib: u64,
     pub disk: Option<Arc<Disk>>,
-    pub quarters: Quarters,
+    pub quarters: Confinement,
 }
 
 impl Watched {
@@ -117,11 +117,11 @@ impl Watched {
 }
 
 /// The keeper's shared state; see the module.
-pub(crate) struct Table {
-    /// The pure core, driven through [`Table::decide`]. Once a thread has taken an order, only its memo stays here.
+pub(crate) struct ProcessTable {
+    /// The pure core, driven through [`ProcessTable::decide`]. Once a thread has taken an order, only its memo stays here.
     pub core: keeper::Table<Spawn>,
     pids: HashMap<i32, Main>,
-    guests: HashMap<i32, guests::Guest>,
+    guests: HashMap<i32, guests::ExecProcess>,
     /// The marks of tasks whose main processes live.
     marks: HashSet<Mark>,
     /// The fork servers and their spares.
@@ -129,7 +129,7 @@ pub(crate) struct Table {
     /// The numbers of the spawns under way, whose children may not be in the table yet.
     making: BTreeSet<u64>,
     /// Outcomes that the thread of a cell has left to a spawning thread.
-    pub handed_back: Vec<Tried>,
+    pub handed_back: Vec<SpawnResult>,
     /// The number of the latest spawn.
     newest: u64,
     /// Children that were unknown at the last search for strays and have not become tasks since. A fork server's
@@ -143,9 +143,9 @@ pub(crate) struct Table {
     unsent: Option<Vec<u8>>,
 }
 
-impl Table {
-    pub fn new() -> Table {
-        Table {
+impl ProcessTable {
+    pub fn new() -> ProcessTable {
+        ProcessTable {
             core: keeper::Table::new(MAX_KEPT),
             pids: HashMap::new(),
             guests: HashMap::new(),
@@ -233,7 +233,7 @@ impl Table {
     // Calls of the keeper's threads.
 
     /// The next process to make.
-    pub fn next_order(&mut self, now: Now) -> Option<Order> {
+    pub fn next_order(&mut self, now: Now) -> Option<SpawnRequest> {
         let order = self.core.next_order(now).map(|(key, ordered)| {
             let spawn = std::mem::take(ordered);
             ordered.memo = spawn.memo.clone();
@@ -241,7 +241,7 @@ impl Table {
         });
         self.settle();
         let (key, spawn) = order?;
-        Some(Order { key, spawn, number: self.begin_making() })
+        Some(SpawnRequest { key, spawn, number: self.begin_making() })
     }
 
     /// Registers a spawn; returns its number for [`Self::end_making`].
@@ -262,7 +262,7 @@ impl Table {
     }
 
     /// The process was made; it may have ended already.
-    pub fn made(&mut self, key: Key, spawned: Spawned, made: Made, now: Now) {
+    pub fn made(&mut self, key: Key, spawned: Spawned, made: RunningProcess, now: Now) {
         let Spawned { pid, failure } = spawned;
         let (runs, reads) = (failure.is_none(), made.input.is_some());
         self.marks.extend(made.mark);
@@ -333,7 +333,7 @@ impl Table {
         }
     }
 
-    /// Whether there is something for [`Table::take_unsent`].
+    /// Whether there is something for [`ProcessTable::take_unsent`].
     pub fn has_unsent(&self) -> bool {
         self.unsent.as_ref().is_some_and(|unsent| !unsent.is_empty())
     }
@@ -342,12 +342,12 @@ impl Table {
     fn settle(&mut self) {
         while let Some(deed) = self.core.next_deed() {
             match deed {
-                Deed::Signal { key, process, signal, first } => self.signal(key, process as i32, signal, first),
-                Deed::Started { key, process: pid, start_time_ms } => {
+                Effect::Signal { key, process, signal, first } => self.signal(key, process as i32, signal, first),
+                Effect::Started { key, process: pid, start_time_ms } => {
                     self.send(ToAgent::Started(Started { key: Some(key.into()), pid, start_time_ms }));
                 }
-                Deed::Exited(key, exit) => self.send(ToAgent::Exited(exited(key, exit))),
-                Deed::Expired => self.send(ToAgent::Expired(Expired {})),
+                Effect::Exited(key, exit) => self.send(ToAgent::Exited(exited(key, exit))),
+                Effect::Expired => self.send(ToAgent::Expired(Expired {})),
             }
         }
     }
@@ -363,7 +363,7 @@ impl Table {
             Signal::Ask => {
                 let made = self.pids.get(&pid).map(|main| &main.made);
                 let adopted = made.map(|made| made.quarters.orphans(made.mark)).unwrap_or_default();
-                family::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
+                process_tree::tell(pid, made.and_then(|made| made.mark), adopted, libc::SIGTERM);
             }
             // Once the process has ended, the reaping thread kills its descendants.
             Signal::Kill => {

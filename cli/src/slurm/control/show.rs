@@ -8,17 +8,17 @@ use super::super::{
     nodes, queue,
     state::{self, States},
 };
-use crate::{failure::Failure, output, scope::Scope, view::times::moment};
+use crate::{context::Context, failure::Failure, output, view::times::moment};
 
 /// Names that one list of hosts may stand for.
 const MAX_HOSTS: usize = 65_536;
 
 /// Runs `scontrol show`.
-pub async fn run(words: &[String], one_line: bool, scope: &Scope) -> Result<u8, Failure> {
+pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<u8, Failure> {
     let mut words = words.iter().map(String::as_str);
     let (what, name) = (words.next().unwrap_or_default().to_ascii_lowercase(), words.next());
     match what.as_str() {
-        "job" | "jobs" => jobs(name, one_line, scope).await,
+        "job" | "jobs" => jobs(name, one_line, context).await,
         "hostnames" | "hostname" => {
             let list = name.map(str::to_owned).or_else(|| std::env::var("SLURM_JOB_NODELIST").ok()).unwrap_or_default();
             let hosts = hosts(&list).ok_or_else(|| Failure::usage("", format!("Invalid hostlist: {list}")))?;
@@ -34,14 +34,14 @@ pub async fn run(words: &[String], one_line: bool, scope: &Scope) -> Result<u8, 
             output::line(&format!("SLURM_VERSION           = {}", "22.05.8"))?;
             Ok(0)
         }
-        "partition" | "partitions" => partitions(name, scope).await,
-        "node" | "nodes" => all_nodes(name, scope).await,
+        "partition" | "partitions" => partitions(name, context).await,
+        "node" | "nodes" => all_nodes(name, context).await,
         other => Err(Failure::usage("", format!("invalid entity:{other} for keyword:show"))
             .hint("there are: job, hostnames, config, partition, node")),
     }
 }
 
-async fn jobs(name: Option<&str>, one_line: bool, scope: &Scope) -> Result<u8, Failure> {
+async fn jobs(name: Option<&str>, one_line: bool, context: &Context) -> Result<u8, Failure> {
     let now = Timestamp::now();
     let filter = Filter {
         selectors: listing::selectors(name.into_iter().flat_map(|list| list.split(',')))?,
@@ -53,7 +53,7 @@ async fn jobs(name: Option<&str>, one_line: bool, scope: &Scope) -> Result<u8, F
         spread: false,
         reasons: true,
     };
-    let lines = listing::lines(&scope.grid()?, &filter).await?;
+    let lines = listing::lines(&context.grid()?, &filter).await?;
     if lines.is_empty() && name.is_some() {
         return Err(Failure::usage("", "Invalid job id specified"));
     }
@@ -107,8 +107,8 @@ fn job(line: &Line) -> String {
     )
 }
 
-async fn partitions(name: Option<&str>, scope: &Scope) -> Result<u8, Failure> {
-    let grid = scope.grid()?;
+async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure> {
+    let grid = context.grid()?;
     let (queues, workers) = tokio::try_join!(grid.queues().all(), grid.workers().all())?;
     let cpus: u64 = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli / 1000).sum();
     let names: Vec<&str> = workers.iter().map(|worker| worker.name.as_str()).collect();
@@ -137,8 +137,8 @@ async fn partitions(name: Option<&str>, scope: &Scope) -> Result<u8, Failure> {
     Ok(0)
 }
 
-async fn all_nodes(name: Option<&str>, scope: &Scope) -> Result<u8, Failure> {
-    let workers = scope.grid()?.workers().all().await?;
+async fn all_nodes(name: Option<&str>, context: &Context) -> Result<u8, Failure> {
+    let workers = context.grid()?.workers().all().await?;
     let mut found = name.is_none();
     for worker in workers.iter().filter(|worker| name.is_none_or(|name| name == worker.name)) {
         found = true;

@@ -39,7 +39,7 @@ pub(super) fn read(input: Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Res
         if record.len() != header.columns.len() {
             return Err(header.wrong_length(&file, &record));
         }
-        writer.add(cli_rows::object(&header.columns, &record, &mut row), || file.place(&record))?;
+        writer.add(header.object(&record, &mut row), || file.place(&record))?;
     }
     Ok((names, notes))
 }
@@ -50,6 +50,15 @@ struct Header {
 }
 
 impl Header {
+    /// The record as a JSON object of texts, written into `buffer`. A field whose column has no name is left out.
+    fn object<'b>(&self, record: &StringRecord, buffer: &'b mut Vec<u8>) -> &'b str {
+        buffer.clear();
+        let members = self.columns.iter().zip(record).filter_map(|(name, field)| Some((name.as_ref()?, field)));
+        let mut json = serde_json::Serializer::new(&mut *buffer);
+        serde::Serializer::collect_map(&mut json, members).expect("texts can be written to memory");
+        str::from_utf8(buffer).expect("JSON is UTF-8")
+    }
+
     fn new(file: &Records, record: &StringRecord) -> Result<Self, Failure> {
         let mut seen = BTreeMap::new();
         let mut columns = Vec::with_capacity(record.len());
@@ -104,7 +113,7 @@ impl Header {
 /// The rows of a file.
 struct Records {
     name: String,
-    reader: cli_rows::Reader,
+    reader: csv::Reader<Box<dyn Read>>,
     begun: Rc<Cell<u64>>,
     /// Whether lines end as those of DOS do: then the newline behind a row is read with the next one.
     dos: bool,
@@ -125,9 +134,10 @@ impl Records {
     /// Reads the next record; returns false at the end of the file.
     fn next(&mut self, record: &mut StringRecord) -> Result<bool, Failure> {
         self.begun.set(self.reader.position().byte());
-        let Some(last) = cli_rows::read(&mut self.reader, record).map_err(|error| self.failure(error))? else {
+        if !self.reader.read_record(record).map_err(|error| self.failure(error))? {
             return Ok(false);
-        };
+        }
+        let last = record.iter().next_back().unwrap_or_default();
         let (is_end, is_open) = (last == END_ROW, last.ends_with(END));
         if is_end && record.len() == 1 {
             return Ok(false);

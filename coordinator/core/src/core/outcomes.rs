@@ -1,31 +1,33 @@
 //! Turns the outcomes of commands into answers for their callers.
 
 use bytes::Bytes;
-use proto::internal::{MarkResponse, call_response::Response};
-use proto::v1;
+use proto::{
+    internal::{MarkResponse, call_response::Response},
+    v1,
+};
 use scheduler::Outcome;
 
-use super::desk::Desk;
+use super::context::Context;
 use crate::{
     history::{self, History},
+    jobs::operations,
     messages::CallId,
-    operations,
     pools::Needs,
-    proposals::Waiter,
+    raft::proposals::Waiter,
     refusal,
 };
 
 /// Answers a write whose jobs are at hand.
 pub(super) fn answer(
-    desk: &mut Desk,
+    context: &mut Context,
     history: &History,
     needs: &Needs,
     call: CallId,
     waiter: Waiter,
     outcome: Outcome,
 ) {
-    let state = desk.state();
-    let job_of = |job: u64| history.state_for(desk, call, job).job(job);
+    let state = context.state();
+    let job_of = |job: u64| history.state_for(context, call, job).job(job);
     let response = match outcome {
         Outcome::Jobs { first, count, duplicate } => {
             let jobs = (first..first + u64::from(count)).filter_map(job_of);
@@ -61,7 +63,7 @@ pub(super) fn answer(
             Some(Response::License(state.license(&name).unwrap_or(gone)))
         }
         Outcome::Nothing | Outcome::Count(_) if matches!(waiter, Waiter::Mark(_)) => {
-            Some(Response::Mark(MarkResponse { index: desk.applied_index() }))
+            Some(Response::Mark(MarkResponse { index: context.applied_index() }))
         }
         Outcome::History => Some(history::view(state)),
         // Only the id remains of a revoked token.
@@ -85,11 +87,11 @@ pub(super) fn answer(
         | Outcome::Streamed { .. } => None,
     };
     match response {
-        Some(response) => desk.reply(call, response),
+        Some(response) => context.reply(call, response),
         // A late repeat of a request may refer to something that has left the state.
         None => {
             let hint = "to make it again, use another request id";
-            desk.finish(call, Err(refusal::not_found("", "what this request made is gone", hint)));
+            context.finish(call, Err(refusal::not_found("", "what this request made is gone", hint)));
         }
     }
 }

@@ -1,42 +1,37 @@
 //! The routing table: for each call, who may make it, when it is handled, and by which function. A call without a row
 //! is a compile error.
 
-use proto::internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command};
-use proto::v1::{self, Role};
+use proto::{
+    internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command},
+    v1::{self, Role},
+};
 use scheduler::Outcome;
 
-use super::{desk::Desk, outcomes};
+use super::{context::Context, outcomes};
 use crate::{
-    access, audit,
+    auth::{
+        access, audit,
+        authorization::{Action, Permission, Rights},
+        folders,
+    },
     calls::Asker,
-    execs::Execs,
-    folders,
-    grants::Specs,
     history::{self, History, Purpose},
-    holdings,
-    inputs::Inputs,
-    jobs, limits,
-    logs::Logs,
-    marks::Marks,
+    jobs::{
+        inputs::Inputs, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces, requests,
+        streams::Streams,
+    },
+    limits,
     messages::CallId,
     observer::Work,
-    operations,
-    paces::Paces,
     pools::Pools,
-    progress::Progress,
-    proposals::Waiter,
-    queries,
-    reads::Reader,
+    raft::{consistency::Marks, proposals::Waiter, reads::Reader},
     refusal,
-    rights::{Deed, Need, Rights},
-    sessions::Sessions,
-    streams::Streams,
-    task_calls,
     watches::{self, Watches},
+    workers::{execs::Execs, grants::Specs, sessions::Sessions, task_calls, worker_calls},
 };
 
-/// The callers that may make a call. Among clients the call's [`Need`] decides; a test holds every need to its
-/// audience's line in `rights/audiences.txt`.
+/// The callers that may make a call. Among clients the call's [`Permission`] decides; a test holds every need to its
+/// audience's line in `auth/authorization/audiences.txt`.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Audience {
     /// Clients with any role.
@@ -72,7 +67,7 @@ impl Audience {
 
 /// The arguments of every handler: the parts of the core, lent for one call.
 pub(super) struct Parts<'a> {
-    pub desk: &'a mut Desk,
+    pub context: &'a mut Context,
     pub specs: &'a mut Specs,
     pub sessions: &'a mut Sessions,
     pub history: &'a mut History,
@@ -100,34 +95,34 @@ pub(crate) enum Kind {
 
 /// A handler's return value, which determines how the caller is answered.
 trait Answer {
-    fn give(self, desk: &mut Desk, call: CallId) -> Result<(), Refusal>;
+    fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal>;
 }
 
 /// The answer itself.
 impl Answer for Response {
-    fn give(self, desk: &mut Desk, call: CallId) -> Result<(), Refusal> {
-        desk.reply(call, self);
+    fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
+        context.reply(call, self);
         Ok(())
     }
 }
 
 /// The answer is the outcome of this command.
 impl Answer for Command {
-    fn give(self, desk: &mut Desk, call: CallId) -> Result<(), Refusal> {
-        desk.propose(self, Waiter::Write(call))
+    fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
+        context.propose(self, Waiter::Write(call))
     }
 }
 
 /// The handler has taken over the call and answers it itself.
 impl Answer for () {
-    fn give(self, _: &mut Desk, _: CallId) -> Result<(), Refusal> {
+    fn give(self, _: &mut Context, _: CallId) -> Result<(), Refusal> {
         Ok(())
     }
 }
 
 impl<T: Answer> Answer for Result<T, Refusal> {
-    fn give(self, desk: &mut Desk, call: CallId) -> Result<(), Refusal> {
-        self?.give(desk, call)
+    fn give(self, context: &mut Context, call: CallId) -> Result<(), Refusal> {
+        self?.give(context, call)
     }
 }
 
@@ -151,7 +146,7 @@ macro_rules! calls {
 
         /// The rights that a call requires of a client who is no admin by certificate.
         #[allow(unused_variables)]
-        pub(crate) fn need_of(request: &Request) -> Need {
+        pub(crate) fn need_of(request: &Request) -> Permission {
             match request {
                 $(Request::$call($request) => $need,)*
             }
@@ -170,14 +165,14 @@ macro_rules! calls {
             fn take_up(&mut self, $asker: Asker, request: Request) {
                 let call = $asker.call;
                 if let Err(refused) = self.check_rights(&$asker, &request) {
-                    return self.desk.finish(call, Err(refused));
+                    return self.context.finish(call, Err(refused));
                 }
                 $(let $part = &mut *self.$part;)*
                 let given = match request {
-                    $(Request::$call($request) => $answer.give(self.desk, call),)*
+                    $(Request::$call($request) => $answer.give(self.context, call),)*
                 };
                 if let Err(refused) = given {
-                    self.desk.finish(call, Err(refused));
+                    self.context.finish(call, Err(refused));
                 }
             }
         }
@@ -185,100 +180,100 @@ macro_rules! calls {
 }
 
 calls! {
-    parts: desk specs sessions history marks inputs execs logs watches streams paces pools progress;
+    parts: context specs sessions history marks inputs execs logs watches streams paces pools progress;
     who asks: asker;
 
-    SubmitJob(asked)      Submitters Write Need::submit(asked.spec.as_deref()) =>
-        jobs::alone(asked).and_then(|asked| jobs::submit(desk, (marks, paces), &asker, asked));
-    SubmitJobs(asked)     Submitters Write Need::submit(&asked.specs) =>
-        jobs::submit(desk, (marks, paces), &asker, asked)
-            .and_then(|submit| desk.propose(submit, Waiter::Jobs(asker.call)));
-    StreamConnect(_)      AnySubmitter Write Need::SubmitSomewhere => streams.connected(asker);
-    UploadBlob(asked)     AnySubmitter Write Need::SubmitSomewhere => jobs::upload_blob(desk, marks, &asker, asked);
-    PlanJobs(asked)       Submitters Read Need::submit(&asked.specs) => queries::plan_jobs(desk, asked);
-    GetJob(asked)         Viewers Read if asked.last { Need::AnyRole } else { Need::see(asked.job_id) } =>
-        queries::get_job(desk, history, &asker, &asked);
-    ListJobs(asked)       Clients Read Need::AnyRole => queries::list_jobs(desk, history, &asker, &asked);
-    ListTasks(asked)      Viewers Read Need::see(asked.job_id) =>
-        queries::list_tasks(history.state_for(desk, asker.call, asked.job_id), &asked);
+    SubmitJob(asked)      Submitters Write Permission::submit(asked.spec.as_deref()) =>
+        requests::alone(asked).and_then(|asked| requests::submit(context, (marks, paces), &asker, asked));
+    SubmitJobs(asked)     Submitters Write Permission::submit(&asked.specs) =>
+        requests::submit(context, (marks, paces), &asker, asked)
+            .and_then(|submit| context.propose(submit, Waiter::Jobs(asker.call)));
+    StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(asker);
+    UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &asker, asked);
+    PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, asked);
+    GetJob(asked)         Viewers Read if asked.last { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
+        queries::get_job(context, history, &asker, &asked);
+    ListJobs(asked)       Clients Read Permission::AnyRole => queries::list_jobs(context, history, &asker, &asked);
+    ListTasks(asked)      Viewers Read Permission::see(asked.job_id) =>
+        queries::list_tasks(history.state_for(context, asker.call, asked.job_id), &asked);
     // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
-    ListOutputs(asked)    Owners Read Need::read(asked.job_id) => queries::list_outputs(desk, history, &asker, &asked);
+    ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &asker, &asked);
     // Only the leader has the workers' staging reports.
-    ExplainJob(asked)     Viewers LeaderRead Need::see(asked.job_id) =>
-        queries::explain(desk, history, (sessions, pools.needs()), &asker, &asked);
-    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(desk, history, &asker, &asked);
-    ReadLogs(asked)       Owners LeaderRead Need::read(asked.job_id) => logs.read(desk, history, asker.call, &asked);
-    WriteInput(asked)     Editors Write Need::change(asked.job_id) => inputs.write(desk, specs, sessions, &asker, asked);
-    ExecTask(asked)       Guests Write Need::Jobs(Deed::Enter, vec![asked.job_id]) => execs.step(desk, sessions, &asker, asked);
-    ReportProgress(asked) Clients Write Need::AnyRole => progress.report(&asker, &asked);
+    ExplainJob(asked)     Viewers LeaderRead Permission::see(asked.job_id) =>
+        queries::explain(context, history, (sessions, pools.needs()), &asker, &asked);
+    WatchJobs(asked)      Viewers LeaderRead watches::need(asked) => watches.watch(context, history, &asker, &asked);
+    ReadLogs(asked)       Owners LeaderRead Permission::read(asked.job_id) => logs.read(context, history, asker.call, &asked);
+    WriteInput(asked)     Editors Write Permission::change(asked.job_id) => inputs.write(context, specs, sessions, &asker, asked);
+    ExecTask(asked)       Guests Write Permission::Jobs(Action::Enter, vec![asked.job_id]) => execs.step(context, sessions, &asker, asked);
+    ReportProgress(asked) Clients Write Permission::AnyRole => progress.report(&asker, &asked);
     // Jobs that the caller may not see are left out, as in any list.
-    ListProgress(asked)   Clients LeaderRead Need::AnyRole => progress.list(desk.state(), sessions, &asker, &asked);
-    CancelJob(asked)      Owners Write Need::stop(asked.job_id) => jobs::cancel(desk, &asker, asked);
-    RetryJob(asked)       Editors Write Need::change(asked.job_id) => jobs::retry(desk, specs, &asker, asked);
-    HoldJob(asked)        Owners Write Need::stop(asked.job_id) => jobs::set_hold(&asker, asked.request_id, asked.job_id, true);
-    ReleaseJob(asked)     Editors Write Need::change(asked.job_id) =>
-        jobs::set_hold(&asker, asked.request_id, asked.job_id, false);
-    SetJob(asked)         Editors Write Need::change(asked.job_id) => operations::set_job(&asker, asked);
-    RemoveJob(asked)      Editors Write Need::change(asked.job_id) => jobs::remove(desk, &asker, asked);
+    ListProgress(asked)   Clients LeaderRead Permission::AnyRole => progress.list(context.state(), sessions, &asker, &asked);
+    CancelJob(asked)      Owners Write Permission::stop(asked.job_id) => requests::cancel(context, &asker, asked);
+    RetryJob(asked)       Editors Write Permission::change(asked.job_id) => requests::retry(context, specs, &asker, asked);
+    HoldJob(asked)        Owners Write Permission::stop(asked.job_id) => requests::set_hold(&asker, asked.request_id, asked.job_id, true);
+    ReleaseJob(asked)     Editors Write Permission::change(asked.job_id) =>
+        requests::set_hold(&asker, asked.request_id, asked.job_id, false);
+    SetJob(asked)         Editors Write Permission::change(asked.job_id) => operations::set_job(&asker, asked);
+    RemoveJob(asked)      Editors Write Permission::change(asked.job_id) => requests::remove(context, &asker, asked);
 
-    GetQueue(asked)       Clients Read Need::AnyRole => queries::get_queue(desk, &asker, &asked);
-    ListQueues(_)         Clients Read Need::AnyRole => queries::list_queues(desk);
-    CreateQueue(asked)    Operators Write Need::all() => operations::create_queue(&asker, asked);
-    SetQueue(asked)       QueueOperators Write Need::Operate(asked.name.clone()) => operations::set_queue(&asker, asked);
-    DeleteQueue(asked)    Operators Write Need::all() => operations::delete_queue(&asker, asked);
-    SetQuota(asked)       QueueOperators Write Need::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
-    GetFairShare(_)       Clients Read Need::AnyRole => operations::fair_share(desk.state().half_life_ms());
-    SetFairShare(asked)   Operators Write Need::all() => operations::set_fair_share(&asker, asked);
-    ListLicenses(_)       Clients Read Need::AnyRole => queries::list_licenses(desk);
-    SetLicense(asked)     Operators Write Need::all() => operations::set_license(&asker, asked);
-    ListOwners(_)         Operators Read Need::all() => queries::list_owners(desk);
-    GetHistory(_)         Clients Read Need::AnyRole => history::view(desk.state());
-    SetHistory(asked)     Operators Write Need::all() => operations::set_history(&asker, asked);
+    GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);
+    ListQueues(_)         Clients Read Permission::AnyRole => queries::list_queues(context);
+    CreateQueue(asked)    Operators Write Permission::all() => operations::create_queue(&asker, asked);
+    SetQueue(asked)       QueueOperators Write Permission::Operate(asked.name.clone()) => operations::set_queue(&asker, asked);
+    DeleteQueue(asked)    Operators Write Permission::all() => operations::delete_queue(&asker, asked);
+    SetQuota(asked)       QueueOperators Write Permission::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
+    GetFairShare(_)       Clients Read Permission::AnyRole => operations::fair_share(context.state().half_life_ms());
+    SetFairShare(asked)   Operators Write Permission::all() => operations::set_fair_share(&asker, asked);
+    ListLicenses(_)       Clients Read Permission::AnyRole => queries::list_licenses(context);
+    SetLicense(asked)     Operators Write Permission::all() => operations::set_license(&asker, asked);
+    ListOwners(_)         Operators Read Permission::all() => queries::list_owners(context);
+    GetHistory(_)         Clients Read Permission::AnyRole => history::view(context.state());
+    SetHistory(asked)     Operators Write Permission::all() => operations::set_history(&asker, asked);
 
-    GetCaller(_)          Clients Read Need::Nothing => access::get_caller(desk, &asker);
+    GetCaller(_)          Clients Read Permission::Nothing => access::get_caller(context, &asker);
     GetFolders(asked)     Submitters LeaderRead folders::need(asked) =>
-        folders::get(desk.state(), &desk.settings().folders, &asker.caller.name, &asked);
-    CreateToken(asked)    Admins Write Need::Admin => access::create_token(&asker, asked);
-    ListTokens(_)         Admins Read Need::Admin =>
-        Response::ListTokens(v1::ListTokensResponse { tokens: desk.state().tokens() });
-    RevokeToken(asked)    Admins Write Need::Admin => operations::revoke_token(&asker, asked);
-    ListRoles(_)          Admins Read Need::Admin =>
-        Response::ListRoles(v1::ListRolesResponse { roles: desk.state().roles() });
-    SetRole(asked)        Admins Write Need::Admin => operations::set_role(&asker, asked);
-    ListRevocations(_)    Admins Read Need::Admin =>
-        Response::ListRevocations(v1::ListRevocationsResponse { revocations: desk.state().revoked() });
-    SetRevocation(asked)  Admins Write Need::Admin => operations::set_revocation(&asker, asked);
-    ListSecrets(_)        Admins Read Need::Admin =>
-        Response::ListSecrets(v1::ListSecretsResponse { secrets: desk.state().secrets() });
-    SetSecret(asked)      Admins Write Need::Admin => operations::set_secret(&asker, asked);
+        folders::get(context.state(), &context.settings().folders, &asker.caller.name, &asked);
+    CreateToken(asked)    Admins Write Permission::Admin => access::create_token(&asker, asked);
+    ListTokens(_)         Admins Read Permission::Admin =>
+        Response::ListTokens(v1::ListTokensResponse { tokens: context.state().tokens() });
+    RevokeToken(asked)    Admins Write Permission::Admin => operations::revoke_token(&asker, asked);
+    ListRoles(_)          Admins Read Permission::Admin =>
+        Response::ListRoles(v1::ListRolesResponse { roles: context.state().roles() });
+    SetRole(asked)        Admins Write Permission::Admin => operations::set_role(&asker, asked);
+    ListRevocations(_)    Admins Read Permission::Admin =>
+        Response::ListRevocations(v1::ListRevocationsResponse { revocations: context.state().revoked() });
+    SetRevocation(asked)  Admins Write Permission::Admin => operations::set_revocation(&asker, asked);
+    ListSecrets(_)        Admins Read Permission::Admin =>
+        Response::ListSecrets(v1::ListSecretsResponse { secrets: context.state().secrets() });
+    SetSecret(asked)      Admins Write Permission::Admin => operations::set_secret(&asker, asked);
     // A front makes this call when it is asked for a certificate.
-    Admit(asked)          Coordinators Write Need::Nothing => access::admit(desk, &asker, asked);
+    Admit(asked)          Coordinators Write Permission::Nothing => access::admit(context, &asker, asked);
     // A front makes this call to authorize a request that it answers itself.
-    CheckAdmin(_)         Admins Read Need::Admin => access::allowed();
-    Audit(asked)          Coordinators Write Need::Nothing => audit::note_call(desk, asked);
+    CheckAdmin(_)         Admins Read Permission::Admin => access::allowed();
+    Audit(asked)          Coordinators Write Permission::Nothing => audit::note_call(context, asked);
 
-    GetWorker(asked)      Clients LeaderRead Need::AnyRole => queries::get_worker(desk, sessions, &asked);
-    ListWorkers(asked)    Clients LeaderRead Need::AnyRole => queries::list_workers(desk, sessions, &asked);
-    DrainWorker(asked)    Operators Write Need::all() => operations::drain_worker(&asker, asked);
-    CordonWorker(asked)   Operators Write Need::all() => operations::cordon_worker(&asker, asked);
-    UncordonWorker(asked) Operators Write Need::all() => operations::uncordon_worker(&asker, asked);
+    GetWorker(asked)      Clients LeaderRead Permission::AnyRole => queries::get_worker(context, sessions, &asked);
+    ListWorkers(asked)    Clients LeaderRead Permission::AnyRole => queries::list_workers(context, sessions, &asked);
+    DrainWorker(asked)    Operators Write Permission::all() => operations::drain_worker(&asker, asked);
+    CordonWorker(asked)   Operators Write Permission::all() => operations::cordon_worker(&asker, asked);
+    UncordonWorker(asked) Operators Write Permission::all() => operations::uncordon_worker(&asker, asked);
 
-    GetPool(asked)        Clients LeaderRead Need::AnyRole => queries::get_pool(desk, pools.needs(), &asked);
-    ListPools(_)          Clients LeaderRead Need::AnyRole => queries::list_pools(desk, pools.needs());
-    SetPool(asked)        Operators Write Need::all() => operations::set_pool(&asker, asked);
-    DeletePool(asked)     Operators Write Need::all() => operations::delete_pool(&asker, asked);
+    GetPool(asked)        Clients LeaderRead Permission::AnyRole => queries::get_pool(context, pools.needs(), &asked);
+    ListPools(_)          Clients LeaderRead Permission::AnyRole => queries::list_pools(context, pools.needs());
+    SetPool(asked)        Operators Write Permission::all() => operations::set_pool(&asker, asked);
+    DeletePool(asked)     Operators Write Permission::all() => operations::delete_pool(&asker, asked);
 
-    WorkerConnect(asked)  Workers Write Need::Nothing => sessions.connected(asker, asked.certificate_expire_s);
-    FetchBlob(asked)      Workers LeaderRead Need::Nothing => holdings::fetch_blob(desk, &asker, &asked);
-    CheckSecrets(asked)   Workers LeaderRead Need::Nothing => holdings::check_secrets(desk, &asker, &asked);
+    WorkerConnect(asked)  Workers Write Permission::Nothing => sessions.connected(asker, asked.certificate_expire_s);
+    FetchBlob(asked)      Workers LeaderRead Permission::Nothing => worker_calls::fetch_blob(context, &asker, &asked);
+    CheckSecrets(asked)   Workers LeaderRead Permission::Nothing => worker_calls::check_secrets(context, &asker, &asked);
     // A task's call is unwrapped into a call of its owner before this table is consulted.
-    TaskCall(_)           Workers Write Need::Nothing => not_here();
+    TaskCall(_)           Workers Write Permission::Nothing => not_here();
 
     // The front moves leadership, without the core.
-    TransferLeader(_)     Admins Write Need::Admin => not_here();
+    TransferLeader(_)     Admins Write Permission::Admin => not_here();
     // A front makes this call when a client asks for the cluster's status.
-    Mark(_)               Coordinators Write Need::Nothing =>
-        desk.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
+    Mark(_)               Coordinators Write Permission::Nothing =>
+        context.propose_urgent(Command::Mark(Mark::default()), Waiter::Mark(asker.call));
 }
 
 /// The request itself, or the task's request that a worker has wrapped in it.
@@ -313,7 +308,7 @@ fn not_here() -> Result<(), Refusal> {
 impl Parts<'_> {
     /// Takes up a call, once this coordinator leads.
     pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
-        if self.desk.state().rules_version() < scheduler::ACCESS_RULES {
+        if self.context.state().rules_version() < scheduler::ACCESS_RULES {
             // An older member would halt at an entry that contains the caller's address.
             caller.address.clear();
         }
@@ -322,12 +317,12 @@ impl Parts<'_> {
         }
         let (asker, request) = match self.unfold(Asker { call, caller, parent: None }, request) {
             Ok(asked) => asked,
-            Err(refused) => return self.desk.finish(call, Err(refused)),
+            Err(refused) => return self.context.finish(call, Err(refused)),
         };
         if row(&request).1 == Kind::Write && !self.needs_read(&asker.caller, &request) {
             self.take_up(asker, request);
         } else {
-            self.desk.read(Reader::Query { asker, request });
+            self.context.read(Reader::Query { asker, request });
         }
     }
 
@@ -336,38 +331,38 @@ impl Parts<'_> {
         if !self.is_allowed(call, &caller, &request) {
             return;
         }
-        if self.desk.is_led() && answered_anywhere(&request) {
-            self.desk.read(Reader::Query { asker: Asker { call, caller, parent: None }, request });
+        if self.context.is_led() && answered_anywhere(&request) {
+            self.context.read(Reader::Query { asker: Asker { call, caller, parent: None }, request });
         } else {
-            self.desk.finish(call, Err(refusal::not_leader()));
+            self.context.finish(call, Err(refusal::not_leader()));
         }
     }
 
     /// Answers a write, once the jobs that it shows are at hand.
     pub(super) fn answer_write(&mut self, call: CallId, waiter: Waiter, outcome: Outcome) {
-        let purpose = self.history.fetch_first(self.desk, call, Purpose::Write(waiter, outcome), &[]);
+        let purpose = self.history.fetch_first(self.context, call, Purpose::Write(waiter, outcome), &[]);
         let Some(Purpose::Write(waiter, outcome)) = purpose else { return };
-        outcomes::answer(self.desk, self.history, self.pools.needs(), call, waiter, outcome);
+        outcomes::answer(self.context, self.history, self.pools.needs(), call, waiter, outcome);
     }
 
     /// Answers a read from the state as it is now.
     pub(super) fn answer(&mut self, asker: Asker, request: Request) {
         let call = asker.call;
-        if !self.desk.calls().contains(call) {
+        if !self.context.calls().contains(call) {
             return;
         }
-        self.desk.begin(Work::Call(call));
+        self.context.begin(Work::Call(call));
         // At a follower, a task's call arrives here still wrapped in its worker's call.
         match self.unfold(asker, request) {
             Ok((asker, request)) => {
                 let asked = if asker.caller.grant.is_some() { need_of(&request).jobs() } else { Vec::new() };
                 let purpose = Purpose::Query(asker, request);
-                let purpose = self.history.fetch_first(self.desk, call, purpose, &asked);
+                let purpose = self.history.fetch_first(self.context, call, purpose, &asked);
                 if let Some(Purpose::Query(asker, request)) = purpose {
                     self.take_up(asker, request);
                 }
             }
-            Err(refused) => self.desk.finish(call, Err(refused)),
+            Err(refused) => self.context.finish(call, Err(refused)),
         }
     }
 
@@ -375,7 +370,7 @@ impl Parts<'_> {
     fn unfold(&mut self, asker: Asker, request: Request) -> Result<(Asker, Request), Refusal> {
         match request {
             Request::TaskCall(asked) => {
-                task_calls::unfold((self.desk.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
+                task_calls::unfold((self.context.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
             }
             request => Ok((asker, request)),
         }
@@ -396,12 +391,12 @@ impl Parts<'_> {
             return Ok(());
         };
         if refused.code == refusal::Code::PermissionDenied as i32 {
-            if !self.desk.leads() {
+            if !self.context.leads() {
                 // The front then asks the leader, who alone can write to the log.
                 return Err(refusal::not_leader());
             }
             let jobs = need_of(request).jobs();
-            audit::note_refusal(self.desk, &asker.caller, (call_name(request), request), &jobs, &refused);
+            audit::note_refusal(self.context, &asker.caller, (call_name(request), request), &jobs, &refused);
         }
         Err(refused)
     }
@@ -412,8 +407,8 @@ impl Parts<'_> {
             return Ok(());
         }
         let need = need_of(request);
-        let whose = |job: u64| self.history.state_for(self.desk, asker.call, job).whose(job);
-        Rights::of(self.desk.state(), caller).check(&need, whose)?;
+        let whose = |job: u64| self.history.state_for(self.context, asker.call, job).whose(job);
+        Rights::of(self.context.state(), caller).check(&need, whose)?;
         self.future_job(&need).map_or(Ok(()), |job| Err(refusal::job_not_found(job)))
     }
 
@@ -426,14 +421,14 @@ impl Parts<'_> {
         };
         // A request with more jobs is refused for their number.
         let mut specs = specs.iter().take(limits::JOBS_IN_A_SUBMIT);
-        specs.try_for_each(|spec| access::check_job(self.desk, &asker.caller, spec))
+        specs.try_for_each(|spec| access::check_job(self.context, &asker.caller, spec))
     }
 
     /// A job that is to be changed and has not been submitted. Its owner can't be checked, and a command for it could land
     /// right behind somebody else's submit.
-    fn future_job(&self, need: &Need) -> Option<u64> {
-        let Need::Jobs(Deed::Stop | Deed::Change, jobs) = need else { return None };
-        let state = self.desk.state();
+    fn future_job(&self, need: &Permission) -> Option<u64> {
+        let Permission::Jobs(Action::Stop | Action::Change, jobs) = need else { return None };
+        let state = self.context.state();
         jobs.iter()
             .copied()
             .find(|&job| state.whose(job).is_none() && state.gone(job).is_none() && !state.was_removed(job))
@@ -441,8 +436,8 @@ impl Parts<'_> {
 
     /// Whether it takes a confirmed read, perhaps of the history, to know if the caller may do this.
     fn needs_read(&self, caller: &Caller, request: &Request) -> bool {
-        let is_gone = |job: &u64| self.desk.state().gone(*job).is_some();
-        let is_elsewhere = |need: Need| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
+        let is_gone = |job: &u64| self.context.state().gone(*job).is_some();
+        let is_elsewhere = |need: Permission| need.jobs().iter().any(is_gone) || self.future_job(&need).is_some();
         caller.grant.is_some() && caller.role() == Role::Client && is_elsewhere(need_of(request))
     }
 
@@ -453,7 +448,7 @@ impl Parts<'_> {
             let message = "this certificate's role may not make this call";
             let refused =
                 refusal::refusal(refusal::Code::PermissionDenied, "WRONG_ROLE", message, "use another certificate");
-            self.desk.finish(call, Err(refused));
+            self.context.finish(call, Err(refused));
         }
         allowed
     }

@@ -6,13 +6,13 @@ use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use scheduler::MachineView;
 
 use super::{
-    look::{Look, tell},
-    need::Needs,
+    demand::Needs,
+    status::{Look, tell},
 };
 use crate::{
-    core::desk::Desk,
-    fleet::{FleetDone, FleetTask},
-    proposals::Waiter,
+    core::context::Context,
+    pools::fleet::{FleetDone, FleetTask},
+    raft::proposals::Waiter,
 };
 
 /// Starts and stops that the fleet hasn't answered; more would only grow old in its queue.
@@ -73,33 +73,40 @@ impl Orders {
     }
 
     /// Orders the starts and stops that the replicated state requires for a pool's machines.
-    pub fn carry_out(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
+    pub fn carry_out(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
         self.unanswered = self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
             // another session, as a worker that nobody has retired, and get tasks.
             let lingers = !machine.group.is_empty() && machine.session.is_some_and(|session| heard.contains(&session));
             if !(lingers && self.is_stopped(&machine.name)) {
-                self.look_after(desk, needs, look, machine, false);
+                self.look_after(context, needs, look, machine, false);
             }
         }
         for machine in &look.stopped {
-            self.look_after(desk, needs, look, machine, true);
+            self.look_after(context, needs, look, machine, true);
         }
         let asked_ms = self.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
-        let is_due = asked_ms == 0 || desk.now_ms() >= asked_ms + COMPARE_MS;
+        let is_due = asked_ms == 0 || context.now_ms() >= asked_ms + COMPARE_MS;
         // A machine that is being started may or may not be in its group's list yet.
         if !is_due || look.machines.iter().any(|machine| self.is_starting(&machine.name)) {
             return;
         }
         for group in look.terms.groups.iter().filter(|group| !group.name.is_empty()) {
-            self.compared.insert(look.name.clone(), (desk.now_ms(), desk.log_ms()));
-            tell(desk, look, FleetTask::List, &group.name, None);
+            self.compared.insert(look.name.clone(), (context.now_ms(), context.log_ms()));
+            tell(context, look, FleetTask::List, &group.name, None);
         }
     }
 
     /// `confirms`: the machine was stopped before, and this stop is its last.
-    fn look_after(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, machine: &MachineView, confirms: bool) {
+    fn look_after(
+        &mut self,
+        context: &mut Context,
+        needs: &mut Needs,
+        look: &Look,
+        machine: &MachineView,
+        confirms: bool,
+    ) {
         let (name, starts, count) = (&machine.name, !machine.retired, look.machines.len() as u32);
         let (pool, boot_ms) = (look.name.as_str(), look.terms.boot_ms);
         if starts && machine.session.is_some() {
@@ -109,33 +116,33 @@ impl Orders {
         }
         if starts && machine.joined {
             // The cause may be a network outage, so the worker gets one boot time to come back.
-            let since_ms = *self.lost_since_ms.entry(name.clone()).or_insert(desk.now_ms());
-            if desk.now_ms() >= since_ms.saturating_add(boot_ms) {
-                needs.replace(desk, (pool, count), name, "its worker is gone");
+            let since_ms = *self.lost_since_ms.entry(name.clone()).or_insert(context.now_ms());
+            if context.now_ms() >= since_ms.saturating_add(boot_ms) {
+                needs.replace(context, (pool, count), name, "its worker is gone");
             }
             return;
         }
         let patience_ms = boot_ms.saturating_mul(3).saturating_add(LATE_MS);
-        if starts && desk.log_ms() > machine.since_ms.saturating_add(patience_ms) {
-            if machine.group.is_empty() && desk.state().has_strangers(pool) {
+        if starts && context.log_ms() > machine.since_ms.saturating_add(patience_ms) {
+            if machine.group.is_empty() && context.state().has_strangers(pool) {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
-                return needs.decide(desk, pool, (count, count), why.to_owned());
+                return needs.decide(context, pool, (count, count), why.to_owned());
             }
-            return needs.replace(desk, (pool, count), name, "its worker never joined");
+            return needs.replace(context, (pool, count), name, "its worker never joined");
         }
         match self.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
             Some(OrderState::Asked) => {}
             Some(OrderState::Done(worker)) if starts => {
                 // The worker's name is proposed again until it is in the log.
                 if let Some(worker) = worker.clone().filter(|_| machine.worker.is_none()) {
-                    name_machine(desk, look, &machine.group, name, worker);
+                    name_machine(context, look, &machine.group, name, worker);
                 }
             }
             Some(OrderState::Done(_)) => {
                 let forget = ForgetMachine { machine: name.clone(), confirmed: confirms };
-                desk.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
+                context.propose_urgent(Command::ForgetMachine(forget), Waiter::Nobody);
             }
-            Some(OrderState::Failed { again_ms }) if desk.now_ms() < *again_ms => {}
+            Some(OrderState::Failed { again_ms }) if context.now_ms() < *again_ms => {}
             // The fleet has named the machine's worker, so the start is under way.
             None if starts && machine.worker.is_some() => {}
             Some(OrderState::Failed { .. }) | None if self.unanswered >= UNANSWERED => {}
@@ -143,26 +150,26 @@ impl Orders {
                 self.unanswered += 1;
                 self.by_machine.insert(name.clone(), Order { starts, stage: OrderState::Asked });
                 let task = if starts { FleetTask::Start } else { FleetTask::Stop };
-                tell(desk, look, task, &machine.group, Some(machine));
+                tell(context, look, task, &machine.group, Some(machine));
             }
         }
     }
 
     /// Handles the result of a fleet order.
-    pub fn done(&mut self, desk: &mut Desk, needs: &mut Needs, done: FleetDone) {
+    pub fn done(&mut self, context: &mut Context, needs: &mut Needs, done: FleetDone) {
         let FleetDone { order, result } = done;
-        let Some(look) = Look::at(desk, order.pool.clone()) else { return };
+        let Some(look) = Look::at(context, order.pool.clone()) else { return };
         let unchanged = (look.count(), look.count());
         if let FleetTask::Publish(_) = order.task {
-            return needs.published(desk, &look, result.err());
+            return needs.published(context, &look, result.err());
         }
         if order.task == FleetTask::List {
             return match result {
-                Ok(workers) => self.compare(desk, needs, &look, &order.group, &workers),
-                Err(why) => needs.decide(desk, &look.name, unchanged, format!("a group can't be listed: {why}")),
+                Ok(workers) => self.compare(context, needs, &look, &order.group, &workers),
+                Err(why) => needs.decide(context, &look.name, unchanged, format!("a group can't be listed: {why}")),
             };
         }
-        let (name, starts, now_ms) = (&order.machine, order.task == FleetTask::Start, desk.now_ms());
+        let (name, starts, now_ms) = (&order.machine, order.task == FleetTask::Start, context.now_ms());
         let known = self.by_machine.get_mut(name).filter(|known| known.starts == starts);
         let Some(known) = known else { return };
         let why = match result {
@@ -178,21 +185,21 @@ impl Orders {
         known.stage = OrderState::Failed { again_ms: now_ms + AGAIN_MS };
         if starts {
             needs.rest(&look.name, &order.group, now_ms, &why);
-            needs.replace(desk, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
+            needs.replace(context, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
         } else {
-            needs.decide(desk, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
+            needs.decide(context, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
         }
     }
 
     /// Reconciles the state with a group's instances. Adopts those that the group started by itself, e.g. as
     /// replacements, and retires machines whose instance is gone.
-    fn compare(&mut self, desk: &mut Desk, needs: &mut Needs, look: &Look, group: &str, workers: &[String]) {
+    fn compare(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, group: &str, workers: &[String]) {
         let there: BTreeSet<&str> = workers.iter().map(String::as_str).collect();
         let known: BTreeSet<&str> = look.machines.iter().filter_map(|machine| machine.worker.as_deref()).collect();
         // Nothing is adopted while a start is unanswered: any unknown instance could be that machine.
         let is_starting = look.machines.iter().any(|machine| self.is_starting(&machine.name));
         for worker in there.difference(&known).take(if is_starting { 0 } else { FOUND_AT_ONCE }) {
-            name_machine(desk, look, group, "", (*worker).to_owned());
+            name_machine(context, look, group, "", (*worker).to_owned());
         }
         let (_, asked_log_ms) = self.compared.get(&look.name).copied().unwrap_or_default();
         let is_gone = |machine: &&MachineView| {
@@ -201,13 +208,13 @@ impl Orders {
             machine.group == group && machine.session.is_none() && was_there && is_missing
         };
         for machine in look.kept().filter(is_gone) {
-            needs.replace(desk, (&look.name, look.count()), &machine.name, "its instance is gone");
+            needs.replace(context, (&look.name, look.count()), &machine.name, "its instance is gone");
         }
     }
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.
-fn name_machine(desk: &mut Desk, look: &Look, group: &str, machine: &str, worker: String) {
+fn name_machine(context: &mut Context, look: &Look, group: &str, machine: &str, worker: String) {
     let (pool, group, machine) = (look.name.clone(), group.to_owned(), machine.to_owned());
-    desk.propose_urgent(Command::NameMachine(NameMachine { pool, group, machine, worker }), Waiter::Nobody);
+    context.propose_urgent(Command::NameMachine(NameMachine { pool, group, machine, worker }), Waiter::Nobody);
 }

@@ -6,18 +6,20 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::internal::{OrdinalRange, call_response};
-use proto::v1::{self, WatchJobsResponse};
-use scheduler::{Sight, State};
+use proto::{
+    internal::{OrdinalRange, call_response},
+    v1::{self, WatchJobsResponse},
+};
+use scheduler::{State, Visibility};
 
 use crate::{
-    answers::Answers,
-    core::desk::Desk,
+    core::context::Context,
     history::{History, detail_of},
+    jobs::answers::Answers,
     limits,
     messages::CallId,
     refusal,
-    untaken::Untaken,
+    watches::flow_control::Untaken,
 };
 
 /// The approximate bytes of one task in a message, its answer not counted.
@@ -56,7 +58,7 @@ impl Change {
 pub(super) enum Wanted {
     Jobs(BTreeSet<u64>),
     /// The jobs that have all of these labels (possibly none), limited to the caller's sight if there is one.
-    Labels(BTreeMap<String, String>, Option<Sight>),
+    Labels(BTreeMap<String, String>, Option<Visibility>),
 }
 
 impl Wanted {
@@ -78,7 +80,8 @@ impl Wanted {
                 let has = |labels: &BTreeMap<String, String>| {
                     wanted.iter().all(|(name, value)| labels.get(name) == Some(value))
                 };
-                let seen = |sight: &Sight| state.whose(job).is_some_and(|(owner, queue)| sight.includes(owner, queue));
+                let seen =
+                    |sight: &Visibility| state.whose(job).is_some_and(|(owner, queue)| sight.includes(owner, queue));
                 state.labels(job).is_some_and(has) && sight.as_ref().is_none_or(seen)
             }
         }
@@ -183,32 +186,32 @@ impl Watcher {
     }
 
     /// Sends the next message, which shows the state at `index`, or ends a watch that can't go on.
-    pub fn feed(&mut self, desk: &mut Desk, history: &mut History, held: &Answers, call: CallId, index: u64) {
-        let now_ms = desk.now_ms();
+    pub fn feed(&mut self, context: &mut Context, history: &mut History, held: &Answers, call: CallId, index: u64) {
+        let now_ms = context.now_ms();
         if self.is_forgotten(now_ms) {
-            desk.finish(call, Err(refusal::not_read()));
+            context.finish(call, Err(refusal::not_read()));
             return;
         }
-        if let Some(job) = self.removed_untold(desk.state()) {
-            desk.finish(call, Err(refusal::job_not_found(job)));
+        if let Some(job) = self.removed_untold(context.state()) {
+            context.finish(call, Err(refusal::job_not_found(job)));
             return;
         }
         // The end of a job that was removed meanwhile can't be told any more: the reader has to list again.
-        if self.changed_jobs.iter().any(|job| desk.state().was_removed(*job)) {
+        if self.changed_jobs.iter().any(|job| context.state().was_removed(*job)) {
             self.forget(now_ms);
         }
         if std::mem::take(&mut self.anew) {
-            self.send_reset(desk, history, call, index);
+            self.send_reset(context, history, call, index);
         }
         if !self.has_news() {
             self.due_ms = None;
             return;
         }
-        if desk.state().moved_jobs() > 0 {
+        if context.state().moved_jobs() > 0 {
             // A job that has ended may have moved to the history before the reader had room to hear of it.
             let changed = self.changed_jobs.iter().chain(self.changed_tasks.keys()).copied();
             let (changed, detail): (Vec<u64>, _) = (changed.collect(), detail_of(self.tasks));
-            if !history.has_or_fetches(desk, call, changed, detail) {
+            if !history.has_or_fetches(context, call, changed, detail) {
                 return;
             }
         }
@@ -222,7 +225,7 @@ impl Watcher {
                 self.changed_tasks.insert(job, later);
             }
             let ordinals = now.iter().flat_map(|range| range.first..range.first + range.count);
-            let state = history.state_for(desk, call, job);
+            let state = history.state_for(context, call, job);
             tasks.extend(ordinals.filter_map(|ordinal| Some((ordinal, state.task(job, ordinal, false)?))));
         }
         held.tell(&mut tasks, limits::TOLD_ANSWERS_BYTES);
@@ -234,7 +237,7 @@ impl Watcher {
             && job_bytes < limits::TOLD_JOBS_BYTES
             && let Some(job) = self.changed_jobs.pop_first()
         {
-            let state = history.state_for(desk, call, job);
+            let state = history.state_for(context, call, job);
             jobs.extend(state.job(job).inspect(|job| job_bytes += job.encoded_len()));
         }
         self.count_notes();
@@ -246,9 +249,9 @@ impl Watcher {
             history.remove(call);
         }
         self.untaken.sent(answers + job_bytes + TASK_BYTES * tasks.len(), now_ms);
-        let resume_token = if whole { resume_token(desk, index) } else { String::new() };
+        let resume_token = if whole { resume_token(context, index) } else { String::new() };
         let response = WatchJobsResponse { resume_token, index, reset: false, jobs, tasks };
-        desk.respond(call, call_response::Response::WatchJobs(response));
+        context.respond(call, call_response::Response::WatchJobs(response));
     }
 
     /// A job, watched by number, that was removed before its end was told: the caller would wait for that for ever.
@@ -259,28 +262,30 @@ impl Watcher {
     }
 
     /// Sends a reset, with the current state of jobs watched by number.
-    pub fn send_reset(&mut self, desk: &mut Desk, history: &History, call: CallId, index: u64) {
+    pub fn send_reset(&mut self, context: &mut Context, history: &History, call: CallId, index: u64) {
         let jobs: Vec<v1::Job> = match &self.wanted {
-            Wanted::Jobs(jobs) => jobs.iter().filter_map(|job| history.state_for(desk, call, *job).job(*job)).collect(),
+            Wanted::Jobs(jobs) => {
+                jobs.iter().filter_map(|job| history.state_for(context, call, *job).job(*job)).collect()
+            }
             Wanted::Labels(..) => Vec::new(),
         };
-        let resume_token = resume_token(desk, index);
-        self.untaken.sent(jobs.iter().map(|job| job.encoded_len()).sum(), desk.now_ms());
+        let resume_token = resume_token(context, index);
+        self.untaken.sent(jobs.iter().map(|job| job.encoded_len()).sum(), context.now_ms());
         let reset = WatchJobsResponse { resume_token, index, reset: true, jobs, tasks: Vec::new() };
-        desk.respond(call, call_response::Response::WatchJobs(reset));
+        context.respond(call, call_response::Response::WatchJobs(reset));
     }
 }
 
-fn resume_token(desk: &Desk, index: u64) -> String {
-    format!("{}:{index}", desk.settings().cluster_id)
+fn resume_token(context: &Context, index: u64) -> String {
+    format!("{}:{index}", context.settings().cluster_id)
 }
 
-pub(super) fn resume_index(desk: &Desk, token: &str) -> Result<Option<u64>, ()> {
+pub(super) fn resume_index(context: &Context, token: &str) -> Result<Option<u64>, ()> {
     if token.is_empty() {
         return Ok(None);
     }
     let (cluster, index) = token.rsplit_once(':').ok_or(())?;
-    if cluster != desk.settings().cluster_id {
+    if cluster != context.settings().cluster_id {
         return Err(());
     }
     index.parse().map(Some).map_err(|_| ())

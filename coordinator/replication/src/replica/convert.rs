@@ -7,7 +7,7 @@ use raft::eraftpb::{
     HardState as RaftHardState, Message, MessageType, Snapshot, SnapshotMetadata as RaftSnapshotMetadata,
 };
 
-use super::guard::Kind;
+use super::validate::Kind;
 
 /// Kind of an entry that changes the members, as the library numbers them; all others are 0.
 pub(super) const MEMBERS: u32 = 2;

@@ -16,7 +16,7 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use super::{
     Replica,
     convert::{self, LEARNER, REMOVED, VOTER},
-    guard,
+    validate,
 };
 
 /// The transition for joint consensus: both the old and the new majority are needed until another entry ends it.
@@ -100,7 +100,7 @@ impl Members {
 
     /// Whether `id` is a voter or a learner.
     fn takes_part(&self, id: u64) -> bool {
-        guard::ids_of(&self.configuration).contains(&id)
+        validate::ids_of(&self.configuration).contains(&id)
     }
 
     fn name_of(&self, id: u64) -> &str {
@@ -236,10 +236,10 @@ impl Replica {
             auto_leave: state.auto_leave,
             ..Configuration::default()
         };
-        let ids = guard::ids_of(&after);
+        let ids = validate::ids_of(&after);
         let joins = Member::decode(&*change.context).ok().filter(|member| ids.contains(&member.id));
         // An awaited member stays listed until a disk joins under its name, or it is removed.
-        let parted = guard::ids_of(&before);
+        let parted = validate::ids_of(&before);
         let is_awaited = |one: &Member| {
             !parted.contains(&one.id)
                 && joins.as_ref().is_none_or(|joins| joins.name != one.name)
@@ -260,7 +260,7 @@ impl Replica {
 
     /// Adopts the configuration from an entry or a snapshot.
     pub(super) fn set_members(&mut self, configuration: Configuration) {
-        let ids = guard::ids_of(&configuration);
+        let ids = validate::ids_of(&configuration);
         self.members.ready.retain(|id, _| configuration.learners.contains(id));
         // An invitation is used up once its member votes.
         let before = std::mem::take(&mut self.members.configuration);

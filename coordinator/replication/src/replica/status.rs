@@ -2,7 +2,7 @@
 
 use raft::{ProgressState, StateRole};
 
-use super::{Replica, guard};
+use super::{Replica, validate};
 use crate::{Follower, FollowerState, RaftRole, Status};
 
 impl Replica {
@@ -31,7 +31,7 @@ impl Replica {
             uncommitted_bytes: raft.uncommitted_size() as u64,
             snapshot_index: storage.snapshot_index(),
             waiting_reads: self.reads.count(),
-            followers: guard::ids_of(&self.members.configuration)
+            followers: validate::ids_of(&self.members.configuration)
                 .into_iter()
                 .filter(|id| *id != self.id)
                 .map(|id| self.follower(id))

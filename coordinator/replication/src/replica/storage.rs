@@ -9,7 +9,7 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot},
 };
 
-use super::{convert, guard};
+use super::{convert, validate};
 use crate::{Recovered, Trailing};
 
 /// The overhead of an entry beside its data, in bytes; about what the library counts.
@@ -168,7 +168,7 @@ impl Storage for MemoryStorage {
 
     /// Returns only the metadata: the file is sent from the disk. A snapshot is unusable unless it lists `to`.
     fn snapshot(&self, request_index: u64, to: u64) -> raft::Result<Snapshot> {
-        let counts = |metadata: &SnapshotMetadata| guard::members_of(metadata).contains(&to);
+        let counts = |metadata: &SnapshotMetadata| validate::members_of(metadata).contains(&to);
         match &self.snapshot {
             Some(metadata) if metadata.index >= request_index.max(self.base_index) && counts(metadata) => {
                 Ok(convert::snapshot_to_raft(metadata))

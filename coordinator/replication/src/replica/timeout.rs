@@ -3,7 +3,7 @@
 use raft::{RawNode, StateRole};
 
 use super::storage::MemoryStorage;
-use crate::draw::Draw;
+use crate::rng::Draw;
 
 /// A deterministic election timeout. raft-rs draws its own from the thread's generator at every change of term or role;
 /// this type draws from the seed on the same occasions, and overrides raft-rs after each step.

@@ -7,7 +7,7 @@ use std::{
 };
 
 use super::Volume;
-use crate::draw::Draw;
+use crate::rng::Draw;
 
 /// A directory in memory. It knows what a disk would have kept, and loses the rest when told to.
 #[derive(Clone, Debug, Default)]

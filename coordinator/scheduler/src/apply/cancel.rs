@@ -11,7 +11,7 @@ use proto::{
 use super::Step;
 use crate::{
     Event, Note, Outcome, Rejection, State,
-    job::{Fact, Job, Kill, Phase, Place, Span},
+    job::{Fact, Job, Kill, Phase, Span, TaskPhase},
     limits,
 };
 
@@ -126,9 +126,9 @@ impl Step<'_> {
             self.stop_records(id, span, &mut stopped);
             let wall_ms = self.state.wall_ms;
             let job = self.state.jobs.get_mut(id).expect("it was looked up");
-            let moved = job.tasks.shift_span(span, Place::Pending, Place::Cancelled);
+            let moved = job.tasks.shift_span(span, TaskPhase::Pending, TaskPhase::Cancelled);
             job.counts.pending -= moved;
-            let blocked = job.tasks.shift_span(span, Place::Blocked, Place::Cancelled);
+            let blocked = job.tasks.shift_span(span, TaskPhase::Blocked, TaskPhase::Cancelled);
             job.counts.blocked -= blocked;
             job.counts.cancelled += moved + blocked;
             stopped.count += moved + blocked;
@@ -139,7 +139,7 @@ impl Step<'_> {
         stopped
     }
 
-    /// Stops the tasks of a span that have records. Requeued tasks in `Place::Pending` are left for the caller to move.
+    /// Stops the tasks of a span that have records. Requeued tasks in `TaskPhase::Pending` are left for the caller to move.
     fn stop_records(&mut self, id: u64, span: &Span, stopped: &mut Stopped) {
         let State { jobs, indexes, index, wall_ms, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
@@ -160,7 +160,7 @@ impl Step<'_> {
                 Phase::Backoff { until_ms } => {
                     indexes.timers.remove(&(*until_ms, id, ordinal));
                     job.records.remove(&ordinal);
-                    job.tasks.set(ordinal, Place::Cancelled);
+                    job.tasks.set(ordinal, TaskPhase::Cancelled);
                     job.counts.backoff -= 1;
                     job.counts.cancelled += 1;
                     stopped.count += 1;
@@ -169,7 +169,7 @@ impl Step<'_> {
                     let memory_mib = record.memory_mib;
                     if memory_mib > 0 {
                         indexes.set_grown(id, job, ordinal, memory_mib, false);
-                        job.tasks.set(ordinal, Place::Cancelled);
+                        job.tasks.set(ordinal, TaskPhase::Cancelled);
                         job.counts.grown -= 1;
                         job.counts.cancelled += 1;
                         stopped.count += 1;
@@ -190,7 +190,7 @@ pub(super) fn given_back(attempt: u32, wall_ms: i64) -> Fact {
     Fact {
         attempt,
         session: 0,
-        place: Place::Cancelled,
+        place: TaskPhase::Cancelled,
         cause: Cause::Cancelled,
         exit_code: 0,
         signal: 0,

@@ -6,7 +6,7 @@ use proto::v1::{AttemptKey, Cause};
 use super::Step;
 use crate::{
     Event, State,
-    job::{Job, Kill, Phase, Place, Span},
+    job::{Job, Kill, Phase, Span, TaskPhase},
 };
 
 /// The position of the queue time limit in `Job::deadlines`.
@@ -84,7 +84,7 @@ impl Step<'_> {
                 Phase::Pending => job.counts.pending -= 1,
             }
             let mut fact = super::cancel::given_back(attempt, *wall_ms);
-            (fact.place, fact.cause) = (Place::Failed, cause);
+            (fact.place, fact.cause) = (TaskPhase::Failed, cause);
             if let Some(last) = job.newest_fact(*ordinal).filter(|last| last.attempt >= attempt) {
                 // The recorded fact of the last attempt is more informative, so it is kept.
                 fact = last;
@@ -93,7 +93,7 @@ impl Step<'_> {
             }
             job.extra_mut().failures.add(*ordinal, &fact);
             job.records.remove(ordinal);
-            job.tasks.set(*ordinal, Place::Failed);
+            job.tasks.set(*ordinal, TaskPhase::Failed);
             job.counts.failed += 1;
         }
         for ordinal in ordinals {
@@ -107,7 +107,7 @@ impl Step<'_> {
         let job = self.state.jobs.get_mut(id).expect("a time limit is of a job");
         let count = job.tasks.count();
         let mut failed = 0;
-        for from in [Place::Pending, Place::Blocked] {
+        for from in [TaskPhase::Pending, TaskPhase::Blocked] {
             let mut at = 0;
             while let Some((run, length)) = job.tasks.next(at, from) {
                 at = run + length;
@@ -137,12 +137,12 @@ impl Step<'_> {
 }
 
 /// Fails the tasks of `first..end` that are in place `from`, and returns their number.
-fn fail_run(job: &mut Job, first: u32, end: u32, from: Place, cause: Cause) -> u32 {
+fn fail_run(job: &mut Job, first: u32, end: u32, from: TaskPhase, cause: Cause) -> u32 {
     if first >= end {
         return 0;
     }
-    let moved = job.tasks.shift(first, end, from, Place::Failed);
-    if from == Place::Pending {
+    let moved = job.tasks.shift(first, end, from, TaskPhase::Failed);
+    if from == TaskPhase::Pending {
         job.counts.pending -= moved;
     } else {
         job.counts.blocked -= moved;

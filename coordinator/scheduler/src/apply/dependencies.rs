@@ -5,19 +5,19 @@ use proto::v1::JobState;
 
 use crate::{
     State,
-    job::{Bearing, Edge, Job, Place, Span},
+    job::{DependencyState, Edge, Job, Span, TaskPhase},
 };
 
 impl State {
     /// Whether a dependency is met, still open, or impossible.
-    pub(super) fn bearing(&self, edge: &Edge) -> Bearing {
+    pub(super) fn bearing(&self, edge: &Edge) -> DependencyState {
         if edge.met {
-            return Bearing::Met;
+            return DependencyState::Met;
         }
         match (self.jobs.get(edge.job), self.jobs.remains(edge.job)) {
             (Some(job), _) => edge.bearing(job.state(), job.exit_code()),
             (None, Some(gone)) => edge.bearing(gone.state, gone.end_code()),
-            (None, None) => Bearing::Open,
+            (None, None) => DependencyState::Open,
         }
     }
 
@@ -29,8 +29,8 @@ impl State {
 
     /// Evaluates a task's twins (the tasks at the same ordinal in the arrays that it waits for). Returns the result,
     /// the number of consecutive tasks that share it, and the job that makes it impossible, if any.
-    fn twins_of(&self, job: &Job, ordinal: u32) -> (Bearing, u32, u64) {
-        let (mut all, mut length, mut blame) = (Bearing::Met, u32::MAX, 0);
+    fn twins_of(&self, job: &Job, ordinal: u32) -> (DependencyState, u32, u64) {
+        let (mut all, mut length, mut blame) = (DependencyState::Met, u32::MAX, 0);
         for edge in job.after().iter().filter(|edge| edge.is_by_task()) {
             let Some(other) = self.jobs.get(edge.job) else {
                 // The other job left the state before this submit, which was accepted only if all its tasks succeeded.
@@ -39,10 +39,14 @@ impl State {
             let (place, run) = other.tasks.run_at(ordinal);
             length = length.min(run);
             match place {
-                Place::Succeeded => {}
-                Place::Pending | Place::Active | Place::Blocked if all == Bearing::Met => all = Bearing::Open,
-                Place::Pending | Place::Active | Place::Blocked => {}
-                Place::Failed | Place::Cancelled | Place::Skipped => (all, blame) = (Bearing::Impossible, edge.job),
+                TaskPhase::Succeeded => {}
+                TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked if all == DependencyState::Met => {
+                    all = DependencyState::Open
+                }
+                TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked => {}
+                TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped => {
+                    (all, blame) = (DependencyState::Impossible, edge.job)
+                }
             }
         }
         (all, length, blame)
@@ -71,7 +75,7 @@ impl Step<'_> {
         for (position, edge) in open {
             if edge.job != ended {
                 others = true;
-            } else if self.state.bearing(edge) == Bearing::Met {
+            } else if self.state.bearing(edge) == DependencyState::Met {
                 met.push(position);
             } else {
                 return false;
@@ -89,12 +93,12 @@ impl Step<'_> {
     pub(super) fn weigh_dependencies(&mut self, id: u64) {
         let Some(job) = self.state.jobs.get(id).filter(|job| !job.released && !job.ended()) else { return };
         // Edges between tasks hold up single tasks, not the job.
-        let weigh = |edge: &Edge| if edge.is_by_task() { Bearing::Open } else { self.state.bearing(edge) };
-        let bearings: Vec<Bearing> = job.after().iter().map(weigh).collect();
+        let weigh = |edge: &Edge| if edge.is_by_task() { DependencyState::Open } else { self.state.bearing(edge) };
+        let bearings: Vec<DependencyState> = job.after().iter().map(weigh).collect();
         // A met edge stays met, so a retry of this job waits only for the other edges.
-        let met: Vec<bool> = bearings.iter().map(|bearing| *bearing == Bearing::Met).collect();
+        let met: Vec<bool> = bearings.iter().map(|bearing| *bearing == DependencyState::Met).collect();
         let changed = job.after().iter().zip(&met).any(|(edge, met)| edge.met != *met);
-        let impossible = bearings.iter().position(|bearing| *bearing == Bearing::Impossible);
+        let impossible = bearings.iter().position(|bearing| *bearing == DependencyState::Impossible);
         let released = job.after().iter().zip(&met).all(|(edge, met)| *met || edge.is_by_task());
         if !(changed || released || impossible.is_some()) {
             return;
@@ -126,7 +130,7 @@ impl Step<'_> {
     /// Re-evaluates the tasks of `first..end` that wait for their twins in other arrays.
     pub(super) fn weigh_twins(&mut self, id: u64, first: u32, end: u32) {
         let mut at = first;
-        while let Some((run, count)) = self.state.jobs.get(id).and_then(|job| job.tasks.next(at, Place::Blocked)) {
+        while let Some((run, count)) = self.state.jobs.get(id).and_then(|job| job.tasks.next(at, TaskPhase::Blocked)) {
             if run >= end {
                 return;
             }
@@ -134,16 +138,16 @@ impl Step<'_> {
             let (bearing, length, blame) = self.state.twins_of(job, run);
             let stop = (run + count.min(length)).min(end);
             let place = match bearing {
-                Bearing::Open => Place::Blocked,
-                Bearing::Met => Place::Pending,
-                Bearing::Impossible => Place::Skipped,
+                DependencyState::Open => TaskPhase::Blocked,
+                DependencyState::Met => TaskPhase::Pending,
+                DependencyState::Impossible => TaskPhase::Skipped,
             };
-            if place != Place::Blocked {
+            if place != TaskPhase::Blocked {
                 let wall_ms = self.state.wall_ms;
                 let job = self.state.jobs.get_mut(id).expect("it was found");
-                let moved = job.tasks.shift(run, stop, Place::Blocked, place);
+                let moved = job.tasks.shift(run, stop, TaskPhase::Blocked, place);
                 job.counts.blocked -= moved;
-                if place == Place::Pending {
+                if place == TaskPhase::Pending {
                     job.counts.pending += moved;
                 } else {
                     job.counts.skipped += moved;
@@ -163,9 +167,9 @@ impl Step<'_> {
         let wall_ms = self.state.wall_ms;
         let job = self.state.jobs.get_mut(id).expect("it was found");
         let count = job.tasks.count();
-        let skipped = job.tasks.shift(0, count, Place::Pending, Place::Skipped);
+        let skipped = job.tasks.shift(0, count, TaskPhase::Pending, TaskPhase::Skipped);
         job.counts.pending -= skipped;
-        let blocked = job.tasks.shift(0, count, Place::Blocked, Place::Skipped);
+        let blocked = job.tasks.shift(0, count, TaskPhase::Blocked, TaskPhase::Skipped);
         job.counts.blocked -= blocked;
         job.counts.skipped += skipped + blocked;
         let extra = job.extra_mut();

@@ -9,7 +9,7 @@ use super::Step;
 use crate::{
     Event, State,
     indexes::Indexes,
-    job::{Fact, Job, Lease, Phase, Place, Publication, Rule, Span},
+    job::{Fact, Job, Lease, Phase, Publication, Rule, Span, TaskPhase},
     limits,
     outcome::End,
 };
@@ -186,7 +186,7 @@ impl Step<'_> {
         }
         match end {
             End::Publishing => {
-                fact.place = Place::Succeeded;
+                fact.place = TaskPhase::Succeeded;
                 let assigned = sessions.contains_key(&session).then_some((session, *index));
                 let publication = Publication { assigned, fact, manifest: manifest.unwrap_or_default() };
                 let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
@@ -198,22 +198,22 @@ impl Step<'_> {
                     indexes.orphans.insert((key.job_id, key.ordinal));
                 }
             }
-            End::Succeeded => close(job, &key, Place::Succeeded, fact),
+            End::Succeeded => close(job, &key, TaskPhase::Succeeded, fact),
             End::Cancelled => {
                 if killed.is_some() {
                     fact.cause = Cause::Cancelled;
                 }
-                close(job, &key, Place::Cancelled, fact);
+                close(job, &key, TaskPhase::Cancelled, fact);
             }
             End::Failed => {
                 if let Some(cause) = killed {
                     fact.cause = cause;
                 }
                 job.extra_mut().failures.add(key.ordinal, &fact);
-                close(job, &key, Place::Failed, fact);
+                close(job, &key, TaskPhase::Failed, fact);
             }
             End::Retried { not_before_ms } => {
-                fact.place = Place::Failed;
+                fact.place = TaskPhase::Failed;
                 job.record_fact(key.ordinal, fact);
                 let record = job.records.get_mut(&key.ordinal).expect("an attempt has a record");
                 if not_before_ms > *time_ms {
@@ -256,11 +256,11 @@ impl Step<'_> {
 pub(super) fn requeue(job: &mut Job, indexes: &mut Indexes, id: u64, ordinal: u32) {
     match job.records.get(&ordinal).map_or(0, |record| record.memory_mib) {
         0 => {
-            job.tasks.set(ordinal, Place::Pending);
+            job.tasks.set(ordinal, TaskPhase::Pending);
             job.counts.pending += 1;
         }
         memory_mib => {
-            job.tasks.set(ordinal, Place::Active);
+            job.tasks.set(ordinal, TaskPhase::Active);
             job.counts.grown += 1;
             indexes.set_grown(id, job, ordinal, memory_mib, true);
         }
@@ -268,7 +268,7 @@ pub(super) fn requeue(job: &mut Job, indexes: &mut Indexes, id: u64, ordinal: u3
 }
 
 /// Ends a task.
-fn close(job: &mut Job, key: &AttemptKey, place: Place, mut fact: Fact) {
+fn close(job: &mut Job, key: &AttemptKey, place: TaskPhase, mut fact: Fact) {
     fact.place = place;
     job.record_fact(key.ordinal, fact);
     job.records.remove(&key.ordinal);

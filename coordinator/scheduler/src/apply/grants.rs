@@ -8,12 +8,12 @@ use proto::{
 use super::Step;
 use crate::{
     Event, Outcome, Rejection, State,
-    ask::{Ask, Unmet},
     indexes::Indexes,
-    job::{Job, Lease, Phase, Place, Record},
+    job::{Job, Lease, Phase, Record, TaskPhase},
     licenses::Licenses,
     limits,
     queue::Queue,
+    requirements::{Requirements, Unmet},
     rules::QUEUE_WORKER_RULES,
     session::Session,
     shape::Shape,
@@ -90,7 +90,7 @@ impl Step<'_> {
 /// The state that one run of grants looks at or changes.
 struct Granting<'a> {
     id: u64,
-    ask: &'a Ask,
+    ask: &'a Requirements,
     alternative: usize,
     licenses: &'a mut Licenses,
     indexes: &'a mut Indexes,
@@ -120,14 +120,14 @@ impl Granting<'_> {
             return granted;
         }
         let mut at = first;
-        while let Some((run, count)) = self.job.tasks.next(at, Place::Pending).filter(|(run, _)| *run < end) {
+        while let Some((run, count)) = self.job.tasks.next(at, TaskPhase::Pending).filter(|(run, _)| *run < end) {
             let stop = end.min(run + count);
             let mut ordinal = run;
             while ordinal < stop && self.grant_one(ordinal, &shape) {
                 ordinal += 1;
             }
             if ordinal > run {
-                self.job.tasks.fill(run, ordinal, Place::Active);
+                self.job.tasks.fill(run, ordinal, TaskPhase::Active);
                 granted.push((run, ordinal - run));
             }
             if ordinal < stop {

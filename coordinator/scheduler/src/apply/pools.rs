@@ -7,13 +7,13 @@ use proto::internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartM
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
     Code, Event, Outcome, Rejection, State,
-    ask::{POOL, QUEUE_LABEL},
     job::{Fact, Lease},
     limits,
     outcome::SessionEnd,
     pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
+    requirements::{POOL, QUEUE_LABEL},
     rules::{CHANGED_PRICE_RULES, DELETED_POOL_RULES, POOL_LABEL_RULES},
-    session::About,
+    session::WorkerDescriptor,
     shape::Shape,
 };
 
@@ -72,7 +72,7 @@ impl State {
 
     /// Adds the pool's labels to a joining worker. They override the worker's own, because the decision to start the
     /// machine relied on them.
-    pub(super) fn with_pool_labels(&self, mut about: About) -> About {
+    pub(super) fn with_pool_labels(&self, mut about: WorkerDescriptor) -> WorkerDescriptor {
         if let Some(pool) = self.pools.get(&*about.pool) {
             about.labels.extend((*pool.labels).clone());
         }
@@ -191,7 +191,7 @@ impl Step<'_> {
     }
 
     /// Links a joining worker to its pool's machine, if any. Returns whether that machine is retired.
-    pub(super) fn join_machine(&mut self, about: &About) -> bool {
+    pub(super) fn join_machine(&mut self, about: &WorkerDescriptor) -> bool {
         if let Some(deleted) = self.state.deleted_pools.get(&*about.pool) {
             return deleted.stopped.contains_key(about.pool_machine());
         }
@@ -304,7 +304,7 @@ impl Step<'_> {
     }
 
     /// Adds an attempt's cost to its job: the machine's price, if known, times the attempt's share and run time.
-    pub(super) fn charge(&mut self, about: &About, job: u64, lease: &Lease, fact: &Fact) {
+    pub(super) fn charge(&mut self, about: &WorkerDescriptor, job: u64, lease: &Lease, fact: &Fact) {
         let State { pools, jobs, time_ms, .. } = &mut *self.state;
         let of_type = about.labels.get(TYPE_LABEL);
         let price = of_type.and_then(|of_type| pools.get(&*about.pool)?.prices.get(&**of_type)).copied();

@@ -11,7 +11,7 @@ use proto::{
 use super::{Step, cancel::cut, ends::Ending};
 use crate::{
     Event, Outcome, State,
-    job::{Fact, Phase, Place, Publication, Published},
+    job::{Fact, Phase, Publication, Published, TaskPhase},
     limits,
     rules::BOUNDED_OUTPUT_RULES,
 };
@@ -87,7 +87,7 @@ impl Step<'_> {
         let end_ms = publication.fact.end_ms.max(wall_ms);
         job.record_fact(key.ordinal, Fact { end_ms, ..publication.fact });
         job.records.remove(&key.ordinal);
-        job.tasks.set(key.ordinal, Place::Succeeded);
+        job.tasks.set(key.ordinal, TaskPhase::Succeeded);
         job.counts.succeeded += 1;
         self.events.push(Event::Published { session: session_id, key: *key });
         self.touch_tasks(key.job_id, key.ordinal, 1);
@@ -97,7 +97,7 @@ impl Step<'_> {
     pub(super) fn publication_failed(&mut self, session: u64, key: &AttemptKey, detail: &str, retryable: bool) -> bool {
         let Some(publication) = self.take_publication(session, key) else { return false };
         let detail = cut(detail, limits::DETAIL_BYTES).into();
-        let fact = Fact { cause: Cause::StageOut, exit_code: 0, detail, place: Place::Failed, ..publication.fact };
+        let fact = Fact { cause: Cause::StageOut, exit_code: 0, detail, place: TaskPhase::Failed, ..publication.fact };
         self.conclude(Ending { key: *key, fact, killed: None, retryable, manifest: None });
         true
     }

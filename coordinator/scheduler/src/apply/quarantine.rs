@@ -9,7 +9,7 @@ use proto::v1::{AttemptKey, Cause};
 use super::Step;
 use crate::{
     Event, State,
-    job::{Fact, Place},
+    job::{Fact, TaskPhase},
     limits,
     rules::MACHINE_RULES,
     session::{Row, Session},
@@ -122,8 +122,8 @@ impl State {
         let (mut succeeded, mut failed) = (0, 0);
         let elsewhere = |fact: &Fact| fact.session != session_id;
         for fact in (first..row.highest).filter_map(|ordinal| job.newest_fact(ordinal)).filter(elsewhere) {
-            succeeded += u32::from(fact.place == Place::Succeeded);
-            failed += u32::from(fact.place == Place::Failed && speaks_against_the_worker(fact.cause));
+            succeeded += u32::from(fact.place == TaskPhase::Succeeded);
+            failed += u32::from(fact.place == TaskPhase::Failed && speaks_against_the_worker(fact.cause));
         }
         // A job can't take half of the grid out of use, whatever it does.
         let willing = self.sessions.values().filter(|session| session.accepts()).count();

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     Event, Outcome, Rejection, State, Verdict,
-    job::{Fact, Lease, Phase, Place},
+    job::{Fact, Lease, Phase, TaskPhase},
     limits,
     rules::BOUNDED_OUTPUT_RULES,
 };
@@ -232,7 +232,7 @@ pub(super) fn fact_of(lease: &Lease, key: &AttemptKey, ended: &Ended, wall_ms: i
     Fact {
         attempt: key.attempt,
         session: lease.session,
-        place: Place::Failed,
+        place: TaskPhase::Failed,
         cause: Cause::try_from(ended.cause).unwrap_or(Cause::Unspecified),
         exit_code: ended.exit_code,
         signal: ended.signal,

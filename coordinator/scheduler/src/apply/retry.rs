@@ -14,7 +14,7 @@ use super::{
 };
 use crate::{
     Outcome, Rejection, State,
-    job::{Bearing, Edge, Fact, Job, Place, Span},
+    job::{DependencyState, Edge, Fact, Job, Span, TaskPhase},
     limits,
     owners::Holdings,
     rules::QUOTA_RULES,
@@ -80,7 +80,7 @@ impl State {
         }
         for edge in job.after().iter().filter(|edge| !edge.met && !edge.is_by_task()) {
             let state = self.state_of_job(edge.job);
-            if self.bearing(edge) == Bearing::Impossible {
+            if self.bearing(edge) == DependencyState::Impossible {
                 let (word, other) = (edge.word(), edge.job);
                 let message = format!("job {id} waits for {word} of job {other}, which {}", state_word(state));
                 let hint = if self.was_removed(other) {
@@ -104,11 +104,11 @@ impl State {
     }
 }
 
-fn places(failed_only: bool) -> &'static [Place] {
-    if failed_only { &[Place::Failed] } else { &Place::ENDS }
+fn places(failed_only: bool) -> &'static [TaskPhase] {
+    if failed_only { &[TaskPhase::Failed] } else { &TaskPhase::ENDS }
 }
 
-pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: Place) -> impl Iterator<Item = u32> + 'j {
+pub(crate) fn ordinals_in<'j>(job: &'j Job, spans: &'j [Span], place: TaskPhase) -> impl Iterator<Item = u32> + 'j {
     spans.iter().flat_map(move |span| {
         let mut at = span.first;
         std::iter::from_fn(move || {
@@ -138,7 +138,7 @@ impl Step<'_> {
         let spans = selected(job, &retry.tasks);
         forget_failures(job, &spans);
         let by_task = job.after().iter().any(Edge::is_by_task);
-        let to = if by_task { Place::Blocked } else { Place::Pending };
+        let to = if by_task { TaskPhase::Blocked } else { TaskPhase::Pending };
         for place in places(retry.failed_only) {
             for span in &spans {
                 let moved = job.tasks.shift_span(span, *place, to);
@@ -171,7 +171,7 @@ impl Step<'_> {
 
 /// Takes the failed tasks of these spans out of their groups.
 fn forget_failures(job: &mut Job, spans: &[Span]) {
-    let failed: u32 = spans.iter().map(|span| job.tasks.count_of(span, Place::Failed)).sum();
+    let failed: u32 = spans.iter().map(|span| job.tasks.count_of(span, TaskPhase::Failed)).sum();
     if failed == 0 {
         return;
     }
@@ -181,10 +181,10 @@ fn forget_failures(job: &mut Job, spans: &[Span]) {
     }
     let untried = job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause);
     let last = |ordinal| {
-        let tried = job.newest_fact(ordinal).filter(|fact| fact.place == Place::Failed);
+        let tried = job.newest_fact(ordinal).filter(|fact| fact.place == TaskPhase::Failed);
         (ordinal, tried.unwrap_or_else(|| Fact { cause: untried, ..given_back(0, 0) }))
     };
-    let facts: Vec<_> = ordinals_in(job, spans, Place::Failed).map(last).collect();
+    let facts: Vec<_> = ordinals_in(job, spans, TaskPhase::Failed).map(last).collect();
     for (ordinal, fact) in facts {
         job.extra_mut().failures.remove(ordinal, &fact);
     }

@@ -14,7 +14,7 @@ use crate::{
     limits,
     outcome::SessionEnd,
     rules::{CERTIFIED_RULES, MACHINE_RULES},
-    session::{About, Health, Holds, Session},
+    session::{Health, Holds, Session, WorkerDescriptor},
     shape::Shape,
 };
 
@@ -157,7 +157,7 @@ impl Step<'_> {
         if let Some(old) = self.state.indexes.workers.get(open.worker.as_str()).copied() {
             self.end_session(old, SessionEnd::Replaced(id));
         }
-        let about = self.state.with_pool_labels(About::of(open, self.state.wall_ms));
+        let about = self.state.with_pool_labels(WorkerDescriptor::of(open, self.state.wall_ms));
         let worker = about.worker.clone();
         // The worker of a retired machine may join again, but gets no tasks.
         let retired = self.join_machine(&about);

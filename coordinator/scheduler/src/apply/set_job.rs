@@ -7,9 +7,9 @@ use proto::internal::SetJob;
 use super::Step;
 use crate::{
     Event, Outcome, Rejection, State,
-    ask::Ask,
-    job::{Phase, Terms, admit_time_limit},
+    job::{JobSettings, Phase, admit_time_limit},
     limits,
+    requirements::Requirements,
     shape::Shape,
 };
 
@@ -34,15 +34,15 @@ impl Step<'_> {
         let id = set.job_id;
         let before = self.state.jobs.get(id).expect("it was looked up").terms.clone();
         let time_limit_ms = set.time_limit_ms.unwrap_or(before.ask.time_limit_ms);
-        let ask = self.state.indexes.intern_ask(Ask { time_limit_ms, ..Ask::clone(&before.ask) });
-        let terms = Terms {
+        let ask = self.state.indexes.intern_ask(Requirements { time_limit_ms, ..Requirements::clone(&before.ask) });
+        let terms = JobSettings {
             ask,
             priority: set.priority.unwrap_or(before.priority),
             max_running: set.max_running.unwrap_or(before.max_running),
             max_failures: set.max_failures.unwrap_or(before.max_failures),
             queue_time_limit_ms: set.queue_time_limit_ms.unwrap_or(before.queue_time_limit_ms),
             total_time_limit_ms: set.total_time_limit_ms.unwrap_or(before.total_time_limit_ms),
-            ..Terms::clone(&before)
+            ..JobSettings::clone(&before)
         };
         let limits_changed = (terms.queue_time_limit_ms, terms.total_time_limit_ms)
             != (before.queue_time_limit_ms, before.total_time_limit_ms);
@@ -62,7 +62,7 @@ impl Step<'_> {
     }
 
     /// Replaces a job's terms, and moves its queued tasks to the matching buckets.
-    pub(super) fn replace_terms(&mut self, id: u64, terms: Terms) {
+    pub(super) fn replace_terms(&mut self, id: u64, terms: JobSettings) {
         let State { jobs, indexes, .. } = &mut *self.state;
         let job = jobs.get_mut(id).expect("it was looked up");
         if *job.terms == terms {
@@ -99,8 +99,9 @@ impl Step<'_> {
     }
 
     /// The same terms with other resources.
-    pub(super) fn with_shapes(&mut self, terms: &Arc<Terms>, shape: impl Fn(&Shape) -> Shape) -> Terms {
-        let ask = Ask { shapes: terms.ask.shapes.iter().map(shape).collect(), ..Ask::clone(&terms.ask) };
-        Terms { ask: self.state.indexes.intern_ask(ask), ..Terms::clone(terms) }
+    pub(super) fn with_shapes(&mut self, terms: &Arc<JobSettings>, shape: impl Fn(&Shape) -> Shape) -> JobSettings {
+        let ask =
+            Requirements { shapes: terms.ask.shapes.iter().map(shape).collect(), ..Requirements::clone(&terms.ask) };
+        JobSettings { ask: self.state.indexes.intern_ask(ask), ..JobSettings::clone(terms) }
     }
 }

@@ -14,7 +14,9 @@ use super::{Step, dependencies::state_word};
 use crate::{
     Code, Event, Outcome, Rejection, State,
     blobs::Hash,
-    job::{Array, Asked, Counts, Edge, Extra, Indexed, Job, Moment, Place, Runs, Tasks, Terms, Text, backoff_of},
+    job::{
+        Array, Asked, Counts, Edge, Extra, Indexed, Job, JobSettings, Moment, Runs, TaskPhase, Tasks, Text, backoff_of,
+    },
     limits,
     owners::{self, Holdings},
     queue::DEFAULT,
@@ -302,7 +304,7 @@ impl Step<'_> {
         let queue = state.queues.get_key_value(queue_of(asked)).expect("its queue was looked up").0.clone();
         let (min_backoff_ms, max_backoff_ms) = backoff_of(asked);
         let ask = state.indexes.intern_ask(asked.ask());
-        let terms = Terms { min_backoff_ms, max_backoff_ms, ..asked.terms(owner, queue, ask) };
+        let terms = JobSettings { min_backoff_ms, max_backoff_ms, ..asked.terms(owner, queue, ask) };
         let terms = state.indexes.intern(terms);
         let count: u64 = asked.ranges.iter().map(proto::v1::IndexRange::count).sum();
         let count = u32::try_from(count).expect("an array's size was looked at");
@@ -327,8 +329,8 @@ impl Step<'_> {
         // Tasks with a task-by-task dependency start out blocked.
         let by_task = edges.iter().any(Edge::is_by_task);
         let (place, counts) = match by_task {
-            true => (Place::Blocked, Counts { blocked: count, ..Counts::default() }),
-            false => (Place::Pending, Counts { pending: count, ..Counts::default() }),
+            true => (TaskPhase::Blocked, Counts { blocked: count, ..Counts::default() }),
+            false => (TaskPhase::Pending, Counts { pending: count, ..Counts::default() }),
         };
         let ranges = asked.is_array.then(|| Array::new(asked.ranges.clone()));
         let extra = (ranges.is_some() || !edges.is_empty() || !blobs.is_empty())

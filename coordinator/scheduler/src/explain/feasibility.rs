@@ -8,9 +8,9 @@ use proto::{
 use super::Pool;
 use crate::{
     State,
-    ask::Ask,
     job::Asked,
     pools::TYPE_LABEL,
+    requirements::Requirements,
     shape::{Resource, Shape},
 };
 
@@ -81,7 +81,7 @@ impl State {
 
     /// A task's hourly cost on the dearest worker that it fits, or without one on the dearest machine that a pool could
     /// start.
-    fn task_hour_cost_nanos(&self, ask: &Ask) -> Option<u64> {
+    fn task_hour_cost_nanos(&self, ask: &Requirements) -> Option<u64> {
         let cost = |machine: &Shape, micros: &u64| {
             let share = ask.shapes.iter().find(|shape| shape.fits(machine))?.millionths_of(machine);
             Some(micros.saturating_mul(share) / 1_000)

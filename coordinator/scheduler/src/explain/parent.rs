@@ -7,8 +7,8 @@ use proto::v1::{ParentTask, Reason, WaitReason};
 use super::reason;
 use crate::{
     State,
-    ask::Ask,
     job::{Job, Lease},
+    requirements::Requirements,
     shape::Shape,
 };
 
@@ -20,7 +20,7 @@ const BYTES_LOOKED_AT: usize = 16 << 20;
 impl State {
     /// The reason to wait, if a job needs capacity that is held by tasks that submitted jobs. If these tasks wait for
     /// their jobs, that is a deadlock.
-    pub(super) fn reason_of_parent(&self, job: &Job, ask: &Ask) -> Option<Reason> {
+    pub(super) fn reason_of_parent(&self, job: &Job, ask: &Requirements) -> Option<Reason> {
         let parent = proto::parent::of(job.text.spec())?;
         self.lease_of(&parent)?;
         // The capacity that parent tasks hold, by session. A task counts once, however many jobs it has submitted.

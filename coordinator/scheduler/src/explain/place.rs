@@ -6,7 +6,7 @@ use proto::v1::{Reason, WaitReason};
 use super::reason;
 use crate::{
     State,
-    indexes::{Bucket, Turn, turn_of},
+    indexes::{Bucket, QueuePosition, turn_of},
     job::Job,
     plan::rank_of,
 };
@@ -78,7 +78,7 @@ impl State {
     }
 
     /// Estimates the start of any job at position `turn` of a queue.
-    pub(super) fn start_of_turn(&self, name: &str, turn: Turn) -> Option<Timestamp> {
+    pub(super) fn start_of_turn(&self, name: &str, turn: QueuePosition) -> Option<Timestamp> {
         let queue = self.queues.get(name).filter(|queue| queue.load.running > 0)?;
         let lines = self.indexes.ready.iter().filter(|(bucket, _): &(&Bucket, _)| *bucket.queue == *name);
         let (mut jobs, mut tasks) = (0, 0u64);

@@ -7,8 +7,8 @@ use proto::v1::{Reason, WaitReason};
 use super::{Pool, feasible, reason};
 use crate::{
     State,
-    ask::{Ask, Unmet},
     queue::Reservation,
+    requirements::{Requirements, Unmet},
     session::Session,
     shape::{Resource, Shape},
 };
@@ -33,7 +33,7 @@ enum Obstacle {
 }
 
 impl State {
-    fn obstacle(&self, id: u64, session: &Session, kept: Option<&Reservation>, ask: &Ask) -> Obstacle {
+    fn obstacle(&self, id: u64, session: &Session, kept: Option<&Reservation>, ask: &Requirements) -> Obstacle {
         if session.draining.is_some() {
             return Obstacle::Draining;
         }
@@ -72,13 +72,13 @@ impl State {
     }
 
     /// Whether a task fits beside the reserved capacity. (A task with a time limit may be backfilled even if not.)
-    fn fits_beside(&self, kept: &Reservation, free: &Shape, ask: &Ask) -> bool {
+    fn fits_beside(&self, kept: &Reservation, free: &Shape, ask: &Requirements) -> bool {
         let Some(job) = self.jobs.get(kept.job) else { return true };
         ask.shapes.iter().any(|shape| shape.fits(&free.less(job.terms.shape())))
     }
 
     /// The obstacles of all workers, grouped and counted; empty if some worker could start a task now.
-    pub(super) fn reasons_of_workers(&self, id: u64, ask: &Ask, pools: &[Pool]) -> Vec<Reason> {
+    pub(super) fn reasons_of_workers(&self, id: u64, ask: &Requirements, pools: &[Pool]) -> Vec<Reason> {
         let all = self.sessions.len() as u32;
         if all == 0 {
             let detail = match feasible(&ask.shapes, pools) {

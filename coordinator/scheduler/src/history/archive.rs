@@ -12,7 +12,7 @@ use proto::internal::{HistoryHeader, HistoryPiece, StateTasks, history_piece::Pi
 
 use crate::{
     Malformed, State,
-    job::{Chunk, Gone, Job, Jobs, Published},
+    job::{Chunk, Job, Jobs, Published, Tombstone},
     limits,
     snapshot::{read_chunk, read_job, read_published, read_terms},
 };
@@ -136,7 +136,7 @@ impl State {
     }
 
     /// The outcome and location of a job that is in the history.
-    pub fn gone(&self, job: u64) -> Option<Gone> {
+    pub fn gone(&self, job: u64) -> Option<Tombstone> {
         self.jobs.gone(job)
     }
 

@@ -11,7 +11,7 @@ use super::{Cut, Next, Part, Segment};
 use crate::{
     Code, Event, Outcome, Rejection, State,
     apply::Step,
-    job::{Job, Terms},
+    job::{Job, JobSettings},
     limits,
     snapshot::{chunk_of, job_of, published_of},
 };
@@ -67,7 +67,7 @@ struct Writer {
     header: HistoryHeader,
     jobs: HistoryJobs,
     /// Positions of terms in `jobs`.
-    terms: BTreeMap<Arc<Terms>, u32>,
+    terms: BTreeMap<Arc<JobSettings>, u32>,
     tasks: Vec<StateTasks>,
     /// The approximate encoded length so far.
     bytes: usize,

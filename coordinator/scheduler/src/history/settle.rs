@@ -4,7 +4,7 @@ use proto::internal::{SetHistory, SettleSegments};
 use proto::v1::JobState;
 
 use super::Cut;
-use crate::{Outcome, Rejection, State, apply::Step, job::Gone, limits};
+use crate::{Outcome, Rejection, State, apply::Step, job::Tombstone, limits};
 
 impl State {
     pub(crate) fn admit_settle(&self, settle: &SettleSegments) -> Result<(), Rejection> {
@@ -50,7 +50,7 @@ impl Step<'_> {
         let job = jobs.get(id).expect("what was written and not voided is there");
         let state = job.state();
         let exit_code = if state == JobState::Failed { job.exit_code() } else { None };
-        let gone = Gone { state, exit_code, first_segment: cut.first_segment, segments: cut.segments };
+        let gone = Tombstone { state, exit_code, first_segment: cut.first_segment, segments: cut.segments };
         let job = jobs.leave(id, gone).expect("it was found");
         indexes.remove_job(id, &job);
         for hash in job.extra.as_deref().map_or(&[][..], |extra| &extra.blobs) {

@@ -26,7 +26,7 @@ pub(crate) struct Jobs {
 
 /// The outcome and location of a job that is in the history, or was removed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Gone {
+pub struct Tombstone {
     /// The job's final state.
     pub state: JobState,
     /// The exit code that dependencies are checked against, if the job failed with one.
@@ -37,7 +37,7 @@ pub struct Gone {
     pub segments: u32,
 }
 
-impl Gone {
+impl Tombstone {
     pub(crate) fn is_removed(&self) -> bool {
         self.segments == 0
     }
@@ -61,11 +61,11 @@ struct Shard {
 struct Run {
     first: u16,
     count: u16,
-    gone: Gone,
+    gone: Tombstone,
 }
 
 impl Shard {
-    fn gone(&self, position: usize) -> Option<Gone> {
+    fn gone(&self, position: usize) -> Option<Tombstone> {
         let behind = self.gone.partition_point(|run| usize::from(run.first) <= position);
         let run = self.gone.get(behind.checked_sub(1)?)?;
         (position < usize::from(run.first + run.count)).then_some(run.gone)
@@ -81,7 +81,7 @@ impl Shard {
         self.gone.splice(at..=at, [before, behind].into_iter().filter(|run| run.count > 0));
     }
 
-    fn note_gone(&mut self, position: usize, gone: Gone) {
+    fn note_gone(&mut self, position: usize, gone: Tombstone) {
         let position = position as u16;
         let at = self.gone.partition_point(|run| run.first < position);
         self.gone.insert(at, Run { first: position, count: 1, gone });
@@ -148,12 +148,12 @@ impl Jobs {
     }
 
     /// The outcome and location of a job that is in the history.
-    pub fn gone(&self, id: u64) -> Option<Gone> {
+    pub fn gone(&self, id: u64) -> Option<Tombstone> {
         self.remains(id).filter(|gone| !gone.is_removed())
     }
 
     /// The outcome and location of a job that is in the history, or was removed.
-    pub fn remains(&self, id: u64) -> Option<Gone> {
+    pub fn remains(&self, id: u64) -> Option<Tombstone> {
         let (shard, position) = self.place_of(id)?;
         self.shards.get(shard)?.gone(position)
     }
@@ -167,7 +167,7 @@ impl Jobs {
     }
 
     /// Assigns the next `count` ids to jobs that have already left the state.
-    pub fn push_gone(&mut self, count: u32, gone: Gone) {
+    pub fn push_gone(&mut self, count: u32, gone: Tombstone) {
         for _ in 0..count {
             let position = self.len as usize % SHARD;
             let shard = self.next_shard();
@@ -216,7 +216,7 @@ impl Jobs {
     }
 
     /// Takes a job out of the state, leaving `gone` in its place.
-    pub fn leave(&mut self, id: u64, gone: Gone) -> Option<Arc<Job>> {
+    pub fn leave(&mut self, id: u64, gone: Tombstone) -> Option<Arc<Job>> {
         let (shard, position) = self.place_of(id)?;
         let shard = Arc::make_mut(self.shards.get_mut(shard)?);
         let job = shard.jobs.get_mut(position)?.take()?;
@@ -231,7 +231,7 @@ impl Jobs {
         let (Some(gone), Some((shard, position))) = (self.gone(id), self.place_of(id)) else { return };
         let shard = Arc::make_mut(&mut self.shards[shard]);
         shard.split_run(position);
-        shard.note_gone(position, Gone { first_segment: 0, segments: 0, ..gone });
+        shard.note_gone(position, Tombstone { first_segment: 0, segments: 0, ..gone });
         self.removed += 1;
     }
 
@@ -259,7 +259,7 @@ impl Jobs {
     }
 
     /// The jobs that have left the state, as runs: first id, count, and their common outcome and location.
-    pub fn gone_runs(&self) -> impl Iterator<Item = (u64, u32, Gone)> + '_ {
+    pub fn gone_runs(&self) -> impl Iterator<Item = (u64, u32, Tombstone)> + '_ {
         let runs = self.shards.iter().enumerate().flat_map(|(number, shard)| {
             let first = (number * SHARD) as u64 + 1;
             shard.gone.iter().map(move |run| (first + u64::from(run.first), u32::from(run.count), run.gone))
@@ -281,8 +281,8 @@ impl Jobs {
 mod tests {
     use super::*;
 
-    fn gone(first_segment: u32) -> Gone {
-        Gone { state: JobState::Succeeded, exit_code: None, first_segment, segments: 1 }
+    fn gone(first_segment: u32) -> Tombstone {
+        Tombstone { state: JobState::Succeeded, exit_code: None, first_segment, segments: 1 }
     }
 
     #[test]

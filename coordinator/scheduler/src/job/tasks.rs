@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use imbl::OrdMap;
 
 use super::{
-    facts::{Fact, Facts},
+    attempt_records::{AttemptRecords, Fact},
     span::Span,
 };
 
@@ -18,7 +18,7 @@ const WORDS: usize = CHUNK as usize / 64;
 
 /// The coarse state of a task. The discriminant is its three-bit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Place {
+pub(crate) enum TaskPhase {
     /// The task may be granted, as soon as its job is ready.
     Pending = 0,
     /// The task has a record, and may not be granted: leased, running, publishing, waiting for its back-off.
@@ -31,7 +31,7 @@ pub(crate) enum Place {
     Blocked = 6,
 }
 
-impl Place {
+impl TaskPhase {
     pub const ENDS: [Self; 4] = [Self::Succeeded, Self::Failed, Self::Cancelled, Self::Skipped];
 
     /// Decodes a place. Panics on an unknown code, which the validation of snapshots rules out.
@@ -53,7 +53,7 @@ impl Place {
 pub(crate) struct Tasks {
     count: u32,
     /// The place of all tasks whose chunk is absent.
-    rest: Place,
+    rest: TaskPhase,
     chunks: OrdMap<u32, Arc<Chunk>>,
     /// Derived: no task below this ordinal is pending.
     low: u32,
@@ -62,24 +62,24 @@ pub(crate) struct Tasks {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chunk {
     pub planes: [[u64; WORDS]; 3],
-    pub facts: Option<Box<Facts>>,
+    pub facts: Option<Box<AttemptRecords>>,
 }
 
 impl Chunk {
-    fn uniform(place: Place) -> Self {
+    fn uniform(place: TaskPhase) -> Self {
         let code = place as u8;
         let plane = |bit: u8| if code >> bit & 1 == 1 { [u64::MAX; WORDS] } else { [0; WORDS] };
         Self { planes: [plane(0), plane(1), plane(2)], facts: None }
     }
 
-    fn place(&self, position: u32) -> Place {
+    fn place(&self, position: u32) -> TaskPhase {
         let (word, bit) = (position as usize / 64, position % 64);
         let code = (0..3).fold(0, |code, plane| code | ((self.planes[plane][word] >> bit & 1) as u8) << plane);
-        Place::from_code(code)
+        TaskPhase::from_code(code)
     }
 
     /// The tasks of one word that are in a place.
-    fn word(&self, word: usize, place: Place) -> u64 {
+    fn word(&self, word: usize, place: TaskPhase) -> u64 {
         let code = place as u8;
         (0..3).fold(u64::MAX, |bits, plane| {
             let plane_bits = self.planes[plane][word];
@@ -87,7 +87,7 @@ impl Chunk {
         })
     }
 
-    fn write(&mut self, word: usize, mask: u64, place: Place) {
+    fn write(&mut self, word: usize, mask: u64, place: TaskPhase) {
         let code = place as u8;
         for (plane, bits) in self.planes.iter_mut().enumerate() {
             if code >> plane & 1 == 1 {
@@ -99,7 +99,7 @@ impl Chunk {
     }
 
     /// Moves the span's tasks in place `from` to `to`, in the chunk that begins at `start`; returns their number.
-    fn shift(&mut self, span: &Span, start: u32, from: Place, to: Place) -> u32 {
+    fn shift(&mut self, span: &Span, start: u32, from: TaskPhase, to: TaskPhase) -> u32 {
         let mut moved = 0;
         for word in 0..WORDS {
             let hit = self.word(word, from) & span.bits(start + word as u32 * 64);
@@ -112,7 +112,7 @@ impl Chunk {
     }
 
     /// The first run of tasks in a place at or above `from`, below `end`: (first, count).
-    fn next(&self, from: u32, end: u32, place: Place) -> Option<(u32, u32)> {
+    fn next(&self, from: u32, end: u32, place: TaskPhase) -> Option<(u32, u32)> {
         let mut at = from;
         let first = loop {
             if at >= end {
@@ -151,7 +151,7 @@ fn masks(from: u32, end: u32) -> impl Iterator<Item = (usize, u64)> {
 }
 
 impl Tasks {
-    pub fn new(count: u32, place: Place) -> Self {
+    pub fn new(count: u32, place: TaskPhase) -> Self {
         Self { count, rest: place, chunks: OrdMap::new(), low: 0 }
     }
 
@@ -159,7 +159,7 @@ impl Tasks {
         self.count
     }
 
-    pub fn rest(&self) -> Place {
+    pub fn rest(&self) -> TaskPhase {
         self.rest
     }
 
@@ -169,7 +169,7 @@ impl Tasks {
     }
 
     /// Starts to restore tasks from a snapshot; [`Tasks::extend`] adds the chunks.
-    pub fn restore(count: u32, rest: Place) -> Self {
+    pub fn restore(count: u32, rest: TaskPhase) -> Self {
         Self { count, rest, chunks: OrdMap::new(), low: 0 }
     }
 
@@ -178,7 +178,7 @@ impl Tasks {
         self.chunks.extend(chunks);
     }
 
-    pub fn place(&self, ordinal: u32) -> Place {
+    pub fn place(&self, ordinal: u32) -> TaskPhase {
         self.chunks.get(&(ordinal / CHUNK)).map_or(self.rest, |chunk| chunk.place(ordinal % CHUNK))
     }
 
@@ -188,8 +188,8 @@ impl Tasks {
     }
 
     /// The first run of tasks in a place at or above `from`. It may be a part of a longer one.
-    pub fn next(&self, from: u32, place: Place) -> Option<(u32, u32)> {
-        let mut at = if place == Place::Pending { from.max(self.low) } else { from };
+    pub fn next(&self, from: u32, place: TaskPhase) -> Option<(u32, u32)> {
+        let mut at = if place == TaskPhase::Pending { from.max(self.low) } else { from };
         if at >= self.count {
             return None;
         }
@@ -216,13 +216,13 @@ impl Tasks {
     }
 
     /// A task's place, and how many consecutive tasks from it on share that place; the real run may be longer.
-    pub fn run_at(&self, ordinal: u32) -> (Place, u32) {
+    pub fn run_at(&self, ordinal: u32) -> (TaskPhase, u32) {
         let place = self.place(ordinal);
         (place, self.next(ordinal, place).map_or(1, |(_, count)| count))
     }
 
     /// The number of tasks of `first..end` that are in a place.
-    pub fn count_in(&self, first: u32, end: u32, place: Place) -> u32 {
+    pub fn count_in(&self, first: u32, end: u32, place: TaskPhase) -> u32 {
         let mut total = 0;
         let mut at = first;
         while let Some((run, count)) = self.next(at, place) {
@@ -236,7 +236,7 @@ impl Tasks {
     }
 
     /// The number of tasks of a span that are in a place.
-    pub fn count_of(&self, span: &Span, place: Place) -> u32 {
+    pub fn count_of(&self, span: &Span, place: TaskPhase) -> u32 {
         if span.step == 1 {
             return self.count_in(span.first, span.end, place);
         }
@@ -270,19 +270,19 @@ impl Tasks {
     fn ended_word(&self, base: u32) -> u64 {
         let word = (base % CHUNK / 64) as usize;
         match self.chunks.get(&(base / CHUNK)) {
-            Some(chunk) => Place::ENDS.iter().fold(0, |bits, place| bits | chunk.word(word, *place)),
-            None if Place::ENDS.contains(&self.rest) => u64::MAX,
+            Some(chunk) => TaskPhase::ENDS.iter().fold(0, |bits, place| bits | chunk.word(word, *place)),
+            None if TaskPhase::ENDS.contains(&self.rest) => u64::MAX,
             None => 0,
         }
     }
 
     /// Puts one task into a place.
-    pub fn set(&mut self, ordinal: u32, place: Place) {
+    pub fn set(&mut self, ordinal: u32, place: TaskPhase) {
         self.fill(ordinal, ordinal + 1, place);
     }
 
     /// Puts all of `first..end` into a place.
-    pub fn fill(&mut self, first: u32, end: u32, place: Place) {
+    pub fn fill(&mut self, first: u32, end: u32, place: TaskPhase) {
         let mut at = first;
         while at < end {
             let number = at / CHUNK;
@@ -298,7 +298,7 @@ impl Tasks {
     }
 
     /// Moves the tasks of `first..end` in place `from` to `to`; returns their number.
-    pub fn shift(&mut self, first: u32, end: u32, from: Place, to: Place) -> u32 {
+    pub fn shift(&mut self, first: u32, end: u32, from: TaskPhase, to: TaskPhase) -> u32 {
         let whole = first == 0 && end == self.count;
         let mut moved = 0;
         if whole {
@@ -329,14 +329,14 @@ impl Tasks {
                 at = stop;
             }
         }
-        if from == Place::Pending || to == Place::Pending {
+        if from == TaskPhase::Pending || to == TaskPhase::Pending {
             self.moved(first, end, to);
         }
         moved
     }
 
     /// Moves the span's tasks in place `from` to `to`; returns their number.
-    pub fn shift_span(&mut self, span: &Span, from: Place, to: Place) -> u32 {
+    pub fn shift_span(&mut self, span: &Span, from: TaskPhase, to: TaskPhase) -> u32 {
         if span.step == 1 {
             return self.shift(span.first, span.end, from, to);
         }
@@ -361,13 +361,20 @@ impl Tasks {
             }
             at = span.next_from(end);
         }
-        if to == Place::Pending {
+        if to == TaskPhase::Pending {
             self.low = self.low.min(span.first);
         }
         moved
     }
 
-    fn shift_within(&mut self, number: u32, from_position: u32, to_position: u32, from: Place, to: Place) -> u32 {
+    fn shift_within(
+        &mut self,
+        number: u32,
+        from_position: u32,
+        to_position: u32,
+        from: TaskPhase,
+        to: TaskPhase,
+    ) -> u32 {
         let chunk = self.chunk_mut(number);
         let mut moved = 0;
         for (word, mask) in masks(from_position, to_position) {
@@ -381,8 +388,8 @@ impl Tasks {
     }
 
     /// Updates `low` after tasks of `first..end` moved to `place`.
-    fn moved(&mut self, first: u32, end: u32, place: Place) {
-        if place == Place::Pending {
+    fn moved(&mut self, first: u32, end: u32, place: TaskPhase) {
+        if place == TaskPhase::Pending {
             self.low = self.low.min(first);
         } else if first <= self.low {
             self.low = self.low.max(end.min(self.count));
@@ -391,7 +398,7 @@ impl Tasks {
 
     /// Raises `low` to the first pending task.
     pub fn raise_low(&mut self) {
-        self.low = self.next(self.low, Place::Pending).map_or(self.count, |(first, _)| first);
+        self.low = self.next(self.low, TaskPhase::Pending).map_or(self.count, |(first, _)| first);
     }
 
     fn chunk_mut(&mut self, number: u32) -> &mut Chunk {
@@ -401,16 +408,16 @@ impl Tasks {
 
     pub fn append_fact(&mut self, ordinal: u32, base_ms: i64, fact: &Fact) {
         let length = self.length_of(ordinal / CHUNK) as usize;
-        let facts = self.chunk_mut(ordinal / CHUNK).facts.get_or_insert_with(|| Box::new(Facts::new(length)));
+        let facts = self.chunk_mut(ordinal / CHUNK).facts.get_or_insert_with(|| Box::new(AttemptRecords::new(length)));
         facts.append((ordinal % CHUNK) as usize, base_ms, fact);
     }
 
     /// The bytes that the facts of all attempts take.
     pub fn facts_bytes(&self) -> u64 {
-        self.chunks.values().filter_map(|chunk| chunk.facts.as_deref()).map(Facts::bytes).sum()
+        self.chunks.values().filter_map(|chunk| chunk.facts.as_deref()).map(AttemptRecords::bytes).sum()
     }
 
-    fn facts_at(&self, ordinal: u32) -> Option<&Facts> {
+    fn facts_at(&self, ordinal: u32) -> Option<&AttemptRecords> {
         self.chunks.get(&(ordinal / CHUNK))?.facts.as_deref()
     }
 
@@ -448,18 +455,18 @@ mod tests {
 
     use super::*;
 
-    const PLACES: [Place; 7] = [
-        Place::Pending,
-        Place::Active,
-        Place::Succeeded,
-        Place::Failed,
-        Place::Cancelled,
-        Place::Skipped,
-        Place::Blocked,
+    const PLACES: [TaskPhase; 7] = [
+        TaskPhase::Pending,
+        TaskPhase::Active,
+        TaskPhase::Succeeded,
+        TaskPhase::Failed,
+        TaskPhase::Cancelled,
+        TaskPhase::Skipped,
+        TaskPhase::Blocked,
     ];
 
     /// Fill or shift: first, end, from (absent: fill), to.
-    type Operation = (u32, u32, Option<Place>, Place);
+    type Operation = (u32, u32, Option<TaskPhase>, TaskPhase);
 
     fn operation(count: u32) -> impl Strategy<Value = Operation> {
         let place = || prop::sample::select(&PLACES[..]);
@@ -477,8 +484,8 @@ mod tests {
     proptest! {
         #[test]
         fn chunks_are_where_a_plain_list_says((count, operations) in scenario()) {
-            let mut tasks = Tasks::new(count, Place::Pending);
-            let mut plain = vec![Place::Pending; count as usize];
+            let mut tasks = Tasks::new(count, TaskPhase::Pending);
+            let mut plain = vec![TaskPhase::Pending; count as usize];
             for (first, end, from, to) in operations {
                 let mut moved = 0;
                 for place in &mut plain[first as usize..end as usize] {
@@ -515,43 +522,44 @@ mod tests {
     fn a_span_with_steps_is_moved_as_task_by_task() {
         for (first, end, step) in [(0, 1_500, 2), (3, 1_499, 7), (255, 1_025, 256), (1, 1_200, 300), (9, 10, 5)] {
             let span = Span { first, end, step };
-            let (mut by_span, mut one_by_one) = (Tasks::new(1_500, Place::Pending), Tasks::new(1_500, Place::Pending));
+            let (mut by_span, mut one_by_one) =
+                (Tasks::new(1_500, TaskPhase::Pending), Tasks::new(1_500, TaskPhase::Pending));
             for tasks in [&mut by_span, &mut one_by_one] {
-                tasks.fill(600, 700, Place::Failed);
+                tasks.fill(600, 700, TaskPhase::Failed);
             }
-            for (from, to) in [(Place::Pending, Place::Cancelled), (Place::Failed, Place::Pending)] {
+            for (from, to) in [(TaskPhase::Pending, TaskPhase::Cancelled), (TaskPhase::Failed, TaskPhase::Pending)] {
                 let expected = (first..end).step_by(step as usize).filter(|at| one_by_one.place(*at) == from);
                 let expected: Vec<u32> = expected.collect();
                 assert_eq!(by_span.count_of(&span, from), expected.len() as u32, "{span:?}");
                 assert_eq!(by_span.shift_span(&span, from, to), expected.len() as u32, "{span:?}");
                 expected.iter().for_each(|at| one_by_one.set(*at, to));
                 assert!((0..1_500).all(|at| by_span.place(at) == one_by_one.place(at)), "{span:?}");
-                assert_eq!(by_span.next(0, Place::Pending), one_by_one.next(0, Place::Pending), "{span:?}");
+                assert_eq!(by_span.next(0, TaskPhase::Pending), one_by_one.next(0, TaskPhase::Pending), "{span:?}");
             }
         }
     }
 
     #[test]
     fn half_of_a_long_array_is_cancelled_in_few_chunks() {
-        let mut tasks = Tasks::new(3_000_000, Place::Pending);
+        let mut tasks = Tasks::new(3_000_000, TaskPhase::Pending);
         let span = Span { first: 0, end: 2_999_999, step: 2 };
-        assert_eq!(tasks.shift_span(&span, Place::Pending, Place::Cancelled), 1_500_000);
+        assert_eq!(tasks.shift_span(&span, TaskPhase::Pending, TaskPhase::Cancelled), 1_500_000);
         let distinct: std::collections::BTreeSet<_> = tasks.chunks.values().map(Arc::as_ptr).collect();
         assert!(distinct.len() <= 2, "{} chunks", distinct.len());
     }
 
     #[test]
     fn an_untouched_array_has_no_chunk_and_its_end_makes_none() {
-        let mut tasks = Tasks::new(1_000_000, Place::Pending);
-        assert_eq!(tasks.shift(0, 1_000_000, Place::Pending, Place::Cancelled), 1_000_000);
-        assert_eq!(tasks.shift(0, 1_000_000, Place::Cancelled, Place::Pending), 1_000_000);
+        let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
+        assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Pending, TaskPhase::Cancelled), 1_000_000);
+        assert_eq!(tasks.shift(0, 1_000_000, TaskPhase::Cancelled, TaskPhase::Pending), 1_000_000);
         assert!(tasks.chunks.is_empty());
     }
 
     #[test]
     fn whole_chunks_of_one_kind_share_one() {
-        let mut tasks = Tasks::new(1_000_000, Place::Pending);
-        assert_eq!(tasks.shift(100, 900_000, Place::Pending, Place::Cancelled), 899_900);
+        let mut tasks = Tasks::new(1_000_000, TaskPhase::Pending);
+        assert_eq!(tasks.shift(100, 900_000, TaskPhase::Pending, TaskPhase::Cancelled), 899_900);
         let whole: Vec<_> = tasks.chunks.iter().filter(|(number, _)| (1..3_515).contains(*number)).collect();
         assert!(whole.windows(2).all(|pair| Arc::ptr_eq(pair[0].1, pair[1].1)));
     }

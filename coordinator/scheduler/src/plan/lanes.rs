@@ -11,7 +11,7 @@ use std::{
 use super::{Cursor, Planner};
 use crate::{
     State,
-    indexes::{Bucket, Turn, turn_of},
+    indexes::{Bucket, QueuePosition, turn_of},
     queue::{Load, Queue},
     shape::{Resource, Shape},
     usage::Usage,
@@ -25,7 +25,7 @@ const UNIT: u128 = 1 << 32;
 /// The first job of a bucket, or the first task of a bucket of tasks whose memory has grown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Head<'s> {
-    pub turn: Turn,
+    pub turn: QueuePosition,
     /// A task that needs more memory than the others of its job.
     pub grown: Option<u32>,
     pub bucket: &'s Bucket,
@@ -135,7 +135,7 @@ impl<'s> Planner<'s> {
     pub(super) fn lanes(&self, cursor: &Cursor) -> Lanes<'s> {
         let mut by_queue: BTreeMap<&Arc<str>, BinaryHeap<Reverse<Head<'s>>>> = BTreeMap::new();
         let indexes = &self.state.indexes;
-        let mut add = |bucket: &'s Bucket, head: Option<(Turn, Option<u32>)>| {
+        let mut add = |bucket: &'s Bucket, head: Option<(QueuePosition, Option<u32>)>| {
             let head = head.map(|(turn, grown)| Reverse(Head { turn, grown, bucket }));
             by_queue.entry(&bucket.queue).or_default().extend(head);
         };

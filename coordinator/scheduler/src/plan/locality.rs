@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Planner, lanes::Head};
-use crate::job::Place;
+use crate::job::TaskPhase;
 
 /// A source of which workers hold a task's inputs. The planner opens no spec, and caches aren't in the state.
 pub trait Locality {
@@ -75,7 +75,7 @@ impl<'s> Planner<'s> {
     fn holders_from(&mut self, head: &Head, from: u32) -> Option<(u32, Holders)> {
         let (locality, id) = (self.locality.as_deref_mut()?, head.turn.1);
         let job = self.state.jobs.get(id)?;
-        let ordinal = head.grown.or_else(|| Some(job.tasks.next(from, Place::Pending)?.0))?;
+        let ordinal = head.grown.or_else(|| Some(job.tasks.next(from, TaskPhase::Pending)?.0))?;
         Some((ordinal, locality.holders(id, job.text.spec(), ordinal)?))
     }
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, iter::repeat_n};
 use proto::internal::GrantRun;
 
 use super::{Cursor, Planner};
-use crate::{State, job::Job, session::About};
+use crate::{State, job::Job, session::WorkerDescriptor};
 
 /// Steps of one such plan, beside one look at each worker.
 const BUDGET: usize = 6_000;
@@ -68,7 +68,7 @@ impl State {
     fn grants_with<'s>(
         &'s self,
         heard: &BTreeSet<u64>,
-        joining: impl Iterator<Item = &'s About>,
+        joining: impl Iterator<Item = &'s WorkerDescriptor>,
     ) -> (Vec<GrantRun>, usize) {
         let mut planner = Planner::new(self, heard, 0);
         planner.add_workers(joining);

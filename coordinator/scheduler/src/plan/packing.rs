@@ -10,11 +10,11 @@ use crate::shape::Shape;
 
 /// The machines that have room for one shape.
 #[derive(Debug)]
-pub(super) struct Packing(BTreeSet<Room>);
+pub(super) struct Packing(BTreeSet<FreeCapacity>);
 
 /// A machine's room when it was last looked at.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Room {
+pub(super) struct FreeCapacity {
     pub liking: usize,
     is_empty: bool,
     /// Tasks of the shape that fit.
@@ -24,7 +24,7 @@ pub(super) struct Room {
     pub worker: usize,
 }
 
-impl Room {
+impl FreeCapacity {
     pub fn new(position: usize, worker: &Worker, shape: &Shape, liking: usize) -> Self {
         let (is_empty, tasks) = (worker.leases == 0, shape.times(&worker.free));
         Self { liking, is_empty, tasks, cpu_milli: worker.free.cpu_milli, worker: position }
@@ -32,7 +32,7 @@ impl Room {
 }
 
 impl Packing {
-    pub fn new(rooms: Vec<Room>) -> Self {
+    pub fn new(rooms: Vec<FreeCapacity>) -> Self {
         Self(rooms.into_iter().collect())
     }
 
@@ -46,17 +46,17 @@ impl Packing {
         self.0.iter().map(|room| room.worker)
     }
 
-    pub fn push(&mut self, room: Room) {
+    pub fn push(&mut self, room: FreeCapacity) {
         self.0.insert(room);
     }
 
     /// Takes out the best of the favourite machines for so many tasks: an empty one that they fill, else the tightest busy one
     /// that holds them all, else the busy one that holds most, else an empty one. Among equals the oldest is taken.
-    pub fn pop(&mut self, tasks: u64) -> Option<Room> {
+    pub fn pop(&mut self, tasks: u64) -> Option<FreeCapacity> {
         let liking = self.liking()?;
         let between = |is_empty, least, most| {
-            let first = Room { liking, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
-            self.0.range(first..=Room { tasks: most, cpu_milli: u64::MAX, worker: usize::MAX, ..first })
+            let first = FreeCapacity { liking, is_empty, tasks: least, cpu_milli: 0, worker: 0 };
+            self.0.range(first..=FreeCapacity { tasks: most, cpu_milli: u64::MAX, worker: usize::MAX, ..first })
         };
         let tightest = |is_empty, least| between(is_empty, least, u64::MAX).next();
         let largest_filled = |is_empty| tightest(is_empty, between(is_empty, 0, tasks).next_back()?.tasks);

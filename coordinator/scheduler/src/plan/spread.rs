@@ -11,9 +11,9 @@ use proto::v1::Placement;
 
 use super::{
     Tenure, Worker,
-    packing::{Packing, Room},
+    packing::{FreeCapacity, Packing},
 };
-use crate::{ask::Ask, shape::Shape};
+use crate::{requirements::Requirements, shape::Shape};
 
 /// A heap of the workers that one shape fits, the best first. An entry goes stale when other shapes are placed on its
 /// worker, and is reinserted when popped. (When packing, such a worker is found a little late, which only makes the
@@ -56,7 +56,7 @@ fn share(worker: &Worker, placement: Placement) -> f64 {
 }
 
 impl Spread {
-    pub fn new(workers: &[Worker], ask: &Ask, shape: &Shape, placement: Placement, now_ms: u64) -> Self {
+    pub fn new(workers: &[Worker], ask: &Requirements, shape: &Shape, placement: Placement, now_ms: u64) -> Self {
         let fitting = workers.iter().enumerate().filter(|(_, worker)| {
             // The cheapest question first: most workers are full most of the time.
             shape.fits(&worker.free) && ask.unmet(worker.about).is_none() && worker.fits(ask, shape, now_ms)
@@ -65,7 +65,7 @@ impl Spread {
         for (position, worker) in fitting {
             let liking = ask.liking(worker.about);
             if worker.tenure == Tenure::Pooled {
-                rooms.push(Room::new(position, worker, shape, liking));
+                rooms.push(FreeCapacity::new(position, worker, shape, liking));
             } else {
                 entries.push(Entry {
                     liking,
@@ -80,7 +80,7 @@ impl Spread {
 
     /// A spread over the sessions that hold inputs, in which a worker is liked for how much it holds. A job's own preferences
     /// weigh more: a holder that meets fewer of them than the best worker with room is left out.
-    pub fn of_holders(&self, workers: &[Worker], ask: &Ask, held_mib: &BTreeMap<u64, u32>) -> Self {
+    pub fn of_holders(&self, workers: &[Worker], ask: &Requirements, held_mib: &BTreeMap<u64, u32>) -> Self {
         let best = self.heap.peek().map(|top| top.liking).max(self.machines.liking());
         let entry = |(session, mib): (&u64, &u32)| {
             let position = workers.binary_search_by_key(session, |worker| worker.session).ok()?;
@@ -107,7 +107,13 @@ impl Spread {
     }
 
     /// Takes room for `wanted` tasks, as far as there is any: (worker, how many), by worker.
-    pub fn take(&mut self, workers: &mut [Worker], ask: &Ask, shape: &Shape, wanted: usize) -> Vec<(usize, usize)> {
+    pub fn take(
+        &mut self,
+        workers: &mut [Worker],
+        ask: &Requirements,
+        shape: &Shape,
+        wanted: usize,
+    ) -> Vec<(usize, usize)> {
         let mut shares: Vec<(usize, usize)> = Vec::new();
         let mut left = wanted;
         while left > 0 {
@@ -146,7 +152,7 @@ impl Spread {
     }
 
     /// The machine of a pool that is next, unless another worker comes before all of them.
-    fn next_machine(&mut self, workers: &[Worker], tasks: usize) -> Option<Room> {
+    fn next_machine(&mut self, workers: &[Worker], tasks: usize) -> Option<FreeCapacity> {
         let liking = self.machines.liking()?;
         let is_before =
             |top: &Entry| top.liking > liking || (top.liking == liking && workers[top.worker].tenure == Tenure::Fixed);
@@ -155,8 +161,14 @@ impl Spread {
 
     /// Gives a machine up to `wanted` tasks, and returns how many. A machine whose room other shapes have changed
     /// is only sorted anew.
-    fn fill(&mut self, room: Room, worker: &mut Worker, (ask, shape): (&Ask, &Shape), wanted: usize) -> usize {
-        let is_current = room == Room::new(room.worker, worker, shape, room.liking);
+    fn fill(
+        &mut self,
+        room: FreeCapacity,
+        worker: &mut Worker,
+        (ask, shape): (&Requirements, &Shape),
+        wanted: usize,
+    ) -> usize {
+        let is_current = room == FreeCapacity::new(room.worker, worker, shape, room.liking);
         let mut taken = 0;
         while is_current && taken < wanted && worker.fits(ask, shape, self.now_ms) {
             worker.free = worker.free.less(shape);
@@ -164,7 +176,7 @@ impl Spread {
             taken += 1;
         }
         if worker.fits(ask, shape, self.now_ms) {
-            self.machines.push(Room::new(room.worker, worker, shape, room.liking));
+            self.machines.push(FreeCapacity::new(room.worker, worker, shape, room.liking));
         }
         taken
     }

@@ -3,15 +3,15 @@
 use std::cell::Cell;
 
 use crate::{
-    ask::Ask,
-    session::{About, Session},
+    requirements::Requirements,
+    session::{Session, WorkerDescriptor},
     shape::Shape,
 };
 
 #[derive(Debug)]
 pub(super) struct Worker<'s> {
     pub session: u64,
-    pub about: &'s About,
+    pub about: &'s WorkerDescriptor,
     pub free: Shape,
     /// The number of leases held ahead of need.
     pub ahead: usize,
@@ -48,7 +48,7 @@ pub(super) struct Kept {
 
 impl<'s> Worker<'s> {
     /// A worker without any lease.
-    pub fn new(session: u64, about: &'s About) -> Self {
+    pub fn new(session: u64, about: &'s WorkerDescriptor) -> Self {
         Self {
             session,
             about,
@@ -78,13 +78,13 @@ impl<'s> Worker<'s> {
     }
 
     /// Whether the worker could run the task if it were idle.
-    pub fn could_hold(&self, ask: &Ask, shape: &Shape) -> bool {
+    pub fn could_hold(&self, ask: &Requirements, shape: &Shape) -> bool {
         ask.unmet(self.about).is_none() && shape.fits(&self.about.capacity)
     }
 
     /// Whether a task may start on the worker now: it fits, and doesn't delay a reservation, because it leaves the
     /// reserved capacity free or ends before that is needed.
-    pub fn fits(&self, ask: &Ask, shape: &Shape, now_ms: u64) -> bool {
+    pub fn fits(&self, ask: &Requirements, shape: &Shape, now_ms: u64) -> bool {
         if !shape.fits(&self.free) {
             return false;
         }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use proto::v1::{self, Capacity};
 
 use super::{Group, Machine, Pool, group, price};
-use crate::{Pool as Ceiling, State, session::About, view::duration};
+use crate::{Pool as Ceiling, State, session::WorkerDescriptor, view::duration};
 
 /// A machine of a pool, as shown to the code that scales the pool.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -146,7 +146,7 @@ impl State {
     }
 
     /// The workers that are expected to join, and how many of each kind.
-    pub(crate) fn booting(&self) -> Vec<(About, usize)> {
+    pub(crate) fn booting(&self) -> Vec<(WorkerDescriptor, usize)> {
         let mut booting = Vec::new();
         for (name, pool) in &self.pools {
             let starts = |name, machine: &Machine| !machine.retired && self.session_on(name, machine).is_none();

@@ -4,11 +4,14 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use imbl::OrdMap;
-use proto::internal::{
-    JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks, state_header,
-    state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions, state_streams,
+use proto::{
+    internal::{
+        JobTerms, StateHeader, StateJobs, StatePiece, StateRequests, StateSessions, StateStreams, StateTasks,
+        state_header, state_piece::Piece, state_requests::stored::Answer as StoredAnswer, state_sessions,
+        state_streams,
+    },
+    v1::QueueLimits,
 };
-use proto::v1::QueueLimits;
 
 use super::{
     Malformed,
@@ -18,16 +21,16 @@ use super::{
 use crate::{
     NEWEST_RULES, OLDEST_RULES, State,
     access::Access,
-    ask::Ask,
-    job::{Gone, Job, Jobs, Phase, Record, Runs, Terms},
+    job::{Job, JobSettings, Jobs, Phase, Record, Runs, Tombstone},
     licenses::{License, Licenses},
     owners::{Holdings, ONE_STREAM},
     pools,
     queue::{Load, Queue, Reservation},
     quotas::Quotas,
     requests::{Answer, Note, Stored},
+    requirements::Requirements,
     rules::{ACCESS_RULES, HISTORY_RULES},
-    session::{About, Health, Holds, Row, Session},
+    session::{Health, Holds, Row, Session, WorkerDescriptor},
     shape::Shape,
     streams::{self, Run, Stream},
     usage::Usage,
@@ -66,7 +69,7 @@ pub(super) struct Reader {
     /// Tasks come after their job; so the jobs move into the state at the end.
     jobs: Vec<(u64, Job)>,
     /// Runs of jobs that have left the state: first id, count, outcome and location.
-    pub(super) gone: Vec<(u64, u32, Gone)>,
+    pub(super) gone: Vec<(u64, u32, Tombstone)>,
     /// The number of runs of `gone` below `next_id`.
     pub(super) passed: usize,
     /// Number of the next job.
@@ -185,7 +188,7 @@ impl Reader {
             let position = usize::try_from(*id).ok().and_then(|id| id.checked_sub(1));
             let worker = position.and_then(|position| self.state.session_workers.get(position)).cloned();
             let worker = worker.ok_or(Malformed("a session without a worker"))?;
-            let about = About {
+            let about = WorkerDescriptor {
                 worker: worker.clone(),
                 pool: session.pool.clone(),
                 labels: session.labels.clone(),
@@ -277,7 +280,7 @@ impl Reader {
     }
 
     fn jobs(&mut self, piece: StateJobs) -> Result<(), Malformed> {
-        let terms: Vec<Arc<Terms>> =
+        let terms: Vec<Arc<JobSettings>> =
             piece.terms.into_iter().map(|terms| self.terms(terms)).collect::<Result<_, Malformed>>()?;
         for job in piece.jobs {
             let terms = terms.get(job.terms as usize).ok_or(Malformed("a job without terms"))?.clone();
@@ -288,7 +291,7 @@ impl Reader {
         Ok(())
     }
 
-    fn terms(&mut self, terms: JobTerms) -> Result<Arc<Terms>, Malformed> {
+    fn terms(&mut self, terms: JobTerms) -> Result<Arc<JobSettings>, Malformed> {
         // The queue of a job that has ended may be gone.
         let queue = self.state.queues.get_key_value(terms.queue.as_str());
         let queue = queue.map_or_else(|| terms.queue.as_str().into(), |(name, _)| name.clone());
@@ -296,8 +299,8 @@ impl Reader {
         // The owner is noted at once, so that all terms of an owner share the name.
         self.state.indexes.newest.entry(owner.clone()).or_insert(0);
         let read = read_terms(&terms)?;
-        let ask = self.state.indexes.intern_ask(Ask::clone(&read.ask));
-        Ok(self.state.indexes.intern(Terms { owner, queue, ask, ..read }))
+        let ask = self.state.indexes.intern_ask(Requirements::clone(&read.ask));
+        Ok(self.state.indexes.intern(JobSettings { owner, queue, ask, ..read }))
     }
 
     fn tasks(&mut self, piece: StateTasks) -> Result<(), Malformed> {

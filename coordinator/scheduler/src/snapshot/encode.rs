@@ -13,7 +13,7 @@ use proto::internal::{
 use super::{PIECE_BYTES, fact_bytes};
 use crate::{
     State,
-    job::{Chunk, Extra, Job, Phase, Published, Record, Terms},
+    job::{Chunk, Extra, Job, JobSettings, Phase, Published, Record},
     licenses::License,
     pools,
     requests::{Answer, Key},
@@ -234,7 +234,7 @@ fn stream_of(key: &Key, stream: &Stream) -> state_streams::Stream {
 /// The jobs of one shard, in pieces of bounded size, each with its own table of terms.
 fn job_pieces(shard: &[(u64, &Arc<Job>)]) -> Vec<Piece> {
     let mut pieces = Vec::new();
-    let mut known: BTreeMap<Arc<Terms>, u32> = BTreeMap::new();
+    let mut known: BTreeMap<Arc<JobSettings>, u32> = BTreeMap::new();
     let mut piece = StateJobs::default();
     let mut bytes = 0;
     for (_, job) in shard {

@@ -11,14 +11,15 @@ use super::{Malformed, decode::Reader, records::hash_of};
 use crate::{
     State,
     history::{Cut, History, Next, Part, Segment},
-    job::Gone,
+    job::Tombstone,
 };
 
 /// The number of small records in a piece.
 const RECORDS_IN_A_PIECE: usize = 16_384;
 
 /// The marker for skipped ids, which no job ever had.
-pub(super) const NOBODY: Gone = Gone { state: JobState::Unspecified, exit_code: None, first_segment: 0, segments: 0 };
+pub(super) const NOBODY: Tombstone =
+    Tombstone { state: JobState::Unspecified, exit_code: None, first_segment: 0, segments: 0 };
 
 impl History {
     pub(super) fn header(&self) -> state_header::History {
@@ -127,7 +128,7 @@ impl Reader {
             let last_segment = run.first_segment.checked_add(run.segments).filter(|end| run.segments > 0 && *end > 1);
             let known = last_segment.is_some_and(|end| end as usize <= self.state.history.segments.len() + 1);
             let gone =
-                Gone { state, exit_code: run.exit_code, first_segment: run.first_segment, segments: run.segments };
+                Tombstone { state, exit_code: run.exit_code, first_segment: run.first_segment, segments: run.segments };
             let placed = if run.first_segment == 0 { gone.is_removed() } else { known };
             let possible = gone == NOBODY || (ended.contains(&state) && placed);
             if !possible || run.first < behind || run.count == 0 {

@@ -13,14 +13,14 @@ use super::{Malformed, fact_from};
 use crate::{
     blobs::Hash,
     job::{
-        Array, Asked, Chunk, Counts, Edge, Extra, Facts, Failures, Group, Indexed, Job, Kill, Lease, Phase, Place,
-        Publication, Published, Record, Runs, Tasks, Terms, Text,
+        Array, Asked, AttemptRecords, Chunk, Counts, Edge, Extra, Failures, Group, Indexed, Job, JobSettings, Kill,
+        Lease, Phase, Publication, Published, Record, Runs, TaskPhase, Tasks, Text,
     },
     shape::Shape,
 };
 
 /// Decodes a job's terms, without interning them.
-pub(crate) fn read_terms(terms: &JobTerms) -> Result<Terms, Malformed> {
+pub(crate) fn read_terms(terms: &JobTerms) -> Result<JobSettings, Malformed> {
     if terms.resources.is_none() {
         return Err(Malformed("a job without resources"));
     }
@@ -33,7 +33,7 @@ pub(crate) fn read_published(output: state_tasks::Published) -> Result<(u32, Arc
     Ok((output.ordinal, Arc::new(Published { attempt: output.attempt, manifest, etags: output.etags })))
 }
 
-pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<Terms>) -> Result<Job, Malformed> {
+pub(crate) fn read_job(job: state_jobs::Job, terms: Arc<JobSettings>) -> Result<Job, Malformed> {
     let counts = job.counts.unwrap_or_default();
     let counts = Counts {
         pending: counts.pending,
@@ -120,7 +120,7 @@ pub(crate) fn read_chunk(chunk: state_tasks::Chunk, count: u32) -> Result<Chunk,
         return Ok(Chunk { planes, facts: None });
     }
     let length = (u64::from(count) - first).min(u64::from(crate::job::CHUNK)) as usize;
-    let facts = Facts { newest: chunk.newest.into(), entries: chunk.entries.to_vec() };
+    let facts = AttemptRecords { newest: chunk.newest.into(), entries: chunk.entries.to_vec() };
     if facts.newest.len() != length || !facts.readable() {
         return Err(Malformed("facts that can't be read"));
     }
@@ -166,6 +166,6 @@ pub(super) fn hash_of(bytes: &Bytes) -> Result<Hash, Malformed> {
     Hash::try_from(&bytes[..]).map_err(|_| Malformed("a hash isn't 32 bytes"))
 }
 
-fn place_of(code: u32) -> Result<Place, Malformed> {
-    if code <= 6 { Ok(Place::from_code(code as u8)) } else { Err(Malformed("an unknown place")) }
+fn place_of(code: u32) -> Result<TaskPhase, Malformed> {
+    if code <= 6 { Ok(TaskPhase::from_code(code as u8)) } else { Err(Malformed("an unknown place")) }
 }

@@ -14,7 +14,7 @@ use proto::{
 use super::{LogLocation, timestamp};
 use crate::{
     State,
-    job::{Fact, Job, Lease, Phase, Place, Publication, Record, Span},
+    job::{Fact, Job, Lease, Phase, Publication, Record, Span, TaskPhase},
     limits,
 };
 
@@ -22,8 +22,8 @@ impl State {
     /// Whether a task has ended, or is in the state no more.
     pub fn task_has_ended(&self, job: u64, ordinal: u32) -> bool {
         self.jobs.get(job).is_none_or(|job| match job.tasks.place(ordinal) {
-            Place::Pending | Place::Blocked | Place::Active => false,
-            Place::Succeeded | Place::Failed | Place::Cancelled | Place::Skipped => true,
+            TaskPhase::Pending | TaskPhase::Blocked | TaskPhase::Active => false,
+            TaskPhase::Succeeded | TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped => true,
         })
     }
 
@@ -156,10 +156,10 @@ impl State {
                 task.image_digest = publication.fact.image.map(|digest| digest.to_string()).unwrap_or_default();
                 task.publishing = true;
             }
-            (place @ (Place::Succeeded | Place::Failed | Place::Cancelled | Place::Skipped), _) => {
+            (place @ (TaskPhase::Succeeded | TaskPhase::Failed | TaskPhase::Cancelled | TaskPhase::Skipped), _) => {
                 self.describe_end(&mut task, job, ordinal, place);
             }
-            (Place::Pending | Place::Active | Place::Blocked, _) => {}
+            (TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked, _) => {}
         }
         if attempts {
             task.attempts = job.facts(ordinal).iter().map(|fact| self.attempt_of(fact)).collect();
@@ -169,7 +169,7 @@ impl State {
     }
 
     /// Fills in how a task ended. Where it ended without an attempt, earlier attempts say nothing about it.
-    fn describe_end(&self, task: &mut v1::Task, job: &Job, ordinal: u32, place: Place) {
+    fn describe_end(&self, task: &mut v1::Task, job: &Job, ordinal: u32, place: TaskPhase) {
         match job.newest_fact(ordinal).filter(|fact| fact.place == place) {
             Some(fact) => {
                 let attempt = self.attempt_of(&fact);
@@ -192,11 +192,13 @@ impl State {
             }
             None => {
                 let cause = match place {
-                    Place::Skipped => Cause::Dependency,
-                    Place::Failed => job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause),
-                    Place::Succeeded | Place::Cancelled | Place::Pending | Place::Active | Place::Blocked => {
-                        Cause::Cancelled
-                    }
+                    TaskPhase::Skipped => Cause::Dependency,
+                    TaskPhase::Failed => job.extra.as_deref().map_or(Cause::Unspecified, |extra| extra.stopped_cause),
+                    TaskPhase::Succeeded
+                    | TaskPhase::Cancelled
+                    | TaskPhase::Pending
+                    | TaskPhase::Active
+                    | TaskPhase::Blocked => Cause::Cancelled,
                 };
                 task.cause = cause as i32;
                 task.end_time = job.extra.as_deref().and_then(|extra| extra.stopped_ms).map(timestamp);
@@ -206,9 +208,11 @@ impl State {
 
     fn attempt_of(&self, fact: &Fact) -> v1::Attempt {
         let state = match fact.place {
-            Place::Succeeded => TaskState::Succeeded,
-            Place::Cancelled => TaskState::Cancelled,
-            Place::Failed | Place::Pending | Place::Active | Place::Blocked | Place::Skipped => TaskState::Failed,
+            TaskPhase::Succeeded => TaskState::Succeeded,
+            TaskPhase::Cancelled => TaskState::Cancelled,
+            TaskPhase::Failed | TaskPhase::Pending | TaskPhase::Active | TaskPhase::Blocked | TaskPhase::Skipped => {
+                TaskState::Failed
+            }
         };
         v1::Attempt {
             number: fact.attempt,
@@ -284,16 +288,16 @@ fn lease_state(lease: &Lease) -> TaskState {
 /// The state of a task.
 pub(crate) fn state_of(job: &Job, ordinal: u32) -> TaskState {
     match job.tasks.place(ordinal) {
-        Place::Pending if job.released => TaskState::Queued,
-        Place::Pending | Place::Blocked => TaskState::Waiting,
-        Place::Active => match job.records.get(&ordinal).map(|record| &record.phase) {
+        TaskPhase::Pending if job.released => TaskState::Queued,
+        TaskPhase::Pending | TaskPhase::Blocked => TaskState::Waiting,
+        TaskPhase::Active => match job.records.get(&ordinal).map(|record| &record.phase) {
             Some(Phase::Leased(lease)) => lease_state(lease),
             Some(Phase::Publishing(_)) => TaskState::Running,
             Some(Phase::Pending | Phase::Backoff { .. }) | None => TaskState::Queued,
         },
-        Place::Succeeded => TaskState::Succeeded,
-        Place::Failed => TaskState::Failed,
-        Place::Cancelled => TaskState::Cancelled,
-        Place::Skipped => TaskState::Skipped,
+        TaskPhase::Succeeded => TaskState::Succeeded,
+        TaskPhase::Failed => TaskState::Failed,
+        TaskPhase::Cancelled => TaskState::Cancelled,
+        TaskPhase::Skipped => TaskState::Skipped,
     }
 }

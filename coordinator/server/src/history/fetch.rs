@@ -21,7 +21,7 @@ use tracing::{debug, warn};
 use super::format::Expected;
 use crate::{
     background,
-    channels::{self, Channels},
+    cluster::channels::{self, Channels},
 };
 
 /// Timeout for fetching a segment from one member.

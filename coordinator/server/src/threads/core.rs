@@ -7,9 +7,8 @@ use std::{
     time::{Duration, Instant},
 };
 
-use coordinator_core::{Audited, CallId, Core, Effect, Figures, FleetOrder, Input};
-use proto::internal::MemberReport;
-use proto::v1::MemberStatus;
+use coordinator_core::{Audited, CallId, Core, Effect, FleetOrder, Input};
+use proto::{internal::MemberReport, v1::MemberStatus};
 use replication::{Input as Step, Proposal};
 use scheduler::Revocations;
 use tokio::sync::{mpsc::UnboundedSender, oneshot, watch};
@@ -17,12 +16,14 @@ use tracing::{error, info, warn};
 
 use super::{digests, history::History, pauses::Pauses, queue, replica, snapshots};
 use crate::{
-    calls::Delivery,
+    api::calls::Delivery,
     clock,
-    duty::Duty,
-    ending::{Ending, Exit},
-    inbox::{Inbox, Message},
-    metrics::Metrics,
+    exit::{Ending, Exit},
+    telemetry::metrics::Metrics,
+    threads::{
+        activity::Duty,
+        inbox::{Inbox, Message},
+    },
 };
 
 /// The longest interval between two ticks of the core.
@@ -41,7 +42,7 @@ const FORGET: usize = 8;
 /// The values that other threads can read without a call to the core.
 pub struct Published {
     /// Counts, as of the last round.
-    pub figures: RwLock<Figures>,
+    pub figures: RwLock<coordinator_core::Metrics>,
     /// Highest applied index.
     pub applied: watch::Sender<u64>,
     /// The current revocations.

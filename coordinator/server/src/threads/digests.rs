@@ -13,7 +13,7 @@ use coordinator_core::Input;
 use scheduler::State;
 use tracing::info;
 
-use crate::inbox::Inbox;
+use crate::threads::inbox::Inbox;
 
 /// A computation that takes longer is logged.
 const SLOW: Duration = Duration::from_secs(1);

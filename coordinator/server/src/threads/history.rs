@@ -1,8 +1,8 @@
 //! The threads of the history: one stores segments and gets those that are missing, one reads them back. Neither waits
 //! for the network, and reads don't wait for writes.
 
-mod keeping;
 mod reading;
+mod writer;
 
 use std::{
     sync::{Arc, mpsc::Sender},
@@ -14,9 +14,9 @@ use scheduler::{Segment, Segments};
 use tokio::sync::oneshot;
 
 use crate::{
-    ending::Ending,
+    exit::Ending,
     history::{Counts, Fetcher, Files},
-    inbox::{Archives, Inbox},
+    threads::inbox::{Archives, Inbox},
 };
 
 /// The history threads' dependencies.
@@ -36,13 +36,13 @@ pub struct Parts {
 
 /// A handle on both threads. Dropping it stops them.
 pub struct History {
-    keeper: Sender<keeping::Message>,
+    keeper: Sender<writer::Message>,
     reader: Sender<reading::Message>,
 }
 
 /// Starts both threads.
 pub fn start(parts: Parts) -> std::io::Result<(History, [JoinHandle<()>; 2])> {
-    let (keeper, keeping) = keeping::start(parts.clone())?;
+    let (keeper, keeping) = writer::start(parts.clone())?;
     let (reader, reading) = reading::start(parts, keeper.clone())?;
     Ok((History { keeper, reader }, [keeping, reading]))
 }
@@ -57,12 +57,12 @@ impl History {
     /// Makes a segment durable that this coordinator has just cut.
     pub fn store(&self, number: u32, data: Bytes) {
         // Here and below, a send fails only after a failure of the thread, which ends the process.
-        let _ = self.keeper.send(keeping::Message::Store { number, data });
+        let _ = self.keeper.send(writer::Message::Store { number, data });
     }
 
     /// Says which of all `segments` are here, and gets the rest.
     pub fn keep(&self, segments: Segments) {
-        let _ = self.keeper.send(keeping::Message::Keep { segments });
+        let _ = self.keeper.send(writer::Message::Keep { segments });
     }
 
     /// Answers the core with the decoded segments.
@@ -79,7 +79,7 @@ impl History {
 impl Drop for History {
     fn drop(&mut self) {
         // Each thread holds a sender to its own inbox, so the channel never closes by itself.
-        let _ = self.keeper.send(keeping::Message::Stop);
+        let _ = self.keeper.send(writer::Message::Stop);
         let _ = self.reader.send(reading::Message::Stop);
     }
 }

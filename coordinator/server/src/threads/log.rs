@@ -13,7 +13,7 @@ use super::{
     queue::{self, Receiver, Sender},
     replica,
 };
-use crate::{ending::Ending, metrics::Metrics};
+use crate::{exit::Ending, telemetry::metrics::Metrics};
 
 /// After this long without a write, `FileLog::idle` is called.
 const IDLE: Duration = Duration::from_millis(100);

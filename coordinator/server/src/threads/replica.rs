@@ -22,11 +22,9 @@ use super::{
     snapshots,
 };
 use crate::{
-    ending::{Ending, Exit},
-    inbox::Inbox,
-    leadership::Leadership,
-    peers::Peers,
-    roster::Roster,
+    cluster::{address_book::Roster, leadership::Leadership, peers::Peers},
+    exit::{Ending, Exit},
+    threads::inbox::Inbox,
 };
 
 /// The replica's tick interval. Ticks missed in a stall are skipped: a burst of them would depose a healthy leader.

@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::{queue, replica};
-use crate::{ending::Ending, inbox::Inbox, metrics::Metrics, roster::Roster};
+use crate::{cluster::address_book::Roster, exit::Ending, telemetry::metrics::Metrics, threads::inbox::Inbox};
 
 /// Bytes a second that are written.
 const PACE: f64 = (64 << 20) as f64;
@@ -141,7 +141,7 @@ impl Parts {
             Err(Unloadable::Failure(failure)) => self.ending.fail(&failure),
             Err(malformed) => {
                 tracing::error!(%malformed, "this coordinator can't go on");
-                self.ending.end(crate::ending::Exit::Corrupt);
+                self.ending.end(crate::exit::Exit::Corrupt);
             }
         }
     }

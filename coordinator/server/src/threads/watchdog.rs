@@ -25,11 +25,10 @@ use tracing::{error, info, warn};
 
 use super::{queue, replica};
 use crate::{
-    calls::leader_changed,
-    culprits,
-    duty::Duty,
-    ending::{Ending, Exit},
-    leadership::Leadership,
+    api::calls::leader_changed,
+    cluster::leadership::Leadership,
+    exit::{Ending, Exit},
+    threads::{activity::Duty, poison_requests},
 };
 
 /// Interval between checks. Checks are counted instead of seconds, so that a paused machine doesn't count as a stall.
@@ -210,7 +209,7 @@ impl Parts {
     }
 
     fn accuse(&self, call: CallId) {
-        let known = self.duty.calls.end(call, culprits::refusal(), |asked| {
+        let known = self.duty.calls.end(call, poison_requests::refusal(), |asked| {
             error!(
                 method = asked.method(),
                 caller = asked.caller(),

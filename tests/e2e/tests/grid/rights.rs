@@ -12,7 +12,7 @@ use tonic::{Code, Response, Status};
 
 use crate::{SOON, access::User};
 
-const TABLE: &str = include_str!("../../../../coordinator/core/src/rights/audiences.txt");
+const TABLE: &str = include_str!("../../../../coordinator/core/src/auth/authorization/audiences.txt");
 /// The queues of the table's three jobs.
 const QUEUES: [&str; 3] = ["gpu", "gpu", "cpu"];
 

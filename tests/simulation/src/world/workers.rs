@@ -6,7 +6,7 @@ use proto::internal::{Caller, Entry, WorkerReport, call_request, command};
 use proto::v1::{AttemptKey, Ended, Manifest, ManifestEntry, Report, ReportItem, Role, report_item::Item};
 use worker_core::{
     End, Exit, Input, KeptSession, Key, Task,
-    keeper::{Deed, Now, Order, Signal, Table},
+    keeper::{Effect, Now, Order, Signal, Table},
 };
 
 use super::{Event, World, object_name};
@@ -252,18 +252,18 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         }
     }
 
-    fn keeper_deed(&mut self, worker: usize, deed: Deed) {
+    fn keeper_deed(&mut self, worker: usize, deed: Effect) {
         match deed {
-            Deed::Signal { key, signal, .. } => {
+            Effect::Signal { key, signal, .. } => {
                 let delay_us = if signal == Signal::Kill { 0 } else { self.random.skewed(3_000_000) };
                 let machine = self.workers[worker].machine;
                 self.after(delay_us, Event::ProcessEnds { worker, machine, key, signalled: true });
             }
-            Deed::Started { key, start_time_ms, .. } => {
+            Effect::Started { key, start_time_ms, .. } => {
                 self.tell_after(SOCKET_US, worker, Input::Started { key, start_time_ms });
             }
-            Deed::Exited(key, exit) => self.tell_after(SOCKET_US, worker, Input::Exited { key, exit }),
-            Deed::Expired => self.tell_after(SOCKET_US, worker, Input::Expired),
+            Effect::Exited(key, exit) => self.tell_after(SOCKET_US, worker, Input::Exited { key, exit }),
+            Effect::Expired => self.tell_after(SOCKET_US, worker, Input::Expired),
         }
     }
 

@@ -7,11 +7,14 @@ use worker_core::{Input, Key};
 
 use super::{Agent, Event};
 use crate::{
-    background, prepare,
-    record::Record,
-    saver::{ACTIVITY, Saver},
+    attempt::{
+        cleanup::WORK,
+        prepare,
+        record::Record,
+        saver::{ACTIVITY, Saver},
+    },
+    background,
     stage::checkpoint::Folder,
-    sweeper::WORK,
 };
 
 /// The time between two saves, unless the job says otherwise.

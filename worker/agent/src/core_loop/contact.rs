@@ -7,10 +7,10 @@ use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
 use super::{Agent, Event};
 use crate::{
+    attempt::record::{Memo, Record},
     background,
+    isolation::sandbox,
     keeper::{self, Keeper},
-    record::{Memo, Record},
-    sandbox,
 };
 
 impl Agent {

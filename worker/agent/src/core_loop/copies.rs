@@ -6,9 +6,11 @@ use worker_core::Key;
 
 use super::Agent;
 use crate::{
+    attempt::{
+        cleanup::{STDERR, STDOUT},
+        record::Calls,
+    },
     background, files,
-    record::Calls,
-    sweeper::{STDERR, STDOUT},
 };
 
 /// The state of copying one attempt's logs. A restarted agent begins anew, under the same names.

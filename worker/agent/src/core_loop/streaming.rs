@@ -7,11 +7,11 @@ use worker_core::Key;
 
 use super::Agent;
 use crate::{
+    attempt::cleanup::WORK,
     stage::{
         ResolvedOutput,
         streaming::{Source, Streamer},
     },
-    sweeper::WORK,
 };
 
 impl Agent {

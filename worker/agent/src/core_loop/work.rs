@@ -12,17 +12,21 @@ use worker_keeper::protocol::{self, from_agent};
 
 use super::{Agent, Event};
 use crate::{
+    attempt::{
+        cleanup::{STDERR, STDOUT, WORK},
+        prepare::{self, AttemptPaths, Ready},
+        record::{Logs, Memo, Record},
+        reuse::Lookup,
+        secrets::Vault,
+    },
     background,
     image::Wanted,
+    isolation::{
+        sandbox,
+        task_user::{self, TaskUser},
+    },
     keeper,
-    prepare::{self, Ready, Site},
-    record::{Logs, Memo, Record},
-    reuse::Lookup,
-    room::{self, Room},
-    sandbox,
     stage::{Earlier, ResolvedOutput, UploadLabels},
-    sweeper::{STDERR, STDOUT, WORK},
-    vault::Vault,
 };
 
 /// Up to this many small files or globs are handled inline, which is faster than waking another thread.
@@ -35,7 +39,7 @@ impl Agent {
         let directory = self.spools.directory(key);
         let is_forked = plan.spec().fork_server.is_some();
         let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_forked, &directory)).transpose();
-        let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, Room::user);
+        let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, TaskUser::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
         let memo = Memo { answers: plan.spec().answers, streams_alone: plan.streams_alone(), ..memo };
@@ -49,7 +53,7 @@ impl Agent {
             }
         };
         let (scratch, grounds) = (self.config.scratch.join(key.to_string()), self.grounds.clone());
-        let places = Site { directory, scratch, grounds, room };
+        let places = AttemptPaths { directory, scratch, grounds, room };
         let made = prepare::make(&task, &plan, &places, &self.sweeper);
         if made.is_err() || prepare::is_plain(&plan) {
             self.at_once.push_back(Event::Prepared(key, made));
@@ -159,7 +163,7 @@ impl Agent {
         let Some(record) = self.records.get_mut(&task.key) else { return };
         let Some(mut launch) = record.launch.take() else { return };
         let mut room =
-            record.room.take().map(|room| *room).or_else(|| room::around(record.memo.user, self.sandbox.as_ref()));
+            record.room.take().map(|room| *room).or_else(|| task_user::around(record.memo.user, self.sandbox.as_ref()));
         if !gpus.is_empty()
             && let Some(room) = &mut room
             && let Some(sandbox) = &mut room.sandbox

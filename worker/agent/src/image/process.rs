@@ -8,7 +8,7 @@ use rustix::fs::{OFlags, ResolveFlags};
 use worker_keeper::protocol::Alias;
 
 use super::{Failure, manifest::Resolved, root};
-use crate::{files, launch::Launch};
+use crate::{attempt::launch::Launch, files};
 
 /// Docker's default `PATH`, for an image that sets none.
 const PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -22,7 +22,10 @@ use super::{
     store::Draft,
     unpacker,
 };
-use crate::{files, stage::connections::Allowance, staging};
+use crate::{
+    files,
+    stage::{connections::Allowance, progress},
+};
 
 /// Layers of one image that are downloaded at a time.
 const DOWNLOADS: usize = 3;
@@ -156,10 +159,10 @@ impl<'a> Pull<'a> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
         let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
-        staging::expect(size);
+        progress::expect(size);
         while let Some(bytes) = body.more().await? {
             left = left.checked_sub(bytes.len() as u64).ok_or(Failure::Corrupt(digest))?;
-            staging::arrived(bytes.len() as u64);
+            progress::arrived(bytes.len() as u64);
             (draft, file, hash) = blocking(move || {
                 draft.reserve(bytes.len() as u64)?;
                 hash.update(&bytes);

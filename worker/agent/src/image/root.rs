@@ -25,7 +25,7 @@ use super::{
     layer::{self, Change, Kind, MAX_ENTRIES, TOO_MANY, normalized, split},
     store::{BLOCK, Draft},
 };
-use crate::{files, removal::remove_tree};
+use crate::{attempt::removal::remove_tree, files};
 
 /// The root's name in its entry of the store.
 pub const TREE: &str = "tree";

@@ -17,7 +17,10 @@ use tokio::{io::AsyncReadExt, time::timeout};
 use worker_keeper::protocol::Sandbox;
 
 use super::{Failure, blocking, registry::Registry};
-use crate::{room::Rights, sandbox::shows, stage::Stage};
+use crate::{
+    isolation::{sandbox::shows, task_user::Rights},
+    stage::Stage,
+};
 
 /// The size of a manifest that the distribution specification asks clients to accept.
 const DOCUMENT_BYTES: usize = 4 << 20;

@@ -22,7 +22,7 @@ use rustix::fs::statvfs;
 use serde::{Deserialize, Serialize};
 
 use super::{Failure, lock};
-use crate::{files, removal::remove_tree};
+use crate::{attempt::removal::remove_tree, files};
 
 /// The least space that a file or a folder takes, in bytes.
 pub const BLOCK: u64 = 4_096;

@@ -14,14 +14,19 @@ use super::{
     Failure, Images, Pulled, failure::brief, manifest::Resolved, process, pull::Pull, registry::Registry, root,
     source::Source,
 };
-use crate::{connection::Coordinators, launch::Launch, prepare::Site, room::Room, stage::Stage, sweeper::WORK};
+use crate::{
+    attempt::{cleanup::WORK, launch::Launch, prepare::AttemptPaths},
+    isolation::task_user::TaskUser,
+    session::connection::Coordinators,
+    stage::Stage,
+};
 
 /// The image that an attempt's job names. All `credentials` are `USER:PASSWORD`.
 pub struct Wanted {
     images: Arc<Images>,
     image: Image,
     task: Arc<Task>,
-    places: Site,
+    places: AttemptPaths,
     stage: Stage,
     grid: Arc<Coordinators>,
     resolved: OnceCell<Arc<Resolved>>,
@@ -32,7 +37,7 @@ impl Wanted {
     pub fn of(
         images: &Arc<Images>,
         task: &Arc<Task>,
-        places: &Site,
+        places: &AttemptPaths,
         stage: &Stage,
         grid: &Arc<Coordinators>,
     ) -> Option<Self> {
@@ -115,7 +120,7 @@ impl Wanted {
     }
 
     fn user(&self) -> u32 {
-        self.places.room.as_ref().map_or(0, Room::user)
+        self.places.room.as_ref().map_or(0, TaskUser::user)
     }
 
     fn failed(&self, failure: &Failure) -> worker_core::Failure {

@@ -23,7 +23,7 @@ use super::{
     object::ObjectUrl,
     upload::{Part, Upload, part_len},
 };
-use crate::{background, files, room::Rights, standing::Grounds};
+use crate::{background, files, isolation::task_user::Rights, session::session_record::Grounds};
 
 const SUBJECT: &str = "checkpoint";
 /// The assumed upload rate, by which the timeout of a last save grows with its size.

@@ -12,8 +12,8 @@ use proto::v1::LogStream;
 
 use super::{Stage, StageFailure};
 use crate::{
+    attempt::cleanup::{STDERR, STDOUT},
     background, files,
-    sweeper::{STDERR, STDOUT},
 };
 
 /// The interval between two rounds of copying.

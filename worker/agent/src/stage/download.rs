@@ -26,7 +26,7 @@ use super::{
     object::ObjectUrl,
     on_disk,
 };
-use crate::staging;
+use crate::stage::progress;
 
 /// The most tries when a body breaks off, or an object is replaced while it is read.
 const TRIES: u32 = 4;
@@ -90,7 +90,7 @@ impl Stage {
                 None => self.head(object, etag).await?,
             };
             if !is_counted && tries == 1 {
-                staging::expect(head.size);
+                progress::expect(head.size);
             }
             let mut claim = self.inner.cache.claim(&object.bucket, &object.key, &head.etag).await;
             if let Some(file) = claim.file() {
@@ -98,7 +98,7 @@ impl Stage {
                 if is_listed {
                     continue;
                 }
-                staging::arrived(head.size);
+                progress::arrived(head.size);
                 return Ok((claim, file));
             }
             let file = Arc::new(claim.create(head.size).map_err(|error| StageFailure::of_disk(&url, &error))?);
@@ -125,7 +125,7 @@ impl Stage {
         let (url, head) = (object.to_string(), self.head(object, None).await?);
         // The archive and its unpacked content both need room.
         check_room(file, head.size.saturating_mul(2)).map_err(|error| StageFailure::of_disk(&url, &error))?;
-        staging::expect(head.size);
+        progress::expect(head.size);
         match self.fill(object, &head, file).await {
             Ok(()) => Ok(()),
             Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object was replaced since")),
@@ -255,7 +255,7 @@ impl Part {
                 return Err(StageFailure::transient(url, "S3 sent more than was asked for"));
             }
             self.crc.iter_mut().for_each(|crc| crc.update(&more));
-            staging::arrived(more.len() as u64);
+            progress::arrived(more.len() as u64);
             batch.push(more);
             if end - self.missing.start >= BATCH_BYTES || batch.len() == BATCH_CHUNKS {
                 self.write(file, std::mem::take(&mut batch), end).await.map_err(disk)?;

@@ -9,7 +9,7 @@ use worker_core::outputs::parts;
 use super::{
     MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head, object::ObjectUrl, web,
 };
-use crate::{background, staging};
+use crate::{background, stage::progress};
 
 impl Stage {
     /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
@@ -52,7 +52,7 @@ impl Stage {
             if !object.key.ends_with('/') && object.check_free(grid_prefix).is_ok() {
                 self.check_folder(Use::Read, &object)?;
                 let path = format!("{}/{}", input.path, object.key.strip_prefix(&url.key).unwrap_or(&object.key));
-                staging::expect(head.as_ref().map_or(0, |head| head.size));
+                progress::expect(head.as_ref().map_or(0, |head| head.size));
                 found.push(Wanted::new(Source::Listed(object, head), path)?);
             }
         }

@@ -11,8 +11,8 @@ use worker_core::{Input, Task, outputs::parts};
 
 use super::{Stage, cache::LARGE_INPUTS};
 use crate::{
+    attempt::launch::{Plan, Values},
     background, files,
-    launch::{Plan, Values},
 };
 
 /// Files of one task that are measured; many inputs may share a large folder.

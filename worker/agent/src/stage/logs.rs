@@ -25,12 +25,12 @@ use tokio::{
 
 use super::{
     Stage, StageFailure,
-    notes::{Note, Notes},
+    log_journal::{Note, Notes},
 };
 
-use crate::{background, files, spools::time_index};
+use crate::{background, files, logs::spools::time_index};
 
-pub use super::notes::{LeftLog, Leftover, leftovers};
+pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
 /// A log of at least so many bytes is an object of its own, and that of the other stream with it.
 const LARGE: u64 = 256 << 10;

@@ -9,13 +9,13 @@ use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select,
     streaming::Streamed,
 };
-use crate::{background, room::Rights, staging};
+use crate::{background, isolation::task_user::Rights, stage::progress};
 
 /// Uploads that exist before an attempt's outputs are staged.
 #[derive(Default)]
 pub struct Earlier {
     /// The prefixes that the outputs had in the attempt before this one, empty where others may have the same: what that one
-    /// left half done is aborted. None for a first attempt, but see [`crate::record::Memo::taken_over`].
+    /// left half done is aborted. None for a first attempt, but see [`crate::attempt::record::Memo::taken_over`].
     pub former: Vec<String>,
     /// The uploads that this attempt began while it ran.
     pub streamed: Streamed,
@@ -49,7 +49,7 @@ impl Stage {
         if !former.is_empty() {
             self.abort_former(&selected, outputs, &former, &streamed.upload_ids()).await;
         }
-        selected.iter().for_each(|file| staging::expect(file.size));
+        selected.iter().for_each(|file| progress::expect(file.size));
         let mut uploads = stream::iter(selected)
             .map(move |file| {
                 let begun = streamed.take(&file);

@@ -20,7 +20,7 @@ use proto::{
 use worker_core::Key;
 
 use super::{Stage, StageFailure, object::ObjectUrl};
-use crate::{connection::Coordinators, standing::Grounds};
+use crate::session::{connection::Coordinators, session_record::Grounds};
 
 /// An answer is used for all tasks of its job for so long. Its credentials live for half an hour at least.
 const REUSE: Duration = Duration::from_secs(60);

@@ -22,7 +22,7 @@ use super::{
     select::{Selected, select},
     upload::{Part, Upload, open, part_count, part_len},
 };
-use crate::{background, room::Rights, staging};
+use crate::{background, isolation::task_user::Rights, stage::progress};
 
 /// The time between two looks at the task's directory, at least.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -224,7 +224,7 @@ impl Begun {
     async fn part(&self, file: &Arc<File>, size: u64, number: u64) -> Result<(Part, blake3::Hash), StageFailure> {
         let (_permit, bytes, hash) = self.upload.read(file, size, number, blake3::hash).await?;
         if let Some(sent) = self.parts.get(number as usize).filter(|(_, sent)| *sent == hash) {
-            staging::arrived(bytes.len() as u64);
+            progress::arrived(bytes.len() as u64);
             return Ok(sent.clone());
         }
         Ok((self.upload.send(number, bytes).await?, hash))

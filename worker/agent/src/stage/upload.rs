@@ -18,7 +18,7 @@ use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, on_disk, place, select::Selected,
     streaming::Begun,
 };
-use crate::{background, room::Rights, staging};
+use crate::{background, isolation::task_user::Rights, stage::progress};
 
 /// S3's bound on the parts of an upload (docs.aws.amazon.com/AmazonS3/latest/userguide/qfacts.html).
 const MAX_PARTS: u64 = 10_000;
@@ -110,7 +110,7 @@ impl Upload {
             Some(etag) => etag,
             None => self.send_by_sdk(number, bytes, checksum).await?,
         };
-        staging::arrived(length as u64);
+        progress::arrived(length as u64);
         Ok(Part { etag, checksum, length })
     }
 

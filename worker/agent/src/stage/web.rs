@@ -12,7 +12,7 @@ use super::{
     connections::Allowance,
     download::digest,
 };
-use crate::{background, staging};
+use crate::{background, stage::progress};
 
 impl Stage {
     /// The cached file of a source, fetched if need be; valid while the claim is held.
@@ -50,14 +50,14 @@ impl Stage {
         };
         let options = Options { private: self.inner.input_servers.clone(), ..Options::default() };
         let mut download = Download::begin_with(url, self.inner.cache.limit, options).await.map_err(web)?;
-        staging::expect(download.length().unwrap_or_default());
+        progress::expect(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
         while let Some(bytes) = download.more().await.map_err(web)? {
             let (file, offset, length) = (Arc::clone(&file), size, bytes.len() as u64);
             size += length;
             claim.reserve(size);
-            staging::arrived(length);
+            progress::arrived(length);
             let write = move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
             background::blocking(write).await.map_err(io::Error::other).and_then(|done| done).map_err(disk)?;
         }

@@ -1,7 +1,7 @@
 //! Orders ahead: processes that wait for the end of a predecessor and take its room. No round trip to the agent is
 //! needed between the two.
 
-use super::{Deed, Order, Phase, Process, Table, not_started};
+use super::{Effect, Order, Phase, Process, Table, not_started};
 use crate::Key;
 
 impl<T> Table<T> {
@@ -13,7 +13,7 @@ impl<T> Table<T> {
         let after = *after;
         self.kept -= weight;
         self.processes.remove(&key);
-        self.deeds.push_back(Deed::Exited(key, not_started("withdrawn before its turn came")));
+        self.deeds.push_back(Effect::Exited(key, not_started("withdrawn before its turn came")));
         self.over(key, after);
     }
 

@@ -21,10 +21,10 @@ use worker_core::{End, Exit};
 
 use super::terminal;
 use crate::{
+    confinement::Confinement,
     frames::Frames,
     prepare::Prepared,
     protocol::{Exec, Spawn, Window},
-    quarters::Quarters,
     shared::Shared,
     signals,
     spawn::{Spawned, Stack},
@@ -119,7 +119,7 @@ fn pipes() -> io::Result<Ends> {
 }
 
 /// A sandbox has terminals of its own, and programs look theirs up by name.
-fn terminal_in(quarters: &Quarters, window: Window) -> io::Result<Ends> {
+fn terminal_in(quarters: &Confinement, window: Window) -> io::Result<Ends> {
     let (master, slave) = match &quarters.cell {
         Some(cell) => cell.run(move |_| terminal::open(window))?,
         None => terminal::open(window)?,

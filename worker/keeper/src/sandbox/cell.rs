@@ -19,9 +19,9 @@ use std::{
 
 use super::{checked, during, firewall::Firewall, init::Init, landlock, mounts, seccomp, traces::Traces};
 use crate::{
-    marks::Mark,
-    protocol::{Network, Sandbox},
+    protocol::{self, Network},
     spawn::Stack,
+    task_tag::Mark,
 };
 
 /// Bytes of the thread's stack.
@@ -40,8 +40,8 @@ type Work = Box<dyn FnOnce(&mut Stack) + Send>;
 
 /// One sandbox. Dropping it kills all processes in it, and the kernel removes the rest.
 #[derive(Debug)]
-pub(crate) struct Cell {
-    sandbox: Sandbox,
+pub(crate) struct Sandbox {
+    sandbox: protocol::Sandbox,
     tenant: Tenant,
     init: Init,
     /// The probes for leftovers; none after an upgrade: such a cell is not used again.
@@ -54,9 +54,13 @@ pub(crate) struct Cell {
     work: mpsc::Sender<Work>,
 }
 
-impl Cell {
+impl Sandbox {
     /// Builds a cell, which keeps the firewall in place until its last process is gone.
-    pub(super) fn build(sandbox: &Sandbox, tenant: Tenant, firewall: Option<Arc<Firewall>>) -> io::Result<Cell> {
+    pub(super) fn build(
+        sandbox: &protocol::Sandbox,
+        tenant: Tenant,
+        firewall: Option<Arc<Firewall>>,
+    ) -> io::Result<Sandbox> {
         let (work, orders) = mpsc::channel::<Work>();
         let (tell, built) = mpsc::sync_channel(1);
         let (wanted, mut stack) = (sandbox.clone(), Stack::new()?);
@@ -72,7 +76,7 @@ impl Cell {
             drop(kept);
         })?;
         let (init, traces) = built.recv().map_err(io::Error::other)??;
-        Ok(Cell {
+        Ok(Sandbox {
             sandbox: sandbox.clone(),
             tenant,
             init,
@@ -102,7 +106,7 @@ impl Cell {
         self.entered.as_ref().copied().map_err(|error| io::Error::other(error.to_string()))
     }
 
-    pub fn sandbox(&self) -> &Sandbox {
+    pub fn sandbox(&self) -> &protocol::Sandbox {
         &self.sandbox
     }
 
@@ -145,7 +149,7 @@ impl Cell {
 }
 
 /// Confines the calling thread for good.
-fn confine(sandbox: &Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
+fn confine(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
     let is_offline = sandbox.network() == Network::None;
     let namespaces = libc::CLONE_NEWNS | libc::CLONE_NEWPID | libc::CLONE_NEWIPC | libc::CLONE_NEWUTS;
     // SAFETY: plain numbers. The table of descriptors stays shared with the other threads.
@@ -162,7 +166,7 @@ fn confine(sandbox: &Sandbox, tenant: Tenant) -> io::Result<(Init, Traces)> {
 }
 
 /// Takes the rights of the calling thread, which is in the cell's namespaces.
-fn restrict(sandbox: &Sandbox, tenant: Tenant) -> io::Result<()> {
+fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
     let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
     landlock::restrict(writable).map_err(during("apply Landlock"))?;

@@ -20,7 +20,7 @@ use rustix::{
 };
 
 use super::checked;
-use crate::family::Orphans;
+use crate::process_tree::Orphans;
 
 /// The process; killed when this is dropped, or when the thread that started it ends.
 #[derive(Debug)]

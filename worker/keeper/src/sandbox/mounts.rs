@@ -19,7 +19,7 @@ use std::{
 use rustix::fs::Mode;
 
 use super::{checked, devices, during};
-use crate::protocol::Sandbox;
+use crate::protocol;
 
 /// The folders that are empty and private in each sandbox. They share one tmpfs.
 pub const TEMPORARY: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
@@ -53,14 +53,14 @@ enum Layer {
 }
 
 /// The paths that the root of this sandbox must have, each with whether it is a folder.
-pub fn mount_points(sandbox: &Sandbox) -> Vec<(PathBuf, bool)> {
+pub fn mount_points(sandbox: &protocol::Sandbox) -> Vec<(PathBuf, bool)> {
     let own = KERNEL.into_iter().chain(TEMPORARY).map(|path| (path.into(), true));
     let shared = sandbox.readable.iter().chain(&sandbox.writable).map(|path| (path.into(), Path::new(path).is_dir()));
     own.chain(shared).collect()
 }
 
 /// Arranges the mounts of the calling thread's new namespace; returns the root of the tmpfs of [`TEMPORARY`].
-pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
+pub(super) fn arrange(sandbox: &protocol::Sandbox) -> io::Result<File> {
     // The thread has had a mask of its own since it left the machine's namespace.
     rustix::process::umask(Mode::empty());
     // Nothing that is mounted here reaches the machine, while the machine's automounts still arrive.
@@ -83,7 +83,7 @@ pub(super) fn arrange(sandbox: &Sandbox) -> io::Result<File> {
 }
 
 /// Copies what the sandbox takes from the machine before any of it is covered; parents come before their children.
-fn layers(sandbox: &Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
+fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
     let mut shown: Vec<(PathBuf, u64)> = sandbox.readable.iter().map(|path| (path.into(), READ_ONLY)).collect();
     shown.extend(sandbox.writable.iter().map(|path| (path.into(), 0)));
     if !sandbox.root.is_empty() {

@@ -21,13 +21,13 @@ use rustix::{
 use worker_core::End;
 
 use crate::{
-    family,
-    marks::Mark,
+    confinement::Confinement,
     process::{self, Reaped},
+    process_tree,
     protocol::{SavedLent, Spawn},
-    quarters::Quarters,
-    sandbox::Cell,
+    sandbox::Sandbox,
     spawn::{Step, explain},
+    task_tag::Mark,
     upgrade::{Inherited, Passed},
 };
 
@@ -51,7 +51,7 @@ pub(crate) struct Spare {
     mark: Option<Mark>,
     server: Bytes,
     /// The sandbox of its server, and the cgroup of its last task.
-    pub quarters: Quarters,
+    pub quarters: Confinement,
     /// The group of the spare's earlier tasks; empty if it had none, or may not be reused.
     pub group: Bytes,
     stream: UnixStream,
@@ -97,7 +97,7 @@ pub(super) fn ask(control: &UnixStream) -> io::Result<UnixStream> {
 impl Born {
     /// Reads the id that a new process reports; `None` if the kernel's credentials disagree. Must run on the thread
     /// that starts servers; the read never blocks. `cell` is the server's sandbox.
-    pub fn hear(stream: impl AsFd, cell: Option<&Cell>) -> Option<Self> {
+    pub fn hear(stream: impl AsFd, cell: Option<&Sandbox>) -> Option<Self> {
         let mut said = [0; 5];
         let mut space = [std::mem::MaybeUninit::uninit(); rustix::cmsg_space!(ScmCredentials(1))];
         let mut ancillary = RecvAncillaryBuffer::new(&mut space);
@@ -111,7 +111,7 @@ impl Born {
         let [one, two, three, four, _] = said;
         let is_child = move || process::is_child_of_this_thread(writer);
         let (own_id, is_child) = match cell {
-            Some(cell) => (family::inner_pid(writer)?, cell.run(move |_| is_child())),
+            Some(cell) => (process_tree::inner_pid(writer)?, cell.run(move |_| is_child())),
             None => (writer, is_child()),
         };
         (length == 4 && i32::from_le_bytes([one, two, three, four]) == own_id).then_some(Self { pid: writer, is_child })
@@ -123,7 +123,7 @@ impl Spare {
         pid: i32,
         mark: Option<Mark>,
         server: Bytes,
-        cell: Option<Arc<Cell>>,
+        cell: Option<Arc<Sandbox>>,
         stream: UnixStream,
         since_ms: u64,
     ) -> Self {
@@ -131,7 +131,7 @@ impl Spare {
             pid,
             mark,
             server,
-            quarters: Quarters { cell, slot: None },
+            quarters: Confinement { cell, slot: None },
             group: Bytes::new(),
             stream,
             since_ms,
@@ -184,7 +184,7 @@ impl Lent {
         self.spare.mark
     }
 
-    pub fn quarters(&self) -> &Quarters {
+    pub fn quarters(&self) -> &Confinement {
         &self.spare.quarters
     }
 

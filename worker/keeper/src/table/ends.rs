@@ -8,15 +8,15 @@ use worker_core::{
     keeper::{Now, Signal},
 };
 
-use super::{Made, Main, Table};
+use super::{Main, ProcessTable, RunningProcess};
 use crate::{
     cgroup::{Account, Slot},
-    marks::Mark,
+    confinement::Confinement,
     process::{self, Reaped},
-    quarters::Quarters,
-    sandbox::{Cell, Cells},
+    sandbox::{Sandbox, Sandboxes},
     servers::Word,
     streams::{Lost, Streams},
+    task_tag::Mark,
 };
 
 /// A task whose main process is done, but whose descendants may still live.
@@ -25,7 +25,7 @@ pub(crate) struct Leaving {
     /// The usage of the main process and of the orphans that were reaped since.
     pub used: Reaped,
     failure: Option<(End, String)>,
-    made: Made,
+    made: RunningProcess,
     /// The task's process lives on, as a spare.
     has_returned: bool,
 }
@@ -52,14 +52,14 @@ impl Leaving {
     }
 
     /// The task's sandbox.
-    pub fn cell(&self) -> Option<&Cell> {
+    pub fn cell(&self) -> Option<&Sandbox> {
         self.made.quarters.cell.as_deref()
     }
 
     /// Closes the task's pipes, and releases its cgroup and sandbox. Not under the table's lock: it writes to the disk.
-    pub fn settle(self, streams: &Streams, cells: &Cells) -> Left {
+    pub fn settle(self, streams: &Streams, cells: &Sandboxes) -> Left {
         let Leaving { key, used, failure, made, has_returned } = self;
-        let Quarters { cell, slot } = made.quarters;
+        let Confinement { cell, slot } = made.quarters;
         if !has_returned && let Some(slot) = &slot {
             slot.kill();
         }
@@ -72,7 +72,7 @@ impl Leaving {
     }
 }
 
-impl Table {
+impl ProcessTable {
     /// A child has ended, and has not been reaped: reaps it. None when it was no task's main process.
     pub fn reap(&mut self, pid: i32, now_ms: u64) -> Option<Leaving> {
         let Some(Main { key, failure, .. }) = self.pids.get_mut(&pid) else {

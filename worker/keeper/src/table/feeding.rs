@@ -1,12 +1,12 @@
 //! The standard input of tasks, on its way from the agent into their pipes.
 
-use super::{Main, Table};
+use super::{Main, ProcessTable};
 use crate::{
     input::{Input, Ready},
     protocol::{Fed, Feed, from_keeper::Message as ToAgent},
 };
 
-impl Table {
+impl ProcessTable {
     /// The agent has a piece for a task.
     pub(super) fn feed(&mut self, feed: Feed) {
         if let Some(pid) = feed.key.and_then(|key| self.core.number(&key.into())) {

@@ -5,26 +5,28 @@ use std::{io::Write, os::unix::net::UnixStream, sync::Arc};
 use prost::Message;
 use worker_core::{End, Exit, Key, keeper::MAX_DETAIL};
 
-use super::Table;
-use crate::{family, marks::Mark, process::Reaped, protocol::Spawn, quarters::Quarters, spawn::Spawned, words};
+use super::ProcessTable;
+use crate::{
+    confinement::Confinement, process::Reaped, process_tree, protocol::Spawn, spawn::Spawned, task_tag::Mark, words,
+};
 
 /// The state that a guest shares with its task. The task's end waits for as long as this lives.
 pub(crate) struct Visit {
     key: Key,
     pub spawn: Spawn,
-    pub quarters: Quarters,
+    pub quarters: Confinement,
     pub mark: Option<Mark>,
     _counted: Arc<()>,
 }
 
 /// A guest that has not been reaped.
-pub(super) struct Guest {
+pub(super) struct ExecProcess {
     visit: Visit,
     failure: Option<(End, String)>,
     control: Arc<UnixStream>,
 }
 
-impl Table {
+impl ProcessTable {
     /// Begins a visit to a task; none unless its process runs.
     pub fn visit(&mut self, key: Key) -> Option<Visit> {
         let made = &mut self.pids.get_mut(&(self.core.number(&key)? as i32))?.made;
@@ -35,9 +37,9 @@ impl Table {
     /// Enters a guest's process. Its task may have ended while it was made.
     pub fn admit_guest(&mut self, visit: Visit, Spawned { pid, failure }: Spawned, control: Arc<UnixStream>) {
         if self.core.number(&visit.key).is_none() {
-            family::kill(pid);
+            process_tree::kill(pid);
         }
-        self.guests.insert(pid, Guest { visit, failure, control });
+        self.guests.insert(pid, ExecProcess { visit, failure, control });
     }
 
     /// Kills the guest of this connection, if it still runs.
@@ -45,17 +47,17 @@ impl Table {
         self.guests
             .iter()
             .filter(|(_, guest)| Arc::ptr_eq(&guest.control, control))
-            .for_each(|(pid, _)| family::kill(*pid));
+            .for_each(|(pid, _)| process_tree::kill(*pid));
     }
 
     /// Kills the guests of a task.
     pub(super) fn dismiss_guests(&self, key: Key) {
-        self.guests.iter().filter(|(_, guest)| guest.visit.key == key).for_each(|(pid, _)| family::kill(*pid));
+        self.guests.iter().filter(|(_, guest)| guest.visit.key == key).for_each(|(pid, _)| process_tree::kill(*pid));
     }
 
     /// Tells the agent of a reaped child, if that was a guest.
     pub(super) fn guest_reaped(&mut self, pid: i32, Reaped { exit_code, signal, .. }: Reaped) {
-        let Some(Guest { visit, failure, control }) = self.guests.remove(&pid) else { return };
+        let Some(ExecProcess { visit, failure, control }) = self.guests.remove(&pid) else { return };
         let (end, detail) = failure.unwrap_or_else(|| match signal {
             0 => (End::ExitCode, String::new()),
             _ if self.core.number(&visit.key).is_none() => (End::Signal, "the task has ended".into()),

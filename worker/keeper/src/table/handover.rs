@@ -7,23 +7,23 @@ use worker_core::{
     keeper::{Course, Order, Signal},
 };
 
-use super::{Made, Main, Table, order_of};
+use super::{Main, ProcessTable, RunningProcess, order_of};
 use crate::{
     cgroup::Limits,
     clock::now,
+    confinement::Confinement,
     input::Input,
-    marks::Mark,
     protocol::{Handover, SavedProcess, SavedTask, SetSession, Spawn},
-    quarters::Quarters,
-    sandbox::Cell,
+    sandbox::Sandbox,
     servers::Lent,
     shared::Shared,
     streams::Held,
+    task_tag::Mark,
     upgrade::{Inherited, Passed},
     words,
 };
 
-impl Table {
+impl ProcessTable {
     /// The session, the processes and their sandboxes; none while another thread has part of that state. No pipe is read
     /// while the second result lives.
     pub fn save(&self, passed: &mut Passed) -> Option<(Handover, Vec<Held<'_>>)> {
@@ -67,8 +67,9 @@ impl Table {
     ) -> Option<SavedTask> {
         // A process that has failed to start is reaped in a moment.
         let main = self.pids.get(&pid).filter(|main| main.failure.is_none())?;
-        let Made { quarters, disk, verdict, input, written, mark, memory_mib: _, spawn: _, visits: _ } = &main.made;
-        let Quarters { cell, slot } = quarters;
+        let RunningProcess { quarters, disk, verdict, input, written, mark, memory_mib: _, spawn: _, visits: _ } =
+            &main.made;
+        let Confinement { cell, slot } = quarters;
         handover.cells.extend(cell.as_ref().map(|cell| (cell.init_pid(), cell.save(passed))));
         let [stdout, stderr] = written.save(held, passed).map(Some);
         Some(SavedTask {
@@ -97,7 +98,7 @@ impl Table {
             cgroups.resume(handover.next_cgroup, &used.map(|cgroup| cgroup.name.as_str()).collect::<Vec<_>>());
         }
         let cells =
-            handover.cells.into_iter().map(|(init, saved)| Ok((init, Arc::new(Cell::restore(init, saved, files)?))));
+            handover.cells.into_iter().map(|(init, saved)| Ok((init, Arc::new(Sandbox::restore(init, saved, files)?))));
         let cells = cells.collect::<io::Result<HashMap<_, _>>>()?;
         for saved in handover.processes {
             let signal = if saved.killed { Signal::Kill } else { Signal::Ask };
@@ -125,7 +126,7 @@ impl Table {
         shared: &Shared,
         order: &Order<Spawn>,
         task: SavedTask,
-        cell: Option<Arc<Cell>>,
+        cell: Option<Arc<Sandbox>>,
         files: &Inherited,
     ) -> io::Result<()> {
         let (pid, mark, spawn) = (task.pid, task.mark.map(Mark), order.what.clone());
@@ -138,8 +139,8 @@ impl Table {
             shared.listen_to(&lent)?;
             self.servers.lend(lent);
         }
-        let made = Made {
-            quarters: Quarters { cell, slot: slot.transpose()? },
+        let made = RunningProcess {
+            quarters: Confinement { cell, slot: slot.transpose()? },
             disk: task.disk.map(Arc::new),
             verdict: task.verdict,
             input: task.input.map(|saved| Input::restore(Arc::clone(&shared.rooms), saved, files)).transpose()?,

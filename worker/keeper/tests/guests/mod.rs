@@ -4,7 +4,7 @@ use std::{fs::File, io::Read};
 
 use rustix::io::ioctl_fionbio;
 use worker_keeper::{
-    exec::{self, Guest},
+    exec::{self, ExecProcess},
     protocol::{End, Exec, Exited, Room, Spawn, Stop, Window, from_agent::Message},
 };
 
@@ -26,7 +26,7 @@ fn order(job: u64, script: &'static str) -> Exec {
 }
 
 /// Waits for a guest that writes little; its end, and its standard output.
-fn finish(guest: Guest) -> (Exited, String) {
+fn finish(guest: ExecProcess) -> (Exited, String) {
     ioctl_fionbio(&guest.control, false).unwrap();
     let (exited, mut told) = (exec::end(&guest.control).expect("it ends in time"), Vec::new());
     // The read ends with an error, since the keeper holds the other end.
@@ -36,7 +36,7 @@ fn finish(guest: Guest) -> (Exited, String) {
 
 /// The output of a script that runs beside a task.
 pub fn beside(keeper: &Keeper, job: u64, script: &'static str) -> String {
-    finish(Guest::start(keeper.directory(), &order(job, script)).unwrap()).1
+    finish(ExecProcess::start(keeper.directory(), &order(job, script)).unwrap()).1
 }
 
 #[test]
@@ -52,20 +52,20 @@ fn a_guest_has_the_room_of_its_task_and_ends_with_it() {
         let terminal = Some(Window { rows: 11, columns: 77 });
         let sized =
             Exec { terminal, term: "vt52".into(), ..order(job, "stty size < /dev/tty; echo $TERM > $(tty); exit 3") };
-        let (exited, told) = finish(Guest::start(keeper.directory(), &sized).unwrap());
+        let (exited, told) = finish(ExecProcess::start(keeper.directory(), &sized).unwrap());
         assert_eq!((exited.exit_code, &*told), (3, "11 77\r\nvt52\r\n"));
 
-        let dropped = Guest::start(keeper.directory(), &order(job, "setsid sleep 100 & sleep 100")).unwrap();
+        let dropped = ExecProcess::start(keeper.directory(), &order(job, "setsid sleep 100 & sleep 100")).unwrap();
         until("all sleep", || sleepers(USER) == 3);
         drop(dropped);
         until("the task alone is left", || sleepers(USER) == 1);
 
         let deaf = order(job, "trap '' TERM HUP; (setsid sleep 100 &); sleep 100");
-        let guest = Guest::start(keeper.directory(), &deaf).unwrap();
+        let guest = ExecProcess::start(keeper.directory(), &deaf).unwrap();
         until("all sleep", || sleepers(USER) == 3);
         keeper.send([Message::Stop(Stop { key: Some(key(job)), immediately: true })]);
         assert_eq!((keeper.exited(key(job)).end(), sleepers(USER)), (End::Stopped, 0));
         assert_eq!(finish(guest).0.detail, "the task has ended");
-        assert!(Guest::start(keeper.directory(), &deaf).unwrap_err().to_string().contains("has ended"));
+        assert!(ExecProcess::start(keeper.directory(), &deaf).unwrap_err().to_string().contains("has ended"));
     }
 }

@@ -14,10 +14,10 @@ use scheduler::{Archive, Segment};
 use tokio::sync::oneshot;
 use tracing::{error, warn};
 
-use super::{Parts, keeping};
+use super::{Parts, writer};
 use crate::{
     history::{Expected, Recent},
-    inbox::Archives,
+    threads::inbox::Archives,
 };
 
 /// A message to the thread.
@@ -47,7 +47,7 @@ pub struct Reading {
 }
 
 /// Starts the thread. It ends at [`Message::Stop`].
-pub fn start(parts: Parts, keeper: Sender<keeping::Message>) -> std::io::Result<(Sender<Message>, JoinHandle<()>)> {
+pub fn start(parts: Parts, keeper: Sender<writer::Message>) -> std::io::Result<(Sender<Message>, JoinHandle<()>)> {
     let (sender, inbox): (_, Receiver<Message>) = channel();
     let mut thread = Thread { parts, keeper, myself: sender.clone(), recent: Recent::default() };
     let handle = super::super::spawn("archives", move || {
@@ -64,7 +64,7 @@ pub fn start(parts: Parts, keeper: Sender<keeping::Message>) -> std::io::Result<
 
 struct Thread {
     parts: Parts,
-    keeper: Sender<keeping::Message>,
+    keeper: Sender<writer::Message>,
     /// A sender to this thread's own inbox, for the results of fetches.
     myself: Sender<Message>,
     recent: Recent,
@@ -109,7 +109,7 @@ impl Thread {
                 reading.found[place].clone_from(&archive);
             }
             // The send fails only when the process is ending.
-            let _ = self.keeper.send(keeping::Message::Mend { number, data });
+            let _ = self.keeper.send(writer::Message::Mend { number, data });
         }
         self.answer(reading);
     }

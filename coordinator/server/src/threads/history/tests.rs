@@ -14,7 +14,11 @@ use tonic::transport::ClientTlsConfig;
 use super::*;
 use replication::Configuration;
 
-use crate::{channels::Channels, history::Expected, inbox::Message, roster::Roster};
+use crate::{
+    cluster::{address_book::Roster, channels::Channels},
+    history::Expected,
+    threads::inbox::Message,
+};
 
 /// The threads on a disk of their own, of a member that has no others to ask.
 struct Alone {

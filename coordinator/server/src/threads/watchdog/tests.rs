@@ -10,15 +10,16 @@ use std::{
 
 use bytes::Bytes;
 use coordinator_core::{Core, Input as CoreInput, Settings, refusal};
-use proto::internal::{Caller, Refusal, call_request::Request};
-use proto::v1::{ListTasksRequest, Role};
+use proto::{
+    internal::{Caller, Refusal, call_request::Request},
+    v1::{ListTasksRequest, Role},
+};
 use scheduler::State;
 
 use super::*;
 use crate::{
-    calls::{Call, CoreHandle, Delivery, Sink, Unread},
-    inbox::Inbox,
-    threads::{core, history::History},
+    api::calls::{Call, CoreHandle, Delivery, Sink, Unread},
+    threads::{core, history::History, inbox::Inbox},
 };
 
 /// A core that leads, with its watchdog, and the other ends of all that they talk to.

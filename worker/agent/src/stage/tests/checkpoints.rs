@@ -4,8 +4,8 @@ use rustix::fs::{CWD, FileType, Mode, mknodat};
 
 use super::*;
 use crate::{
+    session::session_record::Grounds,
     stage::checkpoint::{Checkpoints, Folder},
-    standing::Grounds,
 };
 
 impl Grid {

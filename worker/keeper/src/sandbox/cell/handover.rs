@@ -12,7 +12,7 @@ use std::{
 
 use rustix::process::{chroot, fchdir};
 
-use super::{Cell, Firewall, Init, STACK_LEN, Tenant, Work, checked, during, restrict};
+use super::{Firewall, Init, STACK_LEN, Sandbox, Tenant, Work, checked, during, restrict};
 use crate::{
     protocol::SavedCell,
     signals,
@@ -20,7 +20,7 @@ use crate::{
     upgrade::{Inherited, Passed},
 };
 
-impl Cell {
+impl Sandbox {
     /// The process id of the cell's init.
     pub fn init_pid(&self) -> i32 {
         self.init.pid
@@ -36,7 +36,7 @@ impl Cell {
     }
 
     /// The cell of this init. Its tasks go on even if it can't be entered.
-    pub fn restore(pid: i32, saved: SavedCell, files: &Inherited) -> io::Result<Cell> {
+    pub fn restore(pid: i32, saved: SavedCell, files: &Inherited) -> io::Result<Sandbox> {
         let sandbox = saved.sandbox.unwrap_or_default();
         let tenant = if saved.of_server { Tenant::Server } else { Tenant::Task };
         let owner = saved.firewall_fd.map(|number| files.share(number)).transpose()?;
@@ -57,7 +57,7 @@ impl Cell {
             drop(kept);
         })?;
         let entered = told.recv().map_err(io::Error::other)?;
-        Ok(Cell { sandbox, tenant, init, traces: None, firewall, had_guest: false.into(), entered, work })
+        Ok(Sandbox { sandbox, tenant, init, traces: None, firewall, had_guest: false.into(), entered, work })
     }
 }
 

@@ -1,0 +1,55 @@
+//! `millgrid cancel`
+
+use proto::v1::CancelJobRequest;
+
+use crate::{
+    context::Context,
+    failure::Failure,
+    targets::{Targets, UNENDED},
+    view::counted,
+};
+
+/// Arguments of cancel.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid cancel 42
+  millgrid cancel 42 --cascade        # and all that waits for it
+  millgrid cancel 42.0-9 43 --reason 'wrong reference'
+  millgrid cancel -l team=ml -s queued --yes")]
+pub struct Args {
+    #[command(flatten)]
+    targets: Targets,
+    /// Why; shown with the job
+    #[arg(long, value_name = "TEXT")]
+    reason: Option<String>,
+    /// Also all jobs that wait for these, whatever for, and those that wait for them
+    #[arg(long)]
+    cascade: bool,
+}
+
+/// Cancels jobs and tasks; what had ended stays as it is.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    if let Some(part) = args.targets.selectors.iter().find(|selector| args.cascade && !selector.tasks.is_empty()) {
+        return Err(Failure::usage("cascade", format!("`{part}` names tasks, and jobs wait for whole jobs"))
+            .hint("cancel the job, or leave `--cascade` out"));
+    }
+    let grid = context.grid()?;
+    let reason = args.reason.unwrap_or_default();
+    let cancel = async |job_id, ranges| {
+        let request = CancelJobRequest {
+            request_id: String::new(),
+            job_id,
+            ranges,
+            reason: reason.clone(),
+            cascade: args.cascade,
+        };
+        let answer = grid.jobs().cancel(request).await?;
+        if !answer.note.is_empty() {
+            context.note(&answer.note);
+        } else {
+            context.done(&format!("job {job_id}: {} cancelled", counted(answer.cancelled, "task")));
+        }
+        Ok(answer.job.unwrap_or_default())
+    };
+    args.targets.choose("cancel", UNENDED, &grid, context).await?.change(context, cancel).await
+}

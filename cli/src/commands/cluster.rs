@@ -1,0 +1,279 @@
+//! `millgrid cluster`
+
+mod audit;
+mod bootstrap;
+
+use std::{path::PathBuf, time::Duration};
+
+use proto::v1::{
+    ChangeMembersRequest, CreateBackupRequest, GetClusterStatusRequest, GetHistoryRequest, ListBackupsRequest,
+    ListOwnersRequest, ListRevocationsRequest, SetHistoryRequest, SetRevocationRequest, TransferLeaderRequest,
+    change_members_request::Change,
+};
+use serde::Serialize;
+
+use crate::{
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    grammar::numbers,
+    identity::{self, Role},
+    output,
+    submission::build::proto_duration,
+    view::{
+        access::Revoked,
+        backup::Backup,
+        cluster::{Member, Status},
+        history::History,
+        owner::Owner,
+        text,
+    },
+};
+
+const HISTORY: &str = "Show, or set, how long ended jobs stay at hand before they move to the history.
+
+What has moved is found as before, by ls, show, logs, explain, wait and --after; but it can't be retried any more.";
+const ADDED: &str = "may join for ten minutes: start it with `join` in its configuration";
+const REPLACED: &str = "gives its place to the next one of its name: start that within ten minutes";
+
+/// The verbs of cluster.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid cluster status
+  millgrid cluster transfer-leader c2
+  millgrid cluster history --keep 30d --keep-jobs 5000000
+  millgrid cluster owners
+  millgrid cluster backup now
+  millgrid cluster init-ca --out ca
+  millgrid cluster issue-cert --ca ca --role renewer --name c1 --hosts 10.0.1.5      # c1 signs its own by it
+  millgrid cluster issue-cert --ca ca --role issuer --name c1      # by it c1 issues certificates to others
+  millgrid cluster bootstrap --endpoint https://10.0.1.5:7070,https://10.0.2.5:7070,https://10.0.3.5:7070")]
+pub enum Verb {
+    /// Show all coordinators, their places in the log and the digests of their states
+    Status,
+    /// Move leadership to a member, or to the best follower
+    TransferLeader {
+        /// Name of the member
+        #[arg(value_name = "NAME")]
+        member: Option<String>,
+    },
+    /// Let a coordinator of a new name join, within ten minutes: it is started with `join` in its configuration
+    ///
+    /// An even number of coordinators bears no more losses than one less, so one more waits for the next: from one to three
+    /// it takes two.
+    Add {
+        /// Name of its certificate
+        name: String,
+    },
+    /// Give a coordinator's place to another disk of its name at once, though it answers
+    ///
+    /// One that doesn't answer is replaced without this: start another of its name, with an empty data directory.
+    Replace {
+        /// Name of the member
+        name: String,
+    },
+    /// Take a coordinator out for good
+    Remove {
+        /// Name of the member
+        name: String,
+    },
+    /// Copies of the grid's state on S3, from which a new grid can begin
+    #[command(subcommand)]
+    Backup(Backups),
+    /// Save the grid's state on S3 now: the same as `cluster backup now`
+    Snapshot,
+    /// Show, or set, how long ended jobs stay at hand before they move to the history
+    #[command(long_about = HISTORY, before_help = "Example:
+  millgrid cluster history --keep 30d --keep-jobs 5000000")]
+    History {
+        /// They move when they ended longer ago; 0: at once
+        #[arg(long, value_parser = numbers::span, value_name = "TIME", allow_hyphen_values = true)]
+        keep: Option<Duration>,
+        /// They move, oldest end first, when there are more of them
+        #[arg(long, value_parser = numbers::count, value_name = "N", allow_hyphen_values = true)]
+        keep_jobs: Option<u64>,
+    },
+    /// Show who has how much in the grid: jobs, tasks, bytes
+    Owners,
+    /// Believe certificates of a name, a token or a serial number no more, and put out whoever shows one; or list those
+    #[command(before_help = "Examples:
+  millgrid cluster revoke                    # what is revoked
+  millgrid cluster revoke eve
+  millgrid cluster revoke serial:5f3a91c0
+  millgrid cluster revoke eve --lift")]
+    Revoke {
+        /// A name as certificates have it, serial:HEX or token:ID
+        subject: Option<String>,
+        /// Believe it again
+        #[arg(long, requires = "subject")]
+        lift: bool,
+    },
+    /// Show who did what, oldest first: accepted or refused, from where, with which request id
+    #[command(before_help = "Examples:
+  millgrid cluster audit --since 1d
+  millgrid cluster audit --owner bob -o jsonl")]
+    Audit {
+        /// What was done in this time, up to now
+        #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
+        since: Option<Duration>,
+        /// By this name alone
+        #[arg(long, value_name = "NAME", default_value = "")]
+        owner: String,
+    },
+    /// Make the grid's own certificate authority: ca.pem, and ca.key, which is to be kept safe
+    InitCa {
+        /// Folder to write to
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        out: PathBuf,
+    },
+    /// Issue a certificate of the authority: NAME.pem and NAME.key
+    IssueCert {
+        /// Folder of the authority
+        // The global option of this name is a file, and of no use here.
+        #[arg(long, value_name = "DIR", default_value = ".")]
+        ca: PathBuf,
+        /// What its holder may do
+        #[arg(long, value_enum)]
+        role: Role,
+        /// Member, worker or owner of jobs
+        #[arg(long)]
+        name: String,
+        /// Names and addresses by which a coordinator is reached, besides this machine's own
+        #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
+        hosts: Vec<String>,
+        /// Folder to write to [default: the authority's]
+        #[arg(long, value_name = "DIR")]
+        out: Option<PathBuf>,
+    },
+    /// Tell the coordinators at all endpoints, once, that they are the members of one new cluster
+    Bootstrap {
+        /// The grid is to have this one coordinator, and no other
+        #[arg(long)]
+        single: bool,
+    },
+    /// Take the cluster that answers now for this grid, after it was made anew on purpose
+    Accept,
+}
+
+/// They are made by themselves, too: every five minutes in which something changed.
+#[derive(Debug, Clone, clap::Subcommand)]
+pub enum Backups {
+    /// Make one now; everything that was accepted before is in it
+    ///
+    /// `millgrid-coordinator restore --from BACKUP --config FILE` begins a new grid with it.
+    Now,
+    /// List them, the newest first
+    Ls,
+}
+
+/// Operates the coordinators.
+pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
+    match verb {
+        Verb::Status => status(context).await,
+        Verb::TransferLeader { member } => transfer(member.unwrap_or_default(), context).await,
+        Verb::Add { name } => change(name, Change::Add, ADDED, context).await,
+        Verb::Replace { name } => change(name, Change::Replace, REPLACED, context).await,
+        Verb::Remove { name } => change(name, Change::Remove, "is no member any more", context).await,
+        Verb::Backup(Backups::Now) | Verb::Snapshot => {
+            let made = context.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
+            let backup = Backup::from(&made);
+            context.output.one(&backup, &made.url, || made.url.clone())
+        }
+        Verb::Backup(Backups::Ls) => {
+            let answer = context.grid()?.cluster().backups(ListBackupsRequest {}).await?;
+            context.output.rows(&answer.backups.iter().map(Backup::from).collect::<Vec<_>>())
+        }
+        Verb::History { keep, keep_jobs } => history(keep, keep_jobs, context).await,
+        Verb::Owners => owners(context).await,
+        Verb::Revoke { subject: None, .. } => {
+            let answer = context.grid()?.identities().revocations(ListRevocationsRequest {}).await?;
+            context.output.rows(&answer.revocations.iter().map(Revoked::from).collect::<Vec<_>>())
+        }
+        Verb::Revoke { subject: Some(subject), lift } => {
+            let request =
+                SetRevocationRequest { subject: subject.clone(), lifted: lift, ..SetRevocationRequest::default() };
+            context.grid()?.identities().set_revocation(request).await?;
+            context.note(&format!("`{subject}` is {}", if lift { "believed again" } else { "believed no more" }));
+            Ok(())
+        }
+        Verb::Audit { since, owner } => audit::run(since, owner, context).await,
+        Verb::Bootstrap { single } => bootstrap::run(single, context).await,
+        Verb::Accept => bootstrap::accept(context).await,
+        Verb::InitCa { out } => written(identity::init_ca(&out), context),
+        Verb::IssueCert { ca, role, name, hosts, out } => {
+            let out = out.unwrap_or_else(|| ca.clone());
+            written(identity::issue_cert(&ca, role, &name, &hosts, &out), context)
+        }
+    }
+}
+
+/// Says which files were written.
+fn written(files: Result<identity::Files, identity::Problem>, context: &Context) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Written {
+        cert: String,
+        key: String,
+    }
+    let files = files?;
+    let written = Written { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
+    context.output.one(&written, &written.cert, || format!("{}\n{}", written.cert, written.key))
+}
+
+async fn status(context: &Context) -> Result<(), Failure> {
+    let answer = context.grid()?.cluster().status(GetClusterStatusRequest {}).await?;
+    let status = Status::from(&answer);
+    match context.output.format() {
+        Format::Table | Format::Wide => {
+            output::line(&status.headline())?;
+            context.output.rows(&status.members)?;
+        }
+        Format::Json | Format::Jsonl => context.output.one(&status, "", String::new)?,
+        Format::Csv | Format::Id => context.output.rows(&status.members)?,
+    }
+    status.members.iter().filter_map(Member::remark).for_each(|remark| context.note(&remark));
+    Ok(())
+}
+
+/// Changes the members by hand, and says what comes of it.
+async fn change(name: String, change: Change, then: &str, context: &Context) -> Result<(), Failure> {
+    #[derive(Serialize)]
+    struct Changed {
+        member: String,
+    }
+    let request = ChangeMembersRequest { member: name.clone(), change: change.into() };
+    context.grid()?.cluster().change_members(request).await?;
+    let changed = Changed { member: name };
+    context.output.one(&changed, &changed.member, || format!("{} {then}", changed.member))
+}
+
+#[derive(Serialize)]
+struct Transfer {
+    old_leader: Option<String>,
+    new_leader: Option<String>,
+}
+
+async fn transfer(member: String, context: &Context) -> Result<(), Failure> {
+    let answer = context.grid()?.cluster().transfer_leader(TransferLeaderRequest { member }).await?;
+    let transfer = Transfer { old_leader: text(&answer.old_leader), new_leader: text(&answer.new_leader) };
+    context
+        .output
+        .one(&transfer, &answer.new_leader, || format!("{} leads, before it {}", answer.new_leader, answer.old_leader))
+}
+
+/// Applies the given settings of the history, and shows the result.
+async fn history(keep: Option<Duration>, keep_jobs: Option<u64>, context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    let answer = match (keep.map(proto_duration), keep_jobs) {
+        (None, None) => grid.jobs().history(GetHistoryRequest {}).await?,
+        (keep, keep_jobs) => {
+            grid.jobs().set_history(SetHistoryRequest { request_id: String::new(), keep, keep_jobs }).await?
+        }
+    };
+    let history = History::from(&answer);
+    context.output.one(&history, &history.rules_version.to_string(), || history.screen())
+}
+
+async fn owners(context: &Context) -> Result<(), Failure> {
+    let answer = context.grid()?.queues().owners(ListOwnersRequest {}).await?;
+    context.output.rows(&answer.owners.iter().map(Owner::from).collect::<Vec<_>>())
+}

@@ -1,0 +1,166 @@
+//! `millgrid cluster bootstrap` and `accept`: which coordinators are one grid.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use proto::v1::{BootstrapRequest, GetMemberRequest, Member};
+use serde::Serialize;
+
+use crate::{context::Context, failure::Failure};
+
+/// The members of a grid that miss a coordinator say so within this time.
+const HEARD: Duration = Duration::from_secs(3);
+
+#[derive(Serialize)]
+struct Answered<'a> {
+    cluster_id: &'a str,
+    members: Vec<&'a str>,
+}
+
+/// Asks each coordinator for its identity, and sends the member list to all. Safe to repeat: a member that has the list
+/// keeps it. A member of one grid is never made part of another.
+pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
+    let settings = context.config.settings()?;
+    match (single, settings.endpoints.len()) {
+        (false, 1) => {
+            return Err(Failure::usage("endpoint", "only one coordinator is named").hint(
+                "name all of the new grid, `--endpoint https://c1:7070,https://c2:7070,...`; if there is to be no other, \
+                 say `--single`",
+            ));
+        }
+        (true, count @ 2..) => {
+            return Err(Failure::usage("single", format!("{count} endpoints are given")).hint("leave `--single` out"));
+        }
+        _ => {}
+    }
+    let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
+    let mut members = members(&settings, timeout).await?;
+    if single && members.iter().all(|member| member.cluster_id.is_empty()) {
+        tokio::time::sleep(HEARD).await;
+        members = self::members(&settings, timeout).await?;
+    }
+    let cluster_id = cluster_of(&members)?.unwrap_or_else(client::request_id);
+    let names = members.iter().map(|member| member.name.as_str()).collect();
+    let request = BootstrapRequest { cluster_id: cluster_id.clone(), members: members.clone(), single };
+    for url in &settings.endpoints {
+        one(&settings, url, timeout)?.cluster().bootstrap(request.clone()).await?;
+    }
+    // The bootstrap has succeeded even if the cluster id can't be saved locally.
+    if let Err(failure) = remember(&settings, &cluster_id) {
+        context.note(&failure.to_string());
+    }
+    let done = Answered { cluster_id: &cluster_id, members: names };
+    context.output.one(&done, &cluster_id, || {
+        format!("cluster {cluster_id}: {}; each was told, a leader follows within seconds", done.members.join(", "))
+    })?;
+    Ok(())
+}
+
+/// Forgets which cluster was behind these endpoints, in favour of the one that is there now.
+pub async fn accept(context: &Context) -> Result<(), Failure> {
+    let settings = context.config.settings()?;
+    let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
+    let members = members(&settings, timeout).await?;
+    let said = |member: &Member| match member.cluster_id.as_str() {
+        "" => format!("`{}` of none", member.name),
+        id => format!("`{}` of {id}", member.name),
+    };
+    let clusters: BTreeSet<&str> = members.iter().map(|member| member.cluster_id.as_str()).collect();
+    let (Some(cluster_id), 1) = (clusters.first().filter(|id| !id.is_empty()), clusters.len()) else {
+        let said: Vec<String> = members.iter().map(said).collect();
+        return Err(Failure::conflict(format!("the coordinators are not of one cluster: {}", said.join(", ")))
+            .hint("name only those with `--endpoint` that are of the right one, and look why the others are not"));
+    };
+    remember(&settings, cluster_id)?;
+    let names = members.iter().map(|member| member.name.as_str()).collect();
+    let done = Answered { cluster_id, members: names };
+    context.output.one(&done, cluster_id, || format!("cluster {cluster_id}: {}", done.members.join(", ")))
+}
+
+/// The cluster id of an earlier bootstrap with the same members; an error if a member belongs to another grid.
+fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
+    let mut names = BTreeSet::new();
+    if let Some(twice) = members.iter().find(|member| !names.insert(member.name.as_str())) {
+        return Err(Failure::usage("endpoint", format!("two endpoints lead to the member `{}`", twice.name))
+            .hint("name each coordinator once, by an address of its own"));
+    }
+    if let Some(lost) = members.iter().find(|member| !member.lost_cluster_id.is_empty()) {
+        let message = format!(
+            "`{}` has an empty disk, but `{}` counts it as a member of cluster {} by the disk it had before",
+            lost.name, lost.lost_cluster_member, lost.lost_cluster_id
+        );
+        return Err(Failure::conflict(message).hint("give it back its data directory; the others go on without it"));
+    }
+    let ids = |members: &[Member]| members.iter().map(|member| member.id).collect::<BTreeSet<u64>>();
+    let mut known: Option<&Member> = None;
+    for member in members.iter().filter(|member| !member.cluster_id.is_empty()) {
+        // An older release doesn't say who its members are.
+        let same = member.members.is_empty() || ids(&member.members) == ids(members);
+        if !same || known.is_some_and(|known| known.cluster_id != member.cluster_id) {
+            let theirs: Vec<&str> = member.members.iter().map(|member| member.name.as_str()).collect();
+            let message = format!(
+                "`{}` belongs to cluster {} already, whose members are {}, each by the disk that it had then",
+                member.name,
+                member.cluster_id,
+                theirs.join(", ")
+            );
+            return Err(Failure::conflict(message).hint("nobody was told anything: see `millgrid cluster status`"));
+        }
+        known = Some(member);
+    }
+    Ok(known.map(|member| member.cluster_id.clone()))
+}
+
+fn remember(settings: &client::Settings, cluster_id: &str) -> Result<(), Failure> {
+    client::accept_cluster(settings, cluster_id).map_err(|error| {
+        Failure::local(format!("the cluster can't be remembered: {error}"))
+            .hint("check that your home folder is writable")
+    })
+}
+
+async fn members(settings: &client::Settings, timeout: Duration) -> Result<Vec<Member>, Failure> {
+    let mut members = Vec::new();
+    for url in &settings.endpoints {
+        members.push(one(settings, url, timeout)?.cluster().member(GetMemberRequest {}).await?);
+    }
+    Ok(members)
+}
+
+/// A client for a single coordinator, which skips the check of the known cluster: these calls are never relayed.
+fn one(settings: &client::Settings, url: &str, timeout: Duration) -> Result<client::Grid, Failure> {
+    let endpoints = vec![url.to_owned()];
+    let settings = client::Settings { endpoints, timeout, known_clusters: None, ..settings.clone() };
+    Ok(client::Grid::connect(settings)?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn member(id: u64, cluster_id: &str, members: &[u64]) -> Member {
+        let known = |id: &u64| Member { id: *id, name: format!("c{}", id % 10), ..Member::default() };
+        let members = members.iter().map(known).collect();
+        Member { cluster_id: cluster_id.to_owned(), members, ..known(&id) }
+    }
+
+    fn check(members: &[Member], expected: Result<Option<&str>, &str>) {
+        match (cluster_of(members), expected) {
+            (Ok(found), Ok(expected)) => assert_eq!(found.as_deref(), expected),
+            (Err(failure), Err(part)) => assert!(failure.to_string().contains(part), "{failure}"),
+            (found, expected) => panic!("{found:?} instead of {expected:?}"),
+        }
+    }
+
+    #[test]
+    fn a_member_of_a_grid_never_becomes_one_of_another() {
+        check(&[member(1, "", &[]), member(2, "", &[]), member(3, "", &[])], Ok(None));
+        // A bootstrap that was cut short goes on.
+        check(&[member(1, "x", &[1, 2]), member(2, "", &[])], Ok(Some("x")));
+        check(&[member(1, "x", &[]), member(2, "", &[])], Ok(Some("x")));
+        // The first member has a new disk, and the second still knows the old disk.
+        check(&[member(11, "", &[]), member(2, "x", &[1, 2, 3]), member(3, "x", &[1, 2, 3])], Err("already"));
+        check(&[member(1, "x", &[]), member(2, "y", &[])], Err("already"));
+        let lost = Member { lost_cluster_id: "x".to_owned(), ..member(1, "", &[]) };
+        check(&[lost, member(2, "", &[])], Err("empty disk"));
+        check(&[member(1, "", &[]), member(11, "", &[])], Err("two endpoints"));
+    }
+}

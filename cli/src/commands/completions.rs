@@ -1,0 +1,110 @@
+//! `millgrid completions`
+
+use std::{io::Write, time::Duration};
+
+use clap::{Arg, Command, FromArgMatches};
+use clap_complete::Shell;
+use proto::v1::ListJobsRequest;
+
+use crate::{
+    context::Context,
+    diagnosis,
+    failure::Failure,
+    globals::Globals,
+    grammar::words::Word,
+    output,
+    targets::{ENDED, UNENDED},
+    terminal,
+};
+
+/// The longest that a press of Tab waits for the grid, unless a timeout is given.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The first line of the function that clap writes for bash and for zsh.
+const FUNCTION: &str = "_millgrid() {\n";
+
+/// Arguments of completions.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid completions bash > ~/.local/share/bash-completion/completions/millgrid
+  millgrid completions zsh > ~/.zfunc/_millgrid
+  millgrid completions fish > ~/.config/fish/completions/millgrid.fish")]
+pub struct Args {
+    /// The shell that is to read it
+    shell: Shell,
+    /// For the scripts: the words before the cursor; prints the jobs that may follow them
+    #[arg(last = true, hide = true)]
+    words: Vec<String>,
+}
+
+/// Prints the script, or the job numbers that it asks for.
+pub async fn run(args: &Args, command: &mut Command) -> Result<(), Failure> {
+    command.build();
+    if !args.words.is_empty() {
+        if takes_job(command, &args.words) {
+            print_jobs(args).await?;
+        }
+        return Ok(());
+    }
+    let mut script = Vec::new();
+    clap_complete::generate(args.shell, command, "millgrid", &mut script);
+    let script = String::from_utf8_lossy(&script).into_owned();
+    let script = match args.shell {
+        Shell::Bash => script.replacen(FUNCTION, &[FUNCTION, include_str!("completions/jobs.bash")].concat(), 1),
+        Shell::Zsh => script.replacen(FUNCTION, &[FUNCTION, include_str!("completions/jobs.zsh")].concat(), 1),
+        Shell::Fish => script + include_str!("completions/jobs.fish"),
+        _ => script,
+    };
+    std::io::stdout().write_all(script.as_bytes())?;
+    Ok(())
+}
+
+/// Whether the word after these is a job: that of an argument whose value is named `JOB`.
+fn takes_job(command: &Command, words: &[String]) -> bool {
+    let (_, verb) = diagnosis::verb_of(command, words);
+    let last = words.last().map_or("", String::as_str);
+    let is_last = |option: &&Arg| {
+        option.get_long().is_some_and(|long| last == format!("--{long}"))
+            || option.get_short().is_some_and(|short| last == format!("-{short}"))
+    };
+    let argument = verb.get_opts().find(is_last).or(verb.get_positionals().next());
+    let name = argument.and_then(|argument| argument.get_value_names()?.first());
+    !words.iter().any(|word| word == "--") && name.is_some_and(|name| name.split(',').next() == Some("JOB"))
+}
+
+/// The caller's newest jobs, on the grid that the words name.
+async fn print_jobs(args: &Args) -> Result<(), Failure> {
+    let parser = <crate::Cli as clap::CommandFactory>::command().ignore_errors(true);
+    let globals = parser.try_get_matches_from(&args.words).and_then(|matches| Globals::from_arg_matches(&matches));
+    let globals = globals.map_err(|error| Failure::usage("", diagnosis::of(&error).0))?;
+    let context = Context::new(
+        Globals { quiet: true, timeout: globals.timeout.or(Some(PATIENCE)), ..globals },
+        crate::dev::DEFAULT_GRID,
+    )?;
+    let states = UNENDED.iter().chain(ENDED).copied().map(i32::from).collect();
+    for job in context.grid()?.jobs().list(ListJobsRequest { states, ..ListJobsRequest::default() }).await?.jobs {
+        let about = format!("{} {}", job.state().word().unwrap_or_default(), terminal::one_line(&job.name));
+        output::line(&match args.shell {
+            Shell::Zsh => format!("{}:{about}", job.id),
+            Shell::Fish => format!("{}\t{about}", job.id),
+            _ => job.id.to_string(),
+        })?;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn jobs_are_offered_where_a_job_is_meant() {
+        let mut command = <crate::Cli as clap::CommandFactory>::command();
+        command.build();
+        let takes = |line: &str| super::takes_job(&command, &shlex::split(&format!("millgrid {line}")).unwrap());
+        for line in ["show", "logs -f", "-o json wait 41", "job rm", "job fetch --to x", "submit --after"] {
+            assert!(takes(line), "{line}");
+        }
+        for line in ["", "job", "ls", "show -o", "job fetch --to", "submit", "submit -f", "run -- x --after"] {
+            assert!(!takes(line), "{line}");
+        }
+    }
+}

@@ -1,0 +1,258 @@
+//! `millgrid doctor`
+
+mod aws;
+mod disks;
+mod route;
+
+use std::time::{Duration, SystemTime};
+
+use proto::v1::{
+    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, ListBackupsRequest, Member, WorkerState,
+};
+use tokio::{
+    net::{TcpStream, lookup_host},
+    time::{Instant, timeout},
+};
+use tonic::{Code, transport::Uri};
+
+use crate::{
+    context::Context,
+    failure::Failure,
+    grammar::{duration, words::Word},
+    s3::Location,
+    view::{
+        finding::{Finding, Judgement},
+        times::{self, certificate_remark, moment},
+    },
+};
+
+/// The timeout of each call to one coordinator.
+const PATIENCE: Duration = Duration::from_secs(5);
+/// A larger clock skew is reported: certificates and the times of jobs depend on the clock.
+const CLOCK: Duration = Duration::from_secs(5);
+/// A higher latency to a coordinator is reported.
+const SLOW: Duration = Duration::from_millis(200);
+/// Where something changed, a backup is made every five minutes by default.
+const BACKUP: Duration = Duration::from_secs(3_600);
+
+/// What is looked at beyond the usual.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:\n  millgrid doctor")]
+pub struct Args {
+    /// Also write, read and delete a small object below this prefix
+    #[arg(long, value_name = "s3://BUCKET/PREFIX/")]
+    s3: Option<String>,
+}
+
+/// Looks at everything between this machine and a working grid, and says what to do. Ends with 1 if something is wrong.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    let prefix = args.s3.map(|text| {
+        let wrong = || Failure::usage("s3", format!("`{text}` isn't on S3")).hint("write `s3://bucket/prefix/`");
+        Location::parse(&text)?.ok_or_else(wrong)
+    });
+    let prefix = prefix.transpose()?;
+    let (findings, idle, aws) = tokio::join!(findings(context), route::idle(context), aws::findings(context, prefix));
+    let findings: Vec<Finding> = findings?.into_iter().chain(idle).chain(disks::local()).chain(aws).collect();
+    let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
+    context.output.rows(&findings)?;
+    Ok(u8::from(is_wrong))
+}
+
+/// The findings about the grid and the connection to it, without those about AWS.
+pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
+    let mut findings = Vec::new();
+    match context.config.settings() {
+        Ok(settings) => {
+            findings.push(certificate(&settings));
+            let mut answers = 0;
+            for endpoint in &settings.endpoints {
+                let finding = coordinator(&settings, endpoint).await;
+                let has_answered = finding.judgement != Judgement::Wrong;
+                findings.push(finding);
+                if has_answered {
+                    answers += 1;
+                    findings.extend(route::balancer(&settings, endpoint).await);
+                }
+            }
+            if answers > 0 {
+                findings.extend(grid(context).await?);
+            }
+        }
+        Err(failure) => findings.push(Finding::wrong("configuration", failure.to_string(), failure.hint_text())),
+    }
+    Ok(findings)
+}
+
+fn certificate(settings: &client::Settings) -> Finding {
+    let name = "your certificate";
+    let Some(validity) = client::certificate_validity(&settings.cert_pem) else {
+        return Finding::wrong(name, "it can't be read", "come in again with `millgrid login`");
+    };
+    let (now, until) = (SystemTime::now(), times::date(validity.end));
+    if validity.end <= now {
+        return Finding::wrong(name, format!("it ended on {until}"), "get another with `millgrid login`");
+    }
+    if validity.start > now {
+        let begins = times::date(validity.start);
+        return Finding::wrong(name, format!("it holds from {begins} on only"), "set this machine's clock");
+    }
+    Finding::good(name, format!("it holds until {until}"))
+}
+
+/// Whether one coordinator, or the load balancer before them, can be reached and answers this caller.
+async fn coordinator(settings: &client::Settings, endpoint: &str) -> Finding {
+    let Some(host) = host_of(endpoint) else {
+        return Finding::wrong(endpoint, "it is no URL", "write https://HOST:7070");
+    };
+    let began = Instant::now();
+    let addresses = match timeout(PATIENCE, lookup_host(host)).await {
+        Ok(Ok(found)) => found.collect::<Vec<_>>(),
+        Ok(Err(error)) => {
+            return Finding::wrong(endpoint, format!("no address: {error}"), "look at this machine's DNS");
+        }
+        Err(_) => return Finding::wrong(endpoint, "DNS doesn't answer", "look at this machine's DNS"),
+    };
+    let (looked_up, began) = (began.elapsed(), Instant::now());
+    for address in &addresses {
+        let why = match timeout(PATIENCE, TcpStream::connect(address)).await {
+            Ok(Ok(_)) => continue,
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => format!("no answer within {} s", PATIENCE.as_secs()),
+        };
+        let advice = "is it running? look at its machine, the security groups and the load balancer's targets";
+        return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
+    }
+    let connected = began.elapsed();
+    let asked = SystemTime::now();
+    match ask(settings, endpoint).await {
+        Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
+        Err(error) => Finding::wrong(endpoint, error.to_string(), error.hint()),
+    }
+}
+
+fn host_of(endpoint: &str) -> Option<(String, u16)> {
+    let url: Uri = endpoint.parse().ok()?;
+    Some((url.host()?.trim_matches(['[', ']']).to_owned(), url.port_u16().unwrap_or(443)))
+}
+
+/// The member that answers a new connection to this endpoint.
+async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, client::Error> {
+    let alone = client::Settings {
+        endpoints: vec![endpoint.to_owned()],
+        timeout: PATIENCE,
+        known_clusters: None,
+        ..settings.clone()
+    };
+    client::Grid::connect(alone)?.cluster().member(GetMemberRequest {}).await
+}
+
+fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> Finding {
+    let name = &member.name;
+    if member.cluster_id.is_empty() {
+        let advice = "a new grid is begun by `millgrid cluster bootstrap`; one that was lost is joined by itself";
+        return Finding::wrong(endpoint, format!("{name} answers, and belongs to no grid"), advice);
+    }
+    let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
+    // The coordinator read its clock between the request and now.
+    let off = theirs.map(|theirs| {
+        let (before, after) = (asked.duration_since(theirs), theirs.duration_since(SystemTime::now()));
+        before.or(after).unwrap_or_default()
+    });
+    if let Some(off) = off.filter(|off| *off > CLOCK) {
+        let detail = format!("{name} answers, and its clock and this one are {} apart", duration::short(off));
+        return Finding::doubtful(endpoint, detail, "have both machines set their clocks by NTP");
+    }
+    let ours = env!("CARGO_PKG_VERSION");
+    let detail = format!("{name} answers, release {}; {} ms away", member.version, took.as_millis());
+    if took > SLOW {
+        return Finding::doubtful(endpoint, detail, "that is far: look at DNS and the network");
+    }
+    if member.version != ours {
+        return Finding::doubtful(endpoint, format!("{detail}; this is {ours}"), "use the release of the grid");
+    }
+    Finding::good(endpoint, detail)
+}
+
+/// The findings about the grid's status, as far as this caller may read it.
+async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
+    let grid = context.grid()?;
+    let mut findings = Vec::new();
+    match grid.identities().caller(GetCallerRequest {}).await {
+        Ok(caller) if caller.roles.is_empty() => {
+            let advice = format!("ask an admin for `millgrid role grant {} submitter`", caller.name);
+            findings.push(Finding::wrong("you", format!("{} has no role, and may do nothing", caller.name), advice));
+        }
+        Ok(caller) => findings.push(Finding::good("you", format!("the grid knows you as {}", caller.name))),
+        Err(error) => findings.push(Finding::wrong("you", error.to_string(), error.hint())),
+    }
+    match grid.cluster().status(GetClusterStatusRequest {}).await {
+        Ok(status) => findings.extend(members(&status)),
+        Err(error) if error.code() == Code::PermissionDenied => {}
+        Err(error) => findings.push(Finding::wrong("coordinators", error.to_string(), error.hint())),
+    }
+    if let Ok(workers) = grid.workers().all().await {
+        findings.push(self::workers(&workers));
+    }
+    match grid.cluster().backups(ListBackupsRequest {}).await {
+        Ok(answer) => findings.push(backups(answer.backups.first())),
+        Err(error) if error.code() == Code::PermissionDenied => {}
+        Err(error) => findings.push(Finding::doubtful("backups", error.to_string(), error.hint())),
+    }
+    Ok(findings)
+}
+
+fn backups(newest: Option<&proto::v1::Backup>) -> Finding {
+    let Some(made) = newest.and_then(|backup| moment(backup.create_time)) else {
+        return Finding::doubtful("backups", "there are none", "the first is made some minutes after a grid began");
+    };
+    let age = times::between(made, jiff::Timestamp::now());
+    let detail = format!("the newest is {} old", duration::short(age));
+    let advice = "fine if nothing changed since; else see the coordinators' logs";
+    if age > BACKUP { Finding::doubtful("backups", detail, advice) } else { Finding::good("backups", detail) }
+}
+
+fn members(status: &ClusterStatus) -> Vec<Finding> {
+    let name = "coordinators";
+    let silent: Vec<&str> =
+        status.members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
+    let all = status.members.len();
+    let first = if status.leader.is_empty() {
+        let advice = "a majority of them has to run and to reach one another on their peer ports";
+        Finding::wrong(name, format!("none of {all} leads"), advice)
+    } else if silent.is_empty() {
+        Finding::good(name, format!("{} leads, and all {all} answer it", status.leader))
+    } else {
+        let advice = "start it, or another machine under its name: one more loss may stop the grid";
+        Finding::doubtful(name, format!("{} leads, and hears nothing of {}", status.leader, silent.join(", ")), advice)
+    };
+    let expiry = status.members.iter().filter_map(|member| {
+        let remark = certificate_remark(moment(member.certificate_expire_time))?;
+        Some(Finding::doubtful(&member.name, remark, "put another into its place; it is read again by itself"))
+    });
+    std::iter::once(first).chain(expiry).chain(versions(status)).chain(disks::of_coordinators(status)).collect()
+}
+
+fn versions(status: &ClusterStatus) -> Option<Finding> {
+    let known = || status.members.iter().filter(|member| member.reachable);
+    let first = &known().next()?.version;
+    if known().all(|member| member.version == *first) {
+        return Some(Finding::good("versions", format!("the coordinators run {first}")));
+    }
+    let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, member.version)).collect();
+    Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator after the other"))
+}
+
+fn workers(workers: &[proto::v1::Worker]) -> Finding {
+    let ready = workers.iter().filter(|worker| worker.state() == WorkerState::Ready).count();
+    let others = workers.iter().filter(|worker| worker.state() != WorkerState::Ready);
+    let others: Vec<String> =
+        others.map(|worker| format!("{} {}", worker.name, worker.state().word().unwrap_or_default())).take(5).collect();
+    let detail = format!("{ready} of {} are ready", workers.len());
+    if workers.is_empty() {
+        return Finding::doubtful("workers", "there are none", "fine where a pool starts them: `millgrid pool ls`");
+    }
+    match others.is_empty() {
+        true => Finding::good("workers", detail),
+        false => Finding::doubtful("workers", format!("{detail}; {}", others.join(", ")), "see `millgrid worker ls`"),
+    }
+}

@@ -1,0 +1,131 @@
+//! Checks of this machine's access to AWS: the instance metadata service, an identity, and S3.
+//!
+//! Jobs can be submitted without any of them, so only a check that was asked for can be wrong.
+
+use std::{env, error::Error, fs};
+
+use aws_config::{imds, provider_config::ProviderConfig};
+use aws_smithy_xml::decode::{Document, try_data};
+use millgrid_aws::{NotProven, caller};
+use tokio::time::timeout;
+
+use super::PATIENCE;
+use crate::{context::Context, failure::Failure, s3::Location, view::finding::Finding};
+
+const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
+const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";
+const NOT_AWS: &str = "not asked, since the S3 in use isn't AWS's";
+const NETWORK: &str = "look at the way to AWS: NAT gateway or VPC endpoints, security groups, DNS";
+
+/// One finding for each of the three. Below `prefix` an object is written, read and deleted.
+pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
+    let mut named = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"].into_iter().flat_map(env::var);
+    // The keys of another service must not be shown to AWS.
+    let is_aws = !context.config.dev && named.next().is_none_or(|url| url.contains(".amazonaws.com"));
+    let applies = |variable| is_aws || env::var_os(variable).is_some();
+    let (metadata, identity, s3) = tokio::join!(
+        timeout(PATIENCE * 3, metadata(applies(IMDS_VARIABLE))),
+        timeout(PATIENCE * 3, identity(applies(STS_VARIABLE))),
+        timeout(PATIENCE * 3, s3(context, prefix.as_ref())),
+    );
+    let silent = |name| Finding::doubtful(name, "no answer", NETWORK);
+    let s3 = s3.unwrap_or_else(|_| prefix.map_or_else(|| silent("S3"), |_| Finding::wrong("S3", "no answer", NETWORK)));
+    [metadata.unwrap_or_else(|_| silent("IMDS")), identity.unwrap_or_else(|_| silent("IAM")), s3]
+}
+
+async fn metadata(applies: bool) -> Finding {
+    let name = "IMDS";
+    if !applies {
+        return Finding::good(name, NOT_AWS);
+    }
+    if env::var("AWS_EC2_METADATA_DISABLED").is_ok_and(|value| value.eq_ignore_ascii_case("true")) {
+        return Finding::good(name, "not asked, since AWS_EC2_METADATA_DISABLED is set");
+    }
+    let config = ProviderConfig::without_region().with_http_client(millgrid_aws::network());
+    let client = imds::Client::builder().configure(&config).max_attempts(2).operation_timeout(PATIENCE).build();
+    let is_expected = env::var_os(IMDS_VARIABLE).is_some()
+        || fs::read_to_string("/sys/class/dmi/id/sys_vendor").is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
+    let instance = match client.get("/latest/meta-data/instance-id").await {
+        Ok(instance) => String::from(instance),
+        Err(_) if !is_expected => return Finding::good(name, "there is none: this machine isn't on EC2"),
+        Err(error) => {
+            let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
+            let advice = "enable it in the launch template; containers need a hop limit of 2, tasks `tasks_use_role`";
+            return Finding::doubtful(name, format!("version 2 doesn't answer: {}", cause.unwrap_or(&error)), advice);
+        }
+    };
+    match client.get("/latest/meta-data/iam/security-credentials/").await.map(String::from) {
+        Ok(role) => Finding::good(name, format!("this is {instance:.64}, with the role {:.64}", role.trim())),
+        Err(_) => Finding::doubtful(name, format!("{instance:.64} has no role"), "give it an instance profile"),
+    }
+}
+
+async fn identity(applies: bool) -> Finding {
+    let name = "IAM";
+    if !applies {
+        return Finding::good(name, NOT_AWS);
+    }
+    match ask_sts().await {
+        Ok(Ok(arn)) => Finding::good(name, format!("AWS knows this caller as {arn}")),
+        Ok(Err(code)) => {
+            let advice = "get new credentials, and look at this machine's clock";
+            Finding::doubtful(name, format!("AWS refuses the credentials: {code}"), advice)
+        }
+        Err(error) if matches!(error.downcast_ref(), Some(NotProven::Credentials { .. })) => {
+            let advice = "`cp` and `login --aws` need some: set AWS_PROFILE, or give the instance a profile";
+            Finding::doubtful(name, "there are no AWS credentials", advice)
+        }
+        Err(error) => Finding::doubtful(name, error.to_string(), NETWORK),
+    }
+}
+
+/// The caller's ARN, or the code with which STS refuses.
+async fn ask_sts() -> Result<Result<String, String>, Box<dyn Error>> {
+    let service =
+        millgrid_aws::Service::new(millgrid_aws::load(millgrid_aws::Access::default()).await, "sts", STS_VARIABLE)?;
+    let signed = service.sign(&[("content-type", caller::CONTENT_TYPE)], caller::BODY.to_owned()).await?;
+    let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
+    let answer =
+        millgrid_http::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
+    let said = element(&answer.body, "Arn").map(Ok).or_else(|| element(&answer.body, "Code").map(Err));
+    said.ok_or_else(|| format!("{} answers with status {}, and not as STS does", signed.url, answer.status).into())
+}
+
+/// The text of the first element of this name.
+fn element(xml: &[u8], name: &str) -> Option<String> {
+    let mut document = Document::try_from(xml).ok()?;
+    while document.next_start_element()?.local() != name {}
+    Some(format!("{:.300}", try_data(&mut document).ok()?))
+}
+
+async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
+    let (name, store) = ("S3", context.s3().await);
+    let Some(prefix) = prefix else {
+        return match store.greet().await {
+            Ok(()) => Finding::good(name, "it answers; `--s3 s3://BUCKET/PREFIX/` tries the rights there"),
+            Err(failure) => {
+                let advice = "`cp` needs it: look at the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
+                Finding::doubtful(name, failure.to_string(), advice)
+            }
+        };
+    };
+    let id = client::request_id();
+    let object = prefix.join(&format!("millgrid-doctor-{id}"));
+    let wrong = |failure: Failure| {
+        let advice = "look at the bucket's name and region; allow s3:PutObject and s3:GetObject there, and its KMS key";
+        Finding::wrong(name, failure.to_string(), advice)
+    };
+    if let Err(failure) = store.write(&object, id.clone().into()).await {
+        return wrong(failure);
+    }
+    match (store.read(&object).await, store.delete(&object).await) {
+        (Err(failure), _) => wrong(failure),
+        (Ok(read), _) if read != id.as_bytes() => {
+            Finding::wrong(name, format!("{object} came back changed"), "look for a proxy on the way")
+        }
+        (Ok(_), Err(failure)) => {
+            Finding::doubtful(name, format!("written and read, but {failure}"), "fine on a worker; delete it by hand")
+        }
+        (Ok(_), Ok(())) => Finding::good(name, format!("an object below {prefix} was written, read and deleted")),
+    }
+}

@@ -1,0 +1,65 @@
+//! `millgrid folders`
+
+use proto::v1::GetFoldersRequest;
+use serde::Serialize;
+use serde_json::json;
+
+use crate::{
+    context::Context,
+    failure::Failure,
+    output,
+    view::{Column, Row},
+};
+
+/// Arguments of folders.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid folders
+  millgrid folders --queue default")]
+pub struct Args {
+    /// With the folders of this queue; a task always has those of its own
+    #[arg(long, value_name = "QUEUE")]
+    queue: Option<String>,
+    /// Print AWS credentials that reach these folders, as `credential_process` in ~/.aws/config expects them
+    #[arg(long)]
+    credentials: bool,
+}
+
+/// Lists the caller's folders, or prints credentials for them.
+pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
+    let request = GetFoldersRequest { queue: args.queue.unwrap_or_default(), credentials: args.credentials };
+    let folders = context.grid()?.identities().folders(request).await?;
+    if args.credentials {
+        let given = folders.credentials.ok_or_else(|| {
+            Failure::usage("credentials", "this grid hands out no credentials")
+                .hint("use your own, or have `data_role` set in the configuration of the coordinators")
+        })?;
+        let document = json!({
+            "Version": 1,
+            "AccessKeyId": given.access_key_id,
+            "SecretAccessKey": given.secret_access_key,
+            "SessionToken": given.session_token,
+            "Expiration": given.expire_time.map(|time| time.to_string()),
+        });
+        return output::line(&document.to_string());
+    }
+    let write = folders.write.into_iter().map(|url| Folder { url, access: "write" });
+    let read = folders.read.into_iter().map(|url| Folder { url, access: "read" });
+    context.output.rows(&write.chain(read).collect::<Vec<_>>())?;
+    if !folders.limited {
+        context.note("this grid sets no limits: jobs use whatever their worker can reach");
+    }
+    Ok(())
+}
+
+#[derive(Serialize)]
+struct Folder {
+    url: String,
+    access: &'static str,
+}
+
+impl Row for Folder {
+    const TABLE: &'static [Column<Self>] =
+        &[("FOLDER", |folder| folder.url.clone()), ("ACCESS", |folder| folder.access.to_owned())];
+    const CSV: &'static str = "url access";
+}

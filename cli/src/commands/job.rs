@@ -1,0 +1,232 @@
+//! `millgrid job`
+
+mod events;
+mod fetch;
+mod report;
+mod set;
+
+use proto::v1::{
+    HoldJobRequest, ListOutputsRequest, OutputObject, ReleaseJobRequest, RemoveJobRequest, StoredManifest,
+};
+use serde::Serialize;
+
+use crate::{
+    context::{self, Context},
+    failure::Failure,
+    globals::Format,
+    grammar::selector::Selector,
+    output,
+    s3::{Location, Store},
+    submission::job_file::export,
+    targets::{ENDED, Targets, UNENDED},
+    view::{self, Column, Row},
+};
+
+/// The verbs of job.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid job hold 42
+  millgrid job release 42
+  millgrid job rm -s failed,cancelled -l team=old --yes
+  millgrid job fetch 42 --to results
+  millgrid job events 42              # what happened when
+  millgrid job report 42 --html report.html
+  millgrid job set 42 --time 2h       # from now on, for what runs too
+  millgrid job reprioritize 42 --priority 10
+  millgrid job outputs 42 -o jsonl
+  millgrid job export 42 > job.toml   # submits the same job again: millgrid submit -f job.toml")]
+pub enum Verb {
+    /// Start nothing more of a job
+    Hold(Targets),
+    /// Undo a hold
+    Release(Targets),
+    /// Remove jobs that have ended, for good; their objects on S3 stay
+    Rm(Targets),
+    /// Download the outputs of a job; those of an array into a folder for each index
+    Fetch(fetch::Args),
+    /// List what happened to a job and its tasks, oldest first
+    Events(events::Args),
+    /// Write a page about a job: time line by worker, failures, use, cost
+    Report(report::Args),
+    /// Change limits and priority of jobs, also while they run
+    Set(set::Set),
+    /// Change the priority of jobs
+    Reprioritize(set::Reprioritize),
+    /// List the objects that a job published
+    Outputs(Jobs),
+    /// Write a job file that submits the same job again
+    Export(Job),
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Jobs {
+    /// Jobs: 42, last
+    #[arg(required = true, value_name = "JOB")]
+    selectors: Vec<Selector>,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Job {
+    /// A job: 42, last
+    #[arg(value_name = "JOB")]
+    selector: Selector,
+}
+
+/// Holds, releases, changes, lists outputs, exports.
+pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
+    let grid = context.grid()?;
+    match verb {
+        Verb::Outputs(jobs) => outputs(jobs, &grid, context).await,
+        Verb::Export(job) => write_file(&job.selector, &grid).await,
+        Verb::Hold(jobs) => change(jobs, true, &grid, context).await,
+        Verb::Release(jobs) => change(jobs, false, &grid, context).await,
+        Verb::Rm(jobs) => remove(jobs, &grid, context).await,
+        Verb::Fetch(args) => fetch::run(args, &grid, context).await,
+        Verb::Events(args) => events::run(args, &grid, context).await,
+        Verb::Report(args) => report::run(args, &grid, context).await,
+        Verb::Set(args) => set::set(args, &grid, context).await,
+        Verb::Reprioritize(args) => set::reprioritize(args, &grid, context).await,
+    }
+}
+
+async fn write_file(selector: &Selector, grid: &client::Grid) -> Result<u8, Failure> {
+    whole_jobs(std::slice::from_ref(selector), "exported")?;
+    let job = context::job(grid, context::job_id(grid, selector.job).await?).await?;
+    output::line(export::write(job.id, &job.spec.unwrap_or_default())?.trim_end())?;
+    Ok(0)
+}
+
+async fn change(jobs: Targets, hold: bool, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    whole_jobs(&jobs.selectors, "held and released")?;
+    let set = async |job_id, _| {
+        let request_id = String::new();
+        let job = if hold {
+            grid.jobs().hold(HoldJobRequest { request_id, job_id }).await?
+        } else {
+            grid.jobs().release(ReleaseJobRequest { request_id, job_id }).await?
+        };
+        context.done(&format!("job {job_id} is {}", if hold { "held" } else { "released" }));
+        Ok(job)
+    };
+    jobs.choose(if hold { "hold" } else { "release" }, UNENDED, grid, context).await?.change(context, set).await
+}
+
+async fn remove(jobs: Targets, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    whole_jobs(&jobs.selectors, "removed")?;
+    let mut chosen = jobs.choose("remove", ENDED, grid, context).await?;
+    // Dependents have the higher numbers, and may have to go first.
+    chosen.jobs.sort_by_key(|(id, _)| std::cmp::Reverse(*id));
+    chosen.jobs.dedup();
+    let remove = async |job_id, _| {
+        let job = context::job(grid, job_id).await?;
+        grid.jobs().remove(RemoveJobRequest { request_id: String::new(), job_id }).await?;
+        context.done(&format!("job {job_id} was removed"));
+        Ok(job)
+    };
+    chosen.change(context, remove).await
+}
+
+fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
+    match selectors.iter().find(|selector| !selector.tasks.is_empty()) {
+        None => Ok(()),
+        Some(part) => {
+            let hint = format!("only whole jobs are {what}");
+            Err(Failure::usage("", format!("`{part}` names tasks")).hint(hint))
+        }
+    }
+}
+
+/// A published object as JSON has it.
+#[derive(Debug, Serialize)]
+struct Object {
+    job_id: u64,
+    index: u64,
+    attempt: u32,
+    path: String,
+    url: String,
+    size: u64,
+    etag: Option<String>,
+}
+
+impl Object {
+    fn new(job_id: u64, object: OutputObject) -> Self {
+        let OutputObject { index, attempt, path, url, size, etag } = object;
+        Self { job_id, index, attempt, path, url, size, etag: view::text(etag.trim_matches('"')) }
+    }
+}
+
+impl Row for Object {
+    const TABLE: &'static [Column<Self>] = &[
+        ("TASK", |object| format!("{}.{}", object.job_id, object.index)),
+        ("PATH", |object| object.path.clone()),
+        ("SIZE", |object| object.size.to_string()),
+        ("URL", |object| object.url.clone()),
+    ];
+    const WIDE: &'static [Column<Self>] =
+        &[("ATTEMPT", |object| object.attempt.to_string()), ("ETAG", |object| view::or_dash(object.etag.as_ref()))];
+    const CSV: &'static str = "job_id index attempt path url size etag";
+
+    fn id(&self) -> String {
+        self.url.clone()
+    }
+}
+
+async fn outputs(jobs: Jobs, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
+    let mut rows = Vec::new();
+    for selector in &jobs.selectors {
+        let job_id = context::job_id(grid, selector.job).await?;
+        let objects = published(job_id, selector, grid, context).await?;
+        rows.extend(objects.into_iter().map(|object| Object::new(job_id, object)));
+    }
+    if rows.is_empty() && matches!(context.output.format(), Format::Table | Format::Wide) {
+        context.note("nothing was published");
+        return Ok(0);
+    }
+    context.output.rows(&rows)?;
+    Ok(0)
+}
+
+/// The objects that the selected tasks published.
+async fn published(
+    job_id: u64,
+    selector: &Selector,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<Vec<OutputObject>, Failure> {
+    let request = ListOutputsRequest { job_id, ranges: selector.tasks.clone(), ..ListOutputsRequest::default() };
+    let (mut objects, stored) = grid.jobs().all_outputs(request).await?;
+    if !stored.is_empty() {
+        let store = context.s3().await;
+        for manifest in &stored {
+            objects.extend(read_manifest(&store, manifest).await?);
+        }
+        // The sort is stable, so the objects of one task keep their order.
+        objects.sort_by_key(|object| object.index);
+    }
+    Ok(objects)
+}
+
+/// The objects of a task that published so many that their list is on S3.
+async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<OutputObject>, Failure> {
+    let manifest = read_by_hash(store, &stored.url, &stored.hash).await?;
+    let etags = match stored.etags_url.is_empty() {
+        true => None,
+        false => Some(read_by_hash(store, &stored.etags_url, &stored.etags_hash).await?),
+    };
+    proto::outputs::objects(stored, &manifest, etags.as_deref()).map_err(|error| {
+        Failure::local(format!("{} is no manifest: {error}", stored.url))
+            .hint("`millgrid retry JOB` writes the outputs anew")
+    })
+}
+
+async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, Failure> {
+    let Some(location) = Location::parse(url)? else {
+        return Err(Failure::local(format!("`{url}` is not on S3")));
+    };
+    let content = store.read(&location).await?;
+    if blake3::hash(&content).as_bytes() != hash {
+        return Err(Failure::local(format!("{url} is damaged: its content is not what its hash says"))
+            .hint("`millgrid retry JOB` writes the outputs anew"));
+    }
+    Ok(content)
+}

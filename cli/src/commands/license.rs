@@ -1,0 +1,44 @@
+//! `millgrid license`
+
+use proto::v1::{ListLicensesRequest, SetLicenseRequest};
+
+use crate::{context::Context, failure::Failure, grammar::numbers, view::license::License};
+
+/// The verbs of license.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid license set matlab --total 10      # tasks of `submit --license matlab` use 10 at most
+  millgrid license ls
+  millgrid license set matlab --total 0       # there are none any more")]
+pub enum Verb {
+    /// List all licenses, and how many are in use
+    Ls,
+    /// Say how many of a license there are in the whole grid; what runs keeps what it has
+    Set {
+        /// Its name: letters, digits, `_`, `-` and `.`
+        #[arg(value_name = "NAME")]
+        name: String,
+        /// How many; 0 removes it
+        #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
+        total: u64,
+    },
+}
+
+/// Lists and sets licenses.
+pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    match verb {
+        Verb::Ls => {
+            let answer = grid.queues().licenses(ListLicensesRequest {}).await?;
+            let rows: Vec<License> = answer.licenses.iter().map(License::from).collect();
+            context.output.rows(&rows)?;
+        }
+        Verb::Set { name, total } => {
+            let request = SetLicenseRequest { request_id: String::new(), name: name.clone(), total };
+            let row = License::from(&grid.queues().set_license(request).await?);
+            context.done(&format!("there are {total} of the license {name}"));
+            context.output.changed(&[row])?;
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,213 @@
+//! `millgrid login`, `logout` and `whoami`
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use client::JoinToken;
+use proto::v1::{
+    GetCallerRequest,
+    issue_certificate_request::{AwsProof, OidcProof, Proof},
+};
+
+use crate::{
+    config::{self, contexts},
+    context::Context,
+    failure::Failure,
+    oidc::{self, Browser},
+    view::{
+        access::Caller,
+        times::{local, moment},
+    },
+};
+
+/// Arguments of login.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid login --token mg1.CgtodHRwczov...          # the context `grid`, used from now on
+  millgrid --context lab login --token-file token.txt
+  millgrid login --endpoint https://grid.example.com:7070 --ca ca.pem      # by your browser, where the grid has a provider
+  millgrid login --aws --endpoint https://grid.example.com:7070 --ca ca.pem")]
+pub struct Args {
+    /// A token, as `millgrid token create` printed it
+    #[arg(long, value_name = "TOKEN", env = "MILLGRID_TOKEN", hide_env = true, conflicts_with = "token_file")]
+    token: Option<String>,
+    /// A file with a token, or with the id token of a CI system; `-`: standard input
+    #[arg(long, value_name = "FILE")]
+    token_file: Option<PathBuf>,
+    /// By the AWS credentials of this machine or user; the grid is named by --endpoint and --ca, or by a context
+    #[arg(long, conflicts_with_all = ["token", "token_file"])]
+    aws: bool,
+}
+
+/// The default name of the context that `login` writes.
+const CONTEXT: &str = "grid";
+
+/// The files of a context that `login` made.
+struct Folder(PathBuf);
+
+impl Folder {
+    fn of(context: &str) -> Result<Self, Failure> {
+        let odd = context.is_empty() || context.contains(['/', '\0']) || context.starts_with('.');
+        if odd {
+            return Err(Failure::usage("context", format!("`{context}` can't be a context's name"))
+                .hint("use letters, digits, `-` and `_`"));
+        }
+        let file = config::user_file().ok_or_else(|| {
+            Failure::usage("", "there is no HOME to keep a certificate in").hint("set HOME to a folder of yours")
+        })?;
+        Ok(Self(file.with_file_name("identity").join(context)))
+    }
+
+    fn file(&self, name: &str) -> PathBuf {
+        self.0.join(name)
+    }
+}
+
+/// The inputs of a login: the grid's endpoints, the authority to trust, and a proof of identity.
+struct Way {
+    endpoints: Vec<String>,
+    ca_pem: String,
+    proof: Proof,
+}
+
+/// Exchanges a proof for a certificate, and writes it into a context.
+pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
+    let shown = Shown::read(args)?;
+    let name = context_to_write(context, &shown);
+    let folder = Folder::of(&name)?;
+    let key = client::new_key();
+    let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
+    let nobody = |endpoints: &[String], ca_pem: &str| client::Settings {
+        timeout,
+        ..client::Settings::of_nobody(endpoints.to_vec(), ca_pem.as_bytes().to_vec())
+    };
+    let way = match shown {
+        Shown::Token(token) => {
+            Way { endpoints: token.endpoints().to_vec(), ca_pem: token.ca_pem(), proof: token.proof("") }
+        }
+        shown => by_others(context, &key, &shown, nobody).await?,
+    };
+    let issued = client::obtain(nobody(&way.endpoints, &way.ca_pem), &key, Some(way.proof)).await?;
+    for (file, text) in [("ca.pem", &way.ca_pem), ("key.pem", &key), ("cert.pem", &issued.chain)] {
+        contexts::write_private(&folder.file(file), text)?;
+    }
+    let written = contexts::Written {
+        endpoints: way.endpoints,
+        ca: folder.file("ca.pem"),
+        cert: folder.file("cert.pem"),
+        key: folder.file("key.pem"),
+    };
+    let file = config::user_file()
+        .ok_or_else(|| Failure::local("there is no HOME any more").hint("set HOME to a folder of yours"))?;
+    contexts::write(&file, &name, &written, true)?;
+    let until = local(moment(issued.expire_time));
+    context.note(&format!(
+        "you are {} until {until}, renewed when used; the context `{name}` is used from now on",
+        issued.name
+    ));
+    Ok(())
+}
+
+/// A login that names no grid renews the current context, if a login made that. The default one may be another grid's.
+fn context_to_write(context: &Context, shown: &Shown) -> String {
+    let (globals, current) = (&context.globals, &context.config.context);
+    let names_grid = matches!(shown, Shown::Token(_)) || globals.endpoint.as_ref().is_some_and(|url| !url.is_empty());
+    match &globals.context {
+        Some(name) if !name.is_empty() => name.clone(),
+        _ if !names_grid && Folder::of(current).is_ok_and(|folder| folder.0.exists()) => current.clone(),
+        _ => CONTEXT.to_owned(),
+    }
+}
+
+/// The credential that the user gave.
+enum Shown {
+    Token(JoinToken),
+    /// An id token that a CI system issued for this grid.
+    IdToken(String),
+    Aws,
+    /// No credential: the user signs in at the grid's identity provider.
+    Nothing,
+}
+
+impl Shown {
+    fn read(args: Args) -> Result<Self, Failure> {
+        let text = match (args.token, args.token_file) {
+            (Some(token), _) => token,
+            (None, Some(path)) if path == Path::new("-") => std::io::read_to_string(std::io::stdin())?,
+            (None, Some(path)) => fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?,
+            (None, None) => return Ok(if args.aws { Self::Aws } else { Self::Nothing }),
+        };
+        match JoinToken::read(&text) {
+            Ok(token) => Ok(Self::Token(token)),
+            // A JWT: three parts of base64, of which the first is an object.
+            Err(_) if text.starts_with("ey") && text.matches('.').count() == 2 => {
+                Ok(Self::IdToken(text.trim().to_owned()))
+            }
+            Err(error) => {
+                Err(Failure::usage("token", error).hint("give the token as `millgrid token create` printed it"))
+            }
+        }
+    }
+}
+
+/// Prepares a login through a third party that the grid trusts. Endpoints and authority must be configured.
+async fn by_others(
+    context: &Context,
+    key: &str,
+    shown: &Shown,
+    nobody: impl Fn(&[String], &str) -> client::Settings,
+) -> Result<Way, Failure> {
+    let endpoints = context.config.endpoints.clone();
+    let ca = context.config.ca.as_ref().filter(|_| !endpoints.is_empty()).ok_or_else(|| {
+        Failure::usage("token", "nothing says which grid is meant").hint(
+            "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`",
+        )
+    })?;
+    let ca_pem = fs::read_to_string(ca).map_err(|error| Failure::file("read", ca, &error))?;
+    let door = client::door(nobody(&endpoints, &ca_pem)).await?;
+    let binding = client::binding(&door, key)?;
+    let closed =
+        |how: &str| Failure::conflict(format!("nobody comes into this grid by {how}")).hint("ask an admin for a token");
+    let proof = match shown {
+        Shown::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
+        Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
+        Shown::Aws => {
+            let signed = millgrid_aws::prove_caller(&door.aws_region, &binding).await;
+            let millgrid_aws::CallerProof { date, authorization, session_token } = signed.map_err(|not_proven| {
+                Failure::denied(not_proven.to_string())
+                    .hint("check your credentials with `aws sts get-caller-identity`")
+            })?;
+            Proof::Aws(AwsProof { date, authorization, session_token })
+        }
+        _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),
+        _ => {
+            let id_token = oidc::id_token(&door.oidc_issuer, &door.oidc_client_id, &binding, Browser::find()).await?;
+            Proof::Oidc(OidcProof { id_token })
+        }
+    };
+    Ok(Way { endpoints, ca_pem, proof })
+}
+
+/// Forgets the certificate of a context, and the context.
+pub fn logout(context: &Context) -> Result<(), Failure> {
+    let name = context.config.context.clone();
+    let folder = Folder::of(&name)?;
+    if !folder.0.exists() {
+        return Err(Failure::not_found(format!("nobody is logged in by the context `{name}`"))
+            .hint("name another with `--context`"));
+    }
+    fs::remove_dir_all(&folder.0).map_err(|error| Failure::file("remove", &folder.0, &error))?;
+    if let Some(file) = config::user_file() {
+        contexts::remove(&file, &name)?;
+    }
+    context.note(&format!("the certificate of the context `{name}` is gone, and the context with it"));
+    Ok(())
+}
+
+/// Shows who the caller is to the grid.
+pub async fn whoami(context: &Context) -> Result<(), Failure> {
+    let caller = Caller::from(&context.grid()?.identities().caller(GetCallerRequest {}).await?);
+    context.output.one(&caller, &caller.name, || caller.screen())
+}

@@ -1,0 +1,156 @@
+//! `millgrid ls`
+
+mod sums;
+mod watch;
+
+use std::time::{Duration, SystemTime};
+
+use proto::v1::{self, JobState, ListJobsRequest};
+use tokio::sync::mpsc;
+
+use crate::{
+    board,
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    grammar::{duration, pairs, words},
+    output::Part,
+    reported, view,
+};
+
+/// Rows of a table, unless more are asked for.
+const TABLE_ROWS: usize = 50;
+/// Jobs of the first page, which is short so that output begins at once, and of the others.
+const FIRST_PAGE: usize = 50;
+const PAGE: usize = 1000;
+
+/// Arguments of ls.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid ls                         # mine that have not ended
+  millgrid ls --all --since 2d        # everyone's, ended ones too
+  millgrid ls --all --cost            # what they cost, by the prices of pools
+  millgrid ls -s running,failed -q gpu -l team=ml -o json")]
+pub struct Args {
+    /// Only jobs in these states
+    #[arg(short, long, value_name = "STATE,...", value_delimiter = ',', value_parser = words::job_state)]
+    state: Vec<JobState>,
+    /// Only jobs of this queue
+    #[arg(short, long)]
+    queue: Option<String>,
+    /// Only jobs with this label; may be repeated
+    #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
+    label: Vec<(String, String)>,
+    /// Only jobs submitted since, e.g. 2d
+    #[arg(long, value_name = "TIME", value_parser = duration::parse)]
+    since: Option<Duration>,
+    /// At most so many [default: 50 in a table, all elsewhere]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
+    limit: Option<u32>,
+    /// Everyone's jobs, ended ones too
+    #[arg(long)]
+    all: bool,
+    /// With --cost: sums by `owner`, `queue` or `label:KEY` instead of jobs
+    #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]
+    by: Option<sums::By>,
+    /// Show what each costs so far, and all together: an estimate by the prices of pools
+    #[arg(long)]
+    cost: bool,
+    /// Go on until Ctrl-C: a table that stays current on a terminal, else a line for each change
+    #[arg(short, long)]
+    watch: bool,
+    /// Say nothing on stderr but errors
+    // The global `-q` gives way to the queue here.
+    #[arg(long)]
+    pub quiet: bool,
+}
+
+/// Lists jobs, newest first.
+pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
+    let since = args.since.map(|since| SystemTime::now().checked_sub(since).unwrap_or(SystemTime::UNIX_EPOCH));
+    let request = ListJobsRequest {
+        all: args.all,
+        states: args.state.iter().map(|state| i32::from(*state)).collect(),
+        queue: args.queue.unwrap_or_default(),
+        labels: args.label.into_iter().collect(),
+        created_after: since.map(Into::into),
+        ..ListJobsRequest::default()
+    };
+    if let Some(by) = &args.by {
+        return sums::run(request, by, context).await;
+    }
+    let grid = context.grid()?;
+    let table = matches!(context.output.format(), Format::Table | Format::Wide);
+    let limit = args.limit.map(|limit| limit as usize);
+    let mut output = context.output;
+    output.cost = args.cost;
+    if args.watch {
+        let limit = limit.unwrap_or(if table { TABLE_ROWS } else { usize::MAX });
+        let ended = watch::run(&grid, request, limit, output).await;
+        return ended.map_err(|failure| board::ended_by_timeout(failure, &grid));
+    }
+    if table {
+        // One extra row reveals whether more jobs exist.
+        let shown = limit.unwrap_or(TABLE_ROWS);
+        let mut jobs = grid.jobs().list_up_to(request, Some(shown + usize::from(limit.is_none()))).await?;
+        let more = jobs.len() > shown;
+        jobs.truncate(shown);
+        reported::fill(&grid, &mut jobs).await;
+        let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
+        if rows.is_empty() {
+            let all = if args.all { "" } else { "; `millgrid ls --all` shows ended ones and everyone's" };
+            context.note(&format!("no jobs{all}"));
+            return Ok(());
+        }
+        output.rows(&rows)?;
+        if args.cost {
+            let sum: f64 = rows.iter().filter_map(|job| job.cost).sum();
+            let priced = rows.iter().filter(|job| job.cost.is_some()).count();
+            let all = rows.len();
+            context.note(&match priced {
+                0 => "no prices are known: `millgrid pool set NAME --price TYPE=0.71` says what a machine costs"
+                    .to_owned(),
+                _ => format!("about {sum:.2} for the {priced} of {all} jobs that ran on machines with a price"),
+            });
+        }
+        if more {
+            context.note(&format!("the newest {shown}; `--limit N` shows more"));
+        }
+        return Ok(());
+    }
+    let mut part = Part::new(context.output);
+    let mut pages = pages(grid.clone(), request, FIRST_PAGE, limit.unwrap_or(usize::MAX));
+    while let Some(jobs) = pages.recv().await {
+        let mut jobs = jobs?;
+        reported::fill(&grid, &mut jobs).await;
+        part.add(&jobs.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
+    }
+    part.end()
+}
+
+/// Up to `limit` jobs in pages, the first of `first_page` jobs. The next page is fetched while the last is written, and
+/// memory stays flat.
+fn pages(
+    grid: client::Grid,
+    mut request: ListJobsRequest,
+    first_page: usize,
+    limit: usize,
+) -> mpsc::Receiver<Result<Vec<v1::Job>, client::Error>> {
+    let (sender, pages) = mpsc::channel(1);
+    tokio::spawn(async move {
+        let mut left = limit;
+        request.page_size = left.min(first_page) as u32;
+        loop {
+            let page = grid.jobs().list(request.clone()).await.map(|page| {
+                left = left.saturating_sub(page.jobs.len());
+                (request.page_token, request.page_size) = (page.next_page_token, left.min(PAGE) as u32);
+                page.jobs
+            });
+            let last = page.is_err() || left == 0 || request.page_token.is_empty();
+            if sender.send(page).await.is_err() || last {
+                return;
+            }
+        }
+    });
+    pages
+}

@@ -1,0 +1,186 @@
+//! `millgrid pool simulate`
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use pool_sim::{Outcome, Policy, Terms, Trace};
+use proto::v1::{self, Capacity, GetPoolRequest};
+
+use super::{Idle, chart, past};
+use crate::{
+    context::Context,
+    failure::Failure,
+    files,
+    globals::Format,
+    grammar::{duration, numbers, resources},
+    view::{forecast::Forecast, worker::cpus},
+};
+
+/// Bytes of a trace's file.
+const TRACE_BYTES: usize = 256 << 20;
+/// The default memory of a machine, large enough for any task.
+const ENOUGH_MIB: u64 = u32::MAX as u64;
+const MAX: u32 = 50;
+const CPU_MILLI: u64 = 4_000;
+const BOOT: Duration = Duration::from_secs(60);
+
+/// Arguments of pool simulate.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid pool simulate --trace jobs.csv --max 20 --cpus 4 --mem 16G --boot 90s --price 0.2
+  millgrid pool simulate --trace jobs.csv --pool cpu                   # as pool `cpu` is now
+  millgrid pool simulate --history 30d --pool cpu --max 80 --chart cpu.svg
+  millgrid pool simulate --trace log.swf --max 100 --cpus 8 --spot-loss 5%
+
+A trace is CSV with the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`, or a log in the Standard Workload
+Format. It is played three times: with the pool, with AWS's target tracking on the backlog per instance, and as if all
+machines were always there. The last has the bounds: nobody waits less, and the work alone costs as much.")]
+pub struct Args {
+    /// The jobs: a file, or `-` for stdin
+    #[arg(long, value_name = "FILE", required_unless_present = "history")]
+    trace: Option<PathBuf>,
+    /// Instead the grid's own jobs that ended and were submitted since, e.g. 30d; the newest 10,000
+    #[arg(long, value_name = "TIME", value_parser = duration::parse, conflicts_with = "trace")]
+    history: Option<Duration>,
+    /// A pool of the grid, whose settings count where nothing else is said
+    #[arg(long, value_name = "NAME")]
+    pool: Option<String>,
+    /// Machines that there are at least [default: 0]
+    #[arg(long, value_name = "N")]
+    min: Option<u32>,
+    /// Machines that there are at most [default: 50]
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    max: Option<u32>,
+    /// A machine that has had nothing to do for so long goes; `auto`: at once, but the last after 1m [default: auto]
+    #[arg(long, value_name = "TIME", value_parser = Idle::parse)]
+    idle: Option<Idle>,
+    /// How long a machine takes to start [default: 1m]
+    #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
+    boot: Option<Duration>,
+    /// Work that may be queued for each machine before another is started [default: 8m]
+    #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
+    backlog: Option<Duration>,
+    /// Cpus of each machine [default: 4, or those of the largest task]
+    #[arg(long, value_name = "N", value_parser = resources::cpu_milli)]
+    cpus: Option<u64>,
+    /// Memory of each, e.g. 16G; left out: always enough
+    #[arg(long, value_name = "SIZE", value_parser = resources::mib)]
+    mem: Option<u64>,
+    /// What a machine costs in an hour
+    #[arg(long, value_name = "PRICE", value_parser = numbers::amount)]
+    price: Option<f64>,
+    /// Machines that are taken back within an hour, of a hundred, e.g. 5%
+    #[arg(long, value_name = "PERCENT", value_parser = numbers::percent)]
+    spot_loss: Option<f64>,
+    /// Draw machines and waiting tasks into this file
+    #[arg(long, value_name = "FILE.svg")]
+    chart: Option<PathBuf>,
+}
+
+/// Simulates a trace, and shows the result.
+pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
+    let pool = match &args.pool {
+        // The options describe the pool, so the grid is not asked.
+        Some(_) if args.max.is_some() && args.cpus.is_some() => None,
+        Some(name) => Some(context.grid()?.workers().pool(GetPoolRequest { name: name.clone() }).await?),
+        None => None,
+    };
+    let trace = match (&args.trace, args.history) {
+        (Some(path), _) => read(path)?,
+        (None, Some(since)) => past::trace(&context.grid()?, since).await?,
+        (None, None) => {
+            return Err(Failure::usage("trace", "a trace is needed")
+                .hint("give `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));
+        }
+    };
+    let (terms, price) = (terms(&args, pool.as_ref(), &trace)?, args.price.or_else(|| price(pool.as_ref()?)));
+    if args.max.is_none() || args.cpus.is_none() {
+        let (max, cpus) = (terms.max, cpus(terms.machine.cpu_milli));
+        context.note(&format!("played on up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
+    }
+    let trace = std::sync::Arc::new(trace);
+    let play = |policy| {
+        let (trace, terms) = (trace.clone(), terms.clone());
+        tokio::task::spawn_blocking(move || pool_sim::play(&trace, &terms, policy))
+    };
+    let playing = [Policy::Pool, Policy::Tracking, Policy::Always].map(play);
+    let mut outcomes = Vec::new();
+    for played in playing {
+        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation broke: {error}")))?;
+        outcomes.push(outcome.map_err(|stuck| {
+            Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
+        })?);
+    }
+    if let Some(bound) = outcomes.last_mut() {
+        bound.machine_ms = trace.least_machine_ms(&terms.machine);
+    }
+    show(context, &outcomes, price)?;
+    if let Some(path) = &args.chart {
+        let svg = chart::draw(&outcomes[..2], &["pool", "target tracking"]);
+        fs::write(path, svg).map_err(|error| Failure::file("write", path, &error))?;
+        context.note(&format!("{} shows machines and waiting tasks", path.display()));
+    }
+    Ok(())
+}
+
+fn show(context: &Context, outcomes: &[Outcome], price: Option<f64>) -> Result<(), Failure> {
+    let names = ["pool", "target-tracking", "bound"];
+    let rows: Vec<Forecast> = names.iter().zip(outcomes).map(|(name, one)| Forecast::new(name, one, price)).collect();
+    context.output.rows(&rows)?;
+    let too_large = outcomes.first().map_or(0, |outcome| outcome.too_large);
+    if too_large > 0 {
+        context.note(&format!("{too_large} tasks ask for more than a machine has, and were left out"));
+    }
+    if price.is_none() && matches!(context.output.format(), Format::Table | Format::Wide) {
+        context.note("`--price` says what a machine costs in an hour");
+    }
+    Ok(())
+}
+
+fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, Failure> {
+    let of_pool = pool.and_then(|pool| pool.groups.iter().find_map(|group| group.machine)).unwrap_or_default();
+    let widest = trace.jobs().iter().map(|job| job.cpu_milli).fold(CPU_MILLI, u64::max);
+    let cpu_milli = args.cpus.or(Some(of_pool.cpu_milli).filter(|cpus| *cpus > 0)).unwrap_or(widest);
+    let memory_mib = args.mem.or(Some(of_pool.memory_mib).filter(|memory| *memory > 0)).unwrap_or(ENOUGH_MIB);
+    let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0)).unwrap_or(MAX);
+    let min = args.min.or(pool.map(|pool| pool.min)).unwrap_or_default();
+    if min > max {
+        return Err(Failure::usage("min", format!("{min} machines are more than the {max} that there are at most"))
+            .hint("lower `--min`, or raise `--max`"));
+    }
+    let span = |of: fn(&v1::Pool) -> Option<prost_types::Duration>| Duration::try_from(of(pool?)?).ok();
+    let ms = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
+    Ok(Terms {
+        min,
+        max,
+        idle_ms: args.idle.map_or(span(|pool| pool.idle.filter(|_| !pool.auto_idle)), Idle::time).map(ms),
+        boot_ms: ms(args.boot.or(span(|pool| pool.boot)).unwrap_or(BOOT)),
+        backlog_ms: args.backlog.or(span(|pool| pool.backlog)).map(ms),
+        machine: Capacity { cpu_milli, memory_mib, ..Capacity::default() },
+        spot_loss: args.spot_loss.unwrap_or_default(),
+        seed: 1,
+    })
+}
+
+/// The hourly price of the first group whose instance type has one.
+fn price(pool: &v1::Pool) -> Option<f64> {
+    let of_type = |name: &str| pool.prices.iter().find(|price| price.instance_type == name);
+    let price = pool.groups.iter().find_map(|group| of_type(&group.instance_type))?;
+    Some(price.micros_an_hour as f64 / 1e6)
+}
+
+fn read(path: &Path) -> Result<Trace, Failure> {
+    let file = (path.as_os_str() != "-").then_some(path);
+    let text = files::read_bounded(file, TRACE_BYTES).map_err(|error| Failure::file("read", path, &error))?;
+    if text.len() > TRACE_BYTES {
+        let message = format!("`{}` has more than {} MiB", path.display(), TRACE_BYTES >> 20);
+        return Err(Failure::usage("trace", message).hint("cut it, e.g. to one month"));
+    }
+    Trace::read(&text).map_err(|malformed| {
+        Failure::usage("trace", format!("`{}`: {malformed}", path.display()))
+            .hint("a trace in CSV has `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`")
+    })
+}

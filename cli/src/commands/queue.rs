@@ -1,0 +1,181 @@
+//! `millgrid queue`
+
+mod settings;
+
+use proto::v1::{
+    CreateQueueRequest, DeleteQueueRequest, GetFairShareRequest, GetQueueRequest, QueueSettings, QuotaSettings,
+    SetFairShareRequest, SetQueueRequest, SetQuotaRequest,
+};
+
+use self::settings::{Quota, Settings};
+use crate::{
+    context::Context,
+    failure::Failure,
+    grammar::numbers,
+    submission::build::proto_duration,
+    view::queue::{Deleted, FairShare, Queue},
+};
+
+/// The verbs of queue.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid queue ls
+  millgrid queue create gpu --weight 3 --max-running 100 --guarantee-cpus 16
+  millgrid queue set gpu --max-running none
+  millgrid queue quota gpu --max-cpus 64      # each owner; for one: `queue quota gpu ann --max-cpus 128`
+  millgrid queue pause gpu   millgrid queue resume gpu   millgrid queue drain gpu
+  millgrid queue fair-share --half-life 10m")]
+pub enum Verb {
+    /// List all queues
+    Ls,
+    /// Show queues
+    Show(Names),
+    /// Make a queue
+    Create(Change),
+    /// Change a queue, at once, also for the jobs in it
+    Set(Change),
+    /// Set what one owner may have in a queue at once
+    Quota {
+        /// The queue's name
+        #[arg(value_name = "QUEUE")]
+        queue: String,
+        /// A name as `whoami` shows it; without it: each owner who has no quota of their own
+        #[arg(value_name = "OWNER")]
+        owner: Option<String>,
+        #[command(flatten)]
+        quota: Quota,
+        /// There is none any more
+        #[arg(long)]
+        delete: bool,
+    },
+    /// Start nothing of queues; submits are taken
+    Pause(Names),
+    /// Undo a pause or a drain
+    Resume(Names),
+    /// Take no submits; what is queued goes on
+    Drain(Names),
+    /// Delete queues that have no jobs left
+    Delete(Names),
+    /// Show, or set, how long the use of the grid counts against a queue
+    FairShare {
+        /// Use counts half after so long; none: only what is in use now counts
+        #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
+        half_life: Option<std::time::Duration>,
+    },
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Names {
+    /// Names
+    #[arg(required = true, value_name = "NAME")]
+    names: Vec<String>,
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Change {
+    /// Its name: letters, digits, `_`, `-` and `.`
+    #[arg(value_name = "NAME")]
+    name: String,
+    #[command(flatten)]
+    settings: Settings,
+}
+
+/// Lists, shows and changes queues.
+pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    match verb {
+        Verb::Ls => {
+            let rows: Vec<Queue> = grid.queues().all().await?.iter().map(Queue::from).collect();
+            context.output.rows(&rows)?;
+        }
+        Verb::Show(Names { names }) => {
+            let mut rows = Vec::new();
+            for name in names {
+                rows.push(Queue::from(&grid.queues().get(GetQueueRequest { name }).await?));
+            }
+            context.output.named(&rows)?;
+            for queue in rows.iter().filter(|_| context.output.asked().is_none()) {
+                let owners = queue.owners();
+                if !owners.is_empty() {
+                    context.output.rows(&owners)?;
+                }
+            }
+        }
+        Verb::Quota { queue, owner, quota, delete } => {
+            let (settings, owner) = (quota.message(), owner.unwrap_or_default());
+            if delete != (settings == QuotaSettings::default()) {
+                return Err(Failure::usage("", "say what the quota is to be, or `--delete`")
+                    .hint("e.g. `--max-cpus 64`; what there is shows `millgrid queue show`"));
+            }
+            let of = if owner.is_empty() { "each owner".to_owned() } else { owner.clone() };
+            let verb = if delete { "deleted" } else { "set" };
+            let note = format!("the quota of {of} in queue {queue} was {verb}");
+            let settings = Some(settings).filter(|_| !delete);
+            let request = SetQuotaRequest { request_id: String::new(), queue, owner, settings, removed: delete };
+            context.output.changed(&[Queue::from(&grid.queues().set_quota(request).await?)])?;
+            context.done(&note);
+        }
+        Verb::Create(Change { name, settings }) => {
+            let settings = Some(settings.message());
+            let request = CreateQueueRequest { request_id: String::new(), name: name.clone(), settings };
+            context.output.changed(&[Queue::from(&grid.queues().create(request).await?)])?;
+            context.done(&format!("queue {name} was made"));
+        }
+        Verb::Set(Change { name, settings }) => {
+            let settings = settings.message();
+            if settings == QueueSettings::default() {
+                return Err(Failure::usage("", format!("nothing of queue `{name}` is to be changed"))
+                    .hint("name what, e.g. `--weight 3`; see `millgrid queue set --help`"));
+            }
+            set_all(vec![name], settings, "was changed", &grid, context).await?;
+        }
+        Verb::Pause(Names { names }) => {
+            let paused = QueueSettings { paused: Some(true), ..QueueSettings::default() };
+            set_all(names, paused, "is paused: nothing of it is started", &grid, context).await?;
+        }
+        Verb::Resume(Names { names }) => {
+            let open = QueueSettings { paused: Some(false), draining: Some(false), ..QueueSettings::default() };
+            set_all(names, open, "is open", &grid, context).await?;
+        }
+        Verb::Drain(Names { names }) => {
+            let draining = QueueSettings { draining: Some(true), ..QueueSettings::default() };
+            set_all(names, draining, "takes no further jobs", &grid, context).await?;
+        }
+        Verb::Delete(Names { names }) => {
+            for name in &names {
+                let request = DeleteQueueRequest { request_id: String::new(), name: name.clone() };
+                grid.queues().delete(request).await?;
+                context.done(&format!("queue {name} was deleted"));
+            }
+            let rows: Vec<Deleted> = names.into_iter().map(|name| Deleted { name }).collect();
+            context.output.changed(&rows)?;
+        }
+        Verb::FairShare { half_life } => {
+            let answer = match half_life.map(proto_duration) {
+                None => grid.queues().fair_share(GetFairShareRequest {}).await?,
+                half_life => {
+                    grid.queues().set_fair_share(SetFairShareRequest { request_id: String::new(), half_life }).await?
+                }
+            };
+            let view = FairShare::from(&answer);
+            context.output.one(&view, &view.half_life.to_string(), || view.screen())?;
+        }
+    }
+    Ok(())
+}
+
+async fn set_all(
+    names: Vec<String>,
+    settings: QueueSettings,
+    note: &str,
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<(), Failure> {
+    let mut rows = Vec::new();
+    for name in &names {
+        let request = SetQueueRequest { request_id: String::new(), name: name.clone(), settings: Some(settings) };
+        rows.push(Queue::from(&grid.queues().set(request).await?));
+    }
+    names.iter().for_each(|name| context.done(&format!("queue {name} {note}")));
+    context.output.changed(&rows)
+}

@@ -1,0 +1,114 @@
+//! `millgrid run`
+
+use super::submit;
+use crate::{
+    context::Context,
+    failure::Failure,
+    input,
+    submission::{
+        build::{self, Built, Words},
+        image,
+        options::Options,
+        send,
+    },
+};
+
+/// Arguments of run.
+#[derive(Debug, Clone, clap::Args)]
+#[command(
+    next_help_heading = "Job",
+    override_usage = "millgrid run [OPTIONS] -- COMMAND...\n       millgrid run [OPTIONS] SCRIPT|- [ARGUMENTS]...",
+    before_help = "Examples:
+  millgrid run -- make
+  millgrid run --cpus 4 --mem 8G -- ./solve
+  millgrid run -- sort < names.txt
+  millgrid run --array 0-9 -- echo {index}"
+)]
+pub struct Args {
+    #[command(flatten)]
+    options: Options,
+    /// Name of this request: the same again is the same job
+    #[arg(long, value_name = "ID")]
+    request_id: Option<String>,
+    /// A script that travels along (- is stdin), and its arguments
+    #[arg(value_name = "SCRIPT")]
+    script: Vec<String>,
+    /// The command to run on a worker
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// Submits, mirrors what the tasks write, and exits as they do.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
+    let words = Words { script: args.script, command: args.command };
+    let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
+    send::choose_partition(&mut built, context).await?;
+    built.notes.iter().for_each(|note| context.note(note));
+    let spec = &mut built.spec;
+    // Staged files are in the attempt's own directory, so a task that has any starts there.
+    let staged =
+        !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
+    if context.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
+        spec.chdir = current_directory()?;
+    }
+    mirror(built, args.request_id, !reads_stdin, context).await
+}
+
+/// Submits a job, mirrors it, and exits as it does. With `takes_input` it reads what this process is given to read.
+pub async fn mirror(
+    mut built: Built,
+    request_id: Option<String>,
+    takes_input: bool,
+    context: &Context,
+) -> Result<u8, Failure> {
+    // Arrays get no standard input: each task would need all of it.
+    let takes_input = takes_input && built.spec.array.is_none() && input::is_pipe_or_file();
+    if takes_input && built.spec.reuse {
+        context.note("standard input is not passed on with `--reuse`; give the task a file with `--in`");
+    }
+    let takes_input = takes_input && !built.spec.reuse;
+    built.spec.takes_input = takes_input;
+    let grid = context.patient_grid()?;
+    let has_image = built.spec.image.is_some();
+    let job = send::send(built, request_id, &grid).await?;
+    if has_image {
+        image::note_unable_workers(job.id, &grid, context).await;
+    }
+    let _input = takes_input.then(|| Sending(tokio::spawn(input::send(grid.clone(), job.id, context.globals.quiet))));
+    if context.globals.verbose > 0 {
+        context.note(&format!("job {}", job.id));
+    }
+    if job.held {
+        context.note(&format!("job {0} is held; let it go with `millgrid job release {0}`", job.id));
+    }
+    let ended = submit::follow_to_end(&job, &grid, context).await.map_err(|failure| match failure {
+        // Any other failure is the job's own end, or tells that the grid is gone.
+        Failure::Interrupted { .. } | Failure::Said(_) if takes_input => failure.hint(format!(
+            "job {} loses its standard input, and is cancelled when its task has waited a minute for the rest; it would go \
+             on with `< /dev/null`",
+            job.id
+        )),
+        other => other,
+    })?;
+    submit::finish(&ended, context)
+}
+
+/// The background task that forwards standard input; aborted on drop.
+struct Sending(tokio::task::JoinHandle<()>);
+
+impl Drop for Sending {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
+
+/// Tasks of a grid on this machine see the caller's files.
+fn current_directory() -> Result<String, Failure> {
+    let here = std::env::current_dir().map_err(|error| {
+        Failure::local(format!("there is no current directory: {error}")).hint("change to a folder that exists")
+    })?;
+    here.into_os_string().into_string().map_err(|path| {
+        Failure::local(format!("the path {path:?} is not UTF-8")).hint("name another directory with `--chdir`")
+    })
+}

@@ -1,0 +1,52 @@
+//! `millgrid secret`
+
+use proto::v1::{ListSecretsRequest, SecretGrant, SetSecretRequest};
+
+use crate::{context::Context, failure::Failure, view::access::Secret};
+
+/// The verbs of secret.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:
+  millgrid secret grant ssm:/lab/db ann               # then: submit --secret DB=ssm:/lab/db
+  millgrid secret grant file:license-key --queue gpu
+  millgrid secret revoke ssm:/lab/db ann
+  millgrid secret ls")]
+pub enum Verb {
+    /// List who may have which secret
+    Ls,
+    /// Let jobs have a secret
+    Grant(Named),
+    /// Take that back; tasks that start from then on don't get it
+    Revoke(Named),
+}
+
+#[derive(Debug, Clone, clap::Args)]
+pub struct Named {
+    /// Where its value is: ssm:/PATH (AWS Systems Manager), or file:NAME in the `secrets_dir` of workers
+    source: String,
+    /// Whose jobs: a name as `whoami` shows it; without it, all in the queue
+    #[arg(required_unless_present = "queue")]
+    owner: Option<String>,
+    /// In this queue alone; in all by default
+    #[arg(long, value_name = "QUEUE")]
+    queue: Option<String>,
+}
+
+/// Lists, grants and takes back secrets.
+pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
+    let grid = context.grid()?;
+    let (named, revoked) = match verb {
+        Verb::Ls => {
+            let answer = grid.identities().secrets(ListSecretsRequest {}).await?;
+            return context.output.rows(&answer.secrets.iter().map(Secret::from).collect::<Vec<_>>());
+        }
+        Verb::Grant(named) => (named, false),
+        Verb::Revoke(named) => (named, true),
+    };
+    let Named { source, owner, queue } = named;
+    let grant = Some(SecretGrant { source, owner: owner.unwrap_or_default(), queue: queue.unwrap_or_default() });
+    let set = grid.identities().set_secret(SetSecretRequest { grant, revoked, ..SetSecretRequest::default() }).await?;
+    let verb = if revoked { "no longer have" } else { "have" };
+    context.note(&format!("{} may {verb} {}", Secret::from(&set).whose(), set.source));
+    Ok(())
+}

@@ -1,0 +1,191 @@
+//! `millgrid submit`
+
+mod flow;
+mod plan;
+
+use clap::builder::FalseyValueParser;
+use proto::v1::Job;
+
+use super::wait;
+use crate::{
+    context::{self, Context},
+    failure::Failure,
+    follow::{self, Selection},
+    globals::Format,
+    nested,
+    outcome::Outcome,
+    output,
+    progress::Progress,
+    submission::{
+        build::{self, Words},
+        image, job_file,
+        options::Options,
+        send, stdin,
+    },
+    terminal::tell,
+    view,
+};
+
+const STDIN: &str = "the job doesn't get what is on your stdin: give it a file with `--in`, or use `millgrid run`";
+
+/// Arguments of submit.
+#[derive(Debug, Clone, clap::Args)]
+#[command(
+    next_help_heading = "Job",
+    override_usage = "millgrid submit [OPTIONS] -- COMMAND...\n       millgrid submit [OPTIONS] SCRIPT|- [ARGUMENTS]...\n       millgrid submit [OPTIONS] -f JOB.toml [--set NAME=VALUE]...",
+    before_help = "Examples:
+  millgrid submit -- python train.py --lr 0.1
+  millgrid submit --cpus 4 --mem 8G --time 1h --retries 3 script.sh
+  millgrid submit --array 0-999%50 -- ./sim --seed {index}
+  millgrid submit --each-line urls.txt -- ./get {line}
+  millgrid submit --each-csv params.csv -- ./fit --lr {lr} --depth {depth}
+  millgrid submit --sweep lr=0.1,0.01 --sweep seed=0..9 -- ./fit {lr} {seed}
+  millgrid submit -f job.toml --set lr=0.3
+  millgrid submit --in s3://b/in/{index}.fq:reads.fq --out 'res/*.bam=s3://b/out/{job}/{index}/' -- ./align reads.fq
+  millgrid submit --after 41,42 -- ./merge
+  millgrid submit --retries 3 --retry-on exit_code=75,signal --mem 8G --mem-growth 1.5..32G -- ./fit
+  millgrid submit --constraint architecture=x86_64 --prefer lifecycle=spot --license matlab -- ./solve"
+)]
+pub struct Args {
+    #[command(flatten)]
+    given: job_file::Given,
+    #[command(flatten)]
+    options: Options,
+    /// Name of this request: the same again is the same job
+    #[arg(long, value_name = "ID")]
+    request_id: Option<String>,
+    /// Submit nothing: check, and say what fits where
+    #[arg(long)]
+    plan: bool,
+    /// Wait for the end, and exit as the job does
+    #[arg(long, env = "MILLGRID_SUBMIT_WAIT", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    wait: bool,
+    /// Wait, and show what the tasks write
+    #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    follow: bool,
+    /// A script that travels along (- is stdin), and its arguments
+    #[arg(value_name = "SCRIPT")]
+    script: Vec<String>,
+    /// The command to run on a worker
+    #[arg(last = true, value_name = "COMMAND")]
+    command: Vec<String>,
+}
+
+/// Submits, and waits if asked to.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    if let Some(file) = args.given.file.clone() {
+        return flow::run(&file, args, context).await;
+    }
+    if !args.given.set.is_empty() {
+        return Err(Failure::usage("set", "it is for the variables of a job file").hint("name one, `-f job.toml`"));
+    }
+    let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
+    let words = Words { script: args.script, command: args.command };
+    let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
+    send::choose_partition(&mut built, context).await?;
+    built.notes.iter().for_each(|note| context.note(note));
+    let grid = context.grid()?;
+    if args.plan {
+        return plan::show(vec![built], &[], &[0], &grid, context).await;
+    }
+    let has_image = built.spec.image.is_some();
+    let job = send::send(built, args.request_id, &grid).await?;
+    if has_image {
+        image::note_unable_workers(job.id, &grid, context).await;
+    }
+    if job.duplicate {
+        context.note(&format!("this request was accepted before, as job {}", job.id));
+    }
+    // Checked last, so that the writer of a pipe has had time to write.
+    if !reads_stdin && stdin::is_given() {
+        context.note(STDIN);
+    }
+    settle(&job, args.wait, args.follow, context, &grid).await
+}
+
+/// Says what was submitted, and waits for its end if asked to.
+async fn settle(job: &Job, waits: bool, follows: bool, context: &Context, grid: &client::Grid) -> Result<u8, Failure> {
+    if !waits && !follows {
+        announce(job, context)?;
+        return Ok(0);
+    }
+    match context.output.asked() {
+        Some(Format::Json | Format::Jsonl | Format::Csv) => {}
+        _ if follows => context.note(&format!("job {}", job.id)),
+        _ => announce(job, context)?,
+    }
+    let ended = if follows {
+        follow_to_end(job, grid, context).await?
+    } else {
+        let mut progress = Progress::new(!context.globals.quiet);
+        tokio::select! {
+            ended = interruptible(job, grid, context, wait::for_job(grid, job.id, |job| progress.see(job))) => ended?,
+            never = crate::reported::tell(grid, std::slice::from_ref(&job.id), context) => match never {},
+        }
+    };
+    finish(&ended, context)
+}
+
+/// The job's number alone where programs read; for people what to do next.
+fn announce(job: &Job, context: &Context) -> Result<(), Failure> {
+    let out = context.output;
+    let human = out.asked().is_none_or(|format| format == Format::Table) && out.on_terminal();
+    match out.asked() {
+        _ if human => {
+            let tasks = view::counted(job.task_count, "task");
+            output::line(&format!("job {} ({tasks}, queue {})", job.id, job.queue))?;
+            context.note(&format!("next: millgrid logs -f {0}   millgrid explain {0}   millgrid wait {0}", job.id));
+            Ok(())
+        }
+        None | Some(Format::Id) => output::line(&job.id.to_string()),
+        Some(_) => out.row(&view::job::Job::from(job), || view::review::Review::default().screen(job, out.width())),
+    }
+}
+
+/// Shows an ended job to programs that asked for it, says to people why it failed, and exits as it does.
+pub fn finish(job: &Job, context: &Context) -> Result<u8, Failure> {
+    let outcome = Outcome::of_job(job);
+    match context.output.asked() {
+        Some(Format::Json | Format::Jsonl | Format::Csv) => {
+            context.output.row(&view::job::Job::from(job), String::new)?;
+        }
+        _ => {
+            wait::note_reuse(job, context);
+            if let Some(why) = wait::why(job) {
+                tell!("error: {}", crate::terminal::one_line(&why));
+                tell!("hint: `millgrid explain {}` says more", job.id);
+            }
+        }
+    }
+    Ok(outcome.exit_code())
+}
+
+/// Prints a job's output while it runs, and returns the job as it has ended.
+pub async fn follow_to_end(job: &Job, grid: &client::Grid, context: &Context) -> Result<Job, Failure> {
+    let selection = Selection {
+        // With a format asked for, stdout is for the job's own record.
+        all_to_stderr: context.output.asked().is_some(),
+        quiet: context.globals.quiet,
+        ..Selection::default()
+    };
+    interruptible(job, grid, context, async {
+        let ended = follow::job(grid, job, &selection).await?;
+        context::job(grid, ended.id).await
+    })
+    .await
+}
+
+/// Waits for the end; Ctrl-C ends the waiting alone.
+pub async fn interruptible<T>(
+    job: &Job,
+    grid: &client::Grid,
+    context: &Context,
+    waiting: impl Future<Output = Result<T, Failure>>,
+) -> Result<T, Failure> {
+    let jobs = [job.id];
+    tokio::select! {
+        ended = waiting => ended.map_err(|failure| wait::still_going(failure, &[job.id])),
+        () = wait::interrupt() => Err(wait::interrupted(&[job.id])),
+        never = nested::tell(grid, &jobs, context) => match never {},
+    }
+}

@@ -1,0 +1,67 @@
+//! `submit -f job.toml`: the jobs of a file, all or none.
+
+use std::path::Path;
+
+use proto::v1::Job;
+
+use super::{Args, announce, plan, settle};
+use crate::{
+    commands::wait,
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    submission::{
+        job_file::{self, Flow},
+        send,
+    },
+    view,
+};
+
+/// Submits what the file says, and waits if asked to.
+pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failure> {
+    if let Some(word) = args.script.first().or(args.command.first()) {
+        return Err(Failure::usage("file", format!("the job file says what is run, and so does `{word}`"))
+            .hint("give one of the two"));
+    }
+    let flow = job_file::read(file, &args.given.set, &args.options, context.config.queue.as_deref())?;
+    let Flow { mut jobs, edges, positions, request_id } = flow;
+    for built in &mut jobs {
+        send::choose_partition(built, context).await?;
+    }
+    positions.iter().flat_map(|position| &jobs[*position].notes).for_each(|note| context.note(note));
+    let several = jobs.len() > 1;
+    if several && args.follow {
+        return Err(Failure::usage("follow", format!("{} has {} jobs", file.display(), jobs.len()))
+            .hint("wait for them with `--wait`, and follow one with `millgrid logs -f`"));
+    }
+    if args.wait && jobs.len() > wait::MAX_JOBS {
+        return Err(Failure::usage("wait", format!("{} jobs, {} at most at once", jobs.len(), wait::MAX_JOBS))
+            .hint("submit without `--wait`, and `millgrid wait` for the last jobs of the flow"));
+    }
+    let grid = context.grid()?;
+    if args.plan {
+        return plan::show(jobs, &edges, &positions, &grid, context).await;
+    }
+    let submitted = send::send_all(jobs, edges, args.request_id.or(request_id), &grid).await?;
+    let in_file_order = positions.iter().map(|position| submitted.get(*position).cloned());
+    let submitted: Vec<Job> = in_file_order.collect::<Option<_>>().ok_or_else(|| Failure::local("jobs are missing"))?;
+    if submitted.iter().any(|job| job.duplicate) {
+        let ids: Vec<String> = submitted.iter().map(|job| job.id.to_string()).collect();
+        context.note(&format!("this request was accepted before, as job {}", ids.join(", ")));
+    }
+    if let [job] = submitted.as_slice() {
+        return settle(job, args.wait, args.follow, context, &grid).await;
+    }
+    let for_programs = matches!(context.output.asked(), Some(Format::Json | Format::Jsonl | Format::Csv));
+    match context.output.asked() {
+        Some(_) if for_programs && args.wait => {}
+        Some(Format::Json | Format::Csv | Format::Table | Format::Wide) => {
+            context.output.rows(&submitted.iter().map(view::job::Job::from).collect::<Vec<_>>())?;
+        }
+        _ => submitted.iter().try_for_each(|job| announce(job, context))?,
+    }
+    if !args.wait {
+        return Ok(0);
+    }
+    wait::run(wait::Args::for_all(submitted.iter().map(|job| job.id)), context).await
+}

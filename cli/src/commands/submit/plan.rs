@@ -1,0 +1,56 @@
+//! `--plan`: what would become of jobs. Nothing is stored or submitted.
+
+use proto::v1::{PlanJobsRequest, submit_jobs_request::Edge};
+
+use crate::{
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    output,
+    submission::{build::Built, preview, send},
+    terminal,
+    view::plan::Plan,
+};
+
+/// Shows the plans of jobs in the order of `positions`.
+pub async fn show(
+    mut jobs: Vec<Built>,
+    edges: &[Edge],
+    positions: &[usize],
+    grid: &client::Grid,
+    context: &Context,
+) -> Result<u8, Failure> {
+    send::complete(&mut jobs, grid).await?;
+    let specs = jobs.iter().map(|built| built.spec.clone()).collect();
+    let answer = grid.jobs().plan(PlanJobsRequest { specs }).await?;
+    if answer.plans.len() != jobs.len() {
+        return Err(Failure::local("the grid sent plans of other jobs"));
+    }
+    let several = jobs.len() > 1;
+    let mut plans = Vec::with_capacity(jobs.len());
+    for position in positions {
+        let (built, plan) = (&jobs[*position], &answer.plans[*position]);
+        let spec = &built.spec;
+        if !plan.infeasible.is_empty() {
+            let name = if several { format!("{}: ", spec.name) } else { String::new() };
+            return Err(Failure::infeasible(format!("{name}{}", plan.infeasible)));
+        }
+        let waits = !spec.after.is_empty() || edges.iter().any(|edge| edge.to as usize == *position);
+        let first = preview::first_tasks(spec, &built.first_rows);
+        plans.push(Plan::new(plan, spec, waits, first));
+    }
+    match plans.as_slice() {
+        [plan] => context.output.one(plan, "", || plan.screen(false))?,
+        plans => match context.output.format() {
+            Format::Table | Format::Wide => {
+                let screens: Vec<String> = plans.iter().map(|plan| plan.screen(true)).collect();
+                let text = screens.join("\n") + "\nnothing was submitted";
+                let lines: Vec<_> = text.lines().map(terminal::one_line).collect();
+                output::line(&lines.join("\n"))?;
+            }
+            Format::Jsonl => plans.iter().try_for_each(|plan| context.output.one(plan, "", String::new))?,
+            _ => context.output.one(&plans, "", String::new)?,
+        },
+    }
+    Ok(0)
+}

@@ -1,0 +1,208 @@
+//! `millgrid task exec`: a command or a shell beside a running task.
+
+use std::{
+    convert::Infallible,
+    ffi::OsString,
+    io::{self, IsTerminal, Read, Write},
+    os::unix::ffi::OsStringExt,
+    time::Duration,
+};
+
+use bytes::{Buf, Bytes};
+use proto::{
+    limits::EXEC_PIECE_BYTES,
+    v1::{
+        ExecClose, ExecExit, ExecRead, ExecStart, ExecTaskRequest, ExecTaskResponse, ExecWrite, TerminalSize,
+        exec_task_request::Step,
+    },
+};
+use ratatui::crossterm::terminal::{disable_raw_mode, enable_raw_mode};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    task::spawn_blocking,
+    time::{Instant, sleep},
+};
+
+use crate::{
+    context::{self, Context},
+    failure::Failure,
+    grammar::selector::Selector,
+    signals::Signals,
+    terminal::{self, Sink},
+};
+
+/// The keep-alive interval; a worker kills a command after a minute without one.
+const KEEP_ALIVE: Duration = Duration::from_secs(15);
+/// The timeout of the closing call.
+const CLOSING: Duration = Duration::from_secs(3);
+/// The default command: a shell.
+const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash; exec sh"];
+
+/// The verbs of task.
+#[derive(Debug, Clone, clap::Subcommand)]
+#[command(before_help = "Examples:\n  millgrid task exec 42.7 -- bash")]
+pub enum Verb {
+    /// Run a command with a running task's user, sandbox, limits, environment and directory; exit as it does
+    Exec(Exec),
+}
+
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid task exec 42.7 -- bash      # a shell; it ends with the task at the latest
+  millgrid task exec 42.7 -- ls -l     # what the task has written so far")]
+pub struct Exec {
+    /// One task: 42.7, or 42 if the job has no other
+    task: Selector,
+    /// Give the command a terminal [default: if standard input and output are terminals]
+    #[arg(short, long)]
+    tty: bool,
+    /// Give the command pipes, not a terminal
+    #[arg(short = 'T', long, conflicts_with = "tty")]
+    no_tty: bool,
+    /// Program and arguments [default: bash, or sh]
+    #[arg(last = true)]
+    command: Vec<OsString>,
+}
+
+/// Runs the command; its exit code.
+pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failure> {
+    let index = args.task.single();
+    if index.is_none() && !args.task.tasks.is_empty() {
+        return Err(Failure::usage("", format!("`{}` names several tasks", args.task)).hint("name one, e.g. `42.7`"));
+    }
+    let grid = context.grid()?;
+    let job_id = context::job_id(&grid, args.task.job).await?;
+    let request = ExecTaskRequest { job_id, index, attempt: 0, exec_id: client::request_id(), step: None };
+    let has_terminal = args.tty || (!args.no_tty && io::stdin().is_terminal() && io::stdout().is_terminal());
+    let mut remote = Remote { grid, request, has_terminal };
+    let command = if args.command.is_empty() { SHELL.map(OsString::from).into() } else { args.command };
+    let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGTERM]).map_err(local)?;
+    let ended = tokio::select! {
+        biased;
+        signal = signals.any() => Ok(ExecExit { code: 128 + signal as u32, detail: String::new() }),
+        ended = remote.run(command) => ended,
+    };
+    if !matches!(&ended, Err(Failure::Grid(error)) if error.code() == tonic::Code::PermissionDenied) {
+        remote.grid = remote.grid.until(Instant::now() + CLOSING);
+        // If this fails, the worker kills the command after its caller's silence.
+        let _ = remote.step(Some(Step::Close(ExecClose {}))).await;
+    }
+    let ExecExit { code, detail } = ended?;
+    if !detail.is_empty() {
+        context.note(&detail);
+    }
+    Ok(u8::try_from(code).unwrap_or(u8::MAX))
+}
+
+/// The command on its worker.
+struct Remote {
+    grid: client::Grid,
+    /// The request fields that all steps share.
+    request: ExecTaskRequest,
+    has_terminal: bool,
+}
+
+impl Remote {
+    async fn run(&mut self, command: Vec<OsString>) -> Result<ExecExit, Failure> {
+        let start = ExecStart {
+            command: command.into_iter().map(|word| word.into_vec().into()).collect(),
+            terminal: self.has_terminal.then(size),
+            term: std::env::var("TERM").ok().filter(|_| self.has_terminal).unwrap_or_default(),
+        };
+        self.request.attempt = self.step(Some(Step::Start(start))).await?.attempt;
+        let _raw = (self.has_terminal && io::stdin().is_terminal()).then(RawMode::enter).transpose().map_err(local)?;
+        tokio::select! {
+            ended = self.copy_output() => ended,
+            Err(failure) = self.copy_input() => Err(failure),
+            Err(failure) = self.keep_alive() => Err(failure),
+        }
+    }
+
+    async fn step(&self, step: Option<Step>) -> Result<ExecTaskResponse, Failure> {
+        loop {
+            let answer = self.grid.jobs().exec(ExecTaskRequest { step: step.clone(), ..self.request.clone() }).await?;
+            if !answer.pending {
+                return Ok(answer);
+            }
+        }
+    }
+
+    async fn copy_output(&self) -> Result<ExecExit, Failure> {
+        let (mut number, mut rests, has_terminal) = (0, [Vec::new(), Vec::new()], self.has_terminal);
+        loop {
+            number += 1;
+            let ExecTaskResponse { stdout, stderr, exit, .. } =
+                self.step(Some(Step::Read(ExecRead { number }))).await?;
+            // A pager may block the write for long, while input and signs of life go on.
+            let written = spawn_blocking(move || {
+                if has_terminal {
+                    io::stdout().write_all(&stdout).and_then(|()| io::stdout().flush())?;
+                } else {
+                    Sink::Stdout.write(&stdout, &mut rests[0])?;
+                }
+                Sink::Stderr.write(&stderr, &mut rests[1]).map(|()| rests)
+            });
+            rests = written.await.map_err(io::Error::from).flatten().map_err(local)?;
+            if let Some(exit) = exit {
+                return Ok(exit);
+            }
+        }
+    }
+
+    async fn copy_input(&self) -> Result<(), Failure> {
+        let mut rest = Bytes::new();
+        for number in 1.. {
+            if rest.is_empty() {
+                let read = spawn_blocking(|| {
+                    let mut piece = vec![0; EXEC_PIECE_BYTES];
+                    io::stdin().read(&mut piece).map(|length| Bytes::from(piece).slice(..length))
+                });
+                rest = read.await.map_err(io::Error::from).flatten().map_err(local)?;
+            }
+            match self.step(Some(Step::Write(ExecWrite { number, data: rest.clone() }))).await?.written {
+                0 => break,
+                written => rest.advance(rest.len().min(written as usize)),
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends signs of life, which carry the size of the window.
+    async fn keep_alive(&self) -> Result<Infallible, Failure> {
+        let mut resized = signal(SignalKind::window_change()).map_err(local)?;
+        loop {
+            self.step(self.has_terminal.then(|| Step::Resize(size()))).await?;
+            tokio::select! {
+                _ = resized.recv() => {}
+                () = sleep(KEEP_ALIVE) => {}
+            }
+        }
+    }
+}
+
+/// A guard of the terminal's raw mode, in which every key goes to the command, Ctrl-C too.
+struct RawMode;
+
+impl RawMode {
+    fn enter() -> io::Result<Self> {
+        enable_raw_mode().map(|()| Self)
+    }
+}
+
+impl Drop for RawMode {
+    fn drop(&mut self) {
+        let _ = disable_raw_mode();
+    }
+}
+
+fn size() -> TerminalSize {
+    let (rows, columns) = terminal::size().map_or((24, 80), |size| (size.lines as u32, size.columns as u32));
+    TerminalSize { rows, columns }
+}
+
+fn local(error: io::Error) -> Failure {
+    match error.kind() {
+        io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
+        _ => Failure::local(format!("can't pass input and output on: {error}")),
+    }
+}

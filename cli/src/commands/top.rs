@@ -1,0 +1,159 @@
+//! `millgrid top`: feeds keep a model current, keys move through it, and it is drawn when it has changed.
+//!
+//! No key waits for the grid, so the screen answers during an outage too.
+
+mod draw;
+mod feeds;
+mod log;
+mod model;
+#[cfg(test)]
+mod tests;
+
+use std::{
+    cell::RefCell,
+    io::{self, IsTerminal},
+    mem::{ManuallyDrop, take},
+    time::Duration,
+};
+
+use ratatui::{
+    DefaultTerminal,
+    crossterm::event::{self, Event, KeyCode, KeyModifiers},
+};
+use tokio::{
+    sync::mpsc,
+    time::{MissedTickBehavior, interval},
+};
+
+use self::model::{Model, Tab};
+use crate::{
+    board::{self, Board},
+    colour,
+    context::Context,
+    failure::Failure,
+    globals::Format,
+    output,
+    signals::Signals,
+    terminal,
+};
+
+/// Changes are drawn at most so often; keys at once.
+const FRAME: Duration = Duration::from_millis(250);
+
+/// Arguments of top.
+#[derive(Debug, Clone, clap::Args)]
+#[command(before_help = "Examples:
+  millgrid top                        # 1 to 4: jobs, queues, workers, pools; Enter: tasks, then a log; q ends
+  millgrid top --once                 # the four tables as text")]
+pub struct Args {
+    /// Print the tables once; the default off a terminal
+    #[arg(long)]
+    once: bool,
+}
+
+/// Shows the grid until the user leaves.
+pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
+    if !matches!(context.globals.output, None | Some(Format::Table | Format::Wide)) {
+        return Err(Failure::usage("output", "`top` shows tables alone")
+            .hint("for programs there is `millgrid ls --watch -o jsonl`"));
+    }
+    let grid = context.grid()?;
+    let model = RefCell::new(Model::default());
+    // A grid that is missing at the start is an error; later it is waited for.
+    feeds::read_grid(&grid, &model).await?;
+    if args.once || terminal::size().is_none() || !io::stdin().is_terminal() {
+        return once(&grid, model.into_inner(), context).await;
+    }
+    let mut signals = Signals::new(&[libc::SIGHUP, libc::SIGINT, libc::SIGQUIT, libc::SIGTERM])?;
+    let mut screen = Screen::enter()?;
+    tokio::select! {
+        ended = interact(&mut screen.0, &grid, &model) => ended.map_err(|failure| board::ended_by_timeout(failure, &grid)),
+        signal = signals.any() => Ok(128 + signal as u8),
+    }
+}
+
+async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8, Failure> {
+    let (mut board, filter) = (Board::default(), feeds::filter(false));
+    board.apply(grid.jobs().list_up_to(filter.clone(), Some(feeds::JOBS + 1)).await?, &filter, feeds::JOBS);
+    output::line(&model.summary)?;
+    for tab in Tab::ALL {
+        let table = model.table_of(tab, &board).text(context.output.width(), colour::on_stdout());
+        output::line(&format!("\n{}\n{table}", model.title_of(tab, &board)))?;
+    }
+    Ok(0)
+}
+
+async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &RefCell<Model>) -> Result<u8, Failure> {
+    let (board, mut events, mut frames) = (RefCell::default(), events(), interval(FRAME));
+    frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    let mut tables = Box::pin(feeds::grid(grid, model));
+    let mut jobs = Box::pin(feeds::jobs(grid, false, &board));
+    let mut opened = Box::pin(feeds::opened(grid, None, model));
+    loop {
+        tokio::select! {
+            biased;
+            event = events.recv() => match event {
+                None => return Err(Failure::local("the terminal can't be read any more").hint("`millgrid top --once` needs no terminal")),
+                Some(Event::Key(key)) => {
+                    match (key.code, key.modifiers) {
+                        (KeyCode::Char('c'), KeyModifiers::CONTROL) => return Ok(130),
+                        (KeyCode::Char('q'), _) => return Ok(0),
+                        _ => {}
+                    }
+                    let mut now = model.borrow_mut();
+                    let (was_opened, was_active_only) = (now.opened, now.active_only);
+                    now.press(key.code, &board.borrow());
+                    if now.opened != was_opened {
+                        opened = Box::pin(feeds::opened(grid, now.opened, model));
+                    }
+                    if now.active_only != was_active_only {
+                        jobs = Box::pin(feeds::jobs(grid, now.active_only, &board));
+                    }
+                }
+                Some(_) => {}
+            },
+            _ = frames.tick() => {
+                let mut model = model.borrow_mut();
+                model.silence = model.heard.and_then(board::silence);
+                if !(take(&mut model.changed) | take(&mut board.borrow_mut().changed)) && model.silence.is_none() {
+                    continue;
+                }
+            }
+            Err(error) = &mut tables => return Err(error.into()),
+            Err(error) = &mut jobs => return Err(error.into()),
+            never = &mut opened => match never {},
+        }
+        if events.is_empty() {
+            terminal.draw(|frame| draw::screen(frame, &model.borrow(), &board.borrow(), colour::is_wanted()))?;
+            // The feeds get their turn even where drawing takes longer than a frame.
+            frames.reset();
+        }
+    }
+}
+
+/// Keys and changes of size, from a thread that ends with the process.
+fn events() -> mpsc::Receiver<Event> {
+    let (sender, events) = mpsc::channel(64);
+    std::thread::spawn(move || while event::read().is_ok_and(|event| sender.blocking_send(event).is_ok()) {});
+    events
+}
+
+/// The terminal in raw mode on its alternate screen, until this is dropped.
+// The destructor of ratatui's terminal is not run: it panics when the terminal has hung up.
+struct Screen(ManuallyDrop<DefaultTerminal>);
+
+impl Screen {
+    fn enter() -> io::Result<Self> {
+        ratatui::try_init()
+            .map(|terminal| Self(ManuallyDrop::new(terminal)))
+            .inspect_err(|_| _ = ratatui::try_restore())
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        // A terminal that is gone needs no restoring.
+        let _ = self.0.show_cursor();
+        let _ = ratatui::try_restore();
+    }
+}

@@ -1,0 +1,145 @@
+//! Admission and access control: turns requests into commands and answers.
+
+use bytes::Bytes;
+use proto::{
+    internal::{
+        AdmitRequest, AllowedResponse, Caller, CreateToken, Refusal, Request, UseToken, admit_request::Proof,
+        call_response::Response, command::Command,
+    },
+    v1::{self, Role},
+};
+use scheduler::{State, TOKEN, token_id};
+
+use crate::{
+    auth::{
+        audit,
+        authorization::{self, Rights},
+        folders,
+    },
+    calls::Asker,
+    core::context::Context,
+    jobs::{requests::stamp, submission::duration_ms},
+    raft::proposals::Waiter,
+    refusal::{self, Code, invalid},
+};
+
+/// The default lifetime of a token: 30 days.
+const TOKEN_MS: u64 = 30 * 24 * 3_600_000;
+
+pub(crate) fn get_caller(context: &Context, asker: &Asker) -> Response {
+    let caller = &asker.caller;
+    Response::Caller(v1::CallerInfo {
+        name: caller.name.clone(),
+        groups: caller.grant.as_ref().map(|grant| grant.groups.clone()).unwrap_or_default(),
+        roles: Rights::of(context.state(), caller).roles(),
+        certificate_expire_time: None,
+    })
+}
+
+pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
+    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
+    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, .. } = asked;
+    Ok(Command::CreateToken(CreateToken {
+        request,
+        secret_hash,
+        description,
+        pool,
+        role,
+        queue,
+        uses,
+        lifetime_ms,
+        labels,
+    }))
+}
+
+/// Normalizes a revocation's subject: the serial number `0A:3F` becomes `a3f`, the form used for lookups.
+pub(crate) fn subject_of(text: &str) -> String {
+    let Some(number) = text.strip_prefix("serial:") else { return text.to_owned() };
+    let digits = number.replace(':', "").to_ascii_lowercase();
+    format!("serial:{}", digits.trim_start_matches('0'))
+}
+
+/// Refuses a job with secrets or folders that aren't its owner's.
+pub(crate) fn check_job(context: &Context, caller: &Caller, spec: &v1::JobSpec) -> Result<(), Refusal> {
+    authorization::check_secrets(context.state(), caller, spec)?;
+    folders::check_job(&context.settings().folders, &caller.name, spec)
+}
+
+pub(crate) fn allowed() -> Response {
+    Response::Allowed(AllowedResponse {})
+}
+
+/// Decides whether a caller may have a certificate.
+pub(crate) fn admit(context: &mut Context, asker: &Asker, asked: AdmitRequest) -> Result<(), Refusal> {
+    if context.state().rules_version() < scheduler::ACCESS_RULES {
+        // An older coordinator would take every such certificate for an admin's.
+        let message = "not all coordinators know certificates with roles yet";
+        return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
+    }
+    match asked.proof {
+        None => Err(invalid("proof", "there is no proof", "send one")),
+        Some(Proof::Proven(caller)) => {
+            let checked = check_welcome(context.state(), &caller);
+            audit::note_login(context, &caller, checked.as_ref().err());
+            checked.map(|()| context.reply(asker.call, allowed()))
+        }
+        Some(Proof::Renewal(caller)) => {
+            check_believed(context.state(), &caller)?;
+            context.reply(asker.call, allowed());
+            Ok(())
+        }
+        Some(Proof::Token(secret_hash)) => use_token(context, asker, secret_hash, &asked.key_hash),
+    }
+}
+
+/// Refuses a login of a client without a role, since a provider may know the whole world.
+fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
+    if caller.role() == Role::Client && Rights::of(state, caller).roles().is_empty() {
+        let hint = format!("an admin can give one: `millgrid role grant {} submitter`", caller.name);
+        let message = format!("`{}` has no role here", caller.name);
+        return Err(refusal::refusal(Code::PermissionDenied, "NO_ROLE", message, &hint));
+    }
+    check_believed(state, caller)
+}
+
+/// Refuses a revoked caller, even one with a valid certificate.
+pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refusal> {
+    let revoked = state.revocations();
+    let source = caller.grant.as_ref().map_or("", |grant| &grant.source);
+    if !revoked.has(&caller.name) && !revoked.has(source) {
+        return Ok(());
+    }
+    let message = format!("`{}` was put out of this grid", caller.name);
+    Err(refusal::refusal(Code::PermissionDenied, "REVOKED", message, "ask an admin"))
+}
+
+/// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
+fn use_token(context: &mut Context, asker: &Asker, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
+    let owner = format!("{TOKEN}{}", token_id(&secret_hash));
+    let id = key_hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let payload_hash = secret_hash.clone();
+    let request = Some(Request { owner, id, payload_hash, from: asker.caller.address.clone() });
+    let command = Command::UseToken(UseToken { request, secret_hash });
+    let command = proto::internal::Command { command: Some(command) };
+    context.state().check_command(&command)?;
+    let command = command.command.expect("it was made above");
+    context.propose(command, Waiter::Write(asker.call))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn serial_numbers_are_taken_as_openssl_prints_them() {
+        for (written, kept) in [
+            ("serial:0A3FC1", "serial:a3fc1"),
+            ("serial:0a:3f:c1", "serial:a3fc1"),
+            ("serial:a3fc1", "serial:a3fc1"),
+            ("Eve:0A", "Eve:0A"),
+        ] {
+            assert_eq!(subject_of(written), kept);
+        }
+    }
+}

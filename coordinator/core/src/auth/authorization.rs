@@ -1,0 +1,293 @@
+//! Authorization: checked for every call before it is handled, whichever coordinator received it.
+//!
+//! A caller with a certificate that the grid's own authority signed by hand is an admin. Everyone else may do what
+//! their name, their groups or their token allow, and nothing without any of these.
+//!
+//! *Invariant*: a call that reads or changes a job names that job in its [`Permission`]; a list shows what [`Rights::sight`] has.
+
+use bytes::Bytes;
+use prost::Message;
+use proto::internal::{Caller, Grant, Refusal};
+use proto::v1::{JobSpec, RoleBinding, UserRole};
+use scheduler::{State, Visibility};
+
+use crate::refusal::{self, Code};
+
+/// An action on a job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Action {
+    /// Viewing the job's state.
+    See,
+    /// Reading the job's environment, logs or outputs.
+    Read,
+    /// Cancelling or holding the job or its tasks.
+    Stop,
+    /// Changing or retrying the job.
+    Change,
+    /// A command is run beside one of its tasks, with its secrets.
+    Enter,
+}
+
+/// The rights that a call requires of its caller.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Permission {
+    /// A valid certificate, with or without a role.
+    Nothing,
+    /// Any role, in any queue.
+    AnyRole,
+    /// The right to submit to at least one queue, e.g. to upload a blob ahead of its job.
+    SubmitSomewhere,
+    /// The right to this action on these jobs.
+    Jobs(Action, Vec<u64>),
+    /// The rights to submit to `queues`, to see the `awaited` jobs, and to read the outputs of the `read` jobs.
+    Submit { queues: Vec<String>, awaited: Vec<u64>, read: Vec<u64> },
+    /// The operator role for this queue; with an empty name, for the whole grid.
+    Operate(String),
+    /// The admin role.
+    Admin,
+}
+
+impl Permission {
+    /// The operator role for the whole grid.
+    pub fn all() -> Self {
+        Self::Operate(String::new())
+    }
+
+    pub fn see(job: u64) -> Self {
+        Self::Jobs(Action::See, vec![job])
+    }
+
+    pub fn read(job: u64) -> Self {
+        Self::Jobs(Action::Read, vec![job])
+    }
+
+    pub fn stop(job: u64) -> Self {
+        Self::Jobs(Action::Stop, vec![job])
+    }
+
+    pub fn change(job: u64) -> Self {
+        Self::Jobs(Action::Change, vec![job])
+    }
+
+    /// The rights needed to submit these specs.
+    pub fn submit<'s>(specs: impl IntoIterator<Item = &'s JobSpec>) -> Self {
+        let (mut queues, mut awaited, mut read) = (Vec::new(), Vec::new(), Vec::new());
+        for spec in specs {
+            let queue = queue_of(spec);
+            if !queues.iter().any(|known| known == queue) {
+                queues.push(queue.to_owned());
+            }
+            awaited.extend(spec.after.iter().map(|edge| edge.job_id));
+            read.extend(spec.inputs.iter().filter_map(|input| output_of(&input.source)));
+        }
+        Self::Submit { queues, awaited, read }
+    }
+
+    /// The jobs that the call names, which may be in the history.
+    pub fn jobs(&self) -> Vec<u64> {
+        match self {
+            Self::Jobs(_, jobs) => jobs.clone(),
+            Self::Submit { awaited, read, .. } => awaited.iter().chain(read).copied().collect(),
+            Self::Nothing | Self::AnyRole | Self::SubmitSomewhere | Self::Operate(_) | Self::Admin => Vec::new(),
+        }
+    }
+}
+
+/// The job in `job:41/PATH` or `job:41.7/PATH`. A placeholder is checked later, when the worker resolves it.
+fn output_of(source: &str) -> Option<u64> {
+    source.strip_prefix("job:")?.split(['.', '/']).next()?.parse().ok()
+}
+
+/// The rights of one caller.
+#[derive(Debug)]
+pub(crate) struct Rights<'c> {
+    name: &'c str,
+    /// The caller's roles; `None` allows everything.
+    roles: Option<Vec<RoleBinding>>,
+    /// Whether the caller is a task that acts for its owner.
+    task: bool,
+}
+
+impl<'c> Rights<'c> {
+    /// The caller's rights according to the current state.
+    pub fn of(state: &State, caller: &'c Caller) -> Self {
+        let roles = caller.grant.as_ref().map(|grant| {
+            let bound = state.roles_of(&caller.name, &grant.groups);
+            let bound = bound.map(|(role, queue)| RoleBinding {
+                subject: String::new(),
+                role: role.into(),
+                queue: queue.to_owned(),
+            });
+            grant.roles.iter().cloned().chain(bound).collect()
+        });
+        Self { name: &caller.name, roles, task: caller.grant.as_ref().is_some_and(|grant| grant.task) }
+    }
+
+    /// The caller's effective roles, for display.
+    pub fn roles(&self) -> Vec<RoleBinding> {
+        let admin = || RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
+        self.roles.clone().unwrap_or_else(|| vec![admin()])
+    }
+
+    /// Whether the caller has a role in a queue; with an empty name, in all queues.
+    fn has(&self, wanted: UserRole, queue: &str) -> bool {
+        let Some(roles) = &self.roles else { return true };
+        // A task may submit and view, but never acts as operator or admin, even if its owner is one.
+        if self.task && matches!(wanted, UserRole::Operator | UserRole::Admin) {
+            return false;
+        }
+        roles.iter().any(|bound| includes(bound.role(), wanted) && (bound.queue.is_empty() || bound.queue == queue))
+    }
+
+    /// Whether the caller may do this to a job of this owner in this queue.
+    pub fn may(&self, deed: Action, (owner, queue): (&str, &str)) -> bool {
+        let is_own = owner == self.name && self.roles.as_ref().is_none_or(|roles| !roles.is_empty());
+        match deed {
+            Action::See => is_own || self.has(UserRole::Viewer, queue),
+            Action::Read | Action::Stop => is_own || self.has(UserRole::Operator, queue),
+            Action::Change => self.has(if is_own { UserRole::Submitter } else { UserRole::Operator }, queue),
+            // A task may not run commands in tasks: one worker could then enter the owner's tasks on all others.
+            Action::Enter => {
+                self.has(UserRole::Admin, "") || (is_own && !self.task && self.has(UserRole::Submitter, queue))
+            }
+        }
+    }
+
+    /// The filter for lists: the jobs on which the caller may do `deed`. `None` means all jobs.
+    pub fn sight(&self, deed: Action) -> Option<Visibility> {
+        let needed = if deed == Action::See { UserRole::Viewer } else { UserRole::Operator };
+        if self.has(needed, "") {
+            return None;
+        }
+        let roles = self.roles.iter().flatten().filter(|bound| !bound.queue.is_empty());
+        let queues = roles.filter(|bound| self.has(needed, &bound.queue)).map(|bound| bound.queue.clone());
+        Some(Visibility { owner: self.name.to_owned(), queues: queues.collect() })
+    }
+
+    /// Refuses a caller who doesn't meet `need`. `whose` returns the owner and queue of an existing job.
+    pub fn check<'s>(
+        &self,
+        need: &Permission,
+        whose: impl Fn(u64) -> Option<(&'s str, &'s str)>,
+    ) -> Result<(), Refusal> {
+        let Some(roles) = &self.roles else { return Ok(()) };
+        let job = |deed: Action, jobs: &[u64]| -> Result<(), Refusal> {
+            // A missing job passes here; the call's handler reports it.
+            let refused =
+                jobs.iter().find_map(|job| Some((*job, whose(*job).filter(|place| !self.may(deed, *place))?)));
+            refused.map_or(Ok(()), |(job, place)| Err(self.refused_job(deed, job, place)))
+        };
+        match need {
+            Permission::Nothing => Ok(()),
+            _ if roles.is_empty() => Err(self.refused("do anything here yet", "submitter", "")),
+            Permission::AnyRole => Ok(()),
+            Permission::SubmitSomewhere if roles.iter().any(|bound| includes(bound.role(), UserRole::Submitter)) => {
+                Ok(())
+            }
+            Permission::SubmitSomewhere => Err(self.refused("submit jobs", "submitter", "")),
+            Permission::Jobs(deed, jobs) => job(*deed, jobs),
+            Permission::Submit { queues, awaited, read } => {
+                if let Some(queue) = queues.iter().find(|queue| !self.has(UserRole::Submitter, queue)) {
+                    return Err(self.refused(&format!("submit jobs to queue `{queue}`"), "submitter", queue));
+                }
+                job(Action::See, awaited)?;
+                job(Action::Read, read)
+            }
+            Permission::Operate(queue) if self.has(UserRole::Operator, queue) => Ok(()),
+            Permission::Operate(queue) if queue.is_empty() => Err(self.refused("operate the grid", "operator", "")),
+            Permission::Operate(queue) => Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue)),
+            Permission::Admin if self.has(UserRole::Admin, "") => Ok(()),
+            Permission::Admin => Err(self.refused("do this", "admin", "")),
+        }
+    }
+
+    fn refused_job(&self, deed: Action, job: u64, (owner, queue): (&str, &str)) -> Refusal {
+        let (verb, role) = match deed {
+            Action::See => ("see", "viewer"),
+            Action::Read => ("read", "operator"),
+            Action::Stop | Action::Change if owner == self.name => ("change", "submitter"),
+            Action::Stop | Action::Change => ("change", "operator"),
+            Action::Enter if owner == self.name => ("enter", "submitter"),
+            Action::Enter => return self.refused(&format!("enter job {job}, which is `{owner}`'s"), "admin", ""),
+        };
+        self.refused(&format!("{verb} job {job}, which is `{owner}`'s"), role, queue)
+    }
+
+    fn refused(&self, what: &str, role: &str, queue: &str) -> Refusal {
+        let who = self.name;
+        let denied =
+            |message: String, hint: &str| refusal::refusal(Code::PermissionDenied, "PERMISSION_DENIED", message, hint);
+        if self.task {
+            return denied(format!("a task may not {what}"), "call it from outside, with a certificate of your own");
+        }
+        let place = if queue.is_empty() { String::new() } else { format!(" --queue {queue}") };
+        let hint = format!("an admin can allow it: `millgrid role grant {who} {role}{place}`");
+        denied(format!("`{who}` may not {what}"), &hint)
+    }
+}
+
+/// Refuses a job with secrets that nobody granted to its owner or its queue.
+pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> Result<(), Refusal> {
+    let of_image = spec.image.as_ref().map(|image| &image.secret).filter(|source| !source.is_empty());
+    if spec.secrets.is_empty() && of_image.is_none() {
+        return Ok(());
+    }
+    if state.rules_version() < scheduler::SECRET_RULES {
+        let message = "not all coordinators know secrets yet";
+        return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
+    }
+    let (owner, queue) = (&caller.name, queue_of(spec));
+    let mut sources = spec.secrets.values().chain(of_image);
+    let refused = sources.find(|source| !state.may_have(source, owner, queue));
+    // Admins are exempt, since they could grant themselves the secret.
+    let Some(source) = refused.filter(|_| !Rights::of(state, caller).has(UserRole::Admin, "")) else { return Ok(()) };
+    let message = format!("the jobs of `{owner}` in queue `{queue}` may not have the secret `{source}`");
+    let hint = format!("an admin can allow it: `millgrid secret grant {source} {owner}`");
+    Err(refusal::refusal(Code::PermissionDenied, "SECRET_NOT_GRANTED", message, &hint))
+}
+
+/// The queue that a job goes to.
+pub(crate) fn queue_of(spec: &JobSpec) -> &str {
+    if spec.queue.is_empty() { "default" } else { &spec.queue }
+}
+
+/// Whether the role `has` includes the rights of the role `wanted`.
+fn includes(has: UserRole, wanted: UserRole) -> bool {
+    match wanted {
+        UserRole::Unspecified => false,
+        UserRole::Viewer => matches!(has, UserRole::Viewer | UserRole::Operator | UserRole::Admin),
+        UserRole::Submitter => matches!(has, UserRole::Submitter | UserRole::Operator | UserRole::Admin),
+        UserRole::Operator => matches!(has, UserRole::Operator | UserRole::Admin),
+        UserRole::Admin => has == UserRole::Admin,
+    }
+}
+
+/// Decodes only the `grant` field of a `JobSpec`.
+#[derive(Clone, PartialEq, Message)]
+struct Grounds {
+    #[prost(bytes = "vec", tag = "190")]
+    grant: Vec<u8>,
+}
+
+/// The submitter's grant, encoded for the job's spec. It is empty only for a hand-signed certificate.
+pub(crate) fn grounds_of(caller: &Caller) -> Bytes {
+    let grant = caller.grant.as_ref().map(|grant| Grant { task: true, ..grant.clone() });
+    grant.map(|grant| grant.encode_to_vec()).unwrap_or_default().into()
+}
+
+/// The grant that a job's tasks call with: the submitter's, as stored in the spec.
+pub(crate) fn grant_of_task(spec: &[u8]) -> Grant {
+    let written = Grounds::decode(spec).map(|grounds| grounds.grant).unwrap_or_default();
+    if written.is_empty() {
+        let admin = RoleBinding { role: UserRole::Admin.into(), ..RoleBinding::default() };
+        return Grant { task: true, roles: vec![admin], ..Grant::default() };
+    }
+    // An undecodable grant carries no roles or groups.
+    Grant { task: true, ..Grant::decode(&written[..]).unwrap_or_default() }
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used)]
+mod methods;
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,446 @@
+//! The context that all parts of a core share: the state, the time, the open calls, and the queues for effects,
+//! proposals and reads.
+//!
+//! A part borrows the desk while it runs, and keeps its own state private. Only [`super::Core`] changes the replicated
+//! state and the leadership.
+
+use std::borrow::Cow;
+
+use proto::{
+    internal::{
+        Caller, Entry, MemberReport, Refusal, call_request::Request, call_response::Response, command::Command,
+    },
+    v1::{CoordinatorMessage, coordinator_message::Message},
+};
+use scheduler::{Applied, Code, Pool, State};
+
+use crate::{
+    auth::audit_budget::NoteBudget,
+    calls::Calls,
+    limits,
+    messages::{CallId, Effect, Metrics},
+    observer::{Observer, Work},
+    raft::{
+        proposals::{Proposals, Waiter},
+        reads::{Reader, Reads},
+        wall_clock::Wall,
+    },
+    refusal,
+    settings::Settings,
+};
+
+/// This coordinator's stage of leadership.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Leadership {
+    Following,
+    /// The election is won, but the term's first entry is not applied: older entries may still precede it.
+    Elected {
+        term: u64,
+    },
+    /// All entries of earlier terms are applied.
+    Leading {
+        term: u64,
+        /// Log time and local time when leadership began. Log time stands still while nobody leads.
+        log_ms: u64,
+        local_ms: u64,
+    },
+}
+
+/// The context that all parts of a core share.
+#[derive(Debug)]
+pub(crate) struct Context {
+    settings: Settings,
+    state: State,
+    applied: u64,
+    leadership: Leadership,
+    /// Whether this coordinator's replica knows of another leader.
+    led: bool,
+    now_ms: u64,
+    wall: Wall,
+    calls: Calls,
+    /// Calls that have ended, and of which the parts of the core are still to hear.
+    ended: Vec<CallId>,
+    proposals: Proposals,
+    reads: Reads,
+    effects: Vec<Effect>,
+    observer: Observer,
+    /// The disk is almost full: no new work is accepted while this coordinator leads.
+    disk_is_low: bool,
+    notes: NoteBudget,
+    figures: Metrics,
+}
+
+impl Context {
+    pub(super) fn new(settings: Settings, applied: u64, state: State) -> Self {
+        Self {
+            settings,
+            state,
+            applied,
+            leadership: Leadership::Following,
+            led: false,
+            now_ms: 0,
+            wall: Wall::default(),
+            calls: Calls::default(),
+            ended: Vec::new(),
+            proposals: Proposals::default(),
+            reads: Reads::default(),
+            effects: Vec::new(),
+            observer: Observer::default(),
+            disk_is_low: false,
+            notes: NoteBudget::default(),
+            figures: Metrics::default(),
+        }
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The largest workers that the configuration and the pools could ever launch; empty if unknown.
+    pub(crate) fn ceilings(&self) -> Cow<'_, [Pool]> {
+        let known = &self.settings.pools;
+        match known.is_empty() || !self.state.has_pools() {
+            true => known.into(),
+            false => self.state.ceilings(known).into(),
+        }
+    }
+
+    /// The replicated state as far as it is applied here.
+    pub(crate) fn state(&self) -> &State {
+        &self.state
+    }
+
+    /// Highest index that is applied; entries without commands count.
+    pub(crate) fn applied_index(&self) -> u64 {
+        self.applied
+    }
+
+    /// Local time, which never goes back.
+    pub(crate) fn now_ms(&self) -> u64 {
+        self.now_ms
+    }
+
+    /// Log time, as far as this coordinator knows it.
+    pub(crate) fn log_ms(&self) -> u64 {
+        match self.leadership {
+            Leadership::Leading { log_ms, local_ms, .. } => {
+                (log_ms + (self.now_ms - local_ms)).max(self.state.time_ms())
+            }
+            Leadership::Following | Leadership::Elected { .. } => self.state.time_ms(),
+        }
+    }
+
+    /// The wall clock time, for display only.
+    pub(crate) fn wall_ms(&self) -> i64 {
+        self.wall.at(self.now_ms)
+    }
+
+    /// The reading of this machine's wall clock, which may be wrong.
+    pub(crate) fn own_wall_ms(&self) -> i64 {
+        self.wall.own_at(self.now_ms)
+    }
+
+    /// Whether the audit log takes another note about a caller now; if so, it is counted.
+    pub(crate) fn may_note(&mut self, caller: &str) -> bool {
+        self.notes.take(caller, self.now_ms)
+    }
+
+    /// The open calls, and whose they are.
+    pub(crate) fn calls(&self) -> &Calls {
+        &self.calls
+    }
+
+    /// Tells the observer which piece of work the core begins.
+    pub(crate) fn begin(&self, work: Work) {
+        self.observer.tell(work);
+    }
+
+    /// Proposes a command behind those that wait.
+    ///
+    /// A caller's command that is too new for a member, malformed or beyond a limit is refused here and never replicated.
+    /// Other rejections depend on entries that may still be on their way, so the log decides them.
+    pub(crate) fn propose(&mut self, command: Command, waiter: Waiter) -> Result<(), Refusal> {
+        self.state.admit_kind(&command)?;
+        // A command that is too large for an entry is refused for its size, with a better hint.
+        if matches!(waiter, Waiter::Write(_) | Waiter::Jobs(_) | Waiter::Removal(_))
+            && let Err(rejection) = self.state.admit(&command)
+            && rejection.code == Code::InvalidArgument
+            && command.encoded_len() <= limits::COMMAND_BYTES
+        {
+            return Err(rejection.into());
+        }
+        self.proposals.push(command, waiter).map_err(|()| refusal::overloaded("writes"))
+    }
+
+    /// Proposes a command that keeps work or sessions going, in front of all submits.
+    pub(crate) fn propose_urgent(&mut self, command: Command, waiter: Waiter) {
+        self.proposals.push_urgent(command, waiter);
+    }
+
+    /// Proposes a command at the back of the queue, ignoring the queue's size limit.
+    pub(crate) fn propose_last(&mut self, command: Command, waiter: Waiter) {
+        self.proposals.push_last(command, waiter);
+    }
+
+    /// See [`Proposals::lonely_submits`].
+    pub(crate) fn lonely_submits(&self, most: usize) -> Option<Vec<proto::internal::Command>> {
+        self.proposals.lonely_submits(most)
+    }
+
+    /// Has a read answered once a round has confirmed leadership.
+    pub(crate) fn read(&mut self, reader: Reader) {
+        self.reads.push(reader);
+    }
+
+    pub(crate) fn emit(&mut self, effect: Effect) {
+        self.effects.push(effect);
+    }
+
+    /// Sends a message to a caller who is still there.
+    pub(crate) fn respond(&mut self, call: CallId, response: Response) {
+        if self.calls.contains(call) {
+            self.effects.push(Effect::Respond { call, response });
+        }
+    }
+
+    pub(crate) fn send_worker(&mut self, call: CallId, message: Message) {
+        self.respond(call, Response::Coordinator(CoordinatorMessage { message: Some(message) }));
+    }
+
+    /// Answers a unary call.
+    pub(crate) fn reply(&mut self, call: CallId, response: Response) {
+        self.respond(call, response);
+        self.finish(call, Ok(()));
+    }
+
+    /// Ends a call. The parts of the core drop their state for it after the current step.
+    pub(crate) fn finish(&mut self, call: CallId, result: Result<(), Refusal>) {
+        if self.calls.remove(call) {
+            self.ended.push(call);
+            self.effects.push(Effect::Finish { call, result: result.map_err(refusal::shortened) });
+        }
+    }
+
+    /// Refuses new work while the disk is almost full. Workers' reports, renewals and cancels are still accepted: they
+    /// free space again, and the server keeps a reserve for them.
+    pub(crate) fn check_disk(&self) -> Result<(), Refusal> {
+        if !self.disk_is_low {
+            return Ok(());
+        }
+        let message =
+            format!("the disk of the leader is almost full: {}; no new jobs until there is room", self.settings.disk);
+        let hint = "free or add space there, or move leadership to a coordinator with room: `millgrid cluster \
+                    transfer-leader NAME`";
+        Err(refusal::refusal(Code::ResourceExhausted, refusal::DISK_LOW, message, hint))
+    }
+}
+
+/// The methods that only the core itself calls.
+impl Context {
+    pub(super) fn observe(&mut self, observer: Observer) {
+        self.observer = observer;
+    }
+
+    pub(super) fn set_time(&mut self, now_ms: u64, wall_ms: i64) {
+        self.now_ms = self.now_ms.max(now_ms);
+        self.wall.read(self.now_ms, wall_ms);
+    }
+
+    pub(super) fn set_members(&mut self, voters: Vec<u64>, leaving: Vec<u64>) {
+        (self.settings.members, self.settings.leaving) = (voters, leaving);
+    }
+
+    pub(super) fn set_disk_low(&mut self, low: bool) {
+        self.disk_is_low = low;
+    }
+
+    /// Notes the clock in a member's report. Returns false for a stranger's report.
+    pub(super) fn hear(&mut self, report: &MemberReport) -> bool {
+        let is_member = report.cluster_id == self.settings.cluster_id && self.settings.members.contains(&report.from);
+        if is_member {
+            self.wall.heard(report.from, self.now_ms, report.wall_ms);
+        }
+        is_member
+    }
+
+    pub(super) fn clock_off_ms(&self) -> i64 {
+        self.wall.off_ms()
+    }
+
+    /// The counts that need no part of the core.
+    pub(super) fn figures(&self) -> Metrics {
+        Metrics {
+            applied_index: self.applied,
+            open_calls: self.calls.len() as u64,
+            sessions: self.state.sessions().len() as u64,
+            backlog: self.state.backlog(),
+            waiting_bytes: self.proposals.waiting_bytes() as u64,
+            leading: u64::from(self.leads()),
+            clock_off_ms: self.wall.off_ms().unsigned_abs(),
+            clock_jumps: self.wall.jumps(),
+            ..self.figures
+        }
+    }
+
+    pub(super) fn apply(&mut self, index: u64, entry: &Entry) -> Applied {
+        let applied = self.state.apply(index, entry);
+        self.applied = index;
+        self.figures.applied_entries += 1;
+        self.figures.applied_commands += entry.commands.len() as u64;
+        self.figures.rejected_commands += applied.outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
+        applied
+    }
+
+    /// Passes an entry without commands.
+    pub(super) fn skip(&mut self, index: u64) {
+        self.applied = index;
+    }
+
+    pub(super) fn restore(&mut self, index: u64, state: State) {
+        (self.applied, self.state) = (index, state);
+        self.check_rules();
+        self.emit(Effect::Applied { index });
+    }
+
+    /// Halts this member, and returns false, if the grid's rules version is newer than it supports.
+    pub(super) fn check_rules(&mut self) -> bool {
+        let (rules, newest) = (self.state.rules_version(), self.settings.newest_rules);
+        if rules > newest {
+            let reason =
+                format!("the grid follows rules {rules}, this coordinator no more than {newest}: run a newer release");
+            self.emit(Effect::Halt { reason });
+        }
+        rules <= newest
+    }
+
+    pub(super) fn leadership(&self) -> Leadership {
+        self.leadership
+    }
+
+    pub(super) fn leads(&self) -> bool {
+        matches!(self.leadership, Leadership::Leading { .. })
+    }
+
+    pub(super) fn elect(&mut self, term: u64) {
+        self.leadership = Leadership::Elected { term };
+    }
+
+    pub(super) fn take_office(&mut self, term: u64) {
+        self.leadership = Leadership::Leading { term, log_ms: self.state.time_ms(), local_ms: self.now_ms };
+    }
+
+    /// Ends leadership, and returns the waiters of all commands that are not applied yet.
+    pub(super) fn resign(&mut self) -> Vec<Waiter> {
+        self.leadership = Leadership::Following;
+        self.proposals.abandon()
+    }
+
+    /// Opens a call, unless its caller has too many.
+    pub(super) fn open(&mut self, call: CallId, caller: &Caller, request: &Request) -> Result<(), Refusal> {
+        self.calls.add(call, caller, matches!(request, Request::TaskCall(_)))
+    }
+
+    pub(super) fn hang_up(&mut self, call: CallId) {
+        if self.calls.remove(call) {
+            self.ended.push(call);
+        }
+    }
+
+    pub(super) fn next_ended(&mut self) -> Option<CallId> {
+        self.ended.pop()
+    }
+
+    /// Makes entries of the commands that wait, as far as there is room.
+    pub(super) fn propose_entries(&mut self) {
+        let (proposer, time_ms, wall_ms) = (self.settings.proposer, self.log_ms(), self.wall_ms());
+        while let Some((sequence, entry)) = self.proposals.next_entry(proposer, time_ms, wall_ms) {
+            self.figures.proposed_entries += 1;
+            self.emit(Effect::Propose { sequence, data: proto::entry::encode(&entry) });
+        }
+    }
+
+    pub(super) fn take_refused(&mut self) -> Vec<(Waiter, Refusal)> {
+        self.proposals.take_refused()
+    }
+
+    pub(super) fn settle(&mut self, sequence: u64) -> (Vec<Waiter>, Vec<Waiter>) {
+        self.proposals.settle(sequence)
+    }
+
+    pub(super) fn dropped(&mut self, sequence: u64) -> Vec<Waiter> {
+        self.proposals.dropped(sequence)
+    }
+
+    pub(super) fn take_effects(&mut self) -> Vec<Effect> {
+        std::mem::take(&mut self.effects)
+    }
+}
+
+/// Rounds of reads.
+///
+/// Reads at a coordinator that follows: its replica asks the leader from which index on they may be answered, one
+/// question for all that wait, and they are answered from the state here, once it has got that far.
+///
+/// No read waits long there. A read that can't be answered is refused with `NOT_LEADER`, which makes the server retry it
+/// for a while.
+impl Context {
+    pub(super) fn begin_round(&mut self) {
+        if let Some(context) = self.reads.next_round(self.now_ms) {
+            self.figures.read_rounds += 1;
+            self.emit(Effect::Read { context });
+        }
+    }
+
+    pub(super) fn confirm_round(&mut self, context: u64, index: u64) {
+        self.reads.confirm(context, index, self.now_ms);
+    }
+
+    pub(super) fn take_ready_readers(&mut self) -> Vec<Reader> {
+        self.reads.ready(self.applied)
+    }
+
+    pub(super) fn is_led(&self) -> bool {
+        self.led
+    }
+
+    /// Records whether the replica knows of another leader. A follower without a leader refuses its pending reads.
+    pub(super) fn set_led(&mut self, led: bool) {
+        self.led = led;
+        if !led && matches!(self.leadership, Leadership::Following) {
+            self.abandon_reads();
+        }
+    }
+
+    /// Requests a read index for the pending reads. Refuses reads whose index stays unapplied for too long, as when the
+    /// leader answers but its entries don't arrive.
+    pub(super) fn tick_followers_reads(&mut self) {
+        if self.led {
+            self.begin_round();
+        }
+        let late = self.reads.late(self.now_ms.saturating_sub(limits::FOLLOWER_WAIT_MS));
+        self.turn_away(late);
+    }
+
+    /// Handles a read round that won't be confirmed. A leader retries; a follower refuses the round's reads.
+    pub(super) fn read_lost(&mut self, context: u64) {
+        if matches!(self.leadership, Leadership::Following) {
+            let readers = self.reads.give_up(context);
+            self.turn_away(readers);
+        } else {
+            self.reads.lost(context, self.now_ms);
+        }
+    }
+
+    pub(super) fn abandon_reads(&mut self) {
+        let readers = self.reads.abandon();
+        self.turn_away(readers);
+    }
+
+    fn turn_away(&mut self, readers: Vec<Reader>) {
+        for reader in readers {
+            if let Reader::Query { asker, .. } = reader {
+                self.finish(asker.call, Err(refusal::not_leader()));
+            }
+        }
+    }
+}

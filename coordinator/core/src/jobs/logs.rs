@@ -1,0 +1,392 @@
+//! Logs: read from the worker that spools them, or from S3 once they lie there; followed through retries.
+//!
+//! A read is a sequence of questions to one worker, one at a time for each stream, so that a slow reader holds the
+//! worker back and not our memory.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::{
+    internal::{Refusal, StoredLog, call_response::Response},
+    v1::{
+        AttemptKey, LogData, LogStream, ReadLog, ReadLogsRequest, ReadLogsResponse, TaskState,
+        coordinator_message::Message,
+    },
+};
+use scheduler::{Detail, Event, LogLocation, State};
+
+use crate::{
+    calls::leave, core::context::Context, history::History, limits, messages::CallId, observer::Work, refusal,
+    watches::flow_control::Untaken, workers::sessions::Sessions,
+};
+
+/// Interval between checks for abandoned reads, in milliseconds.
+const LOOK_MS: u64 = 1_000;
+
+/// All reads of logs that are under way.
+#[derive(Debug, Default)]
+pub(crate) struct Logs {
+    reads: BTreeMap<CallId, Read>,
+    by_job: BTreeMap<u64, BTreeSet<CallId>>,
+    requests: BTreeMap<u64, (CallId, LogStream)>,
+    last_request: u64,
+    /// Reads that may be able to go on.
+    stirred: BTreeSet<CallId>,
+    /// Local time of the last check for abandoned reads.
+    looked_ms: u64,
+}
+
+#[derive(Debug)]
+struct Read {
+    job: u64,
+    ordinal: u32,
+    /// The only attempt to read, if the caller named one.
+    only: Option<u32>,
+    /// The attempt that is being read; 0: none yet.
+    attempt: u32,
+    follow: bool,
+    /// Unproven copies of lost attempts are wanted.
+    copies: bool,
+    streams: Vec<StreamRead>,
+    untaken: Untaken,
+}
+
+#[derive(Debug)]
+struct StreamRead {
+    stream: LogStream,
+    /// The offset of the next byte; a negative offset counts from the end.
+    offset: i64,
+    /// Lines from before this time are skipped; 0 once the first byte was sent.
+    since_ms: u64,
+    asked: Option<Asked>,
+    ended: bool,
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Asked {
+    request: u64,
+    session: u64,
+}
+
+impl Logs {
+    pub(crate) fn remove(&mut self, call: CallId) {
+        let Some(read) = self.reads.remove(&call) else { return };
+        for asked in read.streams.iter().filter_map(|stream| stream.asked) {
+            self.requests.remove(&asked.request);
+        }
+        leave(&mut self.by_job, &read.job, call);
+        self.stirred.remove(&call);
+    }
+
+    pub(crate) fn taken(&mut self, call: CallId, count: u32, now_ms: u64) {
+        if let Some(read) = self.reads.get_mut(&call) {
+            read.untaken.taken(count, now_ms);
+            self.stirred.insert(call);
+        }
+    }
+
+    /// Marks a read as ready to continue.
+    pub(crate) fn stir(&mut self, call: CallId) {
+        if self.reads.contains_key(&call) {
+            self.stirred.insert(call);
+        }
+    }
+
+    /// Wakes the reads of the tasks that these events concern.
+    pub(crate) fn wake(&mut self, events: &[Event]) {
+        if self.reads.is_empty() {
+            return;
+        }
+        for event in events {
+            if let Event::JobChanged { job, .. } | Event::TasksChanged { job, .. } = event {
+                self.stirred.extend(self.by_job.get(job).into_iter().flatten());
+            }
+        }
+    }
+
+    /// Repeats the pending requests to a session whose worker has reconnected, or is gone for good.
+    pub(crate) fn ask_again(&mut self, session: u64) {
+        for (call, read) in &mut self.reads {
+            for stream in &mut read.streams {
+                if let Some(asked) = stream.asked.take_if(|asked| asked.session == session) {
+                    self.requests.remove(&asked.request);
+                }
+            }
+            self.stirred.insert(*call);
+        }
+    }
+}
+
+/// The next step of a read.
+enum Step {
+    Wait,
+    Ask {
+        /// The stream of the worker's session.
+        worker: CallId,
+        session: u64,
+        ended: bool,
+    },
+    Stored(LogLocation),
+    /// The attempt's log can no longer be read.
+    Lost,
+    NextAttempt(u32),
+    Done,
+}
+
+impl Read {
+    /// Decides a read's next step. `state` must hold the job, which may have been loaded from the history.
+    fn next_step(&self, context: &Context, sessions: &Sessions, state: &State) -> Step {
+        if self.streams.iter().all(|stream| stream.ended) || self.attempt == 0 {
+            return self.behind_attempt(state);
+        }
+        let location = state.logs(self.job, self.ordinal, self.attempt);
+        let Some(location) = location else { return Step::Lost };
+        if let Some(worker) = sessions.stream_of(location.session) {
+            Step::Ask { worker, session: location.session, ended: location.ended }
+        } else if !location.ended && context.state().session(location.session).is_some() {
+            Step::Wait
+        } else if location.stdout_bytes + location.stderr_bytes == 0 && !(location.lost && self.copies) {
+            Step::Lost
+        } else {
+            Step::Stored(location)
+        }
+    }
+
+    /// The step after an attempt was read to its end, or while there is no attempt yet.
+    fn behind_attempt(&self, state: &State) -> Step {
+        let task = state.task(self.job, self.ordinal, false);
+        let Some(task) = task.filter(|_| self.follow && self.only.is_none()) else {
+            return Step::Done;
+        };
+        let over = matches!(
+            task.state(),
+            TaskState::Succeeded | TaskState::Failed | TaskState::Cancelled | TaskState::Skipped
+        );
+        if task.attempt > self.attempt {
+            Step::NextAttempt(task.attempt)
+        } else if over {
+            Step::Done
+        } else {
+            Step::Wait
+        }
+    }
+}
+
+impl Logs {
+    pub(crate) fn read(
+        &mut self,
+        context: &mut Context,
+        history: &History,
+        call: CallId,
+        request: &ReadLogsRequest,
+    ) -> Result<(), Refusal> {
+        let state = history.state_for(context, call, request.job_id);
+        let ranges = state.ranges(request.job_id).ok_or_else(|| refusal::job_not_found(request.job_id))?;
+        let ordinal = proto::ranges::ordinal_of(ranges, request.index)
+            .ok_or_else(|| refusal::task_not_found(request.job_id, request.index))?;
+        let latest = state.task(request.job_id, ordinal, false).map_or(0, |task| task.attempt);
+        if request.attempt > latest {
+            let message = format!("task {}.{} has no attempt {}", request.job_id, request.index, request.attempt);
+            let hint = "see its attempts with `millgrid show --tasks --attempts`";
+            return Err(refusal::not_found("attempt", message, hint));
+        }
+        let wanted = |stream: LogStream| request.stream() == LogStream::Unspecified || request.stream() == stream;
+        let streams = [(LogStream::Stdout, request.stdout_offset), (LogStream::Stderr, request.stderr_offset)]
+            .into_iter()
+            .filter(|(stream, _)| wanted(*stream))
+            .map(|(stream, offset)| StreamRead {
+                stream,
+                offset,
+                since_ms: request.since_ms,
+                asked: None,
+                ended: false,
+            })
+            .collect();
+        let only = (request.attempt > 0).then_some(request.attempt);
+        let read = Read {
+            job: request.job_id,
+            ordinal,
+            only,
+            attempt: only.unwrap_or(latest),
+            follow: request.follow,
+            copies: request.copies,
+            streams,
+            untaken: Untaken::default(),
+        };
+        self.by_job.entry(request.job_id).or_default().insert(call);
+        self.reads.insert(call, read);
+        self.stirred.insert(call);
+        Ok(())
+    }
+
+    /// Advances every read that is ready.
+    pub(crate) fn tick(&mut self, context: &mut Context, sessions: &Sessions, history: &mut History) {
+        let now_ms = context.now_ms();
+        if now_ms >= self.looked_ms + LOOK_MS {
+            self.looked_ms = now_ms;
+            let forgotten = self.reads.iter().filter(|(_, read)| read.untaken.is_forgotten(now_ms));
+            for call in forgotten.map(|(call, _)| *call).collect::<Vec<_>>() {
+                self.remove(call);
+                context.finish(call, Err(refusal::not_read()));
+            }
+        }
+        while let Some(call) = self.stirred.pop_first() {
+            context.begin(Work::Call(call));
+            self.go_on(context, sessions, history, call);
+        }
+        context.begin(Work::Upkeep);
+    }
+
+    fn go_on(&mut self, context: &mut Context, sessions: &Sessions, history: &mut History, call: CallId) {
+        loop {
+            // The job may have ended and left since the read began.
+            let Some(read) = self.reads.get(&call) else { return };
+            if context.state().was_removed(read.job) {
+                return context.finish(call, Err(refusal::job_not_found(read.job)));
+            }
+            if !history.has_or_fetches(context, call, [read.job], Detail::Tasks) {
+                return;
+            }
+            match read.next_step(context, sessions, history.state_for(context, call, read.job)) {
+                Step::Wait => return,
+                Step::Ask { worker, session, ended } => return self.ask(context, call, (worker, session), ended),
+                Step::Stored(location) => self.refer_to_store(context, call, location),
+                Step::Lost => self.end_streams(context, call),
+                Step::NextAttempt(attempt) => {
+                    if let Some(read) = self.reads.get_mut(&call) {
+                        read.attempt = attempt;
+                        for stream in &mut read.streams {
+                            (stream.offset, stream.since_ms, stream.ended) = (0, 0, false);
+                        }
+                    }
+                }
+                Step::Done => return context.finish(call, Ok(())),
+            }
+        }
+    }
+
+    fn ask(&mut self, context: &mut Context, call: CallId, (worker, session): (CallId, u64), ended: bool) {
+        let Some(read) = self.reads.get_mut(&call) else { return };
+        for stream in &mut read.streams {
+            if stream.ended || stream.asked.is_some() || !read.untaken.has_room() {
+                continue;
+            }
+            self.last_request += 1;
+            let request = self.last_request;
+            stream.asked = Some(Asked { request, session });
+            self.requests.insert(request, (call, stream.stream));
+            let question = ReadLog {
+                request,
+                attempt: Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt }),
+                stream: stream.stream as i32,
+                offset: stream.offset,
+                since_ms: stream.since_ms,
+                max_bytes: limits::LOG_PIECE_BYTES,
+                follow: read.follow && !ended,
+            };
+            context.send_worker(worker, Message::ReadLog(question));
+        }
+    }
+
+    /// Handles log data from a worker. Data from a session that was not asked for it is ignored.
+    pub(crate) fn data(&mut self, context: &mut Context, history: &History, session: u64, mut data: LogData) {
+        let Some((call, stream)) = self.requests.get(&data.request).copied() else { return };
+        let Some(read) = self.reads.get_mut(&call) else { return };
+        let Some(position) = read.streams.iter().position(|one| one.stream == stream) else { return };
+        let one = &mut read.streams[position];
+        if one.asked.take_if(|asked| asked.session == session && asked.request == data.request).is_none() {
+            return;
+        }
+        self.requests.remove(&data.request);
+        if data.data.len() > limits::LOG_PIECE_BYTES as usize {
+            data.data.truncate(limits::LOG_PIECE_BYTES as usize);
+            data.end = false;
+        }
+        self.stirred.insert(call);
+        if data.gone {
+            let (job, ordinal, attempt) = (read.job, read.ordinal, read.attempt);
+            let state = history.state_for(context, call, job);
+            match state.logs(job, ordinal, attempt).filter(|location| location.ended) {
+                Some(location) => self.refer_to_store(context, call, location),
+                // The job has left the state. The read's next step fetches it from the history, or fails.
+                None if context.state().gone(job).is_some() || context.state().was_removed(job) => {}
+                // The attempt's end is not applied yet. Its event wakes this read again.
+                None => {
+                    self.stirred.remove(&call);
+                }
+            }
+            return;
+        }
+        one.offset = i64::try_from(data.offset.saturating_add(data.data.len() as u64)).unwrap_or(i64::MAX);
+        // Without `follow`, an empty answer ends the stream.
+        one.ended = data.end || (!read.follow && data.data.is_empty());
+        if data.data.is_empty() && !data.end {
+            return;
+        }
+        one.since_ms = 0;
+        read.untaken.sent(data.data.len(), context.now_ms());
+        let response = ReadLogsResponse {
+            stream: stream as i32,
+            attempt: read.attempt,
+            offset: data.offset,
+            data: data.data,
+            lost_bytes: 0,
+            end: data.end,
+        };
+        context.respond(call, Response::ReadLogs(response));
+    }
+
+    /// The front reads the rest of this attempt from S3.
+    fn refer_to_store(&mut self, context: &mut Context, call: CallId, location: LogLocation) {
+        let Some(read) = self.reads.get_mut(&call) else { return };
+        let open: Vec<&mut StreamRead> = read.streams.iter_mut().filter(|stream| !stream.ended).collect();
+        let stream = match &open[..] {
+            [] => return,
+            [one] => one.stream,
+            _ => LogStream::Unspecified,
+        };
+        let since_ms = open.iter().map(|stream| stream.since_ms).max().unwrap_or_default();
+        let (mut stdout_offset, mut stderr_offset) = (0, 0);
+        for stream in open {
+            match stream.stream {
+                LogStream::Stderr => stderr_offset = stream.offset,
+                LogStream::Stdout | LogStream::Unspecified => stdout_offset = stream.offset,
+            }
+            stream.ended = true;
+            if let Some(asked) = stream.asked.take() {
+                self.requests.remove(&asked.request);
+            }
+        }
+        let attempt = Some(AttemptKey { job_id: read.job, ordinal: read.ordinal, attempt: read.attempt });
+        let LogLocation { session, bundle, stdout_bytes, stderr_bytes, log_proof, lost, .. } = location;
+        let stored = StoredLog {
+            attempt,
+            session,
+            bundle,
+            stdout_bytes,
+            stderr_bytes,
+            log_proof,
+            copies: lost && read.copies,
+            stdout_offset,
+            stderr_offset,
+            since_ms,
+            stream: stream as i32,
+        };
+        read.untaken.sent(0, context.now_ms());
+        context.respond(call, Response::StoredLog(stored));
+    }
+
+    fn end_streams(&mut self, context: &mut Context, call: CallId) {
+        let Some(read) = self.reads.get_mut(&call) else { return };
+        for stream in read.streams.iter_mut().filter(|stream| !stream.ended) {
+            stream.ended = true;
+            let end = ReadLogsResponse {
+                stream: stream.stream as i32,
+                attempt: read.attempt,
+                offset: stream.offset.max(0) as u64,
+                end: true,
+                ..ReadLogsResponse::default()
+            };
+            context.respond(call, Response::ReadLogs(end));
+        }
+    }
+}

@@ -1,0 +1,99 @@
+//! Turns operators' settings and submitters' changes of jobs into commands.
+
+use proto::{
+    internal::{
+        CreateQueue, DeleteQueue, DrainWorker, Refusal, RevokeToken, SetCordon, SetFairShare, SetHistory, SetJob,
+        SetLicense, SetPool, SetQueue, SetQuota, SetRevocation, SetRole, SetSecret, call_response::Response,
+        command::Command,
+    },
+    v1,
+};
+
+use crate::{
+    auth::access::subject_of,
+    calls::Asker,
+    jobs::{requests::stamp, submission::duration_ms},
+};
+
+/// Reads rows of `function(Request { fields }) => Command { fields };`, for requests that the rules alone check.
+macro_rules! commands {
+    ($($function:ident($asked:ident { $($field:ident),* }) => $command:ident { $($given:tt)* };)*) => {$(
+        pub(crate) fn $function(asker: &Asker, mut asked: v1::$asked) -> Command {
+            let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+            let v1::$asked { $($field,)* .. } = asked;
+            Command::$command($command { request, $($given)* })
+        }
+    )*};
+}
+
+commands! {
+    create_queue(CreateQueueRequest { name, settings }) => CreateQueue { name, settings };
+    set_queue(SetQueueRequest { name, settings }) => SetQueue { name, settings };
+    delete_queue(DeleteQueueRequest { name }) => DeleteQueue { name };
+    set_quota(SetQuotaRequest { queue, owner, settings, removed }) => SetQuota { queue, owner, settings, removed };
+    set_license(SetLicenseRequest { name, total }) => SetLicense { name, total };
+    delete_pool(DeletePoolRequest { name }) => SetPool { name, removed: true, ..SetPool::default() };
+    drain_worker(DrainWorkerRequest { name, reason }) => DrainWorker { worker: name, reason, session: 0 };
+    cordon_worker(CordonWorkerRequest { name, reason }) => SetCordon { worker: name, cordoned: true, reason };
+    uncordon_worker(UncordonWorkerRequest { name }) => SetCordon { worker: name, cordoned: false, reason: String::new() };
+    revoke_token(RevokeTokenRequest { id }) => RevokeToken { id };
+    set_role(SetRoleRequest { binding, revoked }) => SetRole { binding, revoked };
+    set_secret(SetSecretRequest { grant, revoked }) => SetSecret { grant, revoked };
+    set_revocation(SetRevocationRequest { subject, lifted }) => SetRevocation { subject: subject_of(&subject), lifted };
+}
+
+pub(crate) fn set_job(asker: &Asker, mut asked: v1::SetJobRequest) -> Result<Command, Refusal> {
+    Ok(Command::SetJob(SetJob {
+        request: stamp(asker, &mut asked, |asked| &mut asked.request_id),
+        job_id: asked.job_id,
+        priority: asked.priority,
+        time_limit_ms: duration_ms(asked.time_limit.as_ref(), "time_limit")?,
+        queue_time_limit_ms: duration_ms(asked.queue_time_limit.as_ref(), "queue_time_limit")?,
+        total_time_limit_ms: duration_ms(asked.total_time_limit.as_ref(), "total_time_limit")?,
+        max_running: asked.max_running,
+        max_failures: asked.max_failures,
+    }))
+}
+
+pub(crate) fn set_fair_share(asker: &Asker, mut asked: v1::SetFairShareRequest) -> Result<Command, Refusal> {
+    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let half_life_ms = duration_ms(asked.half_life.as_ref(), "half_life")?.unwrap_or_default();
+    Ok(Command::SetFairShare(SetFairShare { request, half_life_ms }))
+}
+
+pub(crate) fn set_pool(asker: &Asker, mut asked: v1::SetPoolRequest) -> Result<Command, Refusal> {
+    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let v1::SetPoolRequest { name, settings, create, .. } = asked;
+    let v1::PoolSettings { min, max, idle, boot, machine, groups, prices, backlog, labels, metrics, auto_idle } =
+        settings.unwrap_or_default();
+    let (idle_ms, boot_ms) = (duration_ms(idle.as_ref(), "idle")?, duration_ms(boot.as_ref(), "boot")?);
+    Ok(Command::SetPool(SetPool {
+        request,
+        name,
+        min,
+        max,
+        idle_ms,
+        boot_ms,
+        machine,
+        create,
+        removed: false,
+        groups,
+        prices,
+        backlog_ms: duration_ms(backlog.as_ref(), "backlog")?,
+        labels,
+        metrics,
+        auto_idle,
+    }))
+}
+
+pub(crate) fn set_history(asker: &Asker, mut asked: v1::SetHistoryRequest) -> Result<Command, Refusal> {
+    let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
+    let keep_ms = duration_ms(asked.keep.as_ref(), "keep")?;
+    Ok(Command::SetHistory(SetHistory { request, keep_ms, keep_jobs: asked.keep_jobs }))
+}
+
+/// The half-life as the API has it.
+pub(crate) fn fair_share(half_life_ms: u64) -> Response {
+    let (seconds, nanos) = ((half_life_ms / 1_000) as i64, (half_life_ms % 1_000) as i32 * 1_000_000);
+    Response::FairShare(v1::FairShare { half_life: Some(prost_types::Duration { seconds, nanos }) })
+}

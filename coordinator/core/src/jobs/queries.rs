@@ -1,0 +1,311 @@
+//! Reads: answered from the state as it is, once leadership is confirmed.
+
+use std::cmp::Reverse;
+
+use bytes::Bytes;
+use proto::{
+    internal::{Caller, Refusal, call_response::Response},
+    ranges::Effort,
+    v1,
+};
+use scheduler::{Holdings, JobFilter, State, Visibility};
+
+use crate::{
+    auth::authorization::{Action, Rights},
+    calls::Asker,
+    core::context::Context,
+    history::History,
+    jobs::{requests::select, staging, submission},
+    limits,
+    pools::{self, Needs},
+    refusal::{self, invalid},
+    workers::sessions::Sessions,
+};
+
+pub(crate) fn get_queue(context: &Context, asker: &Asker, request: &v1::GetQueueRequest) -> Result<Response, Refusal> {
+    let hint = "see the queues with `millgrid queue ls`";
+    let missing = || refusal::not_found("name", format!("queue `{}` doesn't exist", request.name), hint);
+    let mut queue = context.state().queue(&request.name).ok_or_else(missing)?;
+    let rights = Rights::of(context.state(), &asker.caller);
+    let uses = context.state().uses_of(&queue.name);
+    queue.uses = uses.filter(|one| rights.may(Action::Read, (&one.owner, &queue.name))).collect();
+    queue.uses.sort_by_key(|one| Reverse((one.cpu_milli, one.running, one.queued)));
+    queue.uses.truncate(limits::OWNERS_OF_A_QUEUE);
+    Ok(Response::Queue(queue))
+}
+
+pub(crate) fn list_queues(context: &Context) -> Response {
+    let queues = context.state().queues();
+    Response::ListQueues(v1::ListQueuesResponse { queues, next_page_token: String::new() })
+}
+
+pub(crate) fn list_licenses(context: &Context) -> Response {
+    Response::ListLicenses(v1::ListLicensesResponse { licenses: context.state().licenses() })
+}
+
+pub(crate) fn get_pool(context: &Context, needs: &Needs, request: &v1::GetPoolRequest) -> Result<Response, Refusal> {
+    let hint = "see the pools with `millgrid pool ls`";
+    let missing = || refusal::not_found("name", format!("pool `{}` doesn't exist", request.name), hint);
+    context.state().pool(&request.name).map(|pool| Response::Pool(needs.view(pool))).ok_or_else(missing)
+}
+
+pub(crate) fn list_pools(context: &Context, needs: &Needs) -> Response {
+    let names = context.state().pool_names();
+    let all = names.iter().filter_map(|name| context.state().pool(name)).map(|pool| needs.view(pool));
+    Response::ListPools(v1::ListPoolsResponse { pools: all.collect() })
+}
+
+pub(crate) fn get_worker(
+    context: &Context,
+    sessions: &Sessions,
+    request: &v1::GetWorkerRequest,
+) -> Result<Response, Refusal> {
+    let hint = "see the workers with `millgrid worker ls`";
+    let missing = || refusal::not_found("name", format!("worker `{}` doesn't exist", request.name), hint);
+    let worker = context.state().worker(&request.name).ok_or_else(missing)?;
+    Ok(Response::Worker(with_certificate(sessions, worker)))
+}
+
+/// Adds the details of a worker's certificate, which only the leader knows.
+fn with_certificate(sessions: &Sessions, worker: v1::Worker) -> v1::Worker {
+    let certificate = sessions.certificate(worker.session);
+    v1::Worker {
+        certificate_expire_time: certificate.map(|(end, _)| end),
+        certificate_is_renewed: certificate.is_some_and(|(_, is_renewed)| is_renewed),
+        ..worker
+    }
+}
+
+pub(crate) fn get_job(
+    context: &Context,
+    history: &History,
+    asker: &Asker,
+    request: &v1::GetJobRequest,
+) -> Result<Response, Refusal> {
+    let id = if request.last {
+        let missing = || refusal::not_found("last", "you have not submitted a job yet", "submit one first");
+        context.state().newest_job_of(&asker.caller.name).ok_or_else(missing)?
+    } else {
+        request.job_id
+    };
+    let (state, rights) = (history.state_for(context, asker.call, id), Rights::of(context.state(), &asker.caller));
+    let mut job = state.job(id).ok_or_else(|| refusal::job_not_found(id))?;
+    let spec = state.spec(id).zip(state.submission(id));
+    job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view)).map(Box::new);
+    if let Some(spec) = job.spec.as_mut().filter(|_| !rights.may(Action::Read, (&job.owner, &job.queue))) {
+        // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
+        let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());
+        let rows = spec.array.iter_mut().filter_map(|array| array.rows.as_mut()?.blob.as_mut());
+        files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
+        spec.env.values_mut().chain(spec.secrets.values_mut()).for_each(String::clear);
+        spec.script.clear();
+        spec.image.iter_mut().for_each(|image| image.secret.clear());
+    }
+    job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
+    Ok(Response::Job(job))
+}
+
+pub(crate) fn explain(
+    context: &Context,
+    history: &History,
+    (sessions, needs): (&Sessions, &Needs),
+    asker: &Asker,
+    request: &v1::ExplainJobRequest,
+) -> Result<Response, Refusal> {
+    let state = history.state_for(context, asker.call, request.job_id);
+    let ranges = state.ranges(request.job_id).ok_or_else(|| refusal::job_not_found(request.job_id))?;
+    let ordinal = match request.index {
+        Some(index) => Some(
+            proto::ranges::ordinal_of(ranges, index).ok_or_else(|| refusal::task_not_found(request.job_id, index))?,
+        ),
+        None => None,
+    };
+    let explanation = state.explain(request.job_id, ordinal, &context.ceilings());
+    let mut explanation = explanation.ok_or_else(|| refusal::job_not_found(request.job_id))?;
+    staging::explain(context.state(), sessions.staging_of(request.job_id), ordinal, &mut explanation);
+    pools::explain(context, needs, &mut explanation);
+    Ok(Response::Explanation(explanation))
+}
+
+pub(crate) fn plan_jobs(context: &Context, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
+    // The fixed cost of a job equals that of checking 500 workers.
+    let most = (limits::PLAN_LOOKS / (context.state().sessions().len() + 500)).max(1);
+    if request.specs.len() > most {
+        let message = format!("{} jobs in one request, {most} at most with so many workers", request.specs.len());
+        return Err(invalid("specs", message, "ask for some of them"));
+    }
+    let (mut plans, mut effort) = (Vec::with_capacity(request.specs.len()), Effort::of_a_request());
+    for spec in request.specs {
+        let job = submission::read(spec, &context.settings().grid_prefix, None, &mut effort)?;
+        plans.push(context.state().plan_job(&job, &context.ceilings()));
+    }
+    Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
+}
+
+fn page_size(asked: u32, default: usize) -> usize {
+    if asked == 0 { default } else { (asked as usize).min(limits::PAGE_SIZE) }
+}
+
+/// Removes repeated states, since every job or task is compared with the whole list.
+fn distinct<T: PartialEq>(states: impl Iterator<Item = T>) -> Vec<T> {
+    let mut distinct = Vec::new();
+    for state in states {
+        if !distinct.contains(&state) {
+            distinct.push(state);
+        }
+    }
+    distinct
+}
+
+fn page_start<T: std::str::FromStr>(token: &str) -> Result<Option<T>, Refusal> {
+    if token.is_empty() {
+        return Ok(None);
+    }
+    let malformed = |_| invalid("page_token", format!("`{token}` is no page token"), "begin again without one");
+    token.parse().map(Some).map_err(malformed)
+}
+
+fn token<T: ToString>(next: Option<T>) -> String {
+    next.map(|next| next.to_string()).unwrap_or_default()
+}
+
+/// Lists the largest owners, ordered by their number of unended tasks.
+pub(crate) fn list_owners(context: &Context) -> Response {
+    let mut owners: Vec<v1::Owner> = context
+        .state()
+        .owners()
+        .map(|(name, Holdings { jobs, tasks, job_bytes, blob_bytes, streams, .. })| v1::Owner {
+            name: name.to_owned(),
+            jobs,
+            unended_tasks: tasks,
+            job_bytes,
+            blob_bytes,
+            streams,
+        })
+        .collect();
+    owners.sort_by_key(|owner| Reverse((owner.unended_tasks, owner.job_bytes + owner.blob_bytes)));
+    owners.truncate(limits::PAGE_SIZE);
+    Response::ListOwners(v1::ListOwnersResponse { owners })
+}
+
+/// Lists jobs. If the page reaches jobs in the history, their segments are read first.
+pub(crate) fn list_jobs(
+    context: &mut Context,
+    history: &mut History,
+    asker: &Asker,
+    request: &v1::ListJobsRequest,
+) -> Result<(), Refusal> {
+    let sight = Rights::of(context.state(), &asker.caller).sight(Action::See);
+    let (response, missing) = page_of_jobs(history.state_for_page(context, asker.call), &asker.caller, sight, request)?;
+    if !missing.is_some_and(|missing| history.fetch_page(context, asker, missing, request)) {
+        context.reply(asker.call, Response::ListJobs(response));
+    }
+    Ok(())
+}
+
+/// A page of jobs, and the job that cut the page short because it is in the history and not loaded.
+fn page_of_jobs(
+    state: &State,
+    caller: &Caller,
+    sight: Option<Visibility>,
+    request: &v1::ListJobsRequest,
+) -> Result<(v1::ListJobsResponse, Option<u64>), Refusal> {
+    let before = page_start(&request.page_token)?;
+    let created_after_ms = request
+        .created_after
+        .as_ref()
+        .map(|time| time.seconds.saturating_mul(1_000).saturating_add(i64::from(time.nanos / 1_000_000)));
+    let filter = JobFilter {
+        owner: (!request.all).then(|| caller.name.clone()),
+        sight,
+        ended: request.all,
+        states: distinct(request.states()),
+        queue: request.queue.clone(),
+        labels: request.labels.clone(),
+        created_after_ms,
+    };
+    let limit = page_size(request.page_size, limits::DEFAULT_PAGE_SIZE);
+    let page = state.jobs(&filter, before, limit);
+    Ok((v1::ListJobsResponse { jobs: page.jobs, next_page_token: token(page.next) }, page.missing))
+}
+
+pub(crate) fn list_tasks(state: &State, request: &v1::ListTasksRequest) -> Result<Response, Refusal> {
+    let missing = || refusal::job_not_found(request.job_id);
+    let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
+    let selection = select(request.job_id, ranges, &request.ranges)?;
+    let states = distinct(request.states());
+    let from = page_start(&request.page_token)?.unwrap_or(0);
+    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    let (tasks, next) =
+        state.tasks(request.job_id, &selection, &states, request.attempts, from, limit).ok_or_else(missing)?;
+    Ok(Response::ListTasks(v1::ListTasksResponse { tasks, next_page_token: token(next) }))
+}
+
+pub(crate) fn list_outputs(
+    context: &Context,
+    history: &History,
+    asker: &Asker,
+    request: &v1::ListOutputsRequest,
+) -> Result<Response, Refusal> {
+    let state = history.state_for(context, asker.call, request.job_id);
+    let missing = || refusal::job_not_found(request.job_id);
+    let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
+    let selection = select(request.job_id, ranges, &request.ranges)?;
+    let from = page_start(&request.page_token)?.unwrap_or(0);
+    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    let succeeded = [v1::TaskState::Succeeded];
+    let (ordinals, next) = state.ordinals(request.job_id, &selection, &succeeded, from, limit).ok_or_else(missing)?;
+    let (mut objects, mut stored) = (Vec::new(), Vec::new());
+    for ordinal in ordinals {
+        let Some((attempt, manifest, etags)) = state.published(request.job_id, ordinal) else { continue };
+        let index = state.index_of(request.job_id, ordinal).unwrap_or_default();
+        if !manifest.hash.is_empty() {
+            stored.push(stored_manifest(index, attempt, &manifest, &etags, &context.settings().grid_prefix));
+            continue;
+        }
+        for (position, entry) in manifest.entries.into_iter().enumerate() {
+            objects.push(v1::OutputObject {
+                index,
+                attempt,
+                path: entry.path,
+                url: format!("s3://{}/{}", entry.bucket, entry.key),
+                size: entry.size,
+                etag: etags.get(position).cloned().unwrap_or_default(),
+            });
+        }
+    }
+    Ok(Response::ListOutputs(v1::ListOutputsResponse { objects, next_page_token: token(next), stored }))
+}
+
+/// The location of a task's manifest, and the ETags of the objects in it.
+fn stored_manifest(
+    index: u64,
+    attempt: u32,
+    manifest: &v1::Manifest,
+    etags: &[String],
+    grid_prefix: &str,
+) -> v1::StoredManifest {
+    let url = |hash: &blake3::Hash| format!("{grid_prefix}manifests/{}", hash.to_hex());
+    let hash = blake3::Hash::from_slice(&manifest.hash).ok();
+    let etags_hash = etags.first().and_then(|text| blake3::Hash::from_hex(text).ok());
+    v1::StoredManifest {
+        index,
+        attempt,
+        entry_count: manifest.entry_count,
+        url: hash.as_ref().map(url).unwrap_or_default(),
+        hash: manifest.hash.clone(),
+        etags_url: etags_hash.as_ref().map(url).unwrap_or_default(),
+        etags_hash: etags_hash.map(|hash| Bytes::copy_from_slice(hash.as_bytes())).unwrap_or_default(),
+    }
+}
+
+pub(crate) fn list_workers(context: &Context, sessions: &Sessions, request: &v1::ListWorkersRequest) -> Response {
+    let limit = page_size(request.page_size, limits::PAGE_SIZE);
+    // No worker has an empty name.
+    let mut workers = context.state().workers(&request.page_token, limit + 1);
+    let more = workers.len() > limit;
+    workers.truncate(limit);
+    let next_page_token = workers.last().filter(|_| more).map(|worker| worker.name.clone()).unwrap_or_default();
+    let workers = workers.into_iter().map(|worker| with_certificate(sessions, worker)).collect();
+    Response::ListWorkers(v1::ListWorkersResponse { workers, next_page_token })
+}

@@ -1,0 +1,260 @@
+//! Turns submitters' requests into commands.
+
+use bytes::Bytes;
+use proto::{
+    internal::{
+        Caller, CancelTasks, JobSubmission, JobSubmissions, PutBlob, Refusal, RemoveJob, Request, RetryTasks, SetHold,
+        SubmitJobs, command::Command, dependency::On,
+    },
+    ranges::{Effort, Unselected},
+    v1::{self, IndexRange},
+    wire::Wire,
+};
+use scheduler::State;
+
+use crate::{
+    auth::authorization::{Action, Permission, Rights},
+    calls::Asker,
+    core::context::Context,
+    jobs::{rate_limit::Paces, submission},
+    limits,
+    raft::{consistency::Marks, proposals::Waiter},
+    refusal::{self, invalid},
+    workers::grants::Specs,
+};
+
+/// A submit of one job.
+pub(crate) fn alone(request: v1::SubmitJobRequest) -> Result<v1::SubmitJobsRequest, Refusal> {
+    let spec = request.spec.ok_or_else(|| invalid("spec", "the job is missing", "send a JobSpec"))?;
+    Ok(v1::SubmitJobsRequest { request_id: request.request_id, specs: vec![*spec], edges: Vec::new() })
+}
+
+pub(crate) fn submit(
+    context: &mut Context,
+    (marks, paces): (&Marks, &mut Paces),
+    asker: &Asker,
+    request: v1::SubmitJobsRequest,
+) -> Result<Command, Refusal> {
+    let mut command = submission(context, (marks, paces), asker, request)?;
+    store_parts(context, &asker.caller.name, &mut command)?;
+    Ok(Command::SubmitJobs(command))
+}
+
+/// Sends the jobs of a submit that is too large for an entry ahead of it.
+fn store_parts(context: &mut Context, owner: &str, submit: &mut SubmitJobs) -> Result<(), Refusal> {
+    if submit.encoded_len() <= limits::COMMAND_BYTES {
+        return Ok(());
+    }
+    let mut part = JobSubmissions::default();
+    let mut bytes = 0;
+    let mut parts = Vec::new();
+    for job in std::mem::take(&mut submit.jobs) {
+        // Tag and length of the job within its part.
+        let size = job.encoded_len() + 8;
+        if bytes + size > limits::PART_BYTES && !part.jobs.is_empty() {
+            parts.push(std::mem::take(&mut part));
+            bytes = 0;
+        }
+        bytes += size;
+        part.jobs.push(job);
+    }
+    parts.push(part);
+    let parts: Vec<(Bytes, blake3::Hash)> = parts
+        .iter()
+        .map(|part| {
+            let data = Bytes::from(part.encode_to_vec());
+            let hash = blake3::hash(&data);
+            (data, hash)
+        })
+        .collect();
+    // Nobody waits for the outcome of a part, so the owner's blob share is checked now. Parts that an earlier try of
+    // this submit stored are not counted.
+    let missing = parts.iter().filter(|(_, hash)| context.state().blob(hash.as_bytes()).is_none());
+    let bytes = missing.map(|(data, _)| data.len() as u64).sum();
+    context.state().check_blobs(owner, bytes)?;
+    for (data, hash) in parts {
+        submit.parts.push(Bytes::copy_from_slice(hash.as_bytes()));
+        let put = context.propose(put_blob(context.state(), owner, data), Waiter::Nobody);
+        put.map_err(|_| refusal::overloaded("submits"))?;
+    }
+    Ok(())
+}
+
+fn submission(
+    context: &Context,
+    (marks, paces): (&Marks, &mut Paces),
+    asker: &Asker,
+    mut request: v1::SubmitJobsRequest,
+) -> Result<SubmitJobs, Refusal> {
+    let mut effort = Effort::of_a_request();
+    if request.specs.is_empty() || request.specs.len() > limits::JOBS_IN_A_SUBMIT {
+        let message = format!("{} jobs in one submit, 1 to {}", request.specs.len(), limits::JOBS_IN_A_SUBMIT);
+        return Err(invalid("specs", message, "split them into several submits"));
+    }
+    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let mut jobs = Vec::with_capacity(request.specs.len());
+    for spec in request.specs {
+        jobs.push(submission::admit(spec, context, Some(asker), &mut effort)?);
+    }
+    for edge in request.edges {
+        let known = edge.from < edge.to && (edge.to as usize) < jobs.len();
+        if !known {
+            let message = format!("the edge from {} to {} is not from an earlier job", edge.from, edge.to);
+            return Err(invalid("edges", message, "put jobs behind those that they wait for"));
+        }
+        let on = Some(On::Position(edge.from));
+        let (condition, exit_codes) = (edge.condition, edge.exit_codes);
+        jobs[edge.to as usize].after.push(proto::internal::Dependency { on, condition, exit_codes });
+    }
+    let command = SubmitJobs { request: stamp, jobs, parts: Vec::new() };
+    let bytes = command.encoded_len();
+    // A single job can't be split: it must fit into an entry.
+    let largest = command.jobs.iter().map(JobSubmission::encoded_len).max().unwrap_or_default();
+    if bytes > limits::SUBMIT_BYTES || (bytes > limits::COMMAND_BYTES && largest > limits::PART_BYTES) {
+        let message = format!("the jobs take {bytes} bytes, {} at most", limits::SUBMIT_BYTES);
+        return Err(invalid("specs", message, "split them into several submits; put large scripts on S3"));
+    }
+    // A repeat of an accepted submit adds nothing to the log, and is answered with its jobs even now.
+    let command = Command::SubmitJobs(command);
+    let is_repeat = context.state().was_answered(&command);
+    let Command::SubmitJobs(command) = command else { unreachable!("it was made above") };
+    if !is_repeat {
+        marks.check_new_work(context)?;
+        paces.take(context, &asker.caller.name, command.jobs.iter().map(|job| &*job.queue).collect())?;
+    }
+    Ok(command)
+}
+
+/// Older rules know no owners of blobs.
+fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
+    Command::PutBlob(PutBlob { data, owner: if state.has_shares() { owner.to_owned() } else { String::new() } })
+}
+
+pub(crate) fn upload_blob(
+    context: &Context,
+    marks: &Marks,
+    asker: &Asker,
+    request: v1::UploadBlobRequest,
+) -> Result<Command, Refusal> {
+    marks.check_new_work(context)?;
+    if request.data.is_empty() || request.data.len() > limits::BLOB_BYTES {
+        let message = format!("{} bytes, 1 to {}", request.data.len(), limits::BLOB_BYTES);
+        return Err(invalid("data", message, "split it into several blobs"));
+    }
+    Ok(put_blob(context.state(), &asker.caller.name, request.data))
+}
+
+pub(crate) fn cancel(context: &Context, asker: &Asker, mut request: v1::CancelJobRequest) -> Result<Command, Refusal> {
+    if request.reason.len() > proto::limits::REASON_BYTES {
+        let message = format!("the reason has more than {} bytes", proto::limits::REASON_BYTES);
+        return Err(invalid("reason", message, "shorten it"));
+    }
+    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let tasks = selected(context.state(), request.job_id, &request.ranges)?;
+    if request.cascade && !tasks.is_empty() {
+        let message = "single tasks are cancelled without what waits for their job";
+        return Err(invalid("cascade", message, "cancel the whole job, or leave `cascade` out"));
+    }
+    if request.cascade && asker.caller.grant.is_some() {
+        let state = context.state();
+        let need = Permission::Jobs(Action::Stop, state.waiting_for(request.job_id));
+        Rights::of(state, &asker.caller).check(&need, |job| state.whose(job))?;
+    }
+    let v1::CancelJobRequest { job_id, reason, cascade, .. } = request;
+    Ok(Command::CancelTasks(CancelTasks { request: stamp, job_id, tasks, reason, cascade }))
+}
+
+pub(crate) fn retry(
+    context: &Context,
+    specs: &mut Specs,
+    asker: &Asker,
+    mut request: v1::RetryJobRequest,
+) -> Result<Command, Refusal> {
+    if let Some(changed) = &request.resources {
+        let now = context.state().needs(request.job_id).map(|(resources, _)| resources).unwrap_or_default();
+        let pick = |new: u64, old: u64| if new == 0 { old } else { new };
+        let resources = v1::Resources {
+            cpu_milli: pick(changed.cpu_milli, now.cpu_milli),
+            memory_mib: pick(changed.memory_mib, now.memory_mib),
+            gpus: if changed.gpus == 0 { now.gpus } else { changed.gpus },
+            scratch_gib: pick(changed.scratch_gib, now.scratch_gib),
+        };
+        submission::check_feasible(context, Some(&resources), &[])?;
+    }
+    if specs.takes_input(context.state(), request.job_id) {
+        let message = format!("what the task of job {} read from its standard input is gone", request.job_id);
+        let hint = "run it again, with its input";
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, "INPUT_GONE", message, hint));
+    }
+    let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
+    let tasks = selected(context.state(), request.job_id, &request.ranges)?;
+    Ok(Command::RetryTasks(RetryTasks {
+        request: stamp,
+        job_id: request.job_id,
+        tasks,
+        failed_only: request.failed_only,
+        resources: request.resources,
+    }))
+}
+
+/// The ordinals of a selection. A job that isn't in the state yet may be in an entry on its way: the rules say then.
+fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto::internal::OrdinalRange>, Refusal> {
+    // A job in the history can't be changed, so the selection doesn't matter: the rules give the answer.
+    if ranges.is_empty() || state.gone(job).is_some() {
+        return Ok(Vec::new());
+    }
+    let known = state.ranges(job).ok_or_else(|| refusal::job_not_found(job))?;
+    let tasks = select(job, known, ranges)?;
+    let by_steps = tasks.iter().any(|range| range.stride() > 1);
+    if !by_steps || (state.knows_steps() && !state.waits_by_task(job)) {
+        return Ok(tasks);
+    }
+    proto::ranges::without_steps(&tasks).ok_or_else(|| {
+        let why = if state.knows_steps() {
+            "they wait for those of another array one by one, or are waited for"
+        } else {
+            "not all coordinators run a release that knows steps in such numbers"
+        };
+        invalid("ranges", format!("too many tasks with others between them: {why}"), "name fewer in one call")
+    })
+}
+
+pub(crate) fn set_hold(asker: &Asker, request_id: String, job_id: u64, hold: bool) -> Command {
+    let content = v1::HoldJobRequest { request_id: hold.to_string(), job_id };
+    Command::SetHold(SetHold { request: Some(stamp_as(asker, request_id, &content)), job_id, hold })
+}
+
+pub(crate) fn remove(context: &mut Context, asker: &Asker, asked: v1::RemoveJobRequest) -> Result<(), Refusal> {
+    let job_id = asked.job_id;
+    // Without this marker, the content would equal that of a cancel or a retry.
+    let content = v1::RemoveJobRequest { request_id: "remove".to_owned(), job_id };
+    let request = Some(stamp_as(asker, asked.request_id, &content));
+    context.propose(Command::RemoveJob(RemoveJob { request, job_id }), Waiter::Removal(asker.call))
+}
+
+/// The tasks of an array that a selection names.
+pub(crate) fn select(
+    job: u64,
+    array: &[IndexRange],
+    selection: &[IndexRange],
+) -> Result<Vec<proto::internal::OrdinalRange>, Refusal> {
+    proto::ranges::select(array, selection).map_err(|unselected| match unselected {
+        Unselected::Missing(index) => refusal::task_not_found(job, index),
+        Unselected::Entangled => {
+            let message = "too many ranges that reach into one another, or into those of the array";
+            invalid("ranges", message, "name the tasks in fewer ranges, or in several calls")
+        }
+    })
+}
+
+/// The caller, request id and payload hash by which a repeat is recognized. The id is taken out of the request.
+pub(crate) fn stamp<M: Wire>(asker: &Asker, asked: &mut M, id: fn(&mut M) -> &mut String) -> Option<Request> {
+    let id = std::mem::take(id(asked));
+    Some(stamp_as(asker, id, asked))
+}
+
+fn stamp_as(asker: &Asker, id: String, content: &impl Wire) -> Request {
+    let hash = blake3::hash(&content.encode_to_vec());
+    let Caller { name, address, .. } = &asker.caller;
+    Request { owner: name.clone(), id, payload_hash: Bytes::copy_from_slice(hash.as_bytes()), from: address.clone() }
+}

@@ -1,0 +1,508 @@
+//! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
+
+mod image;
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use proto::{
+    internal::{Dependency, JobSubmission, Refusal, dependency::On},
+    limits,
+    ranges::Effort,
+    secrets,
+    skew::NewField,
+    v1::{Checkpoint, IndexRange, Input, JobSpec, LocalFile, Output, Resources, Rows, TaskArray},
+};
+
+use crate::{
+    auth::authorization,
+    calls::Asker,
+    core::context::Context,
+    jobs::reuse,
+    refusal::{self, invalid},
+};
+
+/// The placeholders that every job may use.
+const PLACEHOLDERS: [&str; 3] = ["index", "job", "attempt"];
+
+/// Like [`read`], and refuses what no worker could ever run.
+pub(crate) fn admit(
+    spec: JobSpec,
+    context: &Context,
+    asker: Option<&Asker>,
+    effort: &mut Effort,
+) -> Result<JobSubmission, Refusal> {
+    if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
+    }
+    let job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    check_feasible(context, job.resources.as_ref(), &job.alternatives)?;
+    Ok(job)
+}
+
+pub(crate) fn check_feasible(
+    context: &Context,
+    resources: Option<&Resources>,
+    alternatives: &[Resources],
+) -> Result<(), Refusal> {
+    let ceilings = context.ceilings();
+    let Some(resources) = resources.filter(|_| !ceilings.is_empty()) else { return Ok(()) };
+    scheduler::Pool::feasible(&ceilings, resources, alternatives).map_err(|message| {
+        let hint = "ask for less, or add a pool with larger workers";
+        refusal::refusal(refusal::Code::FailedPrecondition, refusal::INFEASIBLE, message, hint)
+    })
+}
+
+/// Checks what can be checked without the state, and takes the spec apart. No job may use objects below `grid_prefix`.
+/// `effort` is a budget that all jobs of a request share.
+pub(crate) fn read(
+    mut spec: JobSpec,
+    grid_prefix: &str,
+    asker: Option<&Asker>,
+    effort: &mut Effort,
+) -> Result<JobSubmission, Refusal> {
+    // These two fields are always overwritten, so that a submitter can't forge them.
+    spec.parent = asker.and_then(|asker| asker.parent);
+    spec.grant = asker.map(|asker| authorization::grounds_of(&asker.caller)).unwrap_or_default();
+    if spec.takes_input && spec.array.is_some() {
+        let message = "the tasks of an array can't share one standard input";
+        return Err(invalid("takes_input", message, "give them files, `--in`, or rows, `--each-line`"));
+    }
+    if spec.command.is_empty() && spec.script.is_empty() && spec.image.is_none() {
+        return Err(invalid("command", "there is neither a command nor a script", "give one behind `--`"));
+    }
+    if spec.command.first().is_some_and(|program| program.is_empty() && spec.script.is_empty()) {
+        return Err(invalid("command", "the command is an empty string", "name a program"));
+    }
+    // The size is checked before any text is parsed. Ranges and dependencies don't count; they are taken out later.
+    let of_ranges = |array: &TaskArray| array.encoded_len() - array.rows.as_ref().map_or(0, |rows| rows.encoded_len());
+    let apart =
+        spec.array.as_ref().map_or(0, of_ranges) + spec.after.iter().map(|edge| edge.encoded_len() + 8).sum::<usize>();
+    let bytes = spec.encoded_len();
+    if bytes > limits::SPEC_BYTES + apart + 64 {
+        return Err(too_large(bytes));
+    }
+    if spec.queue.is_empty() {
+        spec.queue = "default".to_owned();
+    }
+    let asked = resources(spec.resources.take())?;
+    spec.resources = Some(asked);
+    check_texts(&spec)?;
+    check_placeholders(&spec)?;
+    let runs_images = image::check(&spec, grid_prefix)?;
+    for input in &spec.inputs {
+        check_input(input)?;
+        check_place("inputs", &input.source, grid_prefix)?;
+    }
+    for output in &spec.outputs {
+        check_output(output)?;
+        check_place("outputs", &output.prefix, grid_prefix)?;
+    }
+    spec.checkpoint.iter().try_for_each(check_checkpoint)?;
+    for file in &spec.files {
+        check_path("files", &file.path)?;
+    }
+    if spec.reuse {
+        reuse::check(&spec)?;
+    }
+    spec.hide_reuse_by_tag();
+    if let Some(missing) = missing_of_server(&spec) {
+        let message = format!("it names `{missing}`, which isn't among the job's files");
+        return Err(invalid("fork_server.files", message, "name files that travel along, 1 to 16 of them"));
+    }
+    if let Some(length) = spec.fork_server.as_ref().map(|server| server.group.len()).filter(|length| *length > 64) {
+        return Err(invalid("fork_server.group", format!("it has {length} bytes"), "give 64 at most"));
+    }
+    let time_limit_ms = time_limit(spec.time_limit.as_ref(), "time_limit")?;
+    let queue_time_limit_ms = time_limit(spec.queue_time_limit.as_ref(), "queue_time_limit")?;
+    let total_time_limit_ms = time_limit(spec.total_time_limit.as_ref(), "total_time_limit")?;
+    let alternatives =
+        spec.alternatives.iter().map(|one| resources(Some(*one))).collect::<Result<Vec<Resources>, Refusal>>()?;
+    spec.alternatives.clone_from(&alternatives);
+    duration_ms(spec.grace.as_ref(), "grace")?;
+    let retry = spec.retry.clone().unwrap_or_default();
+    let min_backoff_ms =
+        duration_ms(retry.min_backoff.as_ref(), "retry.min_backoff")?.unwrap_or(limits::MIN_BACKOFF_MS);
+    let max_backoff_ms = duration_ms(retry.max_backoff.as_ref(), "retry.max_backoff")?
+        .unwrap_or(limits::MAX_BACKOFF_MS.max(min_backoff_ms));
+    if max_backoff_ms < min_backoff_ms {
+        return Err(invalid("retry.max_backoff", "the longest back-off is below the shortest", "swap the two"));
+    }
+    let (ranges, is_array) = ranges(&mut spec, effort)?;
+    let after = std::mem::take(&mut spec.after);
+    let hold = std::mem::take(&mut spec.hold);
+    let blobs = blobs(&spec);
+    let submission = JobSubmission {
+        name: spec.name.clone(),
+        queue: spec.queue.clone(),
+        labels: spec.labels.clone(),
+        priority: spec.priority,
+        resources: Some(asked),
+        ranges,
+        is_array,
+        retries: retry.retries,
+        min_backoff_ms,
+        max_backoff_ms,
+        at_most_once: spec.at_most_once,
+        has_checkpoint: spec.checkpoint.is_some(),
+        requeue_exit: spec.requeue_exit,
+        max_running: spec.max_running,
+        max_failures: spec.max_failures,
+        has_outputs: !spec.outputs.is_empty(),
+        hold,
+        after: after
+            .into_iter()
+            .map(|edge| Dependency {
+                on: Some(On::JobId(edge.job_id)),
+                condition: edge.condition,
+                exit_codes: edge.exit_codes,
+            })
+            .collect(),
+        blobs,
+        alternatives,
+        constraints: spec.constraints.iter().cloned().chain(runs_images).collect(),
+        licenses: spec.licenses.clone(),
+        time_limit_ms,
+        queue_time_limit_ms,
+        total_time_limit_ms,
+        retry_rules: retry.rules,
+        spec: Bytes::new(),
+    };
+    let spec = spec.encode_to_vec();
+    if spec.len() > limits::SPEC_BYTES {
+        return Err(too_large(spec.len()));
+    }
+    Ok(JobSubmission { spec: spec.into(), ..submission })
+}
+
+fn too_large(bytes: usize) -> Refusal {
+    let message = format!("the job takes {bytes} bytes, {} at most", limits::SPEC_BYTES);
+    invalid("spec", message, "put scripts and tables on S3 and stage them in with `--in`")
+}
+
+/// The spec as it was submitted, with the resources that hold now.
+pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option<JobSpec> {
+    let mut spec = JobSpec::decode(spec.clone()).ok()?;
+    let terms = &view.terms;
+    if terms.is_array {
+        spec.array.get_or_insert_default().ranges = view.ranges.clone();
+    }
+    spec.grant = Bytes::new();
+    spec.reveal_reuse();
+    spec.resources = terms.resources;
+    spec.alternatives.clone_from(&terms.alternatives);
+    let limit = |limit_ms: u64| (limit_ms > 0).then(|| span(limit_ms));
+    spec.time_limit = limit(terms.time_limit_ms);
+    spec.queue_time_limit = limit(terms.queue_time_limit_ms);
+    spec.total_time_limit = limit(terms.total_time_limit_ms);
+    (spec.priority, spec.max_running, spec.max_failures) = (terms.priority, terms.max_running, terms.max_failures);
+    spec.after = view.after.clone();
+    spec.hold = view.held;
+    Some(spec)
+}
+
+fn span(milliseconds: u64) -> prost_types::Duration {
+    let nanos = (milliseconds % 1_000) as i32 * 1_000_000;
+    prost_types::Duration { seconds: (milliseconds / 1_000) as i64, nanos }
+}
+
+/// A time limit in milliseconds; 0 means no limit.
+fn time_limit(limit: Option<&prost_types::Duration>, field: &str) -> Result<u64, Refusal> {
+    match duration_ms(limit, field)? {
+        Some(0) => Err(invalid(field, "the time limit is zero", "leave it out for none, or give e.g. `90s`")),
+        limit => Ok(limit.unwrap_or_default()),
+    }
+}
+
+fn resources(asked: Option<Resources>) -> Result<Resources, Refusal> {
+    let mut resources = asked.unwrap_or_default();
+    if resources.cpu_milli == 0 {
+        resources.cpu_milli = 1_000;
+    }
+    if resources.cpu_milli > limits::CPU_MILLI {
+        return Err(invalid("resources.cpu_milli", "more than 10^6 cpus", "give cpus from 0.001 to 1000000"));
+    }
+    if resources.memory_mib > limits::MEMORY_MIB {
+        return Err(invalid("resources.memory_mib", "more than 4096T of memory", "give at most 4096T"));
+    }
+    if resources.scratch_gib > limits::SCRATCH_GIB {
+        return Err(invalid("resources.scratch_gib", "more than 4096T of scratch", "give at most 4096T"));
+    }
+    Ok(resources)
+}
+
+fn check_texts(spec: &JobSpec) -> Result<(), Refusal> {
+    let printable = |text: &str| !text.chars().any(char::is_control);
+    if spec.name.len() > limits::NAME_BYTES || !printable(&spec.name) {
+        let message = format!("a name has at most {} bytes and no control characters", limits::NAME_BYTES);
+        return Err(invalid("name", message, "shorten it"));
+    }
+    if spec.labels.len() > limits::LABELS {
+        let message = format!("{} labels, {} at most", spec.labels.len(), limits::LABELS);
+        return Err(invalid("labels", message, "leave some out"));
+    }
+    let (key_bytes, value_bytes) = (limits::JOB_LABEL_NAME_BYTES, limits::LABEL_BYTES);
+    let bad_label = |(key, value): &(&String, &String)| {
+        key.is_empty() || key.len() > key_bytes || value.len() > value_bytes || !printable(key) || !printable(value)
+    };
+    if let Some((key, _)) = spec.labels.iter().find(bad_label) {
+        let message = format!("the label `{key}` is empty, too long or has control characters");
+        return Err(invalid(
+            "labels",
+            message,
+            &format!("keys have 1 to {key_bytes} bytes, values at most {value_bytes}"),
+        ));
+    }
+    let bad_variable = |name: &&String| name.is_empty() || name.contains('=') || name.contains('\0');
+    if let Some(name) = spec.env.keys().find(bad_variable) {
+        return Err(invalid("env", format!("`{name}` can't be a variable's name"), "write NAME=VALUE"));
+    }
+    if spec.secrets.len() > secrets::MOST {
+        let message = format!("{} secrets, {} at most", spec.secrets.len(), secrets::MOST);
+        return Err(invalid("secrets", message, "put several values into one"));
+    }
+    for (name, source) in &spec.secrets {
+        if !secrets::is_variable(name) || spec.env.contains_key(name) {
+            let message = format!("`{name}` can't be a variable's name, or is one of `env`, too");
+            return Err(invalid("secrets", message, "name another variable"));
+        }
+        if secrets::Source::parse(source).is_none() {
+            let message = format!("`{source}` is no secret's source");
+            return Err(invalid("secrets", message, "write `ssm:/PATH` or `file:NAME`"));
+        }
+    }
+    let texts = spec.command.iter().chain(spec.env.values()).chain([&spec.chdir]);
+    if texts.into_iter().any(|text| text.contains('\0')) {
+        return Err(invalid("command", "a zero byte in the command, its environment or directory", "remove it"));
+    }
+    if !spec.chdir.is_empty() && !spec.chdir.starts_with('/') {
+        let message = format!("`{}` is not an absolute path", spec.chdir);
+        return Err(invalid("chdir", message, "give a path on the worker that begins with `/`"));
+    }
+    Ok(())
+}
+
+fn check_placeholders(spec: &JobSpec) -> Result<(), Refusal> {
+    let rows = spec.array.as_ref().and_then(|array| array.rows.as_ref());
+    let of_rows = rows.iter().flat_map(|rows| rows.placeholders.iter().map(String::as_str));
+    let known: BTreeSet<&str> = PLACEHOLDERS.into_iter().chain(of_rows).collect();
+    let command = spec.command.iter().map(|text| ("command", text));
+    let env = spec.env.values().map(|text| ("env", text));
+    let inputs = spec.inputs.iter().flat_map(|input| [("inputs", &input.source), ("inputs", &input.path)]);
+    let outputs = spec.outputs.iter().flat_map(|output| [("outputs", &output.glob), ("outputs", &output.prefix)]);
+    if let Some(other) = proto::template::placeholders(&spec.name).into_iter().find(|name| *name != "job") {
+        let message = format!("the placeholder {{{other}}} has no value in a name; known is {{job}}");
+        return Err(invalid("name", message, &format!("write {{{{{other}}}}} if the braces are meant as they stand")));
+    }
+    for (field, text) in command.chain(env).chain(inputs).chain(outputs) {
+        if let Some(name) = proto::template::placeholders(text).into_iter().find(|name| !known.contains(name)) {
+            let known: Vec<String> = known.iter().map(|name| format!("{{{name}}}")).collect();
+            let message = format!("the placeholder {{{name}}} has no value here; known are {}", known.join(", "));
+            return Err(invalid(
+                field,
+                message,
+                &format!("write {{{{{name}}}}} if the braces are meant as they stand"),
+            ));
+        }
+    }
+    Ok(())
+}
+
+fn check_input(input: &Input) -> Result<(), Refusal> {
+    let source = &input.source;
+    let known =
+        source.strip_prefix("s3://").map(|rest| rest.split_once('/').is_some_and(|(bucket, _)| !bucket.is_empty()));
+    let known = known.or_else(|| source.strip_prefix("job:").map(|rest| rest.contains('/')));
+    let known = known.or_else(|| proto::web::is_source(source).then_some(true));
+    // A source that begins with a placeholder is checked by the worker, which knows the value.
+    let first = proto::template::placeholders(source).into_iter().next();
+    let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
+    if known != Some(true) {
+        let message = format!("the input `{source}` is no source");
+        return Err(invalid(
+            "inputs",
+            message,
+            "write s3://bucket/key, s3://bucket/prefix/, job:41/PATH or https://HOST/PATH#sha256=HEX",
+        ));
+    }
+    check_path("inputs", &input.path)
+}
+
+fn check_output(output: &Output) -> Result<(), Refusal> {
+    let bucket = output.prefix.strip_prefix("s3://").map(|rest| rest.split('/').next().unwrap_or_default());
+    if bucket.is_none_or(str::is_empty) {
+        let message = format!("the output prefix `{}` is no place on S3", output.prefix);
+        return Err(invalid("outputs", message, "write GLOB=s3://bucket/prefix/"));
+    }
+    check_path("outputs", &output.glob)
+}
+
+fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
+    let path = &checkpoint.path;
+    let hint = "name a folder below the task's directory, e.g. `ckpt`; each task has its own";
+    if path.len() > 255 || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
+        return Err(invalid(
+            "checkpoint",
+            "the path has a placeholder, a `:`, a zero byte, or more than 255 bytes",
+            hint,
+        ));
+    }
+    check_path("checkpoint", path)?;
+    if path.split('/').all(|part| matches!(part, "" | ".")) {
+        return Err(invalid("checkpoint", "the task's whole directory can't be its checkpoint", hint));
+    }
+    if duration_ms(checkpoint.interval.as_ref(), "checkpoint")?.is_some_and(|interval_ms| interval_ms < 1_000) {
+        return Err(invalid("checkpoint", "the interval is below a second", "give e.g. `5m`"));
+    }
+    Ok(())
+}
+
+/// Jobs stay out of the grid's own objects: the logs and results of others. Only what stands in front of the first
+/// placeholder is known here; the worker looks again at the whole.
+fn check_place(field: &str, url: &str, grid_prefix: &str) -> Result<(), Refusal> {
+    const UNKNOWN: char = '\0';
+    let expanded = proto::template::expand(url, |_| Some(UNKNOWN.to_string())).unwrap_or_default();
+    let known = expanded.split(UNKNOWN).next().unwrap_or_default();
+    if !proto::reserved::is_reserved(grid_prefix, known) {
+        return Ok(());
+    }
+    let message = format!("`{url}` is among the grid's own objects, below `{grid_prefix}`");
+    Err(invalid(
+        field,
+        message,
+        "use another prefix; what a task wrote is in `millgrid logs` and `millgrid job outputs`",
+    ))
+}
+
+/// Paths stay below the task's directory.
+fn check_path(field: &str, path: &str) -> Result<(), Refusal> {
+    let hint = "give a path below the task's directory";
+    if path.is_empty() {
+        return Err(invalid(field, "an empty path", hint));
+    }
+    if path.starts_with('/') {
+        return Err(invalid(field, format!("the path `{path}` is absolute"), hint));
+    }
+    if path.split('/').any(|part| part == "..") {
+        return Err(invalid(field, format!("the path `{path}` contains `..`"), hint));
+    }
+    Ok(())
+}
+
+pub(crate) fn duration_ms(duration: Option<&prost_types::Duration>, field: &str) -> Result<Option<u64>, Refusal> {
+    let Some(duration) = duration else { return Ok(None) };
+    let negative = duration.seconds < 0 || duration.nanos < 0;
+    // The limit is a thousand years, so that no sum of milliseconds overflows.
+    if negative || duration.seconds as u64 > limits::TIME_LIMIT_MS / 1_000 {
+        return Err(invalid(field, "a duration that is negative or above a thousand years", "give e.g. `1h30m`"));
+    }
+    Ok(Some(duration.seconds as u64 * 1_000 + duration.nanos as u64 / 1_000_000))
+}
+
+/// The ranges, taken out of the spec, and whether the job is an array.
+fn ranges(spec: &mut JobSpec, effort: &mut Effort) -> Result<(Vec<IndexRange>, bool), Refusal> {
+    let Some(TaskArray { ranges, rows }) = spec.array.as_mut() else {
+        return Ok((vec![IndexRange { first: 0, last: 0, step: 1 }], false));
+    };
+    let mut ranges = std::mem::take(ranges);
+    if let Some(rows) = rows {
+        let count = row_count(rows)?;
+        if ranges.is_empty() && count > 0 {
+            ranges = vec![IndexRange { first: 0, last: count - 1, step: 1 }];
+        }
+        let tasks = ranges.iter().map(IndexRange::count).fold(0, u64::saturating_add);
+        if tasks != count && count > 0 {
+            let message = format!("{tasks} tasks, but {count} rows");
+            return Err(invalid("array.rows", message, "give one row for each task"));
+        }
+    }
+    proto::ranges::validate_within(effort, &ranges)
+        .map_err(|malformed| invalid("array", malformed.to_string(), "write e.g. `--array 0-99` or `0-9,20-30:2`"))?;
+    Ok((ranges, true))
+}
+
+fn row_count(rows: &Rows) -> Result<u64, Refusal> {
+    let chunks = rows.blob.as_ref().map_or(0, |blob| blob.chunk_hashes.len());
+    if chunks != rows.rows_in_chunk.len() {
+        let message = format!("{chunks} chunks, but {} row counts", rows.rows_in_chunk.len());
+        return Err(invalid("array.rows", message, "give the number of rows of each chunk"));
+    }
+    // Chunks are limited because each grant searches them for its row.
+    if chunks > limits::BLOBS_OF_A_JOB {
+        let message = format!("{chunks} chunks, {} at most", limits::BLOBS_OF_A_JOB);
+        return Err(invalid("array.rows", message, "fill each chunk, or split the table into several jobs"));
+    }
+    Ok(rows.rows_in_chunk.iter().map(|rows| u64::from(*rows)).sum())
+}
+
+/// A path that the job's fork server names and the job hasn't.
+fn missing_of_server(spec: &JobSpec) -> Option<&str> {
+    let wanted = &spec.fork_server.as_ref()?.files;
+    let has = |path: &String| spec.files.iter().any(|file| file.path == *path);
+    match wanted.len() {
+        1..=16 => wanted.iter().find(|path| !has(path)).map(String::as_str),
+        _ => Some(""),
+    }
+}
+
+/// Hashes of everything that must live as long as the job.
+fn blobs(spec: &JobSpec) -> Vec<Bytes> {
+    let rows = spec.array.iter().filter_map(|array| array.rows.as_ref()).filter_map(|rows| rows.blob.as_ref());
+    let files = spec.files.iter().filter_map(|file: &LocalFile| file.blob.as_ref());
+    let hashes: BTreeSet<Bytes> = rows.chain(files).flat_map(|blob| blob.chunk_hashes.iter().cloned()).collect();
+    hashes.into_iter().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn check(source: &str, prefix: &str, refused: Option<&str>) {
+        let spec = JobSpec {
+            command: vec!["true".into()],
+            inputs: vec![Input { source: source.into(), path: "in".into() }],
+            outputs: vec![Output { glob: "*".into(), prefix: prefix.into(), optional: true, stream: false }],
+            ..JobSpec::default()
+        };
+        let field =
+            read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).err().map(|refusal| refusal.field);
+        assert_eq!(field.as_deref(), refused, "{source} {prefix}");
+    }
+
+    #[test]
+    fn older_workers_never_see_reuse_beside_a_tag() {
+        let pinned = format!("tool@sha256:{}", "0".repeat(64));
+        for (reference, reuse, expected) in
+            [("tool:1", true, (false, true)), (pinned.as_str(), true, (true, false)), ("tool:1", false, (false, false))]
+        {
+            let spec = JobSpec {
+                image: Some(proto::v1::Image { reference: reference.into(), ..Default::default() }),
+                outputs: vec![Output { glob: "*".into(), prefix: "s3://dev/out/".into(), ..Output::default() }],
+                reuse,
+                reuse_by_tag: true,
+                ..JobSpec::default()
+            };
+            let taken = read(spec, "s3://dev/.millgrid/", None, &mut Effort::of_a_request()).expect("the job is valid");
+            let stored = JobSpec::decode(taken.spec).expect("the spec was encoded");
+            assert_eq!((stored.reuse, stored.reuse_by_tag), expected, "{reference}");
+        }
+    }
+
+    #[test]
+    fn a_job_has_no_business_in_the_grids_own_folder() {
+        check("s3://dev/in/{index}", "s3://dev/out/{index}/", None);
+        check("s3://dev/.millgrid/logs/1/1", "s3://dev/out/", Some("inputs"));
+        check("s3://dev/.millgrid/logs/{index}/", "s3://dev/out/", Some("inputs"));
+        check("s3://dev/x/../.millgrid/", "s3://dev/out/", Some("inputs"));
+        check("s3://dev/in", "s3://dev/.millgrid/{job}-", Some("outputs"));
+        // A parent prefix or a placeholder passes here; the worker checks the actual keys.
+        check("s3://dev/", "s3://dev/.mill", None);
+        check("s3://dev/{index}/logs/", "s3://dev/.millgrid{index}/", None);
+        check("job:41/.millgrid/x", "s3://dev/", None);
+        // A row may have the whole address.
+        check("{index}", "s3://dev/", None);
+        check("x{index}", "s3://dev/", Some("inputs"));
+        check("{{index}}", "s3://dev/", Some("inputs"));
+    }
+}

@@ -1,0 +1,358 @@
+//! The sizing of pools: the number of machines that each pool needs.
+//!
+//! In metrics mode the leader publishes what a pool needs, and a scaling policy of AWS starts the machines. New instances are
+//! found in the group's list. They are retired and stopped by the grid, as in any other pool.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use proto::{
+    internal::{RetireMachine, StartMachines, command::Command},
+    v1::{self, PoolDecision},
+};
+use scheduler::{Deferred, Demand};
+
+use super::{
+    status::{Look, tell},
+    stuck::Stuck,
+};
+use crate::{
+    core::context::Context,
+    pools::fleet::{FleetTask, PoolMetrics},
+    raft::proposals::Waiter,
+};
+
+/// The lower bound on a machine's assumed boot time.
+const LEAST_BOOT_MS: u64 = 1_000;
+/// The least idle time before a machine is retired, so that the logs of its last task get stored.
+const LEAST_IDLE_MS: u64 = 5_000;
+/// The most machines that a pool requests in one evaluation; the next evaluation follows soon.
+const AT_ONCE: u32 = 500;
+/// Planner steps after which an evaluation turns to no further group.
+const LOOK_STEPS: usize = 2_000;
+/// A job that has waited for so many times the pool's backlog is overdue in a pool of any size.
+const OVERDUE_BACKLOGS: u64 = 15;
+/// The back-off of a group after one of its machines failed to start.
+const REST_MS: u64 = 30_000;
+/// The longest back-off; the back-off doubles with each further failed start.
+const LONGEST_REST_MS: u64 = 240_000;
+/// Decisions that are kept of a pool.
+const DECISIONS: usize = 20;
+/// CloudWatch's shortest period for an alarm.
+const PERIOD_MS: u64 = 10_000;
+
+/// The leader's estimates of the pools' needs, and its scaling decisions.
+#[derive(Debug, Default)]
+pub(crate) struct Needs {
+    /// The log time since which each machine's worker has been idle.
+    idle_since_ms: BTreeMap<String, u64>,
+    by_name: BTreeMap<String, Known>,
+    round: Round,
+}
+
+#[derive(Debug, Default)]
+struct Known {
+    decisions: VecDeque<PoolDecision>,
+    /// Machines that are busy or starting.
+    taken: u32,
+    /// The number of further machines that the work could use, by group.
+    useful: BTreeMap<String, u32>,
+    /// By group: the end of the back-off after a failed start (local time), and the failure's reason.
+    rests: BTreeMap<String, (u64, String)>,
+    /// The length of each group's last back-off, until a start succeeds.
+    rested_ms: BTreeMap<String, u64>,
+    /// The time since which the pool has had too few machines.
+    short_since_ms: Option<u64>,
+    /// The first machine number of the latest start request.
+    asked: u64,
+    /// In metrics mode: the machines that AWS is asked to add.
+    lacking: u32,
+    /// In metrics mode: the local time of the next publication.
+    publish_ms: u64,
+    stuck: Stuck,
+    /// In metrics mode: the reason why the last metrics will bring no machines.
+    trouble: Option<String>,
+}
+
+/// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
+#[derive(Debug, Default)]
+struct Round {
+    /// The position of the next group.
+    next: usize,
+    /// The round before found a lack, and this one offers the work to the cheaper groups first.
+    is_repeated: bool,
+    /// Steps of the planner in this look.
+    steps: usize,
+    /// The work that the earlier groups of this round leave queued for now.
+    deferred: Vec<Deferred>,
+}
+
+/// Machines that a group is to get.
+#[derive(Debug, Clone, Copy)]
+struct Lack {
+    more: u32,
+    /// The part of `more` that is for queued tasks; the rest fill the pool's minimum.
+    wanted: u32,
+}
+
+impl Needs {
+    /// Grows the first group that lacks machines.
+    pub(super) fn grow_one(&mut self, context: &mut Context, heard: &BTreeSet<u64>, looks: &[Look]) {
+        let groups = looks.iter().flat_map(|look| look.terms.groups.iter().map(move |group| (look, &*group.name)));
+        let Round { next: first, is_repeated, deferred, .. } = std::mem::take(&mut self.round);
+        if first > 0 {
+            self.round.deferred = deferred;
+        }
+        for (next, (look, group)) in groups.enumerate().skip(first) {
+            if self.round.steps >= LOOK_STEPS {
+                (self.round.next, self.round.is_repeated) = (next, is_repeated);
+                return;
+            }
+            let lack = self.lack(context, heard, (look, group));
+            if look.terms.metrics {
+                self.ask_policy(context, look, lack.map_or(0, |lack| lack.more));
+            } else if let Some(lack) = lack {
+                // The work may have come after the earlier groups had their turn.
+                if first > 0 && !is_repeated {
+                    self.round.is_repeated = true;
+                } else {
+                    self.grow(context, (look, group), lack);
+                }
+                return;
+            }
+        }
+    }
+
+    /// The number of a group's machines that the queued tasks could use, if they are worth their start.
+    fn lack(&mut self, context: &Context, heard: &BTreeSet<u64>, (look, group): (&Look, &str)) -> Option<Lack> {
+        let Look { name, terms, machines, .. } = look;
+        let (state, now_ms, count) = (context.state(), context.now_ms(), look.count());
+        let known = self.by_name.entry(name.clone()).or_default();
+        known.taken = look.taken();
+        known.rests.retain(|_, (until_ms, _)| now_ms < *until_ms);
+        // Retired machines that are not stopped yet also count against the maximum.
+        let room = terms.max.saturating_sub(machines.len() as u32);
+        let demand = match room == 0 || state.backlog().queued_tasks == 0 {
+            true => Demand::default(),
+            false => state.demand(heard, &self.round.deferred, name, group, room.min(AT_ONCE)),
+        };
+        self.round.steps += demand.steps;
+        let needs_publisher = count == 0 && heard.is_empty() && state.has_orphans();
+        let useful = (demand.machines.len() as u32).max(needs_publisher.into()).min(room);
+        known.useful.retain(|group, _| terms.groups.iter().any(|one| one.name == *group));
+        known.useful.insert(group.to_owned(), useful);
+        let is_short = known.useful.values().any(|useful| *useful > 0);
+        known.short_since_ms = if is_short { known.short_since_ms.or(Some(now_ms)) } else { None };
+        let boot_ms = terms.boot_ms.max(LEAST_BOOT_MS);
+        // Estimates may be wrong: after a shortage of two boot times, overdue jobs get their machines.
+        let waited = known.short_since_ms.is_some_and(|since_ms| now_ms >= since_ms.saturating_add(2 * boot_ms));
+        // Machines of other groups may be unable to run the queued tasks.
+        let serving = look.kept().filter(|machine| machine.group == group && !machine.draining).count() as u32;
+        let overdue_ms = overdue_ms(boot_ms, terms.backlog_ms, serving);
+        let is_overdue = |submit_ms: &&i64| waited && context.wall_ms().abs_diff(**submit_ms) >= overdue_ms;
+        let mut worth = (demand.machines.iter().filter(is_overdue).count() as u32).max(u32::from(serving == 0));
+        if worth < useful {
+            let (_, work_ms) = state.work_for_a_machine(name, group, context.log_ms());
+            let machines = u32::try_from(work_ms.div_ceil(boot_ms.max(terms.backlog_ms))).unwrap_or(u32::MAX);
+            worth = worth.max(machines.saturating_sub(serving));
+        }
+        let wanted = useful.min(worth);
+        let more = wanted.max(terms.min.saturating_sub(count)).min(room);
+        if known.rests.contains_key(group) {
+            return None;
+        }
+        if more == 0 && useful > 0 {
+            self.round.deferred.push(Deferred { pool: name.clone(), group: group.to_owned(), machines: useful });
+        }
+        (more > 0).then_some(Lack { more, wanted })
+    }
+
+    /// Proposes to start the machines that a group lacks.
+    fn grow(&mut self, context: &mut Context, (look, group): (&Look, &str), Lack { more, wanted }: Lack) {
+        let (name, terms, count) = (&look.name, &look.terms, look.count());
+        let known = self.by_name.entry(name.clone()).or_default();
+        let first = context.state().next_machine();
+        // A lost proposal is repeated, but counts only once.
+        let is_new = std::mem::replace(&mut known.asked, first) != first;
+        if is_new {
+            let why = match wanted {
+                0 => format!("{} machines is the minimum", terms.min),
+                _ => format!("tasks wait that {wanted} more would start"),
+            };
+            self.decide(context, name, (count, count + more), why);
+        }
+        let start = StartMachines { pool: name.clone(), first, count: more, group: group.to_owned() };
+        context.propose_urgent(Command::StartMachines(start), Waiter::Nobody);
+    }
+
+    /// Retires machines that have been idle for long enough.
+    pub(super) fn shrink(&mut self, context: &mut Context, look: &Look, is_first_look: bool) {
+        let (terms, now_ms, mut count) = (&look.terms, context.log_ms(), look.count());
+        let (least, idle_ms) = if count > terms.max {
+            (terms.max, 0)
+        } else if terms.auto_idle && count > 1 {
+            (terms.min.max(1), 0)
+        } else {
+            (terms.min, terms.idle_ms)
+        };
+        let patience_ms = idle_ms.max(LEAST_IDLE_MS);
+        let mut idle = Vec::new();
+        for machine in look.kept() {
+            if !machine.idle {
+                self.idle_since_ms.remove(&machine.name);
+                continue;
+            }
+            // A new leader goes by the log, or each election would start the wait anew. The log doesn't date every kind of end,
+            // so the least wait is kept.
+            let logged_ms = machine.worked_ms.max(machine.since_ms + terms.boot_ms);
+            let earliest_ms = if is_first_look { (now_ms + LEAST_IDLE_MS).saturating_sub(patience_ms) } else { now_ms };
+            let since_ms =
+                *self.idle_since_ms.entry(machine.name.clone()).or_insert(logged_ms.clamp(earliest_ms, now_ms));
+            // A short task may have come and gone between two looks.
+            let since_ms = since_ms.max(machine.worked_ms);
+            let is_in_the_way = machine.draining && context.state().backlog().queued_tasks > 0;
+            if now_ms < since_ms.saturating_add(if is_in_the_way { LEAST_IDLE_MS } else { patience_ms }) {
+                continue;
+            }
+            if machine.draining {
+                // The pool's minimum doesn't protect this machine: another machine takes its place.
+                self.replace(context, (&look.name, count), &machine.name, "its worker is drained");
+                count -= 1;
+            } else {
+                idle.push((since_ms, &machine.name));
+            }
+        }
+        idle.sort_unstable();
+        idle.truncate(count.saturating_sub(least) as usize);
+        if idle.is_empty() {
+            return;
+        }
+        let why = if count > terms.max {
+            format!("{} machines is the maximum", terms.max)
+        } else {
+            format!("idle for {} s", patience_ms / 1_000)
+        };
+        self.decide(context, &look.name, (count, count - idle.len() as u32), why.clone());
+        for (_, machine) in idle {
+            // The retirement fails if the machine got work meanwhile; its idle time must then start over.
+            self.idle_since_ms.remove(machine);
+            retire(context, machine, &format!("pool `{}` lets it go: {why}", look.name));
+        }
+    }
+
+    /// Notes how many machines the next metrics ask for.
+    fn ask_policy(&mut self, context: &Context, look: &Look, more: u32) {
+        let before = std::mem::replace(&mut self.by_name.entry(look.name.clone()).or_default().lacking, more);
+        if more > before {
+            let why = format!("the group's scaling policy is asked for {more} more");
+            self.decide(context, &look.name, (look.count(), look.count() + more), why);
+        }
+    }
+
+    /// Publishes at a leader's first look and at the start of each period of the wall clock. An election that is shorter than
+    /// a period therefore leaves none without a value.
+    pub(super) fn publish(&mut self, context: &mut Context, look: &Look) {
+        let known = self.by_name.entry(look.name.clone()).or_default();
+        let Some(group) = look.terms.groups.first().filter(|_| context.now_ms() >= known.publish_ms) else { return };
+        known.publish_ms = context.now_ms() + PERIOD_MS - context.wall_ms().unsigned_abs() % PERIOD_MS;
+        let present = look.count();
+        let needed = if known.lacking > 0 { present + known.lacking } else { look.taken() };
+        let needed = needed.clamp(look.terms.min, look.terms.max);
+        let (queued, _) = context.state().work_for_a_machine(&look.name, &group.name, context.log_ms());
+        tell(context, look, FleetTask::Publish(PoolMetrics { needed, present, queued }), &group.name, None);
+    }
+
+    /// The fleet has published a pool's metrics. `trouble`: why they will bring no machines.
+    pub(super) fn published(&mut self, context: &Context, look: &Look, trouble: Option<String>) {
+        if let Some(why) = &trouble {
+            let reason = format!("the scaling policy can't start machines: {why}");
+            self.decide(context, &look.name, (look.count(), look.count()), reason);
+        }
+        self.by_name.entry(look.name.clone()).or_default().trouble = trouble;
+    }
+
+    /// Begins a group's back-off after a failed start.
+    pub(super) fn rest(&mut self, pool: &str, group: &str, now_ms: u64, why: &str) {
+        let known = self.by_name.entry(pool.to_owned()).or_default();
+        let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
+        // Starts that were ordered together are one try.
+        let factor = if known.rests.contains_key(group) { 1 } else { 2 };
+        *rest_ms = (*rest_ms * factor).clamp(REST_MS, LONGEST_REST_MS);
+        known.rests.insert(group.to_owned(), (now_ms + *rest_ms, why.to_owned()));
+    }
+
+    /// Resets the length of a group's back-off after a successful start.
+    pub(super) fn started(&mut self, pool: &str, group: &str) {
+        if let Some(known) = self.by_name.get_mut(pool) {
+            known.rested_ms.remove(group);
+        }
+    }
+
+    /// Retires an unusable machine; a replacement is requested if it is needed.
+    pub(super) fn replace(&mut self, context: &mut Context, (pool, count): (&str, u32), machine: &str, why: &str) {
+        self.decide(context, pool, (count, count.saturating_sub(1)), format!("{machine}: {why}"));
+        retire(context, machine, why);
+    }
+
+    pub(super) fn decide(&mut self, context: &Context, pool: &str, (from, to): (u32, u32), reason: String) {
+        let decisions = &mut self.by_name.entry(pool.to_owned()).or_default().decisions;
+        // A decision is repeated until it reaches the log, but is recorded only once.
+        if decisions.back().is_some_and(|last| last.reason == reason && last.to == to) {
+            return;
+        }
+        let wall_ms = context.wall_ms();
+        let nanos = wall_ms.rem_euclid(1_000) as i32 * 1_000_000;
+        let time = Some(prost_types::Timestamp { seconds: wall_ms.div_euclid(1_000), nanos });
+        decisions.push_back(PoolDecision { time, from, to, reason });
+        if decisions.len() > DECISIONS {
+            decisions.pop_front();
+        }
+    }
+
+    /// Drops the records of pools and machines that no longer exist.
+    pub(super) fn keep(&mut self, context: &Context, there: &BTreeSet<&str>) {
+        self.idle_since_ms.retain(|machine, _| there.contains(machine.as_str()));
+        self.by_name.retain(|name, _| context.state().pool_terms(name).is_some());
+    }
+
+    pub(super) fn note_progress(&mut self, now_ms: u64, look: &Look) {
+        if let Some(known) = self.by_name.get_mut(&look.name) {
+            known.stuck.note(now_ms, &look.machines, known.lacking > 0 || !known.rests.is_empty());
+        }
+    }
+
+    /// The longest present wait of any pool, as far as this leader has seen it.
+    pub(crate) fn stuck_ms(&self, now_ms: u64) -> u64 {
+        self.by_name.values().map(|known| known.stuck.longest_ms(now_ms)).max().unwrap_or_default()
+    }
+
+    /// Adds the leader's unreplicated details to a pool.
+    pub(crate) fn view(&self, pool: v1::Pool) -> v1::Pool {
+        let Some(known) = self.by_name.get(&pool.name) else { return pool };
+        let useful = known.useful.values().max().copied().unwrap_or_default();
+        v1::Pool { needed: known.taken + useful, decisions: known.decisions.iter().cloned().collect(), ..pool }
+    }
+
+    /// Whether a pool waits for its scaling policy to start machines.
+    pub(super) fn awaits_policy(&self, pool: &v1::Pool) -> bool {
+        pool.metrics && self.by_name.get(&pool.name).is_some_and(|known| known.lacking > 0)
+    }
+
+    /// The reason why a pool can't start a machine now.
+    pub(super) fn obstacle(&self, pool: &v1::Pool) -> Option<&String> {
+        let Known { rests, trouble, .. } = self.by_name.get(&pool.name)?;
+        let all_rest = pool.groups.iter().all(|group| rests.contains_key(&group.name));
+        let why = rests.values().next_back().filter(|_| all_rest).map(|(_, why)| why);
+        why.or(trouble.as_ref().filter(|_| self.awaits_policy(pool)))
+    }
+}
+
+fn retire(context: &mut Context, machine: &str, reason: &str) {
+    let retire = RetireMachine { machine: machine.to_owned(), reason: reason.to_owned() };
+    context.propose_urgent(Command::RetireMachine(retire), Waiter::Nobody);
+}
+
+/// The wait after which a job gets machines whatever the estimates say: two boot times beside one machine. The more
+/// machines there are, the likelier it is that room comes free, and that another machine would stay half empty.
+fn overdue_ms(boot_ms: u64, backlog_ms: u64, machines: u32) -> u64 {
+    (2 * boot_ms).saturating_mul(u64::from(machines).pow(2)).min(OVERDUE_BACKLOGS * backlog_ms)
+}

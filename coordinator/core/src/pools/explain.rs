@@ -1,0 +1,48 @@
+//! The pools' part of the explanation of a job that waits for capacity.
+
+use std::fmt::Write;
+
+use proto::v1::{Explanation, Reason, WaitReason};
+
+use super::demand::Needs;
+use crate::core::context::Context;
+
+/// Adds the pools' actions to the explanation of a job that waits for capacity.
+pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explanation) {
+    use WaitReason as R;
+    let (cpu, memory, gpu, scratch) = (R::ResourcesCpu, R::ResourcesMemory, R::ResourcesGpu, R::ResourcesScratch);
+    let for_room = [R::NoWorkers, R::NoCapacity, cpu, memory, gpu, scratch, R::Constraint, R::WorkerDraining];
+    if !explanation.reasons.iter().any(|one| for_room.contains(&one.reason())) {
+        return;
+    }
+    for name in context.state().pool_names() {
+        let pool = context.state().pool(&name).filter(|_| context.state().fits_machine(explanation.job_id, &name));
+        let Some(pool) = pool else { continue };
+        let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
+        let (reason, detail, advice) = if pool.starting > 0 {
+            let detail = format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting);
+            (R::ScalingUp, detail, String::new())
+        } else if let Some(why) = needs.obstacle(&pool) {
+            let detail = format!("pool `{name}` can't start a machine now: {why}");
+            (R::NoCapacity, detail, "it tries again by itself".to_owned())
+        } else if needs.awaits_policy(&pool) {
+            let detail = format!("pool `{name}` waits for its group's scaling policy to start machines");
+            (R::ScalingUp, detail, format!("`millgrid pool show {name}` says if its metrics can't be published"))
+        } else if pool.desired >= pool.max {
+            let detail = format!("pool `{name}` has all of its {} machines", pool.max);
+            (R::PoolAtMax, detail, format!("`millgrid pool set {name} --max N` lets it have more"))
+        } else {
+            if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
+                let seconds = backlog.seconds;
+                let _ = write!(
+                    explanation.summary,
+                    "; pool `{name}` grows when {seconds} s of work wait for each machine (`--backlog`)"
+                );
+            }
+            continue;
+        };
+        explanation.summary.push_str("; ");
+        explanation.summary.push_str(&detail);
+        explanation.reasons.push(Reason { reason: reason as i32, workers: 0, detail, advice });
+    }
+}

@@ -1,0 +1,65 @@
+//! A pool as the replicated state shows it at one evaluation.
+
+use scheduler::{MachineView, PoolTerms};
+
+use crate::{
+    core::context::Context,
+    messages::Effect,
+    pools::fleet::{FLEET_CALL_MS, FleetOrder, FleetTask},
+};
+
+/// A stop is repeated after so long. Every start of that machine has ended by then, also one that a deposed leader ordered
+/// before it noticed.
+const CONFIRM_MS: u64 = 2 * FLEET_CALL_MS + 30_000;
+
+/// A pool's terms and machines at one evaluation.
+#[derive(Debug)]
+pub(super) struct Look {
+    pub name: String,
+    pub terms: PoolTerms,
+    pub machines: Vec<MachineView>,
+    /// Machines whose stop is due to be confirmed.
+    pub stopped: Vec<MachineView>,
+}
+
+impl Look {
+    pub fn at(context: &Context, name: String) -> Option<Self> {
+        let (terms, machines) = (context.state().pool_terms(&name)?, context.state().machines(&name));
+        let stopped = context.state().stopped_before(&name, context.log_ms().saturating_sub(CONFIRM_MS));
+        Some(Self { name, terms, machines, stopped })
+    }
+
+    /// Machines that are to stay.
+    pub fn kept(&self) -> impl Iterator<Item = &MachineView> + Clone {
+        self.machines.iter().filter(|machine| !machine.retired)
+    }
+
+    /// Orders pools by the price of a machine. Pools without a price come last, and among them those with gpus.
+    pub fn expense(&self) -> (u64, u32) {
+        let gpus = self.terms.groups.iter().filter_map(|group| group.machine).map(|machine| machine.gpus).max();
+        (self.terms.price.unwrap_or(u64::MAX), gpus.unwrap_or_default())
+    }
+
+    /// The number of machines that are busy or starting.
+    pub fn taken(&self) -> u32 {
+        self.kept().filter(|machine| !machine.idle).count() as u32
+    }
+
+    pub fn count(&self) -> u32 {
+        self.kept().count() as u32
+    }
+}
+
+/// Gives the fleet an order about a group of the pool, or about one of its machines.
+pub(super) fn tell(context: &mut Context, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
+    let known = look.terms.groups.iter().find(|one| one.name == group);
+    let (name, worker) = machine.map_or((None, None), |machine| (Some(&machine.name), machine.worker.as_ref()));
+    context.emit(Effect::Fleet(FleetOrder {
+        task,
+        pool: look.name.clone(),
+        group: group.to_owned(),
+        machine: name.cloned().unwrap_or_default(),
+        worker: worker.cloned().unwrap_or_default(),
+        capacity: known.and_then(|group| group.machine).unwrap_or_default(),
+    }));
+}

@@ -1,0 +1,9 @@
+//! The leader's side of workers: sessions, plans, grants, and the calls that workers and their tasks make.
+
+pub(crate) mod execs;
+pub(crate) mod grants;
+pub(crate) mod locality;
+pub(crate) mod planning;
+pub(crate) mod sessions;
+pub(crate) mod task_calls;
+pub(crate) mod worker_calls;

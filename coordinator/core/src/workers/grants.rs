@@ -1,0 +1,261 @@
+//! Instructions to workers: the events of an entry, rendered for the sessions that they concern.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use proto::v1::{
+    AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows, TimeLimit,
+    coordinator_message, open_session::Resume,
+};
+use scheduler::{Event, Instruction, State};
+
+use crate::{core::context::Context, jobs::rows::RowReader, limits, messages::CallId};
+
+/// Decoded specs of jobs that are being granted, within [`limits::CACHED_SPEC_BYTES`].
+#[derive(Debug, Default)]
+pub(crate) struct Specs {
+    jobs: BTreeMap<u64, Spec>,
+    bytes: usize,
+}
+
+#[derive(Debug)]
+struct Spec {
+    job: GrantedJob,
+    rows: Option<Rows>,
+    reader: RowReader,
+    /// Bytes of the encoded spec.
+    length: usize,
+}
+
+impl Specs {
+    fn of(&mut self, state: &State, job: u64) -> Option<&mut Spec> {
+        if !self.jobs.contains_key(&job) {
+            let spec = Spec::read(state, job)?;
+            self.bytes += spec.bytes();
+            // The oldest job is evicted first: it is the most likely to have had all its grants.
+            while self.bytes > limits::CACHED_SPEC_BYTES
+                && let Some((_, oldest)) = self.jobs.pop_first()
+            {
+                self.bytes -= oldest.bytes();
+            }
+            self.jobs.insert(job, spec);
+        }
+        self.jobs.get_mut(&job)
+    }
+
+    /// Whether tasks of one job have outputs of another as inputs.
+    pub(crate) fn reads_from(&mut self, state: &State, reader: u64, job: u64) -> bool {
+        let spec = self.of(state, reader).and_then(|spec| spec.job.spec.as_ref());
+        spec.is_some_and(|spec| spec.inputs.iter().any(|input| is_output_of(&input.source, job)))
+    }
+
+    /// Whether the task of a job reads what its submitter sends.
+    pub(crate) fn takes_input(&mut self, state: &State, job: u64) -> bool {
+        self.of(state, job).and_then(|spec| spec.job.spec.as_ref()).is_some_and(|spec| spec.takes_input)
+    }
+}
+
+impl Spec {
+    fn read(state: &State, job: u64) -> Option<Self> {
+        let encoded = state.spec(job)?;
+        let length = encoded.len();
+        let mut spec = JobSpec::decode(encoded).ok()?;
+        // The next leader may be of an older release, which ends the stream of a worker that asks for input.
+        spec.takes_input &= state.rules_version() >= scheduler::MACHINE_RULES;
+        // The worker gets its own row with each grant; the whole table it has no use for.
+        let rows = spec.array.take().and_then(|array| array.rows);
+        let owner = state.submission(job)?.terms.owner;
+        let job = GrantedJob { job_id: job, spec: Some(spec), resources: None, owner, time_limit_ms: 0 };
+        Some(Self { job, rows, reader: RowReader::default(), length })
+    }
+
+    /// Approximate memory use, in bytes.
+    fn bytes(&self) -> usize {
+        let rows = if self.rows.is_some() { limits::CACHED_ROWS_BYTES } else { 0 };
+        self.length + limits::CACHED_JOB_BYTES + rows
+    }
+}
+
+/// The newest jobs whose specs were sent on a worker's connection.
+#[derive(Debug, Default)]
+pub(crate) struct SentSpecs {
+    sent: BTreeMap<u64, (Resources, u64)>,
+    /// The jobs in the order sent, with the lengths of their specs.
+    order: VecDeque<(u64, usize)>,
+    bytes: usize,
+}
+
+impl SentSpecs {
+    /// Whether the spec must be sent, again when the resources or the time limit were changed.
+    fn must_send(&mut self, job: u64, length: usize, needs: (Resources, u64)) -> bool {
+        match self.sent.insert(job, needs) {
+            Some(before) => before != needs,
+            None => {
+                self.order.push_back((job, length));
+                self.bytes += length;
+                while (self.order.len() > limits::SPECS_PER_CONNECTION
+                    || self.bytes > limits::SPEC_BYTES_PER_CONNECTION)
+                    && let Some((oldest, length)) = self.order.pop_front()
+                {
+                    self.sent.remove(&oldest);
+                    self.bytes -= length;
+                }
+                true
+            }
+        }
+    }
+}
+
+/// The instructions for one session: those of one entry, or all outstanding ones after a reconnect.
+#[derive(Debug, Default)]
+pub(crate) struct InstructionBatch {
+    grants: Vec<(AttemptKey, bool, Option<Resources>)>,
+    kills: Vec<(AttemptKey, Cause)>,
+    publications: Vec<(AttemptKey, Manifest)>,
+    /// The current time limits, in milliseconds, of jobs whose attempts the session may hold.
+    time_limits: BTreeMap<u64, u64>,
+}
+
+/// The instructions that an entry causes, by session.
+pub(crate) fn sheets(state: &State, events: &[Event]) -> BTreeMap<u64, InstructionBatch> {
+    let mut sheets: BTreeMap<u64, InstructionBatch> = BTreeMap::new();
+    for event in events {
+        match event {
+            Event::Granted { session, key, ahead, resources } => {
+                sheets.entry(*session).or_default().grants.push((*key, *ahead, *resources));
+            }
+            Event::TimeLimitChanged { job, time_limit_ms } => {
+                for session in state.sessions_of(*job) {
+                    sheets.entry(session).or_default().time_limits.insert(*job, *time_limit_ms);
+                }
+            }
+            Event::KillAsked { session, key, cause } => {
+                sheets.entry(*session).or_default().kills.push((*key, *cause));
+            }
+            Event::PublicationAssigned { session, key } => {
+                let manifest = state.publication(*session, key);
+                let sheet = sheets.entry(*session).or_default();
+                sheet.publications.extend(manifest.map(|manifest| (*key, manifest)));
+            }
+            _ => {}
+        }
+    }
+    sheets
+}
+
+impl InstructionBatch {
+    /// All outstanding instructions for a resumed session, except those that its worker says it has.
+    pub(crate) fn anew(state: &State, back: &Resume) -> Self {
+        let mut sheet = Self::default();
+        let place = |key: &AttemptKey| (key.job_id, key.ordinal, key.attempt);
+        let [held, publishing] =
+            [&back.held, &back.publishing].map(|keys| keys.iter().map(place).collect::<BTreeSet<_>>());
+        for instruction in state.instructions_of(back.session) {
+            match instruction {
+                Instruction::Grant { key, ahead, resources, .. } if !held.contains(&place(&key)) => {
+                    sheet.grants.push((key, ahead, resources));
+                }
+                // The time limit may have been changed while the worker was away.
+                Instruction::Grant { key, .. } => {
+                    let time_limit_ms = state.time_limit_ms(key.job_id);
+                    sheet.time_limits.insert(key.job_id, time_limit_ms.unwrap_or_default());
+                }
+                Instruction::Kill { key, cause, .. } => sheet.kills.push((key, cause)),
+                Instruction::Publish { key, manifest, .. } if !publishing.contains(&place(&key)) => {
+                    sheet.publications.push((key, manifest));
+                }
+                Instruction::Publish { .. } => {}
+            }
+        }
+        sheet
+    }
+}
+
+impl Specs {
+    /// Sends a sheet to a session. `call` is the session's stream, and `sent` the specs already sent on it.
+    pub(crate) fn instruct(
+        &mut self,
+        context: &mut Context,
+        (call, sent): (CallId, &mut SentSpecs),
+        index: u64,
+        sheet: &InstructionBatch,
+    ) {
+        let mut instructions = Instructions { index, ..Instructions::default() };
+        let (mut full, mut bytes) = (Vec::new(), 0);
+        for (key, ahead, resources) in &sheet.grants {
+            let Some(spec) = self.of(context.state(), key.job_id) else { continue };
+            let Some(needs) = context.state().needs(key.job_id) else { continue };
+            if bytes >= limits::INSTRUCTION_BYTES {
+                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                bytes = 0;
+            }
+            if sent.must_send(key.job_id, spec.length, needs) {
+                bytes += spec.length;
+                let (resources, time_limit_ms) = needs;
+                instructions.jobs.push(GrantedJob { resources: Some(resources), time_limit_ms, ..spec.job.clone() });
+            }
+            let row = spec.rows.as_ref().and_then(|rows| spec.reader.row(context.state(), rows, key.ordinal));
+            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };
+            let row = row.unwrap_or_default();
+            bytes += row.len();
+            let (attempt, ahead, resources) = (Some(*key), *ahead, *resources);
+            instructions.grants.push(Grant { attempt, task_index, row, ahead, resources });
+        }
+        let limit = |(job, limit): (&u64, &u64)| TimeLimit { job_id: *job, time_limit_ms: *limit };
+        instructions.time_limits.extend(sheet.time_limits.iter().map(limit));
+        for (key, cause) in &sheet.kills {
+            instructions.kills.push(Kill { attempt: Some(*key), cause: *cause as i32 });
+        }
+        for (key, manifest) in &sheet.publications {
+            let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };
+            if bytes >= limits::INSTRUCTION_BYTES {
+                full.push(std::mem::replace(&mut instructions, Instructions { index, ..Instructions::default() }));
+                bytes = 0;
+            }
+            bytes += manifest.encoded_len();
+            let manifest = Some(manifest.clone());
+            let spec = self.of(context.state(), key.job_id).and_then(|spec| spec.job.spec.as_ref());
+            let has_checkpoint = spec.is_some_and(|spec| spec.checkpoint.is_some());
+            instructions.publications.push(Publish { attempt: Some(*key), manifest, task_index, has_checkpoint });
+        }
+        for instructions in full {
+            context.send_worker(call, coordinator_message::Message::Instructions(instructions));
+        }
+        let empty = instructions.grants.is_empty()
+            && instructions.kills.is_empty()
+            && instructions.publications.is_empty()
+            && instructions.time_limits.is_empty();
+        if empty {
+            return;
+        }
+        context.send_worker(call, coordinator_message::Message::Instructions(instructions));
+    }
+}
+
+/// Whether an input's source is an output of a job, or may be once its placeholders are replaced.
+fn is_output_of(source: &str, job: u64) -> bool {
+    let Some(named) = source.strip_prefix("job:") else { return source.starts_with('{') };
+    let task = named.split('/').next().unwrap_or_default();
+    task.contains('{') || task.split('.').next().is_some_and(|text| text.parse() == Ok(job))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_input_names_the_job_whose_output_it_is() {
+        for (source, expected) in [
+            ("job:41/a", true),
+            ("job:41.7/a", true),
+            ("job:41", true),
+            ("job:{line}/a", true),
+            ("{line}", true),
+            ("job:4/41", false),
+            ("job:4.41/a", false),
+            ("s3://b/job:41/a", false),
+            ("job:", false),
+        ] {
+            assert_eq!(is_output_of(source, 41), expected, "{source}");
+        }
+    }
+}

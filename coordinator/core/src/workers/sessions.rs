@@ -1,0 +1,560 @@
+//! The leader's view of workers' sessions: their connections, renewals and expiry.
+//!
+//! A renewal is answered only after a round of leadership that began after it arrived, from a state in which the
+//! session lives, and not while its end is proposed. A session that is noted as silent is answered only after the
+//! entry that clears the note. So nobody here ever promises time that another leader has already taken back.
+
+mod machines;
+mod notes;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use proto::{
+    Timestamp,
+    internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command},
+    v1::{
+        self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged,
+        coordinator_message::Message, report_item, worker_message::Message as Said,
+    },
+};
+use scheduler::{MACHINE_RULES, NAME_TAKEN, Outcome, Rejection, SessionView, State, Verdict};
+
+use self::{machines::sentence, notes::Notes};
+use crate::{
+    auth::certified,
+    calls::Asker,
+    core::context::Context,
+    jobs::{
+        answers::{self, Answer, Answers},
+        reuse, staging,
+    },
+    limits,
+    messages::CallId,
+    raft::{proposals::Waiter, reads::Reader},
+    refusal::{self, invalid},
+    settings::Settings,
+    workers::{grants::SentSpecs, locality::Caches},
+};
+
+/// The drain reason shown for a worker whose machine is being reclaimed.
+const RECLAIM_REASON: &str = "spot reclaim: its machine is being taken back";
+/// The reason given to a worker that asks for a session which its certificate doesn't cover.
+const FOREIGN_REASON: &str = "the session was opened with another name, pool, queue or labels than the certificate has";
+
+/// The leader's unreplicated state of all sessions, which is dropped when leadership ends.
+#[derive(Debug, Default)]
+pub(crate) struct Sessions {
+    standings: BTreeMap<u64, Liveness>,
+    /// Streams of workers, attached to a session or about to be.
+    streams: BTreeMap<CallId, Stream>,
+    /// The expiry of the certificate of each stream's worker, for display.
+    certificates: BTreeMap<CallId, Shown>,
+    renewals: Vec<(CallId, u64, u64)>,
+    last_round_ms: u64,
+    last_tended_ms: u64,
+    /// The sessions that are connected and renewed within two periods in this term: no others get grants.
+    heard: BTreeSet<u64>,
+    /// A session came to `heard` since the last plan: there may be something to grant.
+    newly_heard: bool,
+    caches: Caches,
+}
+
+#[derive(Debug, Default)]
+struct Liveness {
+    /// The local time at which the session expires unless it is renewed.
+    expires_ms: u64,
+    /// The time of the session's last renewal in this term, if any.
+    renewed_ms: Option<u64>,
+    silent_ms: u64,
+    expiring: bool,
+    noting: bool,
+    /// The worker's machine is taken back, and its drain is proposed or in the state.
+    reclaiming: bool,
+    notes: Notes,
+    /// Stagings that take long, as the worker told them last.
+    staging: Vec<v1::Staging>,
+    attached: Option<Attached>,
+}
+
+impl Liveness {
+    fn new(expires_ms: u64, silent_ms: u64, notes: Notes) -> Self {
+        Self { expires_ms, silent_ms, notes, ..Self::default() }
+    }
+}
+
+#[derive(Debug)]
+struct Attached {
+    call: CallId,
+    connection: u64,
+    sent: SentSpecs,
+}
+
+/// The details of a worker's certificate.
+#[derive(Debug, Clone, Copy)]
+struct Shown {
+    /// The certificate's expiry, in seconds since the Unix epoch.
+    expires_s: i64,
+    /// Whether a coordinator issued the certificate, and so renews it before it expires.
+    is_renewed: bool,
+}
+
+/// One stream of a worker.
+#[derive(Debug)]
+enum Stream {
+    /// The stream is open, but its first message has not arrived.
+    New {
+        worker: String,
+        /// The grant in the worker's certificate; `None` for a hand-signed certificate.
+        grant: Option<Box<Grant>>,
+    },
+    /// A session is being opened or taken up.
+    Opening {
+        worker: String,
+        grant: Option<Box<Grant>>,
+        resume: Option<v1::open_session::Resume>,
+        machine: Option<v1::Machine>,
+    },
+    Attached {
+        session: u64,
+    },
+}
+
+impl Sessions {
+    /// Every session of the state gets the time a new leader grants, from now.
+    pub(crate) fn of_new_leader(state: &State, now_ms: u64, settings: &Settings) -> Self {
+        let (expires_ms, silent_ms) = (now_ms + settings.failover_expiry_ms, now_ms + settings.silent_after_ms);
+        let standing = |session: &SessionView| Liveness::new(expires_ms, silent_ms, Notes::noted(session, now_ms));
+        let standings = state.sessions().map(|session| (session.id, standing(&session))).collect();
+        Self { standings, ..Self::default() }
+    }
+
+    /// The slow stagings that workers have reported for a job, each with its session.
+    pub(crate) fn staging_of(&self, job: u64) -> impl Iterator<Item = (u64, &v1::Staging)> {
+        let of_job = move |one: &&v1::Staging| one.attempt.is_some_and(|key| key.job_id == job);
+        self.standings
+            .iter()
+            .flat_map(move |(session, standing)| standing.staging.iter().filter(of_job).map(|one| (*session, one)))
+    }
+
+    pub(crate) fn attached(&self) -> usize {
+        self.standings.values().filter(|standing| standing.attached.is_some()).count()
+    }
+
+    /// Streams of workers, attached or not.
+    pub(crate) fn streams(&self) -> usize {
+        self.streams.len()
+    }
+
+    /// The sessions that may get grants.
+    pub(crate) fn heard(&self) -> &BTreeSet<u64> {
+        &self.heard
+    }
+
+    /// The large inputs that workers hold.
+    pub(crate) fn caches(&self) -> &Caches {
+        &self.caches
+    }
+
+    /// Whether a session has become eligible for grants since the last call.
+    pub(crate) fn take_newly_heard(&mut self) -> bool {
+        std::mem::take(&mut self.newly_heard)
+    }
+
+    /// Makes sessions that have not renewed for two intervals ineligible for grants.
+    fn forget_unheard(&mut self, now_ms: u64, settings: &Settings) {
+        let since_ms = now_ms.saturating_sub(2 * settings.renew_interval_ms + limits::RENEWAL_ROUND_MS);
+        let standings = &self.standings;
+        self.heard.retain(|session| {
+            standings.get(session).and_then(|standing| standing.renewed_ms).is_some_and(|renewed| renewed >= since_ms)
+        });
+    }
+
+    /// An entry began a session.
+    pub(crate) fn began(&mut self, session: u64, now_ms: u64) {
+        self.standings.insert(session, Liveness::new(now_ms, now_ms, Notes::default()));
+    }
+
+    /// The stream of a session, and the specs already sent on it.
+    pub(crate) fn attachment(&mut self, session: u64) -> Option<(CallId, &mut SentSpecs)> {
+        let attached = self.standings.get_mut(&session)?.attached.as_mut()?;
+        Some((attached.call, &mut attached.sent))
+    }
+
+    /// The stream of a session, if it is connected.
+    pub(crate) fn stream_of(&self, session: u64) -> Option<CallId> {
+        self.standings.get(&session)?.attached.as_ref().map(|attached| attached.call)
+    }
+
+    pub(crate) fn session_of(&self, call: CallId) -> Option<u64> {
+        match self.streams.get(&call) {
+            Some(Stream::Attached { session }) => Some(*session),
+            _ => None,
+        }
+    }
+
+    /// The expiry of a connected worker's certificate, if known, and whether the certificate is renewed automatically.
+    pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
+        let Shown { expires_s: seconds, is_renewed } = *self.certificates.get(&self.stream_of(session)?)?;
+        (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
+    }
+
+    pub(crate) fn detach(&mut self, call: CallId) {
+        self.certificates.remove(&call);
+        if let Some(Stream::Attached { session }) = self.streams.remove(&call)
+            && let Some(standing) = self.standings.get_mut(&session)
+            && standing.attached.take_if(|attached| attached.call == call).is_some()
+        {
+            self.heard.remove(&session);
+        }
+    }
+
+    fn renewed(&mut self, session: u64, now_ms: u64, settings: &Settings) {
+        let Some(standing) = self.standings.get_mut(&session) else { return };
+        standing.renewed_ms = Some(now_ms);
+        standing.expires_ms = now_ms + settings.session_expiry_ms;
+        standing.silent_ms = now_ms + settings.silent_after_ms;
+        standing.noting = false;
+        let fit = !standing.notes.full_disk();
+        self.newly_heard |= standing.attached.is_some() && fit && self.heard.insert(session);
+    }
+
+    /// A worker's stream has begun; its first message says what it wants.
+    pub(crate) fn connected(&mut self, Asker { call, caller, .. }: Asker, certificate_expire_s: i64) {
+        let shown = Shown { expires_s: certificate_expire_s, is_renewed: caller.grant.is_some() };
+        self.certificates.insert(call, shown);
+        self.streams.insert(call, Stream::New { worker: caller.name, grant: caller.grant.map(Box::new) });
+    }
+
+    /// A worker's stream has sent a message that isn't for another part of the core.
+    pub(crate) fn message(&mut self, context: &mut Context, call: CallId, message: Option<Said>) {
+        let Some(stream) = self.streams.get(&call) else { return };
+        match (stream, message) {
+            (Stream::New { worker, grant }, Some(Said::Open(mut open))) => {
+                let (worker, grant) = (worker.clone(), grant.clone());
+                if context.settings().folders.limit() && !open.knows_folders {
+                    let message = "this grid limits the folders of jobs, which this worker's release would ignore";
+                    return context.finish(call, Err(invalid("version", message, "upgrade the worker")));
+                }
+                if let Some(grant) = &grant {
+                    certified::impose(grant, &mut open);
+                }
+                self.open_stream(context, call, worker, grant, open);
+            }
+            (Stream::Attached { session }, Some(Said::Renew(renew))) => {
+                let session = *session;
+                self.renewals.push((call, session, renew.nonce));
+                if let Some(standing) = self.standings.get_mut(&session) {
+                    standing.notes.says_of_its_disks(renew.full_disk);
+                    // A worker with a full disk gets no more grants, even under a rules version without such notes.
+                    if standing.notes.full_disk() {
+                        self.heard.remove(&session);
+                    }
+                    standing.staging = staging::heard(renew.staging);
+                    self.caches.set(session, &renew.cached_inputs);
+                }
+            }
+            (Stream::Attached { session }, Some(Said::Report(mut report))) => {
+                let answers = answers::take(&mut report);
+                check_proofs(&mut report, context.state().rules_version());
+                reuse::fit_report(context.state(), *session, &mut report);
+                let report = WorkerReport { session: *session, report: Some(report) };
+                context.propose_urgent(Command::WorkerReport(report), Waiter::Report { call, answers });
+            }
+            (&Stream::Attached { session }, Some(Said::SpotNotice(_))) => self.reclaimed(context, session),
+            // Messages before the session is attached are an older connection's, and void. Log data, wants for input
+            // and answers of commands go to other parts of the core.
+            (Stream::Opening { .. }, _)
+            | (Stream::Attached { .. }, Some(Said::LogData(_) | Said::WantInput(_) | Said::Exec(_))) => {}
+            (Stream::New { .. }, _) => {
+                let message = "the first message of a worker's stream must be `open`";
+                context.finish(call, Err(invalid("message", message, "send OpenSession first")));
+            }
+            (Stream::Attached { .. }, Some(Said::Open(_)) | None) => {
+                let message = "this stream is open already";
+                context.finish(call, Err(invalid("message", message, "send renewals, reports and log data")));
+            }
+        }
+    }
+
+    fn open_stream(
+        &mut self,
+        context: &mut Context,
+        call: CallId,
+        worker: String,
+        grant: Option<Box<Grant>>,
+        open: v1::OpenSession,
+    ) {
+        let (resume, machine) = (open.resume.clone(), open.machine.clone());
+        match &resume {
+            None => {
+                let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
+                    let refused = invalid("capacity.cpu_milli", "a worker needs at least 0.001 cpus", "set `cpus`");
+                    return context.finish(call, Err(refused));
+                };
+                let command = OpenSession {
+                    worker: worker.clone(),
+                    pool: open.pool,
+                    labels: open.labels,
+                    capacity: Some(capacity),
+                    version: open.version,
+                    machine: open.machine.filter(|_| context.state().rules_version() >= MACHINE_RULES),
+                    certified: certified::record(context.state(), grant.as_deref()),
+                };
+                let holder =
+                    context.state().session_of(&worker).and_then(|(session, _)| self.standings.get_mut(&session));
+                let known = holder.map(|standing| (&mut standing.notes, standing.silent_ms));
+                if let Some(taken) = machines::name_is_taken(context, &command, known) {
+                    return machines::ask_to_wait(context, call, taken);
+                }
+                context.propose_urgent(Command::OpenSession(command), Waiter::OpenSession(call));
+            }
+            Some(resume) if machines::is_elsewhere(context, &worker, resume.session, open.machine.as_ref()) => {
+                return self.end_stream(context, call, "the session belongs to another machine");
+            }
+            // The entry below would clear the silence of a session that isn't the caller's.
+            Some(resume) if is_foreign(context.state(), resume.session, &worker, grant.as_deref()) => {
+                return self.end_stream(context, call, FOREIGN_REASON);
+            }
+            Some(resume) => {
+                // The entry is a barrier: when it is applied, everything that an older connection reported is decided.
+                let clear = NoteSilence { session: resume.session, silent: false };
+                context.propose_urgent(Command::NoteSilence(clear), Waiter::Resume(call));
+            }
+        }
+        self.streams.insert(call, Stream::Opening { worker, grant, resume, machine });
+    }
+
+    /// The session that a stream asked for is in the state.
+    pub(crate) fn opened(&mut self, context: &mut Context, call: CallId, outcome: Result<Outcome, Rejection>) {
+        match outcome {
+            Ok(Outcome::Session(session)) => self.attach(context, call, session, 1, &[]),
+            Ok(_) => context.finish(call, Err(refusal::leader_changed())),
+            // Two machines asked for the name at once, and the other one has it.
+            Err(rejection) if rejection.reason == NAME_TAKEN => {
+                machines::ask_to_wait(context, call, sentence(&rejection))
+            }
+            Err(rejection) => context.finish(call, Err(rejection.into())),
+        }
+    }
+
+    /// Attaches a resuming worker once all earlier entries are applied, unless its session is over or has a newer
+    /// connection. Returns the worker's list of what it holds.
+    pub(crate) fn resumed(&mut self, context: &mut Context, call: CallId) -> Option<v1::open_session::Resume> {
+        let Some(Stream::Opening { worker, grant, resume: Some(resume), .. }) = self.streams.get(&call) else {
+            return None;
+        };
+        let resume = resume.clone();
+        // The session may have been opened after this stream asked for it.
+        let lives = context.state().session(resume.session).is_some()
+            && !is_foreign(context.state(), resume.session, worker, grant.as_deref());
+        let newest = self
+            .standings
+            .get(&resume.session)
+            .and_then(|standing| standing.attached.as_ref())
+            .is_none_or(|attached| attached.connection < resume.connection);
+        if !lives {
+            self.end_stream(context, call, "the session is over");
+            None
+        } else if !newest {
+            self.end_stream_as_old(context, call);
+            None
+        } else {
+            let mine = |key: &&AttemptKey| !context.state().holds(resume.session, key);
+            let unknown: Vec<AttemptKey> = resume.held.iter().chain(&resume.publishing).filter(mine).copied().collect();
+            self.attach(context, call, resume.session, resume.connection, &unknown);
+            Some(resume)
+        }
+    }
+
+    fn attach(&mut self, context: &mut Context, call: CallId, session: u64, connection: u64, unknown: &[AttemptKey]) {
+        if !context.calls().contains(call) {
+            return;
+        }
+        let (Some(view), Some(standing)) = (context.state().session(session), self.standings.get_mut(&session)) else {
+            return self.end_stream(context, call, "the session is over");
+        };
+        let older = standing.attached.replace(Attached { call, connection, sent: SentSpecs::default() });
+        let opened = SessionOpened {
+            session,
+            connection,
+            renew_interval_ms: context.settings().renew_interval_ms,
+            lifetime_ms: context.settings().session_lifetime_ms,
+            applied_sequence: view.applied_sequence,
+            cluster_id: context.settings().cluster_id.clone(),
+            worker: view.worker,
+            grid_prefix: context.settings().grid_prefix.clone(),
+            unknown: unknown.to_vec(),
+            limits_folders: context.settings().folders.limit(),
+        };
+        if let Some(Stream::Opening { machine, .. }) = self.streams.insert(call, Stream::Attached { session }) {
+            standing.notes.attached(machine);
+        }
+        self.renewed(session, context.now_ms(), context.settings());
+        if let Some(older) = older {
+            self.end_stream_as_old(context, older.call);
+        }
+        self.newly_heard = true;
+        context.send_worker(call, Message::Opened(opened));
+    }
+
+    fn end_stream_as_old(&mut self, context: &mut Context, call: CallId) {
+        let refused =
+            refusal::refusal(refusal::Code::FailedPrecondition, "OLD_CONNECTION", "a newer connection took over", "");
+        context.finish(call, Err(refused));
+    }
+
+    fn end_stream(&mut self, context: &mut Context, call: CallId, reason: &str) {
+        context.send_worker(call, Message::Ended(SessionEnded { reason: reason.to_owned(), wait_ms: 0 }));
+        context.finish(call, Ok(()));
+    }
+
+    /// An entry ended a session.
+    pub(crate) fn ended(&mut self, context: &mut Context, session: u64, reason: &str) {
+        let standing = self.standings.remove(&session);
+        self.caches.set(session, &[]);
+        self.heard.remove(&session);
+        if let Some(attached) = standing.and_then(|standing| standing.attached) {
+            self.end_stream(context, attached.call, reason);
+        }
+    }
+
+    pub(crate) fn answer_renewal(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
+        if self.session_of(call) != Some(session) {
+            return;
+        }
+        let Some(view) = context.state().session(session) else {
+            return self.end_stream(context, call, "the session is over");
+        };
+        if self.standings.get(&session).is_none_or(|standing| standing.expiring) {
+            return;
+        }
+        if view.silent_since_ms.is_some() {
+            let clear = NoteSilence { session, silent: false };
+            context.propose_urgent(Command::NoteSilence(clear), Waiter::Renewal { call, session, nonce });
+        } else {
+            self.renew(context, call, session, nonce);
+        }
+    }
+
+    /// The note of a session's silence is cleared, so that its renewal may be answered.
+    pub(crate) fn silence_cleared(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
+        if self.session_of(call) == Some(session) && context.state().session(session).is_some() {
+            self.renew(context, call, session, nonce);
+        }
+    }
+
+    fn renew(&mut self, context: &mut Context, call: CallId, session: u64, nonce: u64) {
+        self.renewed(session, context.now_ms(), context.settings());
+        context.send_worker(call, Message::Renewed(Renewed { nonce }));
+    }
+
+    /// Proposes the due notes of silence and ends of sessions, and adds renewals to the next read round.
+    pub(crate) fn tick(&mut self, context: &mut Context) {
+        let (now_ms, log_ms) = (context.now_ms(), context.log_ms());
+        self.begin_renewal_round(context);
+        if now_ms < self.last_tended_ms + limits::RENEWAL_ROUND_MS {
+            return;
+        }
+        self.last_tended_ms = now_ms;
+        self.forget_unheard(now_ms, context.settings());
+        // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
+        let grace_ms = context.settings().session_expiry_ms.saturating_sub(context.settings().silent_after_ms);
+        let notes = context.state().rules_version() >= MACHINE_RULES;
+        for (session, standing) in &mut self.standings {
+            let Some(view) = context.state().session(*session).filter(|_| !standing.expiring) else { continue };
+            if notes && let Some(note) = standing.notes.news(&view, now_ms) {
+                context.propose_urgent(Command::NoteWorker(note), Waiter::Nobody);
+            }
+            let noted_too_long = view.silent_since_ms.is_some_and(|since| log_ms >= since + grace_ms);
+            if now_ms >= standing.expires_ms || noted_too_long {
+                standing.expiring = true;
+                let reason = "the worker was not heard of in time".to_owned();
+                let expire = Command::ExpireSession(ExpireSession { session: *session, reason });
+                context.propose_urgent(expire, Waiter::Expiry(*session));
+            } else if now_ms >= standing.silent_ms && view.silent_since_ms.is_none() && !standing.noting {
+                standing.noting = true;
+                let note = Command::NoteSilence(NoteSilence { session: *session, silent: true });
+                context.propose_urgent(note, Waiter::Nobody);
+            }
+        }
+    }
+
+    /// Handles a dropped expiry proposal: the session may still renew, or a later proposal ends it.
+    pub(crate) fn expiry_lost(&mut self, session: u64) {
+        if let Some(standing) = self.standings.get_mut(&session) {
+            standing.expiring = false;
+        }
+    }
+
+    /// Drains a worker that reports the reclaim of its machine. The worker repeats the report, so a leader only needs
+    /// to remember that it has proposed the drain.
+    fn reclaimed(&mut self, context: &mut Context, session: u64) {
+        let (Some(view), Some(standing)) = (context.state().session(session), self.standings.get_mut(&session)) else {
+            return;
+        };
+        if !std::mem::replace(&mut standing.reclaiming, true) {
+            let reason = RECLAIM_REASON.to_owned();
+            let drain = DrainWorker { request: None, worker: view.worker, reason, session };
+            context.propose_urgent(Command::DrainWorker(drain), Waiter::Reclaim(session));
+        }
+    }
+
+    /// The entry that was to drain a session will never be applied: the next repeat proposes it again.
+    pub(crate) fn reclaim_lost(&mut self, session: u64) {
+        if let Some(standing) = self.standings.get_mut(&session) {
+            standing.reclaiming = false;
+        }
+    }
+
+    fn begin_renewal_round(&mut self, context: &mut Context) {
+        let due = context.now_ms() >= self.last_round_ms + limits::RENEWAL_ROUND_MS;
+        if due && !self.renewals.is_empty() {
+            self.last_round_ms = context.now_ms();
+            for (call, session, nonce) in std::mem::take(&mut self.renewals) {
+                context.read(Reader::Renewal { call, session, nonce });
+            }
+        }
+    }
+}
+
+/// A worker's report is decided. `held` keeps the answers in it whose ends were accepted.
+pub(crate) fn report_decided(
+    context: &mut Context,
+    held: &mut Answers,
+    call: CallId,
+    answers: Vec<Answer>,
+    outcome: Result<Outcome, Rejection>,
+) {
+    // A rejection means that the session is over: its stream is told by the event that ended it.
+    let Ok(Outcome::Reported { applied_sequence, gap, verdicts }) = outcome else { return };
+    if !gap {
+        held.accept(answers, &verdicts);
+    }
+    let verdict = |(sequence, verdict): (u64, Verdict)| acknowledged::Verdict { sequence, outcome: verdict as i32 };
+    let verdicts = verdicts.into_iter().map(verdict).collect();
+    context.send_worker(call, Message::Acknowledged(Acknowledged { sequence: applied_sequence, gap, verdicts }));
+}
+
+/// Clears log proofs and image digests that have the wrong length, or that the rules version doesn't know yet.
+fn check_proofs(report: &mut v1::Report, rules: u32) {
+    for item in &mut report.items {
+        if let Some(report_item::Item::Ended(ended)) = &mut item.item
+            && (rules < scheduler::PROOF_RULES || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
+        {
+            ended.log_proof.clear();
+        }
+        if let Some(
+            report_item::Item::Started(v1::Started { image_digest, .. })
+            | report_item::Item::Ended(v1::Ended { image_digest, .. }),
+        ) = &mut item.item
+            && (rules < scheduler::IMAGE_RULES || image_digest.len() != size_of::<proto::image::Digest>())
+        {
+            image_digest.clear();
+        }
+    }
+}
+
+/// Whether a session lives, and is not for the worker of this name and grant.
+fn is_foreign(state: &State, session: u64, worker: &str, grant: Option<&Grant>) -> bool {
+    state.session(session).is_some_and(|view| view.worker != worker || !certified::covers(state, grant, session))
+}

@@ -1,0 +1,73 @@
+//! Calls that tasks make. A task has no certificate: its worker forwards the request and names the attempt, and the
+//! call counts as made by the owner of the task's job.
+//!
+//! *Invariant*: a worker can act only for the owners of the attempts that it currently holds.
+
+use proto::{
+    internal::{Caller, Grant, Refusal, TaskCall, call_request::Request},
+    v1::{AttemptKey, ParentTask, Role},
+};
+use scheduler::State;
+
+use crate::{
+    auth::{access, authorization, certified},
+    calls::Asker,
+    messages::CallId,
+    refusal,
+    workers::grants::Specs,
+};
+
+/// Unwraps a task's call into its caller and request. Refused unless `worker` currently holds the attempt.
+pub(crate) fn unfold(
+    (state, specs): (&State, &mut Specs),
+    call: CallId,
+    worker: &Caller,
+    asked: TaskCall,
+) -> Result<(Asker, Request), Refusal> {
+    let TaskCall { attempt: Some(key), request: Some(request) } = asked else { return Err(nothing_asked()) };
+    let mut request = request.request.ok_or_else(nothing_asked)?;
+    if let (Request::GetFolders(asked), Some((owner, queue))) = (&mut request, state.whose(key.job_id)) {
+        queue.clone_into(&mut asked.queue);
+        let session = certified::session_of(state, worker);
+        // Accepted outputs are published whatever has become of their owner's roles, so no grant is checked.
+        if session.is_some_and(|session| state.publication(session, &key).is_some()) {
+            let caller = Caller { role: Role::Client.into(), name: owner.to_owned(), ..Caller::default() };
+            return Ok((Asker { call, caller, parent: None }, request));
+        }
+    }
+    let index = state.index_of(key.job_id, key.ordinal);
+    let submitter = submitter_of(state, worker, &key)?;
+    let caller = match &request {
+        // A task's declared inputs are read with the full rights of the job's submitter.
+        Request::ListOutputs(asked) if specs.reads_from(state, key.job_id, asked.job_id) => submitter,
+        _ => Caller { grant: submitter.grant.map(|grant| Grant { task: true, ..grant }), ..submitter },
+    };
+    let parent = ParentTask { job_id: key.job_id, index: index.unwrap_or_default(), attempt: key.attempt };
+    Ok((Asker { call, caller, parent: Some(parent) }, request))
+}
+
+/// The submitter of an attempt's job, which may itself be a task. Refused unless `worker` holds the attempt, or if the
+/// submitter was revoked.
+pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> Result<Caller, Refusal> {
+    let over = || {
+        let message = "the task that makes this call is over, or runs on another worker by now";
+        let hint = "whatever outlives its task needs a certificate of its own";
+        refusal::refusal(refusal::Code::PermissionDenied, "TASK_IS_OVER", message, hint)
+    };
+    certified::session_of(state, worker).ok_or_else(over)?;
+    let owner = state.owner_leased_to(&worker.name, key).ok_or_else(over)?;
+    let spec = state.spec(key.job_id).unwrap_or_default();
+    let grant = Grant { task: proto::parent::of(&spec).is_some(), ..authorization::grant_of_task(&spec) };
+    let caller = Caller {
+        role: Role::Client as i32,
+        name: owner.to_owned(),
+        grant: Some(grant),
+        address: worker.address.clone(),
+    };
+    access::check_believed(state, &caller)?;
+    Ok(caller)
+}
+
+fn nothing_asked() -> Refusal {
+    refusal::invalid("request", "a call of a release that this coordinator doesn't know", "upgrade it")
+}

@@ -1,5 +1,0 @@
-//! `millgrid-coordinator`. The code is in the library, which the tests use too.
-
-fn main() {
-    millgrid_coordinator::main();
-}

@@ -1,0 +1,359 @@
+//! Open calls: the sinks for their answers, and their callers' handles.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering},
+};
+
+use coordinator_core::{CallId, Input, refusal};
+use proto::{
+    internal::{
+        Caller, Refusal, RelayDown, call_request,
+        call_response::Response,
+        relay_down::{self, Finish},
+    },
+    v1::{StreamJobsRequest, WorkerMessage},
+};
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    api::{
+        memory_budget::Account,
+        relay::{Down, Link, RelayedCalls},
+    },
+    threads::{
+        activity::Duty,
+        inbox::{Full, Inbox, Lane, Message},
+        poison_requests::{Asked, Culprits},
+    },
+};
+
+/// Answers that may wait for a caller, and their bytes. A watch or a log waits for its caller long before that (see the
+/// core's limits); a worker that is so far behind is cut off, and gets all of it when it comes back.
+const WAITING_ANSWERS: usize = 1_024;
+const WAITING_BYTES: usize = 16 << 20;
+/// The byte limit for a worker's instructions, which may hold hundreds of jobs, each with a long script.
+const WORKER_BYTES: usize = 256 << 20;
+
+/// One delivery to a caller. Boxed, because channels reserve room for many at once.
+#[derive(Debug)]
+pub enum Delivery {
+    /// One message.
+    Message(Box<Response>),
+    /// The call is over; refused, or all went well.
+    End(Option<Box<Refusal>>),
+}
+
+/// The destination of a call's answers: a caller of this process, or the front that relayed the call.
+pub enum Sink {
+    /// The caller is connected here.
+    Caller(Answers),
+    /// The caller is connected to another coordinator, which knows the call by this number.
+    Relay { call: u64, calls: Arc<RelayedCalls>, down: Down },
+}
+
+/// The sending end for a caller that is connected to this process.
+pub struct Answers {
+    sender: mpsc::Sender<(Delivery, usize)>,
+    waiting: Arc<Waiting>,
+}
+
+/// The state of a caller's unread answers.
+struct Waiting {
+    account: Arc<Account>,
+    bytes: AtomicUsize,
+    /// An answer could not be queued, so the call was cut off.
+    cut: AtomicBool,
+}
+
+impl Answers {
+    /// Queues an answer; false if the caller is gone or its queue is full.
+    pub fn deliver(&self, delivery: Delivery) -> bool {
+        let (bytes, most) = weigh(&delivery);
+        let sent = self.waiting.add(bytes, most) && self.sender.try_send((delivery, bytes)).is_ok();
+        if !sent {
+            self.waiting.cut.store(true, Ordering::Relaxed);
+        }
+        sent
+    }
+}
+
+impl Sink {
+    /// Delivers an answer. Returns false if the receiver is gone or too far behind.
+    pub fn deliver(&self, delivery: Delivery) -> bool {
+        match self {
+            Sink::Caller(answers) => answers.deliver(delivery),
+            Sink::Relay { call, calls, down } => {
+                if matches!(delivery, Delivery::End(_)) {
+                    calls.remove(*call);
+                }
+                let frame = match delivery {
+                    Delivery::Message(response) => {
+                        relay_down::Frame::Response(proto::internal::CallResponse { response: Some(*response) })
+                    }
+                    Delivery::End(refusal) => {
+                        relay_down::Frame::Finish(Finish { refusal: refusal.map(|boxed| *boxed) })
+                    }
+                };
+                down.send(RelayDown { call: *call, frame: Some(frame) })
+            }
+        }
+    }
+}
+
+impl Waiting {
+    fn add(&self, bytes: usize, most: usize) -> bool {
+        let before = self.bytes.load(Ordering::Relaxed);
+        let room = bytes == 0 || ((before == 0 || before + bytes <= most) && self.account.take(bytes));
+        if room {
+            self.bytes.fetch_add(bytes, Ordering::Relaxed);
+        }
+        room
+    }
+
+    fn read(&self, bytes: usize) {
+        self.bytes.fetch_sub(bytes, Ordering::Relaxed);
+        self.account.give(bytes);
+    }
+}
+
+impl Drop for Waiting {
+    fn drop(&mut self) {
+        self.account.give(*self.bytes.get_mut());
+    }
+}
+
+/// The bytes that a message is charged, and the limit for its kind. Unary answers don't queue up and count as 0.
+fn weigh(delivery: &Delivery) -> (usize, usize) {
+    let Delivery::Message(response) = delivery else { return (0, WAITING_BYTES) };
+    match &**response {
+        Response::WatchJobs(message) => (message.encoded_len(), WAITING_BYTES),
+        Response::ReadLogs(message) => (message.data.len(), WAITING_BYTES),
+        Response::StreamJobs(message) => (message.encoded_len(), WAITING_BYTES),
+        Response::Coordinator(message) => (message.encoded_len(), WORKER_BYTES),
+        _ => (0, WAITING_BYTES),
+    }
+}
+
+/// A handle on this process's own core.
+#[derive(Clone)]
+pub struct CoreHandle {
+    inbox: Arc<Inbox>,
+    duty: Arc<Duty>,
+    next: Arc<AtomicU64>,
+}
+
+impl CoreHandle {
+    /// A handle on the core thread that drains `inbox` and shares `duty`.
+    pub fn new(inbox: Arc<Inbox>, duty: Arc<Duty>) -> Self {
+        Self { inbox, duty, next: Arc::new(AtomicU64::new(1)) }
+    }
+
+    /// The inbox itself.
+    pub fn inbox(&self) -> &Inbox {
+        &self.inbox
+    }
+
+    /// The requests that are refused because they stalled a core.
+    pub fn culprits(&self) -> &Culprits {
+        &self.duty.culprits
+    }
+
+    /// Whether the watchdog considers the core stalled.
+    pub fn is_held_up(&self) -> bool {
+        self.duty.board.is_held_up()
+    }
+
+    /// Opens a call whose answers go to `sink`; refused when too many wait, or when it held a coordinator up before.
+    pub fn open(&self, caller: Caller, request: call_request::Request, sink: Sink) -> Result<(CallId, Lane), Refusal> {
+        let asked = Asked::new(&caller, &request);
+        self.duty.culprits.check(&asked)?;
+        let call = CallId(self.next.fetch_add(1, Ordering::Relaxed));
+        let lane = Lane::of(&request);
+        let bytes = asked.size + 256;
+        self.duty.calls.insert(call, sink, asked);
+        let opened = self.inbox.offer(lane, Message::Input(Input::Open { call, caller, request }), bytes);
+        opened.map(|()| (call, lane)).map_err(|_| {
+            self.duty.calls.remove(call);
+            overloaded()
+        })
+    }
+
+    /// Forwards the next message of a stream of submits; returns the message if the queue is full.
+    pub fn stream(&self, call: CallId, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
+        let bytes = message.encoded_len() + 64;
+        match self.inbox.offer_or_return(Lane::Clients, Message::Input(Input::Stream { call, message }), bytes) {
+            Ok(()) => Ok(()),
+            Err(Message::Input(Input::Stream { message, .. })) => Err(Box::new(message)),
+            Err(_) => unreachable!("what is given back is what was offered"),
+        }
+    }
+
+    /// A worker's next message.
+    pub fn worker(&self, call: CallId, message: WorkerMessage) -> Result<(), Full> {
+        let bytes = message.encoded_len() + 64;
+        self.inbox.offer(Lane::Workers, Message::Input(Input::Worker { call, message }), bytes)
+    }
+}
+
+/// The refusal for a call that finds its queue full.
+pub fn overloaded() -> Refusal {
+    refusal::refusal(
+        refusal::Code::ResourceExhausted,
+        "OVERLOADED",
+        "too many calls are waiting",
+        "call again in a second",
+    )
+}
+
+/// The refusal for a call that only the leader takes.
+pub fn not_leading() -> Refusal {
+    refusal::refusal(refusal::Code::Unavailable, refusal::NOT_LEADER, "this coordinator doesn't lead", "call again")
+}
+
+/// The refusal for a caller whose role doesn't allow the call.
+pub fn wrong_role(name: &str) -> Refusal {
+    let message = format!("`{name}` may not make this call");
+    refusal::refusal(refusal::Code::PermissionDenied, "PERMISSION_DENIED", message, "use a certificate of another role")
+}
+
+/// Leadership or the way to it was lost in the middle of a call.
+pub fn leader_changed() -> Refusal {
+    refusal::refusal(
+        refusal::Code::Unavailable,
+        refusal::LEADER_CHANGED,
+        "the leader changed, or could not be reached, before the outcome was known",
+        "call again with the same request id",
+    )
+}
+
+/// The caller's end of a call. Dropping it hangs up.
+pub struct Call {
+    answers: Unread,
+    way: Way,
+    ended: bool,
+    /// Messages passed to the caller that are not yet acknowledged to the leader.
+    taken: u32,
+    /// Dropped with the call, which ends the task that forwards the caller's messages.
+    _open: Option<oneshot::Sender<()>>,
+}
+
+/// The caller's end of [`Answers`].
+pub struct Unread {
+    receiver: mpsc::Receiver<(Delivery, usize)>,
+    waiting: Arc<Waiting>,
+}
+
+#[cfg(test)]
+impl Unread {
+    /// Blocks until the next delivery.
+    pub fn wait(&mut self) -> Option<Delivery> {
+        self.receiver.blocking_recv().map(|(delivery, _)| delivery)
+    }
+}
+
+/// Messages that are acknowledged to the leader in one batch: a fraction of its flow control window.
+const TAKEN_AT_ONCE: u32 = 4;
+const _: () = assert!(TAKEN_AT_ONCE < coordinator_core::limits::UNTAKEN_MESSAGES / 2);
+
+/// The route of a call's further messages to the leader.
+#[derive(Clone)]
+pub enum Way {
+    /// This process leads.
+    Own { core: CoreHandle, call: CallId, lane: Lane },
+    /// Another coordinator leads, and the call is relayed to it.
+    Relayed { link: Arc<Link>, call: u64 },
+}
+
+impl Call {
+    /// A channel for the answers of one call, which count for this account until they are read.
+    pub fn channel(account: &Arc<Account>) -> (Answers, Unread) {
+        let (sender, receiver) = mpsc::channel(WAITING_ANSWERS);
+        let account = Arc::clone(account);
+        let waiting = Arc::new(Waiting { account, bytes: AtomicUsize::new(0), cut: AtomicBool::new(false) });
+        (Answers { sender, waiting: Arc::clone(&waiting) }, Unread { receiver, waiting })
+    }
+
+    /// The caller's end of a call that was opened.
+    pub fn new(answers: Unread, way: Way) -> Self {
+        Self { answers, way, ended: false, taken: 0, _open: None }
+    }
+
+    /// The next message; `None` once the call is over and went well.
+    pub async fn next(&mut self) -> Option<Result<Response, Refusal>> {
+        if self.ended {
+            return None;
+        }
+        match self.answers.receiver.recv().await {
+            Some((Delivery::Message(response), bytes)) => {
+                self.answers.waiting.read(bytes);
+                Some(Ok(*response))
+            }
+            Some((Delivery::End(refusal), _)) => {
+                self.ended = true;
+                refusal.map(|boxed| Err(*boxed))
+            }
+            // The sender was dropped without an end: it had no room left for us, or the leader's thread or the relay is
+            // gone.
+            None => {
+                self.ended = true;
+                let cut = self.answers.waiting.cut.load(Ordering::Relaxed);
+                Some(Err(if cut { refusal::not_read() } else { leader_changed() }))
+            }
+        }
+    }
+
+    /// Tells the leader that a message has left, so that it sends further ones.
+    pub fn taken(&mut self) {
+        self.taken += 1;
+        if self.taken < TAKEN_AT_ONCE {
+            return;
+        }
+        let count = std::mem::take(&mut self.taken);
+        match &self.way {
+            Way::Own { core, call, lane } => core.inbox().follow(*lane, Input::Taken { call: *call, count }),
+            Way::Relayed { link, call } => link.taken(*call, count),
+        }
+    }
+
+    /// A handle for sending further messages of this call to the leader, and a channel that closes with the call.
+    pub fn way(&mut self) -> (Way, oneshot::Receiver<()>) {
+        let (open, closed) = oneshot::channel();
+        self._open = Some(open);
+        (self.way.clone(), closed)
+    }
+}
+
+impl Way {
+    /// A worker's next message; false when it can't be taken and the stream should break.
+    pub fn worker(&self, message: WorkerMessage) -> bool {
+        match self {
+            Way::Own { core, call, .. } => core.worker(*call, message).is_ok(),
+            Way::Relayed { link, call } => link.worker(*call, message),
+        }
+    }
+
+    /// Forwards the next message of a stream of submits; returns the message if the queue is full.
+    pub fn stream(&self, message: StreamJobsRequest) -> Result<(), Box<StreamJobsRequest>> {
+        match self {
+            Way::Own { core, call, .. } => core.stream(*call, message),
+            Way::Relayed { link, call } => link.stream(*call, message),
+        }
+    }
+
+    /// The caller has gone.
+    pub fn hang_up(&self) {
+        match self {
+            Way::Own { core, call, lane } => core.inbox().follow(*lane, Input::Hangup { call: *call }),
+            Way::Relayed { link, call } => link.hang_up(*call),
+        }
+    }
+}
+
+impl Drop for Call {
+    fn drop(&mut self) {
+        if !self.ended {
+            self.way.hang_up();
+        }
+    }
+}

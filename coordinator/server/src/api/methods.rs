@@ -1,0 +1,154 @@
+//! The dispatch of public methods to their handlers.
+//!
+//! All unary calls of the core share one handler, so a new call needs no line here. tonic's generated servers would have
+//! its machinery compiled once for each method.
+
+use std::{
+    convert::Infallible,
+    task::{Context, Poll},
+};
+
+use bytes::{Buf, BufMut};
+use proto::{
+    codec::{WireCodec, undecodable},
+    internal::{call_request, call_response},
+    methods::{Method, encode_answer},
+    v1,
+};
+use tonic::{
+    Request, Response, Status, Streaming,
+    body::Body,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+    codegen::{BoxFuture, http},
+    server::{Grpc, UnaryService},
+};
+use tower::Service;
+
+use super::{Answers, Front, weighed};
+use crate::api::{routes::Boxed, status};
+
+impl Front {
+    /// The service for all streams, and all unary calls that the core answers alone. It reads requests of at most
+    /// `most_bytes`.
+    pub fn methods(&self, most_bytes: usize) -> Boxed {
+        Boxed::new(Methods { front: self.clone(), most_bytes })
+    }
+}
+
+#[derive(Clone)]
+struct Methods {
+    front: Front,
+    most_bytes: usize,
+}
+
+impl Service<http::Request<Body>> for Methods {
+    type Response = http::Response<Body>;
+    type Error = Infallible;
+    type Future = BoxFuture<Self::Response, Infallible>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: http::Request<Body>) -> Self::Future {
+        let Self { front, most_bytes } = self.clone();
+        // Each stream has a function of its own.
+        macro_rules! own {
+            ($shape:ident $function:ident($asked:ty) -> $answer:ty) => {{
+                struct Handler(Front);
+                impl Service<Request<$asked>> for Handler {
+                    type Response = Response<$answer>;
+                    type Error = Status;
+                    type Future = BoxFuture<Response<$answer>, Status>;
+
+                    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+                        Poll::Ready(Ok(()))
+                    }
+
+                    fn call(&mut self, asked: Request<$asked>) -> BoxFuture<Response<$answer>, Status> {
+                        let own = self.0.clone();
+                        Box::pin(async move { own.$function(asked).await })
+                    }
+                }
+                let mut grpc = Grpc::new(WireCodec::default()).max_decoding_message_size(most_bytes);
+                Box::pin(async move { Ok(grpc.$shape(Handler(front), request).await) })
+            }};
+        }
+        let method = Method::at(request.uri().path());
+        match request.uri().path() {
+            "/millgrid.v1.JobService/StreamJobs" => {
+                own!(streaming stream_jobs(Streaming<v1::StreamJobsRequest>) -> Answers<v1::StreamJobsResponse>)
+            }
+            "/millgrid.v1.JobService/WatchJobs" => {
+                own!(server_streaming watch_jobs(v1::WatchJobsRequest) -> Answers<v1::WatchJobsResponse>)
+            }
+            "/millgrid.v1.JobService/ReadLogs" => {
+                own!(server_streaming read_logs(v1::ReadLogsRequest) -> Answers<v1::ReadLogsResponse>)
+            }
+            "/millgrid.v1.WorkerSessionService/Session" => {
+                own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
+            }
+            _ => Box::pin(async move {
+                let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };
+                let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
+                Ok(grpc.unary(ToCore(front, method), request).await)
+            }),
+        }
+    }
+}
+
+/// Hands a method's request to the core, and its answer back.
+struct ToCore(Front, Method);
+
+impl UnaryService<call_request::Request> for ToCore {
+    type Response = call_response::Response;
+    type Future = BoxFuture<Response<call_response::Response>, Status>;
+
+    fn call(&mut self, request: Request<call_request::Request>) -> Self::Future {
+        let (front, method) = (self.0.clone(), self.1);
+        Box::pin(async move {
+            let (_, extensions, request) = request.into_parts();
+            let answer = front.unary(&extensions, request).await?;
+            let bytes = method.answer_bytes(&answer).ok_or_else(|| status::internal("an answer of another kind"))?;
+            weighed(&extensions, answer, bytes)
+        })
+    }
+}
+
+/// Translates between a method's own messages and the core's requests and answers.
+#[derive(Clone, Copy)]
+struct CallCodec(Method);
+
+impl Codec for CallCodec {
+    type Encode = call_response::Response;
+    type Decode = call_request::Request;
+    type Encoder = Self;
+    type Decoder = Self;
+
+    fn encoder(&mut self) -> Self {
+        *self
+    }
+
+    fn decoder(&mut self) -> Self {
+        *self
+    }
+}
+
+impl Encoder for CallCodec {
+    type Item = call_response::Response;
+    type Error = Status;
+
+    fn encode(&mut self, answer: call_response::Response, bytes: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        bytes.put_slice(&encode_answer(&answer));
+        Ok(())
+    }
+}
+
+impl Decoder for CallCodec {
+    type Item = call_request::Request;
+    type Error = Status;
+
+    fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<call_request::Request>, Status> {
+        self.0.decode(bytes.copy_to_bytes(bytes.remaining())).map(Some).map_err(undecodable)
+    }
+}

@@ -1,0 +1,250 @@
+//! This member of the grid, before and after its bootstrap.
+
+mod claiming;
+mod joining;
+mod lost;
+mod running;
+mod start;
+
+use std::{
+    sync::{Arc, OnceLock},
+    time::SystemTime,
+};
+
+use proto::v1;
+use replication::DataDirectory;
+use scheduler::Revocations;
+use tokio::{
+    runtime::Handle,
+    sync::{Mutex, watch},
+};
+use tonic::{Code, Status};
+use tracing::{error, info};
+
+pub use joining::ask_who;
+pub use lost::Lost;
+pub use running::Running;
+pub use start::{HISTORY, NotStarted, draw_cluster_id, draw_id, random};
+
+use crate::{
+    api::status,
+    auth::{
+        issuing::{Issuer, aws::Sts, oidc::Provider},
+        tls::Tls,
+    },
+    bucket::{Bucket, Patience},
+    config::{Config, Invalid},
+    exit::Ending,
+    telemetry::metrics::Metrics,
+};
+
+/// This member of the grid, bootstrapped or not.
+pub struct Member {
+    /// The configuration.
+    pub config: Config,
+    /// This member's TLS configuration.
+    pub tls: Arc<Tls>,
+    /// The OpenID Connect provider, if configured.
+    pub provider: Option<Provider>,
+    /// The verifier of AWS identities, if configured.
+    pub sts: Option<Sts>,
+    /// The revocations, as far as this member has applied them.
+    pub(crate) revoked: Arc<watch::Sender<Revocations>>,
+    identity: replication::Identity,
+    /// The data directory, locked while a bootstrap is under way.
+    directory: Mutex<DataDirectory>,
+    ending: Ending,
+    /// The metrics of this process.
+    pub(crate) metrics: Arc<Metrics>,
+    /// The runtime for traffic between coordinators.
+    pub(crate) peer_runtime: Handle,
+    /// The grid's own objects.
+    pub bucket: Bucket,
+    /// The lock that is held while a backup is being made.
+    backups: Arc<Mutex<()>>,
+    places: claiming::MemberAddresses,
+    /// Evidence that this coordinator was a member of a cluster and has lost its disk.
+    pub(crate) lost: Lost,
+    running: OnceLock<Arc<Running>>,
+    started: watch::Sender<bool>,
+    leaves: watch::Sender<bool>,
+}
+
+impl Member {
+    /// The member that owns the data directory; it starts at once when it was bootstrapped before.
+    ///
+    /// `peer_runtime` carries Raft's messages and serves the peer port. It must serve no clients or workers: thousands of
+    /// them reconnect after a failover, and a heartbeat that waits behind their handshakes causes the next failover.
+    pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, NotStarted> {
+        let directory = start::open_directory(&config)?;
+        let bucket = Bucket::new(&config, Patience::Background);
+        let member = Arc::new(Self {
+            provider: config.oidc.clone().map(|oidc| Provider::new(oidc).expect("its settings were looked at")),
+            sts: config.aws.clone().map(Sts::new),
+            config,
+            tls: Arc::new(tls),
+            revoked: Arc::default(),
+            identity: directory.identity().clone(),
+            directory: Mutex::new(directory),
+            ending,
+            metrics: Arc::default(),
+            peer_runtime,
+            bucket,
+            backups: Arc::default(),
+            places: claiming::MemberAddresses::default(),
+            lost: Lost::default(),
+            running: OnceLock::new(),
+            started: watch::Sender::new(false),
+            leaves: watch::Sender::new(false),
+        });
+        member.run(&*member.directory.lock().await)?;
+        Ok(member)
+    }
+
+    /// The running member, or a `NOT_BOOTSTRAPPED` refusal until the members are known.
+    pub fn running(&self) -> Result<Arc<Running>, Status> {
+        self.running.get().cloned().ok_or_else(status::not_bootstrapped)
+    }
+
+    /// The id of this disk.
+    pub fn id(&self) -> u64 {
+        self.identity.member_id
+    }
+
+    /// Waits until the members are known.
+    pub async fn wait_until_running(&self) -> Option<Arc<Running>> {
+        let mut started = self.started.subscribe();
+        started.wait_for(|started| *started).await.ok()?;
+        self.running.get().cloned()
+    }
+
+    /// Marks this coordinator as about to stop, which fails its readiness checks.
+    pub fn leave(&self) {
+        self.leaves.send_replace(true);
+    }
+
+    /// A watch on whether this coordinator is about to stop.
+    pub fn leaves(&self) -> watch::Receiver<bool> {
+        self.leaves.subscribe()
+    }
+
+    /// The lock that allows one backup at a time.
+    pub fn backups(&self) -> Arc<Mutex<()>> {
+        Arc::clone(&self.backups)
+    }
+
+    /// The issuing authority, if configured. Its files are read on each call, so that they can be replaced without a
+    /// restart.
+    pub fn issuer(&self) -> Result<Option<Issuer>, Invalid> {
+        Issuer::load(&self.config)
+    }
+
+    /// This member's id, name and addresses.
+    pub fn record(&self) -> v1::Member {
+        v1::Member {
+            id: self.identity.member_id,
+            name: self.config.name.clone(),
+            peer_address: self.config.peer_address.clone(),
+            address: self.config.address.clone(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            zone: self.config.zone.clone(),
+            ..v1::Member::default()
+        }
+    }
+
+    /// This member's answer to `GetMember`.
+    pub fn describe(&self) -> v1::Member {
+        let member = v1::Member { time: Some(SystemTime::now().into()), ..self.record() };
+        match (self.running.get(), self.lost.cluster()) {
+            (Some(running), _) => {
+                let members = running.members();
+                v1::Member { cluster_id: running.cluster_id().to_owned(), members, ..member }
+            }
+            (None, Some(cluster)) => {
+                v1::Member { lost_cluster_id: cluster.id, lost_cluster_member: cluster.member, ..member }
+            }
+            (None, None) => member,
+        }
+    }
+
+    /// Bootstraps a new grid with the given first members. This can't be undone.
+    pub async fn bootstrap(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
+        if self.running.get().is_none() {
+            if request.members.len() == 1 && !request.single {
+                return Err(status::refused(
+                    Code::FailedPrecondition,
+                    "SINGLE_MEMBER",
+                    "a grid of one coordinator isn't made by accident",
+                    "name the endpoints of all coordinators; or say `--single`, if there is to be no other",
+                    "members",
+                ));
+            }
+            if let Some(cluster) = self.lost.cluster() {
+                return Err(cluster.refusal());
+            }
+            self.check_addresses(request)?;
+            self.take_place(request).await?;
+        }
+        self.tell_members(request).await
+    }
+
+    /// Learns who the first members are, and starts.
+    async fn tell_members(&self, request: &v1::BootstrapRequest) -> Result<v1::Member, Status> {
+        let mut directory = self.directory.lock().await;
+        directory.bootstrap(request).map_err(|failure| self.refuse_bootstrap(&failure))?;
+        self.run(&directory).map_err(|error| {
+            error!(%error, "this coordinator can't start");
+            self.ending.end(error.exit());
+            status::internal("this coordinator can't start; see its log")
+        })?;
+        Ok(self.describe())
+    }
+
+    /// Starts a bootstrapped member unless it runs. The caller holds the directory, so this is done once.
+    fn run(&self, directory: &DataDirectory) -> Result<(), NotStarted> {
+        let Some(record) = directory.bootstrap_record().filter(|_| self.running.get().is_none()) else { return Ok(()) };
+        info!(cluster_id = record.cluster_id, members = record.members.len(), "starting as a member");
+        // The cell is empty, as checked above under the directory's lock.
+        let _ = self.running.set(start::start(self, directory, record)?);
+        self.started.send_replace(true);
+        Ok(())
+    }
+
+    /// Checks that each peer address can be dialled, which the bootstrap record's own validation doesn't.
+    fn check_addresses(&self, request: &v1::BootstrapRequest) -> Result<(), Status> {
+        let wrong = request.members.iter().find(|member| {
+            member
+                .peer_address
+                .rsplit_once(':')
+                .is_none_or(|(host, port)| host.is_empty() || port.parse::<u16>().is_err())
+                || tonic::transport::Endpoint::from_shared(format!("https://{}", member.peer_address)).is_err()
+        });
+        wrong.map_or(Ok(()), |member| {
+            Err(status::invalid(
+                "members.peer_address",
+                &format!("members.peer_address: `{}` of `{}` is no HOST:PORT", member.peer_address, member.name),
+                "let `millgrid cluster bootstrap` ask each coordinator",
+            ))
+        })
+    }
+
+    fn refuse_bootstrap(&self, failure: &replication::Failure) -> Status {
+        use replication::Failure;
+        match failure {
+            Failure::BootstrapDiffers { .. } => status::refused(
+                Code::FailedPrecondition,
+                "ALREADY_BOOTSTRAPPED",
+                &failure.to_string(),
+                "ask it with `millgrid cluster status`; another grid needs other data directories",
+                "",
+            ),
+            Failure::BootstrapInvalid { field, .. } => {
+                status::invalid(field, &failure.to_string(), "let `millgrid cluster bootstrap` ask each coordinator")
+            }
+            _ => {
+                self.ending.fail(failure);
+                status::internal("this coordinator can't write its disk; see its log")
+            }
+        }
+    }
+}

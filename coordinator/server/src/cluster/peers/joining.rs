@@ -1,0 +1,111 @@
+//! The server side of joining: admits new members and sends them their first snapshot.
+
+use std::{pin::Pin, sync::Arc, sync::PoisonError};
+
+use coordinator_core::{Input as CoreInput, refusal};
+use futures::{Stream, StreamExt};
+use proto::internal::{FetchSnapshotRequest, JoinRequest, JoinResponse, PeerMessage, SnapshotChunk};
+use replication::{JoinState, SnapshotMetadata, Unchanged};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::{Code, Status};
+use tracing::warn;
+
+use super::snapshot;
+use crate::{api::status, background, cluster::member::Running, identity::Identity};
+
+/// A snapshot on its way.
+pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
+
+/// A coordinator asks to take part.
+pub(super) async fn join(running: &Running, identity: &Identity, request: JoinRequest) -> Result<JoinResponse, Status> {
+    let member = request.member.unwrap_or_default();
+    let refuse = |what: &str| Err(status::wrong_peer(what));
+    if !request.cluster_id.is_empty() && request.cluster_id != running.cluster_id() {
+        return refuse("it asks to join another cluster");
+    }
+    if member.name != identity.name || member.id == 0 || member.id == running.id() {
+        return refuse("it asks in another member's name");
+    }
+    let answer = JoinResponse { cluster_id: running.cluster_id().to_owned(), ..JoinResponse::default() };
+    let leadership = *running.leadership().borrow();
+    if !leadership.leading {
+        let leader = leadership.leader.and_then(|leader| running.roster().find(leader));
+        return Ok(JoinResponse { leader, ..answer });
+    }
+    check_releases(running, &member.name)?;
+    let ready = request.ready;
+    match running.ask_replica(move |replica| replica.join(&member, ready)).await? {
+        Ok(place) => {
+            Ok(JoinResponse { learner: place == JoinState::Learner, voter: place == JoinState::Voter, ..answer })
+        }
+        // Leadership has moved, or another change is in progress. The newcomer will ask again.
+        Err(Unchanged::NotLeading | Unchanged::Busy) => Ok(answer),
+        Err(unchanged) => Err(refused(&unchanged)),
+    }
+}
+
+/// Refuses if an active member runs a release without membership changes, since it could no longer follow the log.
+fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
+    let status = running.replica_status();
+    let active = |id: u64| status.followers.iter().any(|follower| follower.id == id && follower.active);
+    let others = running.members().into_iter().filter(|member| member.id != running.id() && member.name != name);
+    match others.into_iter().find(|member| active(member.id) && !running.roster().knows_changes(member.id)) {
+        Some(old) => {
+            let message = format!("`{}` runs a release that knows no changes of members", old.name);
+            Err(status::refused(Code::FailedPrecondition, "OLD_RELEASE", &message, "upgrade it first", ""))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The status for a refused change of members.
+pub fn refused(unchanged: &Unchanged) -> Status {
+    let (code, reason, hint) = match unchanged {
+        Unchanged::NotLeading => (Code::Unavailable, refusal::NOT_LEADER, "call again"),
+        Unchanged::Busy => (Code::Unavailable, "CHANGING", "call again"),
+        Unchanged::Removed { .. } => {
+            (Code::FailedPrecondition, status::REMOVED, "start it with an empty data directory")
+        }
+        Unchanged::NameInUse { .. } => (
+            Code::FailedPrecondition,
+            "NAME_IN_USE",
+            "give this one another name; or stop the other, and this one takes its place by itself",
+        ),
+        Unchanged::Unknown { .. } => (
+            Code::NotFound,
+            "NOT_FOUND",
+            "see `millgrid cluster status`; let a new one in with `millgrid cluster add NAME`",
+        ),
+        Unchanged::NoMajority { .. } => {
+            (Code::FailedPrecondition, "NO_MAJORITY", "bring the others back first; see `millgrid cluster status`")
+        }
+    };
+    status::refused(code, reason, &unchanged.to_string(), hint, "")
+}
+
+/// The newest snapshot that counts the caller as a member; if there is none, one is made.
+pub(super) fn snapshot_for(running: &Running, request: &FetchSnapshotRequest) -> Result<Chunks, Status> {
+    if request.cluster_id != running.cluster_id() {
+        return Err(status::wrong_peer("a snapshot of another cluster"));
+    }
+    let id = request.member_id;
+    let counts = |metadata: &&SnapshotMetadata| {
+        metadata.configuration.as_ref().is_some_and(|members| members.learners.contains(&id))
+    };
+    let files = Arc::clone(&running.snapshots);
+    let newest = files.lock().unwrap_or_else(PoisonError::into_inner).list().iter().rfind(counts).cloned();
+    let Some(metadata) = newest else {
+        running.core.inbox().push(CoreInput::SnapshotWanted);
+        return Err(Status::unavailable("the snapshot isn't made yet"));
+    };
+    let (sender, chunks) = mpsc::channel(4);
+    let cluster_id = running.cluster_id().to_owned();
+    background::spawn(async move {
+        let message = PeerMessage { snapshot: Some(metadata), ..PeerMessage::default() };
+        if let Err(status) = snapshot::feed(&files, &cluster_id, message, sender).await {
+            warn!(member = id, %status, "a snapshot could not be sent to a newcomer");
+        }
+    });
+    Ok(Box::pin(ReceiverStream::new(chunks).map(Ok)))
+}

@@ -1,0 +1,172 @@
+//! A cluster's claim on the grid's S3 prefix, and its coordinators' published addresses.
+//!
+//! The object `cluster` names the live cluster. It is only written conditionally, so that one of two clusters starting
+//! at once wins; a superseded cluster reads it and stops. The object `leads` is the leader's heartbeat. Below
+//! `members/` each coordinator publishes its address, so that the members find each other even if all of them moved.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use proto::v1::{BootstrapRequest, Member};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+use tokio::time::sleep;
+
+use crate::{
+    bucket::{Bucket, Only, Trouble},
+    cluster::member::random,
+    config::{Config, Election},
+};
+
+const CLUSTER: &str = "cluster";
+/// The key of the leader's heartbeat object.
+pub const LEADS: &str = "leads";
+const MEMBERS: &str = "members/";
+/// Tries of a conditional write that keeps losing to other writers.
+const TRIES: u32 = 10;
+
+/// The record of which cluster owns the grid's prefix on S3.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Claim {
+    /// The cluster's id.
+    pub cluster_id: String,
+    /// The cluster's first members.
+    pub members: Vec<MemberAddress>,
+    /// The first job id of a restored cluster. Another restore of the same state starts above it.
+    #[serde(default)]
+    pub first_job: u64,
+    /// The first session id of a restored cluster, used in the same way.
+    #[serde(default)]
+    pub first_session: u64,
+}
+
+/// A coordinator, and where it is reached.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MemberAddress {
+    /// The member id, which identifies its disk.
+    pub id: u64,
+    /// The member's name.
+    pub name: String,
+    /// URL for clients and workers.
+    pub address: String,
+    /// `host:port` for the other coordinators.
+    pub peer_address: String,
+}
+
+impl From<&Member> for MemberAddress {
+    fn from(member: &Member) -> Self {
+        let Member { id, name, address, peer_address, .. } = member.clone();
+        Self { id, name, address, peer_address }
+    }
+}
+
+impl From<MemberAddress> for Member {
+    fn from(place: MemberAddress) -> Self {
+        let MemberAddress { id, name, address, peer_address } = place;
+        Self { id, name, address, peer_address, ..Self::default() }
+    }
+}
+
+impl Claim {
+    /// A claim for a cluster with these members.
+    pub fn new(cluster_id: &str, members: &[Member]) -> Self {
+        let members = members.iter().map(MemberAddress::from).collect();
+        Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0 }
+    }
+
+    /// The bootstrap request for the claim's members.
+    pub fn bootstrap(self) -> BootstrapRequest {
+        let members: Vec<Member> = self.members.into_iter().map(Member::from).collect();
+        BootstrapRequest { cluster_id: self.cluster_id, single: members.len() == 1, members }
+    }
+
+    /// Reads the current claim, if there is one.
+    pub async fn read(bucket: &Bucket) -> Result<Option<Self>, Trouble> {
+        Ok(read(bucket, CLUSTER).await?.map(|(claim, _)| claim))
+    }
+
+    /// Writes this claim unless one exists; the first writer wins.
+    pub async fn begin(&self, bucket: &Bucket) -> Result<(), Trouble> {
+        match bucket.put(CLUSTER, encoded(self), Only::IfAbsent).await {
+            Err(Trouble::Changed) => Ok(()),
+            written => written,
+        }
+    }
+
+    /// Replaces another cluster's claim with this one.
+    pub async fn take(&self, bucket: &Bucket) -> Result<(), Trouble> {
+        for _ in 0..TRIES {
+            let written = match read::<Self>(bucket, CLUSTER).await? {
+                Some((present, _)) if present.cluster_id == self.cluster_id => return Ok(()),
+                Some((_, tag)) => bucket.put(CLUSTER, encoded(self), Only::IfTagged(&tag)).await,
+                None => bucket.put(CLUSTER, encoded(self), Only::IfAbsent).await,
+            };
+            match written {
+                Err(Trouble::Changed) => {}
+                written => return written,
+            }
+        }
+        Err(Trouble::Changed)
+    }
+}
+
+/// Interval between a coordinator's checks of the claim, and between a leader's heartbeats on S3.
+pub fn look(config: &Config) -> Duration {
+    match config.election {
+        Election::Default => Duration::from_secs(10),
+        Election::Fast => Duration::from_secs(2),
+    }
+}
+
+/// Writes the leader's heartbeat to S3.
+pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
+    bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Only::Always).await
+}
+
+/// Whether the heartbeat object changes within this time. Contents are compared, so clock skew doesn't matter.
+pub async fn beats(bucket: &Bucket, within: Duration) -> Result<bool, Trouble> {
+    let look = || async {
+        match bucket.get(LEADS).await {
+            Err(Trouble::Absent) => Ok(None),
+            object => Ok(Some(object?.bytes)),
+        }
+    };
+    let Some(before) = look().await? else { return Ok(false) };
+    sleep(within).await;
+    Ok(look().await?.is_some_and(|now| now != before))
+}
+
+impl MemberAddress {
+    /// Publishes this coordinator's address, unless S3 already has it.
+    pub async fn write(&self, bucket: &Bucket) -> Result<(), Trouble> {
+        let key = format!("{MEMBERS}{}", self.name);
+        match read::<Self>(bucket, &key).await? {
+            Some((known, _)) if known == *self => Ok(()),
+            _ => bucket.put(&key, encoded(self), Only::Always).await,
+        }
+    }
+
+    /// Reads the published addresses of all coordinators.
+    pub async fn read_all(bucket: &Bucket) -> Result<Vec<Self>, Trouble> {
+        let mut places = Vec::new();
+        for (name, _) in bucket.list(MEMBERS).await? {
+            places.extend(read(bucket, &format!("{MEMBERS}{name}")).await?.map(|(place, _)| place));
+        }
+        Ok(places)
+    }
+}
+
+/// An object and its tag, if it is there.
+async fn read<T: DeserializeOwned>(bucket: &Bucket, key: &str) -> Result<Option<(T, String)>, Trouble> {
+    let object = match bucket.get(key).await {
+        Err(Trouble::Absent) => return Ok(None),
+        object => object?,
+    };
+    match serde_json::from_slice(&object.bytes) {
+        Ok(read) => Ok(Some((read, object.tag))),
+        Err(error) => Err(Trouble::Foreign(format!("{} is not what the grid writes: {error}", bucket.url(key)))),
+    }
+}
+
+fn encoded(object: &impl Serialize) -> Bytes {
+    serde_json::to_vec_pretty(object).expect("texts and numbers can be written").into()
+}

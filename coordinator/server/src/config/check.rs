@@ -1,0 +1,358 @@
+//! Reads the configuration from file, environment and flags, and validates each value before the process acts on any.
+
+use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration};
+
+use crate::{
+    auth::issuing::{aws, oidc},
+    config::{
+        Config, Counted, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
+        keys::{Keys, LargestWorker, Task, missing},
+        log::EnvFilter,
+    },
+};
+use coordinator_auth::proxy::Subnet;
+use coordinator_core::folders::Patterns;
+use proto::v1::Capacity;
+use scheduler::{NEWEST_RULES, Pool};
+
+/// The limit on configured pauses. A longer pause would be a mistake, since waiting data stays in memory.
+const LONGEST_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// The shortest certificate lifetime that leaves time for a renewal.
+const SHORTEST_CERTIFICATE: Duration = Duration::from_secs(10);
+/// The longest certificate lifetime. Revocations are remembered for a day longer.
+const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGEST_CERTIFICATE_MS - 86_400_000);
+
+/// Reads the task and the configuration as [`crate::config::keys::read`] does, and checks every value.
+pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
+    let (task, keys) = super::keys::read(line.into_iter().map(Into::into).collect())?;
+    Ok((task, check(keys)?))
+}
+
+/// Validates the raw keys, and converts them to a configuration.
+fn check(keys: Keys) -> Result<Config, Invalid> {
+    let election = match keys.election.as_str() {
+        "default" => Election::Default,
+        "fast" => Election::Fast,
+        other => return Err(word("election", other, "write `default` or `fast`")),
+    };
+    let name = name("name", given("name", keys.name)?)?;
+    let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
+    let folders = Patterns {
+        read: folders("data_read", &keys.data_read.unwrap_or_default(), &grid_prefix)?,
+        write: folders("data_write", &keys.data_write.unwrap_or_default(), &grid_prefix)?,
+    };
+    if let Some((one, other)) = folders.overlap() {
+        return Err(Invalid::Value {
+            field: if folders.write.iter().any(|pattern| pattern == other) { "data_write" } else { "data_read" },
+            problem: format!("`{other}` can overlap `{one}`"),
+            hint: "give each a folder of its own, as in home/{owner}/ and teams/{queue}/",
+        });
+    }
+    Ok(Config {
+        bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
+        name,
+        data_dir: given("data_dir", keys.data_dir)?,
+        address: url("address", given("address", keys.address)?, "https://")?,
+        peer_address: host_and_port("peer_address", given("peer_address", keys.peer_address)?)?,
+        join: match keys.join.filter(|text| !text.is_empty()) {
+            Some(text) => {
+                text.split(',').map(|one| url("join", one.trim().to_owned(), "https://")).collect::<Result<_, _>>()?
+            }
+            None => Vec::new(),
+        },
+        replace_after: keys.replace_after.map(|text| pause("replace_after", &text)).transpose()?,
+        zone: keys.zone.unwrap_or_default(),
+        ca: given("ca", keys.ca)?,
+        cert: given("cert", keys.cert)?,
+        key: Secret(given("key", keys.key)?),
+        issuer_key: match (&keys.issuer_cert, keys.issuer_key) {
+            (Some(_), None) => return Err(word("issuer_cert", "", "set `issuer_key`, too")),
+            (None, Some(_)) => return Err(word("issuer_key", "", "set `issuer_cert`, too")),
+            (_, key) => Secret(key),
+        },
+        issuer_cert: keys.issuer_cert,
+        oidc: match keys.oidc_issuer.filter(|issuer| !issuer.is_empty()) {
+            None => None,
+            Some(issuer) => Some(oidc(oidc::Settings {
+                alias: keys.oidc_alias,
+                issuer,
+                client_id: keys.oidc_client_id.unwrap_or_default(),
+                audience: keys.oidc_audience,
+                groups_claim: keys.oidc_groups_claim,
+                algorithms: algorithms(&keys.oidc_algorithms)?,
+            })?),
+        },
+        aws: aws(keys.aws_region, keys.aws_sts_endpoint, keys.aws_accounts, keys.aws_role)?,
+        data_role: keys.data_role.filter(|arn| !arn.is_empty()).map(|arn| data_role(arn, &folders)).transpose()?,
+        folders,
+        certificate_life: match humantime::parse_duration(&keys.certificate_life) {
+            Ok(life) if (SHORTEST_CERTIFICATE..=LONGEST_CERTIFICATE).contains(&life) => life,
+            _ => return Err(word("certificate_life", &keys.certificate_life, "write a time from `10s` to `7d`")),
+        },
+        listen: socket("listen", &keys.listen)?,
+        peer_listen: socket("peer_listen", &keys.peer_listen)?,
+        http_listen: socket("http_listen", &keys.http_listen)?,
+        health_listen: keys.health_listen.map(|text| socket("health_listen", &text)).transpose()?,
+        proxy_subnets: subnets(&keys.proxy_subnets.unwrap_or_default())?,
+        stop_pause: match keys.stop_pause {
+            Some(text) => pause("stop_pause", &text)?,
+            None if election == Election::Fast => Duration::from_millis(250),
+            None => Duration::from_secs(10),
+        },
+        election,
+        grid_prefix,
+        backup_interval: match keys.backup_interval.as_str() {
+            "none" => None,
+            text => match pause("backup_interval", text)? {
+                Duration::ZERO => return Err(word("backup_interval", text, "write a time, or `none`")),
+                interval => Some(interval),
+            },
+        },
+        s3_endpoint: match keys.s3_endpoint {
+            Some(text) if !text.is_empty() => Some(SecretUrl(url("s3_endpoint", text, "http")?)),
+            _ => None,
+        },
+        pools: Counted(pools(keys.pool)?),
+        fleet_command: keys.fleet_command.filter(|command| !command.trim().is_empty()),
+        max_connections: match keys.max_connections {
+            0 => return Err(word("max_connections", "0", "write at least 1")),
+            count => count.min(tokio::sync::Semaphore::MAX_PERMITS),
+        },
+        snapshot_commands: match keys.snapshot_commands {
+            0 => return Err(word("snapshot_commands", "0", "write at least 1")),
+            count => count,
+        },
+        snapshot_bytes: match keys.snapshot_mib {
+            size @ 1..=65_536 => size << 20,
+            size => return Err(word("snapshot_mib", &size.to_string(), "write 1 to 65536")),
+        },
+        log_entries_kept: keys.log_entries_kept,
+        history_pause: pause("history_pause", &keys.history_pause)?,
+        event_bus: event_bus(keys.event_bus, service("event_endpoint", keys.event_endpoint)?)?,
+        trace_endpoint: service("trace_endpoint", keys.trace_endpoint)?,
+        cloudwatch_grid: cloudwatch_grid(keys.cloudwatch_grid)?,
+        newest_rules: newest_rules("newest_rules", keys.newest_rules.unwrap_or(NEWEST_RULES))?,
+        log: match EnvFilter::try_new(&keys.log) {
+            Ok(_) => keys.log,
+            Err(_) => return Err(word("log", &keys.log, "write a level, or target=level with commas between")),
+        },
+        log_format: match keys.log_format.as_str() {
+            "text" => LogFormat::Text,
+            "json" => LogFormat::Json,
+            other => return Err(word("log_format", other, "write `text` or `json`")),
+        },
+    })
+}
+
+/// The items of a text with commas.
+fn listed(text: &str) -> impl Iterator<Item = &str> {
+    text.split(',').map(str::trim).filter(|one| !one.is_empty())
+}
+
+fn subnets(text: &str) -> Result<Vec<Subnet>, Invalid> {
+    let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
+    listed(text).map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
+}
+
+fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Invalid> {
+    let read = |name: &str| oidc::algorithm(name.trim());
+    text.split(',')
+        .map(|name| read(name).ok_or_else(|| word("oidc_algorithms", name, "write e.g. `RS256,ES256`")))
+        .collect()
+}
+
+fn oidc(settings: oidc::Settings) -> Result<oidc::Settings, Invalid> {
+    let checked = oidc::Provider::new(settings.clone());
+    checked.map_err(|oidc::Unusable { field, problem }| Invalid::Unreadable(format!("`oidc_{field}`: {problem}")))?;
+    Ok(settings)
+}
+
+fn aws(
+    region: Option<String>,
+    endpoint: Option<String>,
+    accounts: Option<String>,
+    roles: Vec<aws::AwsRole>,
+) -> Result<Option<aws::Settings>, Invalid> {
+    let Some(region) = region.filter(|region| !region.is_empty()) else {
+        if roles.is_empty() && accounts.is_none() {
+            return Ok(None);
+        }
+        return Err(Invalid::Unreadable(
+            "`aws_region` is missing: whoever is let in by AWS signs for one region".to_owned(),
+        ));
+    };
+    for role in &roles {
+        let invalid = |problem| Invalid::Value { field: "aws_role.labels", problem, hint: "change or remove them" };
+        proto::labels::check_certified(&role.labels).map_err(invalid)?;
+    }
+    let accounts = listed(&accounts.unwrap_or_default()).map(str::to_owned).collect();
+    let settings = aws::Settings { region, endpoint, roles, accounts };
+    settings
+        .check()
+        .map_err(|unusable| Invalid::Unreadable(format!("`aws_region` and what belongs to it: {unusable}")))?;
+    Ok(Some(settings))
+}
+
+fn folders(field: &'static str, text: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
+    let check = |one: &str| match Patterns::check(one, grid_prefix) {
+        Ok(()) => Ok(one.to_owned()),
+        Err(hint) => Err(word(field, one, hint)),
+    };
+    listed(text).map(check).collect()
+}
+
+fn data_role(arn: String, folders: &Patterns) -> Result<String, Invalid> {
+    if !matches!(arn.split(':').collect::<Vec<_>>()[..], ["arn", _, "iam", "", _, role] if role.starts_with("role/")) {
+        return Err(word("data_role", &arn, "write it as arn:aws:iam::ACCOUNT:role/NAME"));
+    }
+    if folders.limit() { Ok(arn) } else { Err(word("data_role", &arn, "set `data_read` or `data_write`, too")) }
+}
+
+fn given<T>(key: &str, value: Option<T>) -> Result<T, Invalid> {
+    value.ok_or_else(|| Invalid::Unreadable(missing(key)))
+}
+
+fn word(field: &'static str, text: &str, hint: &'static str) -> Invalid {
+    Invalid::Value { field, problem: format!("`{text}` can't be used"), hint }
+}
+
+fn name(field: &'static str, text: String) -> Result<String, Invalid> {
+    let good = (1..=63).contains(&text.len())
+        && text.bytes().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_' | b'.'));
+    if good { Ok(text) } else { Err(word(field, &text, "write 1 to 63 letters, digits, `-`, `_` or `.`")) }
+}
+
+fn socket(field: &'static str, text: &str) -> Result<SocketAddr, Invalid> {
+    text.parse().map_err(|_| Invalid::Value {
+        field,
+        problem: format!("`{text}` is no IP:PORT"),
+        hint: "write it as 127.0.0.1:7070",
+    })
+}
+
+fn url(field: &'static str, text: String, scheme: &str) -> Result<String, Invalid> {
+    let good = text.starts_with(scheme) && text.split_once("://").is_some_and(|(_, rest)| !rest.is_empty());
+    if good { Ok(text) } else { Err(word(field, &text, "write it as https://HOST:PORT")) }
+}
+
+fn host_and_port(field: &'static str, text: String) -> Result<String, Invalid> {
+    let good = text
+        .rsplit_once(':')
+        .is_some_and(|(host, port)| !host.is_empty() && !host.contains('/') && port.parse::<u16>().is_ok());
+    if good { Ok(text) } else { Err(word(field, &text, "write it as HOST:PORT")) }
+}
+
+/// The names of the members that bootstrap a grid, which must include this member.
+fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, Invalid> {
+    if text.is_empty() {
+        return Ok(Vec::new());
+    }
+    let names = text.split(',').map(|one| name("bootstrap", one.trim().to_owned())).collect::<Result<Vec<_>, _>>()?;
+    if names.iter().collect::<BTreeSet<_>>().len() < names.len() || names.len() > 7 {
+        return Err(word("bootstrap", text, "name each of 1 to 7 coordinators once"));
+    }
+    if !names.iter().any(|name| name == own) {
+        return Err(word("bootstrap", text, "name this coordinator, too"));
+    }
+    if grid_prefix.is_empty() {
+        return Err(word(
+            "bootstrap",
+            text,
+            "set `grid_prefix`: coordinators that begin a grid by themselves meet there",
+        ));
+    }
+    Ok(names)
+}
+
+fn grid_prefix(mut text: String) -> Result<String, Invalid> {
+    if text.is_empty() {
+        return Ok(text);
+    }
+    let good = text.strip_prefix("s3://").is_some_and(|rest| !rest.is_empty() && !rest.starts_with('/'));
+    if !good {
+        return Err(word("grid_prefix", &text, "write it as s3://BUCKET/PREFIX/"));
+    }
+    if !text.ends_with('/') {
+        text.push('/');
+    }
+    Ok(text)
+}
+
+fn pause(field: &'static str, text: &str) -> Result<Duration, Invalid> {
+    match humantime::parse_duration(text) {
+        Ok(pause) if pause <= LONGEST_PAUSE => Ok(pause),
+        _ => Err(word(field, text, "write a time of at most one day, e.g. `60s`")),
+    }
+}
+
+fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<EventBus>, Invalid> {
+    let Some(arn) = arn.filter(|arn| !arn.is_empty()) else {
+        return endpoint.map_or(Ok(None), |url| Err(word("event_endpoint", &url, "set `event_bus`, too")));
+    };
+    if let ["arn", _, "events", region, _, bus] = arn.split(':').collect::<Vec<_>>()[..]
+        && bus.strip_prefix("event-bus/").is_some_and(|name| (1..=256).contains(&name.len()))
+        && let Some(host) = millgrid_aws::caller::host_of("events", region)
+    {
+        let url = endpoint.unwrap_or_else(|| format!("https://{host}/"));
+        return Ok(Some(EventBus { region: region.to_owned(), url, arn }));
+    }
+    Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
+}
+
+fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
+    match name.filter(|name| !name.is_empty()) {
+        Some(name) if name.len() > 255 || !name.bytes().all(|byte| byte.is_ascii_graphic()) => {
+            Err(word("cloudwatch_grid", &name, "write at most 255 ASCII characters, without blanks"))
+        }
+        name => Ok(name),
+    }
+}
+
+/// The URL of a service that [`fetch`] will agree to ask.
+fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, Invalid> {
+    let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
+    match millgrid_http::Service::at(&url) {
+        Ok(_) => Ok(Some(url)),
+        Err(failure) => {
+            Err(Invalid::Value { field, problem: failure.to_string(), hint: "http:// is for this machine alone" })
+        }
+    }
+}
+
+fn newest_rules(field: &'static str, version: u32) -> Result<u32, Invalid> {
+    match version {
+        0 => Err(word(field, "0", "the first rules are 1")),
+        1..=NEWEST_RULES => Ok(version),
+        newer => Err(Invalid::Value {
+            field,
+            problem: format!("this release knows no rules {newer}, only up to {NEWEST_RULES}"),
+            hint: "leave it out to follow the newest",
+        }),
+    }
+}
+
+fn pools(all: Vec<LargestWorker>) -> Result<Vec<Pool>, Invalid> {
+    let mut names = BTreeSet::new();
+    all.into_iter()
+        .map(|pool| {
+            let name = name("pool.name", pool.name)?;
+            if !names.insert(name.clone()) {
+                return Err(word("pool.name", &name, "write each pool once"));
+            }
+            if pool.cpu_milli == 0 {
+                return Err(word("pool.cpu_milli", "0", "write the thousandths of a cpu that its largest worker has"));
+            }
+            let largest = Capacity {
+                cpu_milli: pool.cpu_milli,
+                memory_mib: pool.memory_mib,
+                gpus: pool.gpus,
+                scratch_gib: pool.scratch_gib,
+            };
+            Ok(Pool { name, largest })
+        })
+        .collect()
+}
+
+#[cfg(test)]
+mod tests;

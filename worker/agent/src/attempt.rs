@@ -1,0 +1,14 @@
+//! The life of one attempt on this worker, from its preparation to the removal of its files.
+
+pub(crate) mod cleanup;
+pub(crate) mod exec;
+pub(crate) mod fork_server;
+pub(crate) mod job_outputs;
+pub(crate) mod launch;
+pub(crate) mod prepare;
+pub(crate) mod record;
+pub(crate) mod removal;
+pub(crate) mod reuse;
+pub(crate) mod saver;
+pub(crate) mod secrets;
+pub(crate) mod task_proxy;

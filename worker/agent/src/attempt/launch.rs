@@ -1,0 +1,505 @@
+//! From a grant to a command line: placeholders, environment, script.
+
+use std::{
+    collections::HashMap,
+    os::unix::ffi::OsStrExt,
+    path::Path,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
+
+use bytes::Bytes;
+use proto::{
+    inside::{ENDPOINT_VARIABLE, TOKEN_VARIABLE},
+    template,
+    v1::{GrantedJob, Input, JobSpec, Output, Resources},
+};
+use worker_core::{Key, Task, outputs::escaped};
+
+use crate::{
+    attempt::{
+        fork_server::ForkServer,
+        task_proxy::{self, Secrets},
+    },
+    config::Config,
+    isolation::{task_user::TaskUser, users::TaskUsers},
+    machine,
+};
+
+/// Variables of the agent's own that tasks get.
+const INHERITED: [&str; 4] = ["PATH", "HOME", "LANG", "MILLGRID_DEV"];
+/// Variables that tasks get with `s3_share_credentials`.
+const S3_INHERITED: [&str; 3] = ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN"];
+/// The time between SIGTERM and SIGKILL, unless the job says otherwise.
+const GRACE_MS: u64 = 30_000;
+/// The most cached plans, and the most bytes of their specs; beyond either the cache is cleared.
+const PLANS: usize = 1_024;
+const PLANNED_BYTES: usize = 16 << 20;
+/// Bytes that [`Values`] puts in for placeholders, in all texts together: what Linux allows a command line by default.
+const INSERTED_BYTES: usize = 2 << 20;
+
+/// A grant that can't be carried out.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Malformed {
+    /// An unknown placeholder, which should have been rejected at submission.
+    #[error("the placeholder `{{{0}}}` has no value")]
+    Placeholder(String),
+    /// A long value is named so often that the texts could take all of the agent's memory.
+    #[error("the task's placeholders stand for more than {} MiB; pass long values as files, with `--in`", INSERTED_BYTES >> 20)]
+    TooLong,
+    /// The row isn't JSON.
+    #[error("the task's row is no JSON: {0}")]
+    Row(String),
+    /// A job without command and without script.
+    #[error("the job has no command")]
+    NoCommand,
+}
+
+/// The parameters that the keeper needs to start a task.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Launch {
+    /// Program and arguments.
+    pub argv: Vec<Bytes>,
+    /// `NAME=value`, complete but for what depends on the time of the start.
+    pub env: Vec<Bytes>,
+    /// The working directory.
+    pub directory: String,
+    /// The time between SIGTERM and SIGKILL.
+    pub grace_ms: u64,
+    /// The task's resource limits.
+    pub resources: Resources,
+    /// The fork server that can create the process faster than loading its program.
+    pub fork_server: Option<ForkServer>,
+}
+
+/// Makes launches; keeps what is the same for all tasks of a job.
+#[derive(Debug)]
+pub struct Launcher {
+    inherited: Vec<Bytes>,
+    secrets: Secrets,
+    plans: HashMap<u64, Arc<Plan>>,
+    /// The total size of the cached plans' specs.
+    planned_bytes: usize,
+}
+
+/// The parts of a launch that all tasks of a job share.
+#[derive(Debug)]
+pub struct Plan {
+    job: Arc<GrantedJob>,
+    argv: Vec<Text>,
+    environment: Vec<Text>,
+    inherited: Vec<Bytes>,
+    secrets: Secrets,
+    grace_ms: u64,
+}
+
+/// A text without placeholders is shared by all tasks.
+#[derive(Debug)]
+enum Text {
+    Fixed(Bytes),
+    Template(String),
+}
+
+impl Text {
+    fn new(text: String) -> Self {
+        if template::is_fixed(&text) { Self::Fixed(text.into()) } else { Self::Template(text) }
+    }
+}
+
+impl Launcher {
+    /// Takes what tasks inherit from the agent's environment and configuration.
+    pub fn new(config: &Config, secrets: Secrets) -> Self {
+        let own = |name: &str| std::env::var_os(name).map(|value| entry(name, value.as_bytes()));
+        // Tasks of other users must not inherit the agent's `HOME`.
+        let has_home = config.task_users == TaskUsers::Worker;
+        let names = INHERITED.iter().filter(|name| has_home || **name != "HOME");
+        let mut inherited: Vec<Bytes> = names.filter_map(|name| own(name)).collect();
+        inherited.push(entry(ENDPOINT_VARIABLE, task_proxy::endpoint(config).as_bytes()));
+        if let Some(endpoint) = &config.s3_endpoint {
+            inherited.push(entry("AWS_ENDPOINT_URL_S3", endpoint.as_bytes()));
+            inherited.extend(S3_INHERITED.iter().filter(|_| config.s3_share_credentials).filter_map(|name| own(name)));
+            match &config.s3_region {
+                Some(region) => inherited.push(entry("AWS_REGION", region.as_bytes())),
+                None => inherited.extend(own("AWS_REGION")),
+            }
+        }
+        Self { inherited, secrets, plans: HashMap::new(), planned_bytes: 0 }
+    }
+
+    /// The plan of a task's job.
+    pub fn plan(&mut self, job: &Arc<GrantedJob>) -> Arc<Plan> {
+        if let Some(plan) = self.plans.get(&job.job_id)
+            && Arc::ptr_eq(&plan.job, job)
+        {
+            return Arc::clone(plan);
+        }
+        self.planned_bytes += job.encoded_len();
+        if self.plans.len() >= PLANS || self.planned_bytes > PLANNED_BYTES {
+            self.plans.clear();
+            self.planned_bytes = job.encoded_len();
+        }
+        let plan = Arc::new(Plan::new(Arc::clone(job), &self.inherited, self.secrets));
+        self.plans.insert(job.job_id, Arc::clone(&plan));
+        plan
+    }
+}
+
+impl Plan {
+    fn new(job: Arc<GrantedJob>, inherited: &[Bytes], secrets: Secrets) -> Self {
+        let default = JobSpec::default();
+        let spec = job.spec.as_ref().unwrap_or(&default);
+        let environment = spec.env.iter().map(|(name, value)| Text::new(format!("{name}={value}"))).collect();
+        Self {
+            argv: spec.command.iter().cloned().map(Text::new).collect(),
+            environment,
+            inherited: inherited.to_vec(),
+            secrets,
+            grace_ms: spec.grace.as_ref().map_or(GRACE_MS, milliseconds),
+            job,
+        }
+    }
+
+    /// Builds the launch of one task. `scratch` is its scratch directory, `script` the path of its script, `room` its
+    /// user and home if it doesn't run as the worker.
+    pub fn launch(
+        &self,
+        values: &Values<'_>,
+        work: &Path,
+        scratch: &Path,
+        script: Option<&Path>,
+        room: Option<&TaskUser>,
+    ) -> Result<Launch, Malformed> {
+        let expand = |text: &Text| match text {
+            Text::Fixed(bytes) => Ok(bytes.clone()),
+            Text::Template(template) => values.expand(template).map(Bytes::from),
+        };
+        let mut argv = Vec::with_capacity(self.argv.len() + 2);
+        if let Some(path) = script {
+            if !self.spec().script.starts_with(b"#!") {
+                argv.push(Bytes::from_static(b"/bin/sh"));
+            }
+            argv.push(Bytes::copy_from_slice(path.as_os_str().as_bytes()));
+        }
+        for text in &self.argv {
+            argv.push(expand(text)?);
+        }
+        if argv.is_empty() && self.spec().image.is_none() {
+            return Err(Malformed::NoCommand);
+        }
+        let task = values.task;
+        let Resources { cpu_milli, memory_mib, gpus, .. } = task.resources;
+        let own = self.environment.iter().map(expand).collect::<Result<Vec<Bytes>, Malformed>>()?;
+        let mut env = Vec::with_capacity(self.inherited.len() + own.len() + 15);
+        env.extend(self.inherited.iter().cloned());
+        env.extend(room.map(TaskUser::environment).unwrap_or_default());
+        let shared = if self.spec().fork_server.is_some() { [&env[..], &own].concat() } else { Vec::new() };
+        let user = room.map_or(0, TaskUser::user);
+        let fork_server = ForkServer::of(self.spec(), &self.job.owner, task.resources, &argv, shared, user);
+        env.extend([
+            entry("MILLGRID_JOB_ID", self.job.job_id.to_string().as_bytes()),
+            entry("MILLGRID_CPUS", cpus(cpu_milli).as_bytes()),
+            entry("MILLGRID_MEMORY_MIB", memory_mib.to_string().as_bytes()),
+            entry("MILLGRID_GPUS", gpus.to_string().as_bytes()),
+            entry("OMP_NUM_THREADS", (cpu_milli / 1000).max(1).to_string().as_bytes()),
+            entry("MILLGRID_TASK_INDEX", task.index.to_string().as_bytes()),
+            entry("MILLGRID_ATTEMPT", task.key.attempt.to_string().as_bytes()),
+            entry("MILLGRID_SCRATCH", scratch.as_os_str().as_bytes()),
+            entry(TOKEN_VARIABLE, self.secrets.token(task.key).as_bytes()),
+        ]);
+        if !task.row.is_empty() {
+            env.push(entry("MILLGRID_ENTRY", task.row.as_bytes()));
+        }
+        if let Some(checkpoint) = &self.spec().checkpoint {
+            env.push(entry("MILLGRID_CHECKPOINT", work.join(&checkpoint.path).as_os_str().as_bytes()));
+        }
+        // The user's variables come last, so that they win.
+        env.extend(own);
+        let chdir = &self.spec().chdir;
+        let directory = if chdir.is_empty() { work.to_string_lossy().into_owned() } else { chdir.clone() };
+        let (grace_ms, resources) = (self.grace_ms, task.resources);
+        Ok(Launch { argv, env: last_of_each(env), directory, grace_ms, resources, fork_server })
+    }
+
+    /// The job's outputs with this task's values.
+    pub fn outputs(&self, values: &Values<'_>) -> Result<Vec<Output>, Malformed> {
+        let expand = |output: &Output| {
+            Ok(Output {
+                glob: values.expand_glob(&output.glob)?,
+                prefix: values.expand(&output.prefix)?,
+                optional: output.optional,
+                stream: output.stream,
+            })
+        };
+        self.spec().outputs.iter().map(expand).collect()
+    }
+
+    /// The output prefixes of the task's previous attempt; none for the first. A prefix that isn't unique to the task
+    /// is returned empty, since objects below it may belong to other tasks.
+    pub fn former_prefixes(&self, task: &Task) -> Result<Vec<String>, Malformed> {
+        if task.key.attempt < 2 || self.spec().outputs.is_empty() {
+            return Ok(Vec::new());
+        }
+        let former = Task { key: Key { attempt: task.key.attempt - 1, ..task.key }, ..task.clone() };
+        let values = Values::new(&former)?;
+        let former = |Output { prefix, .. }: &Output| match self.names_task(prefix) {
+            true => values.expand(prefix),
+            false => Ok(String::new()),
+        };
+        self.spec().outputs.iter().map(former).collect()
+    }
+
+    /// For each output, whether it is streamed to a prefix that is unique to the task.
+    pub fn streams_alone(&self) -> Vec<bool> {
+        self.spec().outputs.iter().map(|output| output.stream && self.names_task(&output.prefix)).collect()
+    }
+
+    fn names_task(&self, prefix: &str) -> bool {
+        let names = template::placeholders(prefix);
+        // Row values may repeat; only the index identifies a task.
+        names.contains(&"job") && (self.spec().array.is_none() || names.contains(&"index"))
+    }
+
+    /// The job's inputs with this task's values.
+    pub fn inputs(&self, values: &Values<'_>) -> Result<Vec<Input>, Malformed> {
+        let expand =
+            |input: &Input| Ok(Input { source: values.expand(&input.source)?, path: values.expand(&input.path)? });
+        self.spec().inputs.iter().map(expand).collect()
+    }
+
+    /// The job's spec.
+    pub fn spec(&self) -> &JobSpec {
+        static NONE: std::sync::LazyLock<JobSpec> = std::sync::LazyLock::new(JobSpec::default);
+        self.job.spec.as_ref().unwrap_or(&NONE)
+    }
+}
+
+impl Launch {
+    /// Adds variables, which take the place of others of their name.
+    pub fn add(&mut self, variables: Vec<Bytes>) {
+        self.env = last_of_each(self.env.drain(..).chain(variables).collect());
+    }
+
+    /// Takes the environment at the moment of the start: a task with a time limit learns when it is over, in seconds since
+    /// the Unix epoch.
+    pub fn take_environment(&mut self, time_limit_ms: u64) -> Vec<Bytes> {
+        let mut env = std::mem::take(&mut self.env);
+        if time_limit_ms > 0 {
+            let deadline = (machine::wall_ms().max(0) as u64).saturating_add(time_limit_ms) / 1000;
+            env.push(entry("MILLGRID_DEADLINE", deadline.to_string().as_bytes()));
+        }
+        env
+    }
+}
+
+/// The values of one task's placeholders.
+#[derive(Debug)]
+pub struct Values<'a> {
+    task: &'a Task,
+    row: serde_json::Value,
+    inserted_bytes: AtomicUsize,
+}
+
+impl<'a> Values<'a> {
+    /// Reads the task's row.
+    pub fn new(task: &'a Task) -> Result<Self, Malformed> {
+        let row = match task.row.as_str() {
+            "" => serde_json::Value::Null,
+            row => serde_json::from_str(row).map_err(|error| Malformed::Row(error.to_string()))?,
+        };
+        Ok(Self { task, row, inserted_bytes: AtomicUsize::new(0) })
+    }
+
+    /// Replaces the placeholders of a text.
+    pub fn expand(&self, text: &str) -> Result<String, Malformed> {
+        self.expand_by(text, |name| self.value(name))
+    }
+
+    /// Replaces the placeholders of a glob, escaping the values so that they match literally.
+    fn expand_glob(&self, glob: &str) -> Result<String, Malformed> {
+        self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
+    }
+
+    fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, Malformed> {
+        let mut fits = true;
+        let expanded = template::expand(text, |name| {
+            let value = value_of(name)?;
+            fits = self.inserted_bytes.fetch_add(value.len(), Ordering::Relaxed) + value.len() <= INSERTED_BYTES;
+            fits.then_some(value)
+        });
+        expanded.map_err(|name| if fits { Malformed::Placeholder(name) } else { Malformed::TooLong })
+    }
+
+    fn value(&self, name: &str) -> Option<String> {
+        match name {
+            "index" => Some(self.task.index.to_string()),
+            "job" => Some(self.task.key.job.to_string()),
+            "attempt" => Some(self.task.key.attempt.to_string()),
+            "line" if self.row.is_string() => Some(plain(&self.row)),
+            _ => {
+                let columns = self.row.as_object()?;
+                let column = name.strip_prefix("row.").and_then(|column| columns.get(column));
+                column.or_else(|| columns.get(name)).map(plain)
+            }
+        }
+    }
+}
+
+/// A JSON value as a word: strings without their quotes.
+fn plain(value: &serde_json::Value) -> String {
+    match value {
+        serde_json::Value::String(text) => text.clone(),
+        serde_json::Value::Null => String::new(),
+        other => other.to_string(),
+    }
+}
+
+/// Keeps the last of entries with the same name, as the user's own come last.
+pub fn last_of_each(entries: Vec<Bytes>) -> Vec<Bytes> {
+    let names = entries.iter().map(|entry| entry.split(|byte| *byte == b'=').next());
+    let mut names: Vec<_> = names.zip(0_usize..).collect();
+    names.sort_unstable();
+    let mut is_last = vec![true; entries.len()];
+    for pair in names.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
+        is_last[pair[0].1] = false;
+    }
+    entries.into_iter().zip(is_last).filter_map(|(entry, is_last)| is_last.then_some(entry)).collect()
+}
+
+fn entry(name: &str, value: &[u8]) -> Bytes {
+    let mut entry = Vec::with_capacity(name.len() + 1 + value.len());
+    entry.extend_from_slice(name.as_bytes());
+    entry.push(b'=');
+    entry.extend_from_slice(value);
+    entry.into()
+}
+
+/// Thousandths as a decimal number: `1`, `0.5`.
+fn cpus(milli: u64) -> String {
+    let text = format!("{}.{:03}", milli / 1000, milli % 1000);
+    text.trim_end_matches('0').trim_end_matches('.').to_owned()
+}
+
+fn milliseconds(duration: &prost_types::Duration) -> u64 {
+    let milliseconds = duration.seconds.saturating_mul(1000).saturating_add(i64::from(duration.nanos) / 1_000_000);
+    u64::try_from(milliseconds).unwrap_or(0)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use proto::v1::TaskArray;
+
+    use super::*;
+
+    fn task(spec: JobSpec, row: &str) -> Task {
+        let resources = spec.resources.unwrap_or_default();
+        let job = GrantedJob { job_id: 41, spec: Some(spec), owner: "me".into(), ..GrantedJob::default() };
+        Task { key: Key { job: 41, ordinal: 3, attempt: 2 }, index: 7, row: row.into(), resources, job: Arc::new(job) }
+    }
+
+    fn plan(task: &Task) -> Arc<Plan> {
+        let secrets = Secrets::of(tempfile::tempdir().unwrap().path()).unwrap();
+        let inherited = vec![entry("PATH", b"/bin")];
+        Launcher { inherited, secrets, plans: HashMap::new(), planned_bytes: 0 }.plan(&task.job)
+    }
+
+    fn launch(task: &Task, script: Option<&Path>) -> Result<Launch, Malformed> {
+        plan(task).launch(&Values::new(task)?, Path::new("/t/work"), Path::new("/t/scratch"), script, None)
+    }
+
+    fn words(bytes: &[Bytes]) -> Vec<&str> {
+        bytes.iter().map(|bytes| std::str::from_utf8(bytes).unwrap()).collect()
+    }
+
+    #[test]
+    fn placeholders_of_rows_are_replaced() {
+        for (row, text, expected) in [
+            ("", "{index}-{job}-{attempt}", Ok("7-41-2")),
+            (r#""a b""#, "<{line}>", Ok("<a b>")),
+            (
+                r#"{"lr":0.1,"name":"x","index":"own"}"#,
+                "{row.lr} {lr} {name} {index} {row.index}",
+                Ok("0.1 0.1 x 7 own"),
+            ),
+            (r#"{"lr":0.1}"#, "{seed}", Err(Malformed::Placeholder("seed".into()))),
+            ("", "{line}", Err(Malformed::Placeholder("line".into()))),
+            ("", "{{index}} ${index}", Ok("{index} ${index}")),
+            ("", r#"{"a":{"b":1}}"#, Ok(r#"{"a":{"b":1}}"#)),
+            ("", "${X:-${HOME}}", Ok("${X:-${HOME}}")),
+        ] {
+            let task = task(JobSpec { command: vec![text.into()], ..Default::default() }, row);
+            let argv = launch(&task, None).map(|launch| words(&launch.argv)[0].to_owned());
+            assert_eq!(argv, expected.map(str::to_owned), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_long_row_is_not_multiplied_without_bound() {
+        let row = format!("\"{}\"", "x".repeat(100_000));
+        for (count, repeats, expected) in
+            [(4, 4, None), (1, 100, Some(Malformed::TooLong)), (100, 1, Some(Malformed::TooLong))]
+        {
+            let spec = JobSpec { command: vec!["{line}".repeat(repeats); count], ..JobSpec::default() };
+            assert_eq!(launch(&task(spec, &row), None).err(), expected);
+        }
+    }
+
+    #[test]
+    fn only_what_names_the_task_was_its_own_in_the_attempt_before() {
+        for (prefix, alone, in_array) in [
+            ("s3://b/latest/", "", ""),
+            ("s3://b/{index}/", "", ""),
+            ("s3://b/{job}/{attempt}/", "s3://b/41/1/", ""),
+            ("s3://b/{job}/{line}/", "s3://b/41/x/", ""),
+            ("s3://b/{job}/{index}-", "s3://b/41/7-", "s3://b/41/7-"),
+        ] {
+            for (array, expected) in [(None, alone), (Some(TaskArray::default()), in_array)] {
+                let outputs = vec![Output { prefix: prefix.into(), ..Output::default() }];
+                let task = task(JobSpec { outputs, array, ..JobSpec::default() }, r#""x""#);
+                assert_eq!(plan(&task).former_prefixes(&task).unwrap(), [expected], "{prefix}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_environment_is_complete_and_the_users_words_win() {
+        let env = [("LEVEL", "{index}"), ("OMP_NUM_THREADS", "9")];
+        let spec = JobSpec {
+            command: vec!["true".into()],
+            env: env.map(|(name, value)| (name.into(), value.into())).into(),
+            resources: Some(Resources { cpu_milli: 2500, memory_mib: 64, ..Default::default() }),
+            ..Default::default()
+        };
+        let launch = launch(&task(spec, r#"{"a":1}"#), None).unwrap();
+        let env = words(&launch.env);
+        for expected in [
+            "PATH=/bin",
+            "MILLGRID_JOB_ID=41",
+            "MILLGRID_TASK_INDEX=7",
+            "MILLGRID_ATTEMPT=2",
+            r#"MILLGRID_ENTRY={"a":1}"#,
+            "MILLGRID_CPUS=2.5",
+            "MILLGRID_MEMORY_MIB=64",
+            "MILLGRID_SCRATCH=/t/scratch",
+            "LEVEL=7",
+            "OMP_NUM_THREADS=9",
+        ] {
+            assert!(env.contains(&expected), "{expected} in {env:?}");
+        }
+        assert_eq!(env.iter().filter(|entry| entry.starts_with("OMP_NUM_THREADS=")).count(), 1);
+    }
+
+    #[test]
+    fn a_script_is_run_by_its_first_line_or_by_the_shell() {
+        for (script, expected) in
+            [("echo {index}", vec!["/bin/sh", "/t/script", "7"]), ("#!/usr/bin/python3\n", vec!["/t/script", "7"])]
+        {
+            let spec = JobSpec { command: vec!["{index}".into()], script: script.into(), ..Default::default() };
+            let launch = launch(&task(spec, ""), Some(Path::new("/t/script"))).unwrap();
+            assert_eq!(words(&launch.argv), expected);
+        }
+        assert_eq!(launch(&task(JobSpec::default(), ""), None), Err(Malformed::NoCommand));
+    }
+}

@@ -1,0 +1,163 @@
+//! The preparation of an attempt: directory, script, scratch, files and inputs.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use proto::v1::{Cause, Output};
+use worker_core::{Failure, Task};
+
+use crate::{
+    attempt::{
+        cleanup::{SCRIPT, Sweeper, WORK},
+        fork_server::ForkServer,
+        job_outputs,
+        launch::{Launch, Malformed, Plan, Values},
+    },
+    background, files,
+    image::Pulled,
+    isolation::task_user::TaskUser,
+    session::{blobs::Blobs, connection::Coordinators, session_record::Grounds},
+    stage::{Stage, StageFailure},
+};
+
+/// The locations of an attempt's files.
+#[derive(Debug, Clone)]
+pub struct AttemptPaths {
+    /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
+    pub directory: PathBuf,
+    /// The attempt's scratch directory, should it ask for one.
+    pub scratch: PathBuf,
+    /// The location of the grid's own S3 objects, which no attempt may access.
+    pub grounds: Grounds,
+    /// The attempt's user and home, if it doesn't run as the worker.
+    pub room: Option<TaskUser>,
+}
+
+/// A prepared attempt.
+#[derive(Debug)]
+pub struct Ready {
+    /// The parameters of the attempt's start.
+    pub launch: Launch,
+    /// The attempt's image, if its job has one.
+    pub image: Option<Box<Pulled>>,
+    /// The attempt's outputs, with their placeholders replaced.
+    pub outputs: Vec<Output>,
+    /// See [`Plan::former_prefixes`].
+    pub former: Vec<String>,
+    /// The key under which the attempt's outputs are to be recorded for reuse; empty: they aren't.
+    pub reuse_key: Bytes,
+}
+
+impl From<Malformed> for Failure {
+    fn from(malformed: Malformed) -> Self {
+        Self { cause: Cause::StageIn, detail: malformed.to_string(), retryable: false }
+    }
+}
+
+/// Whether a task needs nothing but [`make`], which is quick enough to be done at once.
+pub fn is_plain(plan: &Plan) -> bool {
+    plan.spec().inputs.is_empty()
+        && !plan.spec().wants_reuse()
+        && plan.spec().files.is_empty()
+        && plan.spec().image.is_none()
+        && plan.spec().secrets.is_empty()
+        && plan.spec().checkpoint.is_none()
+}
+
+impl AttemptPaths {
+    /// Gives the task what was made for it, once that is complete.
+    fn hand_over(&self, task: &Task) -> Result<(), Failure> {
+        let scratch = (task.resources.scratch_gib > 0).then_some(self.scratch.as_path());
+        let done = self.room.as_ref().map_or(Ok(()), |room| room.hand_over(&self.directory, scratch));
+        done.map_err(|error| system("give the task its directory", &error))
+    }
+}
+
+/// Makes the directory and the script, and says how to start the task.
+pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) -> Result<Ready, Failure> {
+    let values = Values::new(task)?;
+    let work = places.directory.join(WORK);
+    let is_bare = is_plain(plan) && plan.spec().script.is_empty() && task.resources.scratch_gib == 0;
+    let heir = places.room.as_ref().filter(|_| is_bare && sweeper.inherit(&places.directory));
+    let made = heir.map_or_else(|| sweeper.make(&places.directory), |room| room.pass_on(&places.directory));
+    made.map_err(|error| system("make the task's directory", &error))?;
+    let scratch = if task.resources.scratch_gib > 0 {
+        fs::create_dir_all(&places.scratch).map_err(|error| system("make the task's scratch directory", &error))?;
+        places.scratch.as_path()
+    } else {
+        work.as_path()
+    };
+    let script = match plan.spec().script.is_empty() {
+        true => None,
+        false => {
+            let path = places.directory.join(SCRIPT);
+            files::write(&path, &plan.spec().script, 0o700).map_err(|error| system("write the script", &error))?;
+            Some(path)
+        }
+    };
+    let launch = plan.launch(&values, &work, scratch, script.as_deref(), places.room.as_ref())?;
+    if is_plain(plan) && heir.is_none() {
+        places.hand_over(task)?;
+    }
+    Ok(Ready {
+        launch,
+        image: None,
+        outputs: plan.outputs(&values)?,
+        former: plan.former_prefixes(task)?,
+        reuse_key: Bytes::new(),
+    })
+}
+
+/// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go
+/// into the state directory.
+pub async fn fetch(
+    task: &Task,
+    plan: &Plan,
+    places: &AttemptPaths,
+    stage: &Stage,
+    blobs: &Blobs,
+    grid: &Arc<Coordinators>,
+    server: Option<(&ForkServer, &Path)>,
+) -> Result<(), Failure> {
+    let work = places.directory.join(WORK);
+    if let Some((server, state_dir)) = server {
+        server.settle(state_dir, blobs).await?;
+    }
+    for file in &plan.spec().files {
+        if !server.is_some_and(|(server, state_dir)| server.share(state_dir, &work, file)) {
+            blobs.place(&work, file).await?;
+        }
+    }
+    let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
+    if !inputs.is_empty() {
+        let stage = stage.for_owner(grid, &places.grounds, task.key).await;
+        let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
+        let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix, &task.job.owner).await;
+        staged.map_err(|failure| staging(Cause::StageIn, failure))?;
+    }
+    if let Some(checkpoint) = &plan.spec().checkpoint {
+        let restored = stage.checkpoints(&places.grounds, task.key).restore(&work, &checkpoint.path).await;
+        restored.map_err(|failure| staging(Cause::StageIn, failure))?;
+    }
+    if (inputs.is_empty() && plan.spec().checkpoint.is_none()) || places.room.is_none() {
+        return places.hand_over(task);
+    }
+    // Inputs may be any number of files, so their owner is changed on a blocking thread.
+    let (places, task) = (places.clone(), task.clone());
+    let handed_over = background::blocking(move || places.hand_over(&task)).await;
+    handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
+}
+
+/// A failure of staging as the cause of an attempt's end.
+pub fn staging(cause: Cause, failure: StageFailure) -> Failure {
+    Failure { cause, detail: failure.detail, retryable: failure.retryable }
+}
+
+/// A retryable failure of this machine; another worker may do better.
+pub fn system(what: &str, error: &io::Error) -> Failure {
+    Failure { cause: Cause::StageIn, detail: format!("the worker can't {what}: {error}"), retryable: true }
+}

@@ -1,0 +1,195 @@
+//! The agent's record of an attempt, beside the core's state, and the memo that the keeper returns after a restart.
+
+use std::{path::PathBuf, sync::Arc};
+
+use bytes::Bytes;
+use prost::Message;
+use proto::v1;
+use tokio::{sync::watch, task::AbortHandle};
+use worker_keeper::protocol;
+
+use crate::{
+    attempt::{launch::Launch, saver::Saver, task_proxy},
+    image,
+    stage::streaming::Streamer,
+};
+
+/// One attempt.
+#[derive(Debug)]
+pub struct Record {
+    /// `STATE_DIR/tasks/JOB.ORDINAL.ATTEMPT`.
+    pub directory: PathBuf,
+    /// The facts that a restarted agent needs; they go to the keeper with the process.
+    pub memo: Memo,
+    /// The launch: made by the preparation, taken by the start.
+    pub launch: Option<Launch>,
+    /// The user and sandbox of a task with an image; also taken by the start.
+    pub room: Option<Box<protocol::Room>>,
+    /// Keeps the attempt's image from being evicted.
+    pub image: Option<Arc<image::Entry>>,
+    /// The preparation or the stage-out that is under way.
+    pub working: Option<AbortHandle>,
+    /// Saves the attempt's checkpoint while its process runs.
+    pub saver: Option<Saver>,
+    /// Uploads outputs while its process runs; taken by the stage-out.
+    pub streamer: Option<Streamer>,
+    /// The upload state of the logs.
+    pub logs: Logs,
+    /// The bundle that the logs go into; 0: none.
+    pub bundle: u32,
+    /// Bytes of the attempt's standard output and error that were handed to CloudWatch Logs, or skipped.
+    pub forwarded: [u64; 2],
+    /// The attempt has a scratch directory.
+    pub scratch: bool,
+    /// The attempt's own calls to the grid.
+    pub calls: Calls,
+    /// The offset of the standard input that the process waits for.
+    pub reads_from: Option<u64>,
+}
+
+/// The state of an attempt's own calls to the grid.
+#[derive(Debug)]
+pub enum Calls {
+    /// The attempt has made no call yet.
+    None,
+    /// Each open call holds a receiver, and ends when this sender is dropped.
+    Made(watch::Sender<()>),
+    /// The process has ended; no further call is admitted.
+    Over,
+}
+
+impl Record {
+    /// A record for an attempt that is not prepared yet.
+    pub fn new(directory: PathBuf, memo: Memo) -> Self {
+        let scratch = memo.resources.is_some_and(|resources| resources.scratch_gib > 0);
+        Self {
+            directory,
+            memo,
+            launch: None,
+            room: None,
+            image: None,
+            working: None,
+            saver: None,
+            streamer: None,
+            logs: Logs::Spooled,
+            bundle: 0,
+            forwarded: [0; 2],
+            scratch,
+            calls: Calls::None,
+            reads_from: None,
+        }
+    }
+
+    /// Lets the attempt's process make a call, unless it has too many.
+    pub fn admit_call(&mut self, answer: task_proxy::Admission) {
+        if matches!(self.calls, Calls::None) {
+            self.calls = Calls::Made(watch::Sender::new(()));
+        }
+        if let Calls::Made(over) = &self.calls {
+            // The caller may have hung up.
+            let _ = answer.send((over.receiver_count() < task_proxy::CALLS).then(|| over.subscribe()));
+        }
+    }
+}
+
+/// The upload state of an attempt's logs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Logs {
+    /// The logs are in the spools alone.
+    Spooled,
+    /// The logs are to be uploaded; the spools must stay.
+    Leaving,
+    /// The logs are on S3, or empty: the spools may go.
+    Safe,
+}
+
+/// Facts about an attempt that the keeper stores with its process, for a restarted agent.
+#[derive(Clone, PartialEq, Message)]
+pub struct Memo {
+    /// The resources that the attempt occupies.
+    #[prost(message, optional, tag = "1")]
+    pub resources: Option<v1::Resources>,
+    /// The task's index.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+    /// The SHA-256 of the attempt's image; empty without one.
+    #[prost(bytes = "bytes", tag = "300")]
+    pub image_digest: Bytes,
+    /// The name of that image's root in the store.
+    #[prost(string, tag = "301")]
+    pub image_root: String,
+    /// The outputs, with their placeholders replaced.
+    #[prost(message, repeated, tag = "3")]
+    pub outputs: Vec<v1::Output>,
+    /// See [`crate::attempt::launch::Plan::former_prefixes`].
+    #[prost(string, repeated, tag = "4")]
+    pub former: Vec<String>,
+    /// See [`crate::attempt::launch::Plan::streams_alone`].
+    #[prost(bool, repeated, tag = "7")]
+    pub streams_alone: Vec<bool>,
+    /// See [`crate::attempt::prepare::Ready::reuse_key`].
+    #[prost(bytes = "bytes", tag = "320")]
+    pub reuse_key: Bytes,
+    /// The checkpoint settings from the job's spec.
+    #[prost(message, optional, tag = "240")]
+    pub checkpoint: Option<v1::Checkpoint>,
+    /// The exit code that asks for a requeue, from the job's spec.
+    #[prost(uint32, tag = "241")]
+    pub requeue_exit: u32,
+    /// The user that owns the attempt's processes and files; 0: the worker's own.
+    #[prost(uint32, tag = "5")]
+    pub user: u32,
+    /// Whether the standard output is a function's result: reported with the attempt's end, and kept from CloudWatch.
+    #[prost(bool, tag = "6")]
+    pub answers: bool,
+    /// The positions of the attempt's GPUs among the worker's; they are free again when its process has ended.
+    #[prost(uint32, repeated, tag = "360")]
+    pub gpus: Vec<u32>,
+}
+
+impl Memo {
+    /// Decodes a memo from the keeper. An unreadable memo is from another release: its task goes on, and is reported
+    /// without outputs.
+    pub fn read(bytes: &Bytes) -> Self {
+        Self::decode(bytes.clone()).unwrap_or_default()
+    }
+
+    /// Adapts `former` to the uploads that an earlier agent has begun for this very attempt. Those of a process that still
+    /// runs are useless. Those of a process that has exited must stay, since the grid may have accepted their manifest.
+    pub fn taken_over(mut self, has_exited: bool) -> Self {
+        self.former.resize(self.outputs.len(), String::new());
+        for (position, (former, output)) in self.former.iter_mut().zip(&self.outputs).enumerate() {
+            if has_exited && *former == output.prefix {
+                former.clear();
+            } else if !has_exited && former.is_empty() && self.streams_alone.get(position) == Some(&true) {
+                former.clone_from(&output.prefix);
+            }
+        }
+        self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_restarted_agent_aborts_only_uploads_that_cannot_have_been_accepted() {
+        for (former, streams_alone, has_exited, aborted) in [
+            (None, true, false, "own/"),
+            (None, true, true, ""),
+            (None, false, false, ""),
+            (Some("own/"), false, false, "own/"),
+            (Some("own/"), false, true, ""),
+            (Some("earlier/"), true, true, "earlier/"),
+        ] {
+            let memo = Memo {
+                outputs: vec![v1::Output { prefix: "own/".into(), ..v1::Output::default() }],
+                former: former.into_iter().map(str::to_owned).collect(),
+                streams_alone: vec![streams_alone],
+                ..Memo::default()
+            };
+            assert_eq!(memo.taken_over(has_exited).former, [aborted], "{former:?} {streams_alone} {has_exited}");
+        }
+    }
+}

@@ -1,0 +1,198 @@
+//! Tasks with `reuse`: the key by which two tasks are the same, and the look-up before a start
+//! (`docs/guide/reuse.md`).
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use proto::{
+    image::Digest,
+    v1::{Cause, JobSpec, Manifest},
+};
+use worker_core::{Failure, Input, Task};
+
+use crate::{
+    attempt::{
+        job_outputs,
+        launch::{Malformed, Plan, Values},
+        prepare::staging,
+        secrets::Vault,
+    },
+    core_loop::Event,
+    image::Wanted,
+    session::{connection::Coordinators, session_record::Grounds},
+    stage::{InputVersion, Stage, UploadLabels},
+};
+
+/// The inputs of one attempt's look-up.
+pub struct Lookup {
+    /// The attempt.
+    pub task: Arc<Task>,
+    /// The plan of the attempt's job.
+    pub plan: Arc<Plan>,
+    /// The job's image, shared with the preparation.
+    pub image: Option<Arc<Wanted>>,
+    /// Access to S3; the look-up narrows it to the owner's rights.
+    pub stage: Stage,
+    /// The coordinators, which know the outputs of other jobs, and who may have which secret.
+    pub grid: Arc<Coordinators>,
+    /// The source of the values of secrets, which are part of the environment.
+    pub vault: Vault,
+    /// The labels for the copies of outputs.
+    pub labels: UploadLabels,
+    /// The location of the grid's own objects, and whether owners are limited to their folders.
+    pub grounds: Grounds,
+}
+
+/// The versions of a task's inputs that may change while its spec stays the same.
+#[derive(Default, PartialEq, Eq)]
+struct Versions {
+    inputs: Vec<InputVersion>,
+    secrets: Vec<Bytes>,
+    /// The digest of an image that is named by a tag.
+    image: Option<Digest>,
+}
+
+impl Lookup {
+    /// Ends the attempt with recorded outputs if there are any; else runs `preparation`, and adds the key to its result.
+    /// The look-up itself fails no task: a missing input is the preparation's to report.
+    pub async fn or_prepare(mut self, preparation: impl Future<Output = Event>) -> Event {
+        let attempt = self.task.key;
+        let of_owner = self.stage.for_owner(&self.grid, &self.grounds, attempt).await;
+        let known = match of_owner {
+            Ok(stage) => {
+                self.stage = stage;
+                self.versions().await
+            }
+            Err(failure) => Err(staging(Cause::StageIn, failure)),
+        };
+        let known = known.and_then(|versions| Ok((key(&self.labels.cluster, &self.task, &versions)?, versions)));
+        let (key, versions) = match known {
+            Ok(known) => known,
+            Err(failure) => {
+                tracing::warn!(%attempt, why = failure.detail, "neither reused nor recorded");
+                return preparation.await;
+            }
+        };
+        match self.recall(&key).await {
+            Ok(manifest) => return Event::Input(Input::Reused { key: attempt, manifest }),
+            Err(failure) => tracing::debug!(%attempt, why = failure.detail, "not reused"),
+        }
+        let mut prepared = preparation.await;
+        // The key must describe what the task really reads. A checkpoint may stem from other versions of the inputs, and an
+        // input may have been replaced while it was staged.
+        let resumes = self.plan.spec().checkpoint.is_some() && attempt.attempt > 1;
+        if let Event::Prepared(_, Ok(ready)) = &mut prepared
+            && !resumes
+            && self.versions().await.is_ok_and(|now| now == versions)
+        {
+            ready.reuse_key = key;
+        }
+        prepared
+    }
+
+    async fn versions(&self) -> Result<Versions, Failure> {
+        let Self { task, plan, stage, grid, vault, grounds: Grounds { grid_prefix, .. }, .. } = self;
+        let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
+        let inputs = stage.versions(inputs, grid_prefix).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+        let opened = vault.open(grid, task.key, plan.spec()).await?;
+        let image = match &self.image {
+            Some(image) => image.behind_tag(opened.registry.as_deref()).await?,
+            None => None,
+        };
+        Ok(Versions { inputs, secrets: opened.variables, image })
+    }
+
+    async fn recall(&self, key: &[u8]) -> Result<Manifest, Failure> {
+        let outputs = self.plan.outputs(&Values::new(&self.task)?)?;
+        let recalled = self.stage.recall(key, &outputs, &self.labels, &self.grounds.grid_prefix).await;
+        recalled.map_err(|failure| staging(Cause::StageOut, failure))
+    }
+}
+
+fn key(cluster: &str, task: &Task, versions: &Versions) -> Result<Bytes, Malformed> {
+    let mut hasher = blake3::Hasher::new_derive_key("millgrid 2026-12-25 key of a task with reuse");
+    let mut add = |part: &[u8]| _ = hasher.update(&(part.len() as u64).to_le_bytes()).update(part);
+    for text in [cluster, &task.job.owner, std::env::consts::ARCH, &task.index.to_string(), &task.row] {
+        add(text.as_bytes());
+    }
+    let mut spec = significant_spec(task)?;
+    if let (Some(image), Some(digest)) = (&mut spec.image, versions.image) {
+        image.reference = format!("{}@{digest}", image.reference);
+    }
+    // The spec says how many secrets follow.
+    add(&spec.encode_to_vec());
+    versions.secrets.iter().for_each(|secret| add(secret));
+    for InputVersion { path, source, etag, .. } in &versions.inputs {
+        [path, source, etag].iter().for_each(|text| add(text.as_bytes()));
+    }
+    Ok(Bytes::copy_from_slice(hasher.finalize().as_bytes()))
+}
+
+/// The spec without what can't change a successful task's outputs. A field that isn't named here is part of the key, so a new
+/// one is safe by default, unless it is a name for something that changes: that belongs in [`Versions`] too.
+fn significant_spec(task: &Task) -> Result<JobSpec, Malformed> {
+    let (mut spec, values) = (task.job.spec.clone().unwrap_or_default(), Values::new(task)?);
+    (spec.name, spec.labels, spec.priority, spec.parent, spec.grant) = Default::default();
+    (spec.resources, spec.alternatives, spec.licenses, spec.max_running, spec.max_failures) = Default::default();
+    (spec.time_limit, spec.queue_time_limit, spec.total_time_limit, spec.grace) = Default::default();
+    (spec.retry, spec.at_most_once, spec.array, spec.after, spec.hold) = Default::default();
+    spec.reveal_reuse();
+    // Inputs count by their versions, and outputs are copied to whatever prefix.
+    spec.inputs.iter_mut().for_each(|input| input.source.clear());
+    spec.outputs.iter_mut().for_each(|output| output.prefix.clear());
+    let globs = spec.outputs.iter_mut().map(|output| &mut output.glob);
+    for text in spec.command.iter_mut().chain(spec.env.values_mut()).chain(globs) {
+        *text = values.expand(text)?;
+    }
+    Ok(spec)
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use proto::v1::{GrantedJob, LocalFile, Output, Resources};
+    use worker_core::Key;
+
+    use super::*;
+
+    type Change = fn(&mut JobSpec, &mut Task, &mut Versions);
+
+    fn key_of(job: u64, owner: &str, change: Change) -> Bytes {
+        let mut spec = JobSpec { command: vec!["x".into()], outputs: vec![Output::default()], ..JobSpec::default() };
+        let (attempt, resources) = (Key { job, ordinal: 0, attempt: 1 }, Resources::default());
+        let mut task = Task { key: attempt, index: 0, row: String::new(), resources, job: Arc::default() };
+        let mut versions = Versions { inputs: vec![InputVersion::default()], secrets: vec!["A=1".into()], image: None };
+        change(&mut spec, &mut task, &mut versions);
+        task.job = Arc::new(GrantedJob { spec: Some(spec), owner: owner.into(), ..GrantedJob::default() });
+        key("grid", &task, &versions).unwrap()
+    }
+
+    #[test]
+    fn the_key_holds_all_that_a_task_reads_and_nothing_else() {
+        let first = key_of(1, "ann", |_, _, _| {});
+        let cases: [(bool, Change); 15] = [
+            (true, |spec, _, _| (spec.name, spec.priority) = ("other".into(), 5)),
+            (true, |spec, _, _| spec.outputs[0].prefix = "s3://b/{job}/".into()),
+            (true, |_, task, _| task.key.attempt = 2),
+            (false, |spec, _, _| spec.command.push(String::new())),
+            (false, |spec, _, _| spec.script = "x".into()),
+            (false, |spec, _, _| spec.env = [("A".into(), "1".into())].into()),
+            (false, |spec, _, _| spec.chdir = "/".into()),
+            (false, |spec, _, _| spec.files.push(LocalFile::default())),
+            (false, |spec, _, _| spec.outputs[0].glob = "*".into()),
+            (false, |_, task, _| task.index = 1),
+            (false, |_, task, _| task.row = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].etag = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].path = "1".into()),
+            (false, |_, _, versions| versions.inputs[0].source = "1".into()),
+            (false, |_, _, versions| versions.secrets[0] = "A=2".into()),
+        ];
+        for (number, (same, change)) in cases.into_iter().enumerate() {
+            assert_eq!(key_of(2, "ann", change) == first, same, "case {number}");
+        }
+        assert_ne!(key_of(1, "bob", |_, _, _| {}), first);
+        let by_job: Change = |spec, _, _| spec.command.push("{job}".into());
+        assert_ne!(key_of(1, "ann", by_job), key_of(2, "ann", by_job));
+    }
+}

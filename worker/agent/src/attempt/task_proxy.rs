@@ -1,0 +1,209 @@
+//! A proxy through which tasks call the grid, so that they need no certificate.
+//!
+//! A task finds a socket and a secret in its environment. A call on that socket with the secret is forwarded unchanged,
+//! with the attempt's name; the leader treats it as a call by the job's owner while this worker holds the attempt.
+//!
+//! *Invariant*: one listener for all tasks; nothing else is made before a task calls.
+
+mod answer;
+mod secrets;
+pub mod socket;
+
+use std::{convert::Infallible, future::poll_fn, pin::pin, sync::Arc, time::Duration};
+
+use hyper::{body::Incoming, server::conn::http2, service::service_fn};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use proto::inside::{ATTEMPT_HEADER, TOKEN_HEADER, attempt_text};
+use tokio::{
+    net::{UnixListener, UnixStream},
+    runtime::Handle,
+    sync::{OwnedSemaphorePermit, Semaphore, mpsc, oneshot, watch},
+    time::{sleep, timeout},
+};
+use tonic::{
+    Code, Status,
+    body::Body,
+    codegen::{Service, http},
+};
+use tonic_types::{ErrorDetails, StatusExt};
+use worker_core::Key;
+
+use crate::{
+    background, config::Config, core_loop::Event, isolation::users::TaskUsers, session::connection::Coordinators,
+};
+
+pub use secrets::Secrets;
+pub use socket::FOLDER;
+
+/// The most connections of all tasks together; further ones wait.
+const CONNECTIONS: usize = 256;
+/// The most open calls of one attempt.
+pub const CALLS: usize = 128;
+/// A connection without a call is closed after this long; clients reconnect.
+const IDLE: Duration = Duration::from_secs(60);
+/// The flow-control window and the send buffer of one call, in bytes.
+const WINDOW: u32 = 64 << 10;
+/// The window of the whole connection to a coordinator: far more than one task can fill, so that a task that doesn't
+/// read blocks no other.
+const ALL_WINDOWS: u32 = 256 << 20;
+/// A coordinator that can't be reached by then is left for the next, at the task's next try.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The reply to a task's request to make a call: a receiver that closes when the attempt ends, or `None` if it has too
+/// many calls. Dropped unanswered if the attempt is over.
+pub type Admission = oneshot::Sender<Option<watch::Receiver<()>>>;
+
+/// The state that all connections share.
+struct Inside {
+    secrets: Secrets,
+    grid: Coordinators,
+    events: mpsc::UnboundedSender<Event>,
+}
+
+/// The endpoint at which this worker's tasks reach the grid.
+pub fn endpoint(config: &Config) -> String {
+    format!("unix:{}", socket::path(&config.state_dir, config.task_users != TaskUsers::Worker).display())
+}
+
+/// Serves tasks from now on, on `runtime`; asks for admissions through `events`.
+pub fn serve(
+    config: &Config,
+    spread: u64,
+    secrets: Secrets,
+    events: mpsc::UnboundedSender<Event>,
+    runtime: &Handle,
+) -> anyhow::Result<()> {
+    let listener = socket::listen(&config.state_dir, config.task_users != TaskUsers::Worker)?;
+    let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
+    let _context = runtime.enter();
+    background::spawn_on(
+        runtime,
+        accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })),
+    );
+    Ok(())
+}
+
+async fn accept(listener: UnixListener, inside: Arc<Inside>) {
+    let room = Arc::new(Semaphore::new(CONNECTIONS));
+    while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
+        match listener.accept().await {
+            Ok((stream, _)) => {
+                background::spawn_on(&Handle::current(), carry(stream, Arc::clone(&inside), permit));
+            }
+            Err(error) => {
+                // Out of file descriptors, most likely: without a pause this would spin until one is free.
+                tracing::warn!("can't accept a task's connection: {error}");
+                sleep(Duration::from_millis(100)).await;
+            }
+        }
+    }
+}
+
+/// Serves one connection until its task closes it, or has had no call open for a while.
+async fn carry(stream: UnixStream, inside: Arc<Inside>, _permit: OwnedSemaphorePermit) {
+    // Each open call holds a clone, so the reference count shows whether the connection is idle.
+    let open = Arc::new(());
+    let counted = Arc::clone(&open);
+    let service = service_fn(move |request| {
+        let (inside, open) = (Arc::clone(&inside), Arc::clone(&counted));
+        async move { Ok::<_, Infallible>(inside.answer(request, open).await.unwrap_or_else(Status::into_http)) }
+    });
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .max_concurrent_streams(CALLS as u32)
+        .initial_stream_window_size(WINDOW)
+        .initial_connection_window_size(WINDOW * CALLS as u32)
+        .max_send_buf_size(WINDOW as usize)
+        .max_header_list_size(16 << 10);
+    let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
+    let idle = || Arc::strong_count(&open) == 2;
+    let mut was_idle = false;
+    loop {
+        match timeout(IDLE / 2, connection.as_mut()).await {
+            Ok(_) => return,
+            Err(_) if idle() && was_idle => break,
+            Err(_) => was_idle = idle(),
+        }
+    }
+    connection.as_mut().graceful_shutdown();
+    // A call that came at the last moment is still answered.
+    let _ = timeout(IDLE, connection).await;
+}
+
+impl Inside {
+    /// Authenticates one call and forwards it to a coordinator.
+    async fn answer(&self, request: http::Request<Incoming>, open: Arc<()>) -> Result<http::Response<Body>, Status> {
+        let (mut head, body) = request.into_parts();
+        let shown = head.headers.remove(TOKEN_HEADER);
+        let key = shown.and_then(|text| self.secrets.attempt_of(text.to_str().ok()?)).ok_or_else(stranger)?;
+        let mut over = self.admit(key).await?;
+        let name = http::HeaderValue::from_str(&attempt_text(&key.into())).map_err(|_| stranger())?;
+        head.headers.insert(ATTEMPT_HEADER, name);
+        // The request's extensions describe the local connection.
+        head.extensions = http::Extensions::new();
+        let handed_on = http::Request::from_parts(head, Body::new(body));
+        tokio::select! {
+            answer = self.hand_on(handed_on) => Ok(answer?.map(|body| answer::until(body, over, open))),
+            _ = over.changed() => Err(task_is_over()),
+        }
+    }
+
+    async fn admit(&self, key: Key) -> Result<watch::Receiver<()>, Status> {
+        let (answer, admitted) = oneshot::channel();
+        // The channel is closed only when this process is exiting.
+        self.events.send(Event::TaskCalls(key, answer)).map_err(|_| task_is_over())?;
+        let full = || {
+            let message = format!("this task has {CALLS} open calls, which is as many as it may have");
+            refused(Code::ResourceExhausted, "TOO_MANY_CALLS", &message, "end some watches or logs, or share them")
+        };
+        admitted.await.map_err(|_| task_is_over())?.ok_or_else(full)
+    }
+
+    async fn hand_on(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
+        let unreachable = |why: &dyn std::fmt::Display| {
+            self.grid.discard();
+            let message = format!("this worker reaches no coordinator at present: {why}");
+            refused(Code::Unavailable, "NO_COORDINATOR", &message, "call again")
+        };
+        let mut channel = match timeout(CONNECT_TIMEOUT, self.grid.channel()).await {
+            Ok(connected) => connected.map_err(|failure| unreachable(&failure))?,
+            Err(_) => return Err(unreachable(&"no connection in time")),
+        };
+        let ready = poll_fn(|context| channel.poll_ready(context)).await;
+        let answered = match ready {
+            Ok(()) => channel.call(request).await,
+            Err(error) => Err(error),
+        };
+        answered.map_err(|error| {
+            let status = Status::from_error(error.into());
+            // The task cancelled the call or its deadline passed; the coordinator is not at fault.
+            if matches!(status.code(), Code::Cancelled | Code::DeadlineExceeded) {
+                return status;
+            }
+            unreachable(&status.message())
+        })
+    }
+}
+
+fn stranger() -> Status {
+    let message = "this call shows no secret of a task of this worker";
+    let hint = "tasks find it in MILLGRID_TASK_TOKEN; whoever is no task needs a certificate";
+    refused(Code::Unauthenticated, "UNKNOWN_TASK", message, hint)
+}
+
+fn task_is_over() -> Status {
+    let message = "the task that makes this call is over";
+    refused(
+        Code::PermissionDenied,
+        "TASK_IS_OVER",
+        message,
+        "whatever outlives its task needs a certificate of its own",
+    )
+}
+
+/// Builds an error status in the format that coordinators use.
+fn refused(code: Code, reason: &str, message: &str, hint: &str) -> Status {
+    let metadata = [("hint".to_owned(), hint.to_owned())];
+    Status::with_error_details(code, message, ErrorDetails::with_error_info(reason, "millgrid", metadata))
+}

@@ -1,0 +1,396 @@
+//! Reads and checks the worker's configuration. Its keys are declared in [`crate::config::keys`].
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
+
+use client::JoinToken;
+use millgrid_http::download::Origin;
+use proto::{sizes, v1::Capacity};
+
+use crate::{
+    config::{
+        Config, ImageSettings, SandboxMode, SandboxSettings, TaskUsers, closed_above,
+        keys::{Identity, Keys},
+        log_group,
+    },
+    files,
+    machine::{self, pythons},
+    session::{certificate::Certificate, joining},
+};
+
+/// An error in a configuration.
+#[derive(Debug, thiserror::Error)]
+pub enum Problem {
+    /// A value doesn't parse, or a key is unknown.
+    #[error("{0}")]
+    Unreadable(#[from] super::keys::Unreadable),
+    /// The file that was named can't be read.
+    #[error("can't read the configuration `{path}`: {error}")]
+    NoFile {
+        /// The file.
+        path: PathBuf,
+        /// The operating system's error.
+        error: std::io::Error,
+    },
+    /// A required key is missing.
+    #[error("the key `{0}` is missing; give it in the file, as --{flag} or as MILLGRID_WORKER_{variable}", flag = .0.replace('_', "-"), variable = .0.to_uppercase())]
+    Missing(&'static str),
+    /// An invalid value.
+    #[error("the value of `{key}` can't be used: {problem}")]
+    Value {
+        /// The value's key.
+        key: &'static str,
+        /// The fault, and how to correct it.
+        problem: String,
+    },
+}
+
+/// The default directory of the files of secrets.
+const SECRETS: &str = "/etc/millgrid/secrets";
+
+/// A quarter of the process ids that the smallest machines have.
+const TASK_PROCESSES: u32 = 8_192;
+/// The kernel's `PID_MAX_LIMIT`.
+const MAX_TASK_PROCESSES: u32 = 1 << 22;
+
+fn check_sandbox(keys: &Keys) -> Result<SandboxSettings, Problem> {
+    let wanted = SandboxSettings {
+        mode: keys.sandbox.unwrap_or_default(),
+        network: keys.sandbox_network,
+        writable: shared_paths("sandbox_writable", &keys.sandbox_writable)?,
+        readable: shared_paths("sandbox_readable", &keys.sandbox_readable)?,
+        processes: keys.task_processes.unwrap_or(TASK_PROCESSES),
+        log_mib: mib("task_log_size", keys.task_log_size.as_deref().unwrap_or("8G"))?,
+    };
+    let (key, problem) = if !(1..=MAX_TASK_PROCESSES).contains(&wanted.processes) {
+        ("task_processes", format!("{} is not between 1 and {MAX_TASK_PROCESSES}", wanted.processes))
+    } else if wanted.log_mib == 0 {
+        ("task_log_size", "it must be `1M` or more".to_owned())
+    } else if wanted.mode == SandboxMode::Off && wanted.is_required() {
+        ("sandbox_network", "it needs a sandbox, and `sandbox` is `off`; leave one of them out".to_owned())
+    } else {
+        return Ok(wanted);
+    };
+    Err(Problem::Value { key, problem })
+}
+
+fn check_images(keys: &Keys) -> Result<ImageSettings, Problem> {
+    Ok(ImageSettings {
+        store_mib: keys.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
+        registries: origins("image_registries", keys.image_registries.as_deref())?,
+    })
+}
+
+/// Obtains a certificate, if a token or an AWS role is configured in place of one.
+fn come_in(keys: &mut Keys) -> Result<Option<joining::Grounds>, Problem> {
+    let text = match (&keys.token, &keys.token_file) {
+        (Some(token), None) => Some(token.clone()),
+        (None, Some(path)) => Some(read_text(path)?),
+        (Some(_), Some(_)) => {
+            let problem = "there is a `token_file`, too; give one of them".to_owned();
+            return Err(Problem::Value { key: "token", problem });
+        }
+        (None, None) => None,
+    };
+    let grounds = match (text, keys.identity) {
+        (Some(text), _) => {
+            let wrong = |error: client::NoToken| Problem::Value { key: "token", problem: error.to_string() };
+            let token = JoinToken::read(&text).map_err(wrong)?;
+            keys.endpoints.get_or_insert_with(|| token.endpoints().to_vec());
+            joining::Grounds::Token(token)
+        }
+        (None, Some(Identity::Aws)) => {
+            let endpoints = keys.endpoints.clone().ok_or(Problem::Missing("endpoints"))?;
+            joining::Grounds::Aws { endpoints, ca_pem: pem("ca", keys.ca.clone())? }
+        }
+        (None, None) => return Ok(None),
+    };
+    let state_dir = make("state_dir", keys.state_dir.clone().ok_or(Problem::Missing("state_dir"))?)?;
+    let joining::Files { ca, cert, key } = joining::identity(&state_dir, &grounds)?;
+    (keys.ca, keys.cert, keys.key) = (Some(ca), Some(cert), Some(key));
+    // The worker's name comes from its key or from AWS.
+    keys.name = None;
+    Ok(Some(grounds))
+}
+
+fn read_text(path: &Path) -> Result<String, Problem> {
+    files::read_named(path).and_then(files::text).map_err(|error| Problem::NoFile { path: path.to_owned(), error })
+}
+
+fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, Problem> {
+    let origin = |text: &String| {
+        Origin::parse(text).ok_or_else(|| Problem::Value {
+            key,
+            problem: format!("`{text}` is no server; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
+        })
+    };
+    texts.into_iter().flatten().map(origin).collect()
+}
+
+/// Reads and checks everything that can be checked without the grid. Also returns the credentials with which the certificate
+/// was obtained; `None` if it was issued by hand.
+pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
+    let file = flags.config.as_deref().map(read_text).transpose()?;
+    let mut written = flags.merged(file.as_deref())?;
+    let grounds = if written.cert.is_none() && written.key.is_none() { come_in(&mut written)? } else { None };
+    Ok((check(written)?, grounds))
+}
+
+fn check(written: Keys) -> Result<Config, Problem> {
+    let sandbox = check_sandbox(&written)?;
+    let images = check_images(&written)?;
+    let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
+    if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
+        let problem = format!("`{odd}` is no https URL; write e.g. `https://127.0.0.1:7070`");
+        return Err(Problem::Value { key: "endpoints", problem });
+    }
+    let state_dir = make("state_dir", written.state_dir.ok_or(Problem::Missing("state_dir"))?)?;
+    let scratch = make("scratch", written.scratch.unwrap_or_else(|| state_dir.join("scratch")))?;
+    let task_users = TaskUsers::read(written.task_users.as_deref())
+        .map_err(|problem| Problem::Value { key: "task_users", problem })?;
+    if task_users != TaskUsers::Worker {
+        check_ways(&state_dir, &scratch)?;
+    } else if sandbox.is_required() {
+        let key = if sandbox.mode == SandboxMode::Required { "sandbox" } else { "sandbox_network" };
+        let problem = "a sandbox needs a user for each task; start the worker as root, without `task_users = \"none\"`";
+        return Err(Problem::Value { key, problem: problem.to_owned() });
+    }
+    let cpus = written.cpus.unwrap_or_else(machine::cpus);
+    if !(0.001..=1e6).contains(&cpus) {
+        return Err(Problem::Value { key: "cpus", problem: format!("{cpus} is not between 0.001 and 1000000") });
+    }
+    let memory_mib = match written.memory {
+        Some(text) => mib("memory", &text)?,
+        None => machine::memory_mib(),
+    };
+    let scratch_gib = match written.scratch_size {
+        Some(text) => mib("scratch_size", &text)? / 1024,
+        None => machine::free_disk_gib(&scratch),
+    };
+    let cert_pem = pem("cert", written.cert.clone())?;
+    let certified = Certificate::read(&cert_pem)
+        .map_err(|problem| Problem::Value { key: "cert", problem: problem.to_owned() })?
+        .name;
+    if let Some(name) = written.name.filter(|name| *name != certified) {
+        let problem = format!(
+            "it is `{name}`, and the certificate is that of `{certified}`; leave `name` out, or make \
+                               a certificate with `millgrid cluster issue-cert`"
+        );
+        return Err(Problem::Value { key: "name", problem });
+    }
+    let file = |path: &Option<PathBuf>| path.clone().unwrap_or_default();
+    let files = joining::Files { ca: file(&written.ca), cert: file(&written.cert), key: file(&written.key) };
+    Ok(Config {
+        files,
+        name: certified,
+        pool: written.pool.unwrap_or_else(|| "local".to_owned()),
+        endpoints,
+        ca_pem: pem("ca", written.ca.clone())?,
+        cert_pem,
+        key_pem: pem("key", written.key.clone())?,
+        state_dir,
+        scratch,
+        task_users,
+        sandbox,
+        images,
+        input_servers: origins("input_servers", written.input_servers.as_deref())?,
+        secrets_dir: written.secrets_dir.unwrap_or_else(|| SECRETS.into()),
+        capacity: Capacity {
+            cpu_milli: (cpus * 1000.0).round() as u64,
+            memory_mib,
+            gpus: written.gpus.unwrap_or_else(|| worker_keeper::count_gpus("/dev".as_ref())),
+            scratch_gib,
+        },
+        labels: with_known(written.labels),
+        s3_endpoint: written.s3_endpoint,
+        s3_region: written.s3_region,
+        task_log_group: log_group(written.task_log_group)
+            .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
+        s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
+        log: written.log.unwrap_or_default(),
+    })
+}
+
+/// The labels given, and those that every worker knows of itself.
+fn with_known(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> {
+    labels.entry("architecture".to_owned()).or_insert_with(|| std::env::consts::ARCH.to_owned());
+    if let Some(versions) = std::env::var_os("PATH").as_deref().and_then(pythons::on_path) {
+        labels.entry("python".to_owned()).or_insert(versions);
+    }
+    labels
+}
+
+/// Creates a directory and returns its canonical path, so that no link found there later is the operator's.
+fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem> {
+    std::fs::create_dir_all(&path)
+        .and_then(|()| std::fs::canonicalize(&path))
+        .map_err(|error| Problem::Value { key, problem: format!("can't make `{}`: {error}", path.display()) })
+}
+
+/// Paths of the machine that are mounted into sandboxes, by their own names.
+fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<PathBuf>, Problem> {
+    let check = |path: &String| match std::fs::canonicalize(path) {
+        _ if !path.starts_with('/') => Err(format!("`{path}` is no absolute path")),
+        Ok(found) if found == Path::new("/") || found == Path::new("/dev") || found.starts_with("/proc") => {
+            Err(format!("a sandbox has its own `{path}`; name single folders or devices, or set `sandbox` to `off`"))
+        }
+        found => found.map_err(|error| format!("can't find `{path}`: {error}; make or mount it first")),
+    };
+    written.iter().flatten().map(|path| check(path).map_err(|problem| Problem::Value { key, problem })).collect()
+}
+
+/// Checks that tasks of other users can reach their directories.
+fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
+    // Paths below the state directory are opened later; another place is the operator's.
+    let apart = (!scratch.starts_with(state_dir)).then(|| ("scratch", scratch.join("task")));
+    for (key, place) in [("state_dir", state_dir.to_owned())].into_iter().chain(apart) {
+        if let Some(closed) = closed_above(&place) {
+            let problem = format!(
+                "tasks run as users of their own, and `{0}` is closed to them; choose another place, say `chmod o+x {0}`, or \
+                 set `task_users` to `none`",
+                closed.display()
+            );
+            return Err(Problem::Value { key, problem });
+        }
+    }
+    Ok(())
+}
+
+fn pem(key: &'static str, path: Option<PathBuf>) -> Result<String, Problem> {
+    let path = path.ok_or(Problem::Missing(key))?;
+    let text = files::read_named(&path).and_then(files::text);
+    text.map_err(|error| Problem::Value { key, problem: format!("can't read `{}`: {error}", path.display()) })
+}
+
+/// A size such as `8G` or `1.5 TiB`, in MiB, rounded down (interfaces, section 2).
+fn mib(key: &'static str, text: &str) -> Result<u64, Problem> {
+    let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    let unit = &text[number.len()..];
+    sizes::bytes(&[number.trim_end(), unit].concat())
+        .map(|bytes| bytes >> 20)
+        .map_err(|problem| Problem::Value { key, problem: format!("`{text}`: {problem}; write e.g. `8G`") })
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+
+    use super::*;
+
+    fn folder() -> tempfile::TempDir {
+        let folder = tempfile::tempdir().unwrap();
+        for name in ["ca.pem", "w.key"] {
+            std::fs::write(folder.path().join(name), name).unwrap();
+        }
+        let mut parameters = rcgen::CertificateParams::new(Vec::new()).unwrap();
+        parameters.distinguished_name.push(rcgen::DnType::CommonName, "w1");
+        let certificate = parameters.self_signed(&rcgen::KeyPair::generate().unwrap()).unwrap();
+        std::fs::write(folder.path().join("w.pem"), certificate.pem()).unwrap();
+        folder
+    }
+
+    fn read(folder: &Path, extra: &str, flags: Keys) -> Result<Config, String> {
+        let path = folder.join("worker.toml");
+        let at = folder.display();
+        let text = format!(
+            "name = 'w1'\nendpoints = ['https://127.0.0.1:7070']\nca = '{at}/ca.pem'\ncert = '{at}/w.pem'\n\
+             key = '{at}/w.key'\nstate_dir = '{at}/state'\ntask_users = 'none'\n{extra}"
+        );
+        std::fs::write(&path, text).unwrap();
+        super::read(&Keys { config: Some(path), ..flags })
+            .map(|(config, _)| config)
+            .map_err(|problem| problem.to_string())
+    }
+
+    #[test]
+    fn a_file_is_read_and_flags_go_before_it() {
+        let folder = folder();
+        let flags = Keys { cpus: Some(1.5), ..Keys::default() };
+        let config = read(folder.path(), "cpus = 4\nmemory = '1.5G'\nlabels = { zone = 'a' }", flags).unwrap();
+        assert_eq!((config.capacity.cpu_milli, config.capacity.memory_mib), (1500, 1536));
+        assert_eq!(config.labels["zone"], "a");
+        assert_eq!(config.labels["architecture"], std::env::consts::ARCH);
+        assert!(!config.redacted().contains("w.key"), "the key is never printed");
+        // Lists come as comma-separated text, as in an environment variable.
+        let keys: Keys =
+            serde_json::from_value(serde_json::json!({ "endpoints": "https://a:1, https://b:2" })).unwrap();
+        assert_eq!(keys.endpoints.unwrap(), ["https://a:1", "https://b:2"]);
+    }
+
+    #[test]
+    fn no_sandbox_goes_before_the_file() {
+        let (folder, flags) = (folder(), Keys { no_sandbox: true, ..Keys::default() });
+        assert_eq!(read(folder.path(), "sandbox = 'required'", flags).unwrap().sandbox.mode, SandboxMode::Off);
+    }
+
+    #[test]
+    fn sizes_are_those_of_the_command_line() {
+        let folder = folder();
+        for (text, expected) in [("2GB", 2048), ("2GiB", 2048), ("2 G", 2048), ("2g", 2048), ("1025K", 1)] {
+            let config = read(folder.path(), &format!("memory = '{text}'"), Keys::default()).unwrap();
+            assert_eq!(config.capacity.memory_mib, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_certificate_may_stand_behind_its_key() {
+        let folder = folder();
+        let path = folder.path().join("w.pem");
+        let key = rcgen::KeyPair::generate().unwrap().serialize_pem();
+        std::fs::write(&path, key + &std::fs::read_to_string(&path).unwrap()).unwrap();
+        assert_eq!(read(folder.path(), "", Keys::default()).unwrap().name, "w1");
+    }
+
+    #[test]
+    fn a_byte_order_mark_is_no_part_of_a_file() {
+        let folder = folder();
+        read(folder.path(), "", Keys::default()).unwrap();
+        let path = folder.path().join("worker.toml");
+        let text = std::fs::read_to_string(&path).unwrap();
+        std::fs::write(&path, format!("\u{feff}{text}")).unwrap();
+        assert_eq!(super::read(&Keys { config: Some(path), ..Keys::default() }).unwrap().0.name, "w1");
+    }
+
+    #[test]
+    fn what_is_wrong_is_named() {
+        let folder = folder();
+        for (extra, named) in [
+            ("memry = '8G'", "memry"),
+            ("memory = '8'", "memory"),
+            ("memory = '8GG'", "memory"),
+            ("memory = '1 6G'", "memory"),
+            ("cpus = 0", "cpus"),
+            ("sandbox = 'yes'", "required"),
+            ("sandbox = 'required'", "task_users"),
+            ("sandbox_network = 'none'", "task_users"),
+            ("sandbox = 'off'\nsandbox_network = 'none'", "`off`"),
+            ("sandbox_writable = ['/']", "sandbox_writable"),
+            ("sandbox_writable = ['.']", "absolute"),
+            ("sandbox_readable = ['/no/such']", "sandbox_readable"),
+            ("task_processes = 0", "task_processes"),
+            ("task_log_size = '1K'", "task_log_size"),
+            ("gpus = 'many'", "gpus"),
+            ("cpus = -1.0", "cpus"),
+        ] {
+            let problem = read(folder.path(), extra, Keys::default()).unwrap_err();
+            assert!(problem.contains(named), "{extra}: {problem}");
+        }
+        if rustix::process::geteuid().is_root() {
+            let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
+            std::fs::set_permissions(folder.path(), closed).unwrap();
+            let flags = Keys { task_users: Some("200000-265535".to_owned()), ..Keys::default() };
+            let problem = read(folder.path(), "", flags).unwrap_err();
+            assert!(
+                problem.contains("`state_dir`") && problem.contains(&*folder.path().to_string_lossy()),
+                "{problem}"
+            );
+        }
+        let flags = Keys { name: Some("w2".to_owned()), ..Keys::default() };
+        let problem = read(folder.path(), "", flags).unwrap_err();
+        assert!(problem.contains("`w2`") && problem.contains("`w1`"), "{problem}");
+        let problem = super::read(&Keys::default()).unwrap_err().to_string();
+        assert!(problem.contains("endpoints") && problem.contains("MILLGRID_WORKER_ENDPOINTS"), "{problem}");
+    }
+}

@@ -1,0 +1,164 @@
+//! Logs of attempts: measured when their process ends, stored, and let go.
+
+use bytes::Bytes;
+use log_format::proof::{Chunks, proof};
+use worker_core::{Exit, Input, Key};
+
+use super::{Agent, EVENTS, Event};
+use crate::{
+    attempt::{
+        cleanup::{STDERR, STDOUT},
+        record::{Calls, Logs},
+    },
+    background, files,
+    session::session_record::Grounds,
+    stage::logs::{LeftLog, LogUploads, are_long, hashes},
+};
+
+/// A longer standard output is in the log alone.
+const ANSWER_BYTES: u64 = proto::limits::ANSWER_BYTES as u64;
+
+impl Agent {
+    pub(super) fn logs_safe(&mut self, key: Key) {
+        if let Some(record) = self.records.get_mut(&key) {
+            record.logs = Logs::Safe;
+        } else if let Some(directory) = self.lingering.remove(&key) {
+            self.delete_copies(key);
+            self.spools.forget(key);
+            self.sweeper.sweep(directory);
+        }
+    }
+
+    /// Takes note of where the grid's own objects of a session are.
+    pub(super) fn stand_on(&mut self, grounds: Grounds) {
+        if self.grounds != grounds {
+            if let Err(error) = grounds.write(&self.config.state_dir) {
+                tracing::warn!("can't write the session's facts for a later agent: {error}");
+            }
+            self.grounds = grounds;
+            self.uploads = None;
+        }
+        self.begin_uploads();
+    }
+
+    pub(super) fn begin_uploads(&mut self) {
+        if self.uploads.is_some() || self.grounds.session == 0 || self.grounds.grid_prefix.is_empty() {
+            return;
+        }
+        let Grounds { session, grid_prefix, .. } = self.grounds.clone();
+        let _context = self.staging.enter();
+        let (uploads, mut uploaded) = LogUploads::new(self.stage.clone(), grid_prefix, session);
+        if self.reclaim_ms.is_some() {
+            uploads.hurry();
+        }
+        uploads.resume(std::mem::take(&mut self.leftovers), |key| {
+            let directory = self.spools.directory(key.into());
+            (directory.join(STDOUT), directory.join(STDERR))
+        });
+        self.uploads = Some(uploads);
+        let events = self.events.clone();
+        background::spawn_on(&self.staging, async move {
+            let mut batch = Vec::new();
+            while uploaded.recv_many(&mut batch, EVENTS).await > 0 {
+                let keys = batch.drain(..).map(Key::from).collect();
+                if events.send(Event::LogsSafe(keys)).is_err() {
+                    break;
+                }
+            }
+        });
+    }
+
+    /// Adds the lengths, the proof and the bundle of the logs to an exit, and schedules their upload. `left` holds the
+    /// lengths that a previous agent recorded.
+    pub(super) fn measured(&mut self, key: Key, mut exit: Exit, left: Option<LeftLog>) -> Exit {
+        self.stop_copies(key);
+        (exit.stdout_bytes, exit.stderr_bytes) = self.spools.close(key);
+        if let Some(left) = left {
+            // The recorded lengths may have been reported already, and are what is uploaded.
+            (exit.stdout_bytes, exit.stderr_bytes) = (left.stdout, left.stderr);
+        }
+        let Some(record) = self.records.get_mut(&key) else { return exit };
+        record.calls = Calls::Over;
+        record.image = None;
+        exit.image_digest = record.memo.image_digest.clone();
+        if let Some(logs) = &mut self.task_logs {
+            logs.forward(key, record);
+        }
+        if let Some(streamer) = &record.streamer {
+            streamer.stop();
+        }
+        let long = are_long(exit.stdout_bytes, exit.stderr_bytes);
+        exit.unproven = long && !self.grounds.grid_prefix.is_empty();
+        if !long {
+            let read = |name, length| match length {
+                0 => Ok(Vec::new()),
+                length => files::read_start(&record.directory.join(name), length),
+            };
+            match (read(STDOUT, exit.stdout_bytes), read(STDERR, exit.stderr_bytes)) {
+                (Ok(stdout), Ok(stderr)) => {
+                    let hashes = [Chunks::of(&stdout), Chunks::of(&stderr)].concat();
+                    exit.log_proof = log_proof(key, exit.stdout_bytes, exit.stderr_bytes, &hashes);
+                    // A client that gets no answer falls back to the log.
+                    exit.answer = (record.memo.answers && exit.stdout_bytes <= ANSWER_BYTES && exit.lost_bytes == 0)
+                        .then(|| stdout.into());
+                }
+                (Err(error), _) | (_, Err(error)) => tracing::warn!(attempt = %key, "can't read its log: {error}"),
+            }
+        }
+        if exit.stdout_bytes + exit.stderr_bytes > 0
+            && record.logs == Logs::Spooled
+            && let Some(uploads) = &self.uploads
+        {
+            record.logs = Logs::Leaving;
+            let spool = |name, length| (record.directory.join(name), length);
+            let (stdout, stderr) = (spool(STDOUT, exit.stdout_bytes), spool(STDERR, exit.stderr_bytes));
+            exit.log_bundle = uploads.assign(key.into(), stdout, stderr, exit.run_ms);
+            record.bundle = exit.log_bundle;
+        } else {
+            exit.log_bundle = record.bundle;
+        }
+        exit
+    }
+
+    /// Computes the proof of long logs on a staging thread.
+    pub(super) fn prove_logs(&mut self, key: Key, stdout_bytes: u64, stderr_bytes: u64) {
+        let directory = self.spools.directory(key);
+        let spools = [(directory.join(STDOUT), stdout_bytes), (directory.join(STDERR), stderr_bytes)];
+        let events = self.events.clone();
+        self.staging.spawn_blocking(move || {
+            let log_proof = match hashes(&spools) {
+                Ok(hashes) => log_proof(key, stdout_bytes, stderr_bytes, &hashes),
+                Err(error) => {
+                    tracing::warn!(attempt = %key, "can't read its log: {error}");
+                    Bytes::new()
+                }
+            };
+            let _ = events.send(Event::Input(Input::LogsProven { key, log_proof }));
+        });
+    }
+
+    /// Takes over a previous agent's log assignment, which may have been reported with the attempt's end already.
+    pub(super) fn take_left(&mut self, key: Key) -> Option<LeftLog> {
+        let (bundle, left) = self.left.remove(&key)?;
+        if let Some(record) = self.records.get_mut(&key) {
+            (record.logs, record.bundle) = (Logs::Leaving, bundle);
+        }
+        Some(left)
+    }
+
+    /// Keeps the directories of attempts that the keeper has forgotten, but whose logs are not uploaded yet.
+    pub(super) fn keep_left(&mut self) {
+        for key in std::mem::take(&mut self.left).into_keys() {
+            self.spools.close(key);
+            self.lingering.insert(key, self.spools.directory(key));
+        }
+    }
+}
+
+/// The proof of an attempt's logs; empty if it wrote nothing, which saves room in the grid's state.
+fn log_proof(key: Key, stdout_bytes: u64, stderr_bytes: u64, hashes: &[u8]) -> Bytes {
+    match stdout_bytes + stderr_bytes {
+        0 => Bytes::new(),
+        _ => Bytes::copy_from_slice(&proof(&key.into(), stdout_bytes, stderr_bytes, hashes)),
+    }
+}

@@ -1,0 +1,5 @@
+//! The isolation of tasks from one another and from the machine: separate users and sandboxes.
+
+pub(crate) mod sandbox;
+pub(crate) mod task_user;
+pub(crate) mod users;

@@ -1,0 +1,121 @@
+//! `millgrid-worker`: the agent of one worker, and, as `millgrid-worker keeper`, the parent of its tasks.
+
+use std::{path::PathBuf, process::ExitCode};
+
+use anyhow::Context;
+use clap::{Parser, Subcommand};
+use futures::future::BoxFuture;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::{
+    config::{
+        Config, check,
+        keys::Keys,
+        log::{self, EnvFilter},
+    },
+    core_loop,
+    session::{
+        certificate,
+        joining::{self, Grounds},
+    },
+    stage,
+};
+
+/// The name by which log filters select this file's lines.
+const LOG_TARGET: &str = "millgrid_worker";
+/// The exit code for an invalid configuration.
+const EXIT_CONFIG: u8 = 2;
+
+/// Runs the tasks of a Millgrid grid on this machine.
+#[derive(Parser)]
+#[command(name = "millgrid-worker", version)]
+struct Arguments {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    flags: Keys,
+}
+
+#[derive(Subcommand)]
+enum Command {
+    /// Be the parent of the tasks of the worker whose state is in a directory. Started by the agent.
+    Keeper {
+        /// The worker's state directory.
+        #[arg(long)]
+        dir: PathBuf,
+    },
+    /// Parse the layer of an image on standard input, without any rights. Started by the agent.
+    #[command(hide = true)]
+    Unpack {
+        /// The user to become; 0 keeps the caller's.
+        user: u32,
+        /// The bytes of the layer.
+        size: u64,
+    },
+}
+
+/// Runs the program.
+pub fn main() -> ExitCode {
+    let arguments = Arguments::parse();
+    match arguments.command {
+        Some(Command::Keeper { dir }) => match worker_keeper::run(&dir) {
+            Ok(()) => ExitCode::SUCCESS,
+            Err(failure) => {
+                eprintln!("millgrid-worker keeper: {failure}");
+                ExitCode::FAILURE
+            }
+        },
+        Some(Command::Unpack { user, size }) => {
+            crate::image::unpack(user, size).map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
+        }
+        None => match check::read(&arguments.flags) {
+            Ok((config, grounds)) => run(config, grounds),
+            Err(problem) => {
+                eprintln!("millgrid-worker: {problem}");
+                ExitCode::from(EXIT_CONFIG)
+            }
+        },
+    }
+}
+
+fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
+    let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
+    log::start(filter, config.log);
+    tracing::info!(target: LOG_TARGET, config = %config.redacted(), "starts");
+    certificate::look_at(&config.cert_pem);
+    if grounds.is_some() {
+        joining::warn_of_labels(&config);
+    }
+    let renewal = Box::pin(joining::keep_fresh(config.endpoints.clone(), config.files.clone(), grounds));
+    match serve(config, renewal) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!(target: LOG_TARGET, "{error:#}");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+/// Runs the agent until a signal stops it, or it can't go on. `renewal` keeps the certificate fresh; it is started once the
+/// state directory is this agent's.
+fn serve(config: Config, renewal: BoxFuture<'static, ()>) -> anyhow::Result<()> {
+    stage::memory::return_large_buffers();
+    // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    // Two threads move data; more would take cpus from the tasks.
+    let staging =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(2).thread_name("staging").enable_all().build()?;
+    let served = runtime.block_on(async {
+        let mut terminate = signal(SignalKind::terminate())?;
+        // SIGHUP is caught and discarded: a closed terminal must not end the agent.
+        let _hangup = signal(SignalKind::hangup())?;
+        tokio::select! {
+            served = core_loop::run(config, renewal, staging.handle().clone()) => served.context("the agent can't go on"),
+            _ = terminate.recv() => Ok(()),
+            _ = tokio::signal::ctrl_c() => Ok(()),
+        }
+    });
+    // Tasks and their keeper go on without an agent; uploads that are cut here begin anew with the next one.
+    staging.shutdown_background();
+    served
+}

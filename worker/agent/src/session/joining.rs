@@ -1,0 +1,210 @@
+//! Obtains and renews the certificate of a worker with a token or an AWS role: its key is made here once, and never leaves the machine. Another
+//! machine that starts from the same image has another key, and by it another name.
+
+use std::{
+    fs, io,
+    os::unix::fs::DirBuilderExt,
+    path::Path,
+    time::{Duration, SystemTime},
+};
+
+pub use client::CertificateFiles as Files;
+use client::{Error, JoinToken, Settings, certificate_validity, new_key, obtain, renewal_window};
+use proto::v1::issue_certificate_request::{AwsProof, Proof, RenewalProof};
+
+use crate::{
+    config::{Config, check::Problem},
+    files,
+};
+
+/// The name by which log filters select this file's lines.
+const LOG_TARGET: &str = "millgrid_worker::joining";
+/// The folder of the key and the certificates, in the state directory.
+const FOLDER: &str = "identity";
+/// The timeout of one certificate request.
+const PATIENCE: Duration = Duration::from_secs(10);
+/// The delay between two certificate requests.
+const AGAIN: Duration = Duration::from_secs(1);
+/// The interval between checks of whether the certificate is due for renewal.
+const LOOK: Duration = Duration::from_secs(1);
+
+/// The credentials with which a worker obtains a certificate.
+#[derive(Debug)]
+pub enum Grounds {
+    /// A token, which says where the grid is.
+    Token(JoinToken),
+    /// The role of the machine, as AWS knows it.
+    Aws {
+        /// URLs of coordinators.
+        endpoints: Vec<String>,
+        /// The grid's authorities, PEM.
+        ca_pem: String,
+    },
+}
+
+impl Grounds {
+    fn ca_pem(&self) -> String {
+        match self {
+            Self::Token(token) => token.ca_pem(),
+            Self::Aws { ca_pem, .. } => ca_pem.clone(),
+        }
+    }
+
+    /// The client settings for calls without a certificate.
+    fn nobody(&self) -> Settings {
+        let endpoints = match self {
+            Self::Token(token) => token.endpoints(),
+            Self::Aws { endpoints, .. } => endpoints,
+        };
+        Settings { timeout: PATIENCE, ..Settings::of_nobody(endpoints.to_vec(), self.ca_pem().into_bytes()) }
+    }
+
+    /// A fingerprint that tells tokens apart without revealing them.
+    fn mark(&self) -> String {
+        match self {
+            Self::Token(token) => blake3::hash(&token.secret_hash()).to_string(),
+            Self::Aws { .. } => "aws".to_owned(),
+        }
+    }
+
+    /// Makes one attempt to authenticate and obtain a certificate chain for `key`.
+    async fn come_in(&self, key: &str) -> Result<String, NoProof> {
+        let proof = self.prove(key, &host_name()).await?;
+        Ok(obtain(self.nobody(), key, Some(proof)).await?.chain)
+    }
+
+    async fn prove(&self, key: &str, name: &str) -> Result<Proof, NoProof> {
+        if let Self::Token(token) = self {
+            return Ok(token.proof(name));
+        }
+        let door = client::door(self.nobody()).await?;
+        let signed = millgrid_aws::prove_caller(&door.aws_region, &client::binding(&door, key)?).await?;
+        let millgrid_aws::CallerProof { date, authorization, session_token } = signed;
+        Ok(Proof::Aws(AwsProof { date, authorization, session_token }))
+    }
+}
+
+/// The reason why a worker can't authenticate.
+#[derive(Debug, thiserror::Error)]
+enum NoProof {
+    #[error(transparent)]
+    Grid(#[from] Error),
+    #[error(transparent)]
+    Aws(#[from] millgrid_aws::NotProven),
+}
+
+/// The worker's certificate files: the stored ones while valid, else new ones. Blocks until a coordinator answers.
+pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
+    let folder = state_dir.join(FOLDER);
+    let unusable = |error: io::Error| Problem::Value {
+        key: "state_dir",
+        problem: format!("can't keep a certificate in `{}`: {error}", folder.display()),
+    };
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(unusable)?;
+    let file = |name: &str| folder.join(name);
+    let kept = Files { ca: file("ca.pem"), cert: file("cert.pem"), key: file("key.pem") };
+    let known = files::read(&kept.cert).ok().and_then(|pem| certificate_validity(&pem));
+    // A changed token needs a new certificate: the old token may have been revoked.
+    let mark = files::read(&file("grounds")).is_ok_and(|mark| mark == grounds.mark().as_bytes());
+    let lives = known.is_some_and(|validity| validity.contains(&SystemTime::now()));
+    // The authorities may have changed while the certificate lives.
+    files::replace(&kept.ca, grounds.ca_pem().as_bytes()).map_err(unusable)?;
+    if mark && lives && kept.key.exists() {
+        return Ok(kept);
+    }
+    let key = match files::read(&kept.key).and_then(files::text) {
+        Ok(key) => key,
+        Err(_) => {
+            let key = new_key();
+            files::write(&kept.key, key.as_bytes(), 0o600).map_err(unusable)?;
+            key
+        }
+    };
+    let chain = come_in(grounds, &key)?;
+    files::replace(&kept.cert, chain.as_bytes()).map_err(unusable)?;
+    files::write(&file("grounds"), grounds.mark().as_bytes(), 0o600).map_err(unusable)?;
+    Ok(kept)
+}
+
+/// Requests a certificate until a coordinator issues or refuses it.
+fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
+    let named = if matches!(grounds, Grounds::Token(_)) { "token" } else { "identity" };
+    let refused = |problem: String| Problem::Value { key: named, problem };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| refused(format!("can't ask for a certificate: {error}")))?;
+    loop {
+        match runtime.block_on(grounds.come_in(key)) {
+            Ok(chain) => return Ok(chain),
+            // A machine's role may be known a little later than the machine runs.
+            Err(
+                error @ (NoProof::Aws(_)
+                | NoProof::Grid(Error::Unreachable { .. } | Error::Unavailable { .. } | Error::TimedOut { .. })),
+            ) => {
+                eprintln!("millgrid-worker: no certificate yet: {error}; it goes on asking");
+                std::thread::sleep(AGAIN);
+            }
+            Err(error) => return Err(refused(error.to_string())),
+        }
+    }
+}
+
+/// Says which labels of the configuration the grid won't take from a worker that obtained its own certificate.
+pub fn warn_of_labels(config: &Config) {
+    let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
+    if !ignored.is_empty() {
+        let hint = "give them by `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
+        tracing::warn!(target: LOG_TARGET, "the labels {ignored:?} count only as this worker's certificate has them; {hint}");
+    }
+}
+
+/// The host name, without characters that a worker's name can't have.
+fn host_name() -> String {
+    let host = rustix::system::uname().nodename().to_string_lossy().into_owned();
+    let host = host.split('.').next().unwrap_or_default();
+    host.chars().filter(|c| c.is_ascii_alphanumeric() || *c == '-').take(48).collect()
+}
+
+/// Renews the certificate after two thirds of its lifetime, for as long as the process lives. Only certificates that a
+/// coordinator issued are renewed. If the certificate expires first, the worker authenticates with `grounds` again.
+pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Grounds>) {
+    let mut told = false;
+    loop {
+        tokio::time::sleep(LOOK).await;
+        let Ok(cert_pem) = files::read_named(&files.cert) else { continue };
+        let Some(window) = renewal_window(&cert_pem).filter(|window| window.start <= SystemTime::now()) else {
+            continue;
+        };
+        let ended = SystemTime::now() >= window.end;
+        let renewed = match grounds.as_ref().filter(|_| ended) {
+            Some(grounds) => come_in_again(grounds, &files).await,
+            None => renew(&endpoints, &files, cert_pem).await,
+        };
+        match renewed {
+            Ok(()) => told = false,
+            Err(why) if !std::mem::replace(&mut told, true) => {
+                tracing::warn!(target: LOG_TARGET, "this worker's certificate isn't renewed: {why}; it goes on asking");
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+async fn come_in_again(grounds: &Grounds, files: &Files) -> Result<(), String> {
+    let key = files::read(&files.key).and_then(files::text).map_err(|error| format!("can't read its key: {error}"))?;
+    let chain = grounds.come_in(&key).await.map_err(|error| error.to_string())?;
+    files::replace(&files.cert, chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))
+}
+
+async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result<(), String> {
+    let read =
+        |path: &Path| files::read_named(path).map_err(|error| format!("can't read `{}`: {error}", path.display()));
+    let (ca_pem, key_pem) = (read(&files.ca)?, read(&files.key)?);
+    let key = String::from_utf8(key_pem.clone()).map_err(|_| "the key is no text".to_owned())?;
+    let settings = Settings::new(endpoints.to_vec(), ca_pem, cert_pem, key_pem);
+    let settings = Settings { timeout: PATIENCE, ..settings };
+    let issued =
+        obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await.map_err(|error| error.to_string())?;
+    files::replace(&files.cert, issued.chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))?;
+    tracing::debug!(target: LOG_TARGET, name = issued.name, "another certificate is in use from now on");
+    Ok(())
+}
