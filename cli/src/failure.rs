@@ -155,7 +155,7 @@ impl Failure {
         self
     }
 
-    /// The process's exit code (interfaces, section 2).
+    /// The process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::Interrupted { .. } => 130,

@@ -33,11 +33,7 @@ pub fn create(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
 
 /// Writes a file atomically, and makes its folder first.
 pub fn replace(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
-    replace_through(&path.with_extension(format!("{}.new", std::process::id())), path, content, mode)
-}
-
-/// As [`replace`], through a temporary file that the caller names in the same folder.
-pub fn replace_through(temporary: &Path, path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    let temporary = &path.with_extension(format!("{}.new", std::process::id()));
     fs::create_dir_all(path.parent().unwrap_or(Path::new(".")))?;
     let _ = fs::remove_file(temporary);
     create(temporary, content, mode)?;

@@ -1,4 +1,4 @@
-//! The words of the command line: sizes, times, arrays, selectors, pairs and paths (interfaces, section 2).
+//! The words of the command line: sizes, times, arrays, selectors, pairs and paths.
 //!
 //! Parsers here are pure; what they refuse names the word and what would be right.
 

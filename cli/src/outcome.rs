@@ -1,4 +1,4 @@
-//! The exit code for an ended job (interfaces, section 2: the first column of the table).
+//! The exit code for an ended job.
 
 use proto::v1::{Cause, Job, JobState, Task, TaskState};
 

@@ -1,5 +1,5 @@
 //! The data of JSON, tables and CSV: hand-written views of the API's messages, with the names and the order of
-//! interfaces.md, section 2. Every field is always there; what isn't known is null.
+//! the public JSON schema. Every field is always there; what isn't known is null.
 
 use serde::Serialize;
 

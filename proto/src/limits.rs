@@ -28,7 +28,7 @@ pub const JOB_LABEL_NAME_BYTES: usize = 128;
 pub const LABEL_BYTES: usize = 256;
 /// Bytes of a request id.
 pub const REQUEST_ID_BYTES: usize = 256;
-/// Request ids that are kept (interfaces, section 2).
+/// Request ids that are kept.
 pub const REQUEST_IDS: usize = 16_000_000;
 /// The retention of a request id, in milliseconds of log time: 24 h.
 pub const REQUEST_ID_MS: u64 = 24 * 3_600_000;
@@ -66,7 +66,7 @@ pub const PRIORITY: std::ops::RangeInclusive<i32> = -1_000..=1_000;
 pub const RETRIES: u32 = 1_000;
 /// The same bound in entries of rules before version 6.
 pub const FORMER_RETRIES: u32 = 10_000;
-/// Attempts of a task that the infrastructure may lose before the task fails (interfaces, section 2).
+/// Attempts of a task that the infrastructure may lose before the task fails.
 pub const INFRASTRUCTURE_ATTEMPTS: u16 = 10;
 /// Requeues of one task since its submit or its last `retry`.
 pub const REQUEUES: u16 = 1_000;

@@ -11,7 +11,7 @@ mod progression;
 use self::progression::Progression;
 use crate::{internal::OrdinalRange, v1::IndexRange};
 
-/// Most tasks an array may have (interfaces, section 2).
+/// Most tasks an array may have.
 pub const MAX_ARRAY_TASKS: u64 = 100_000_000;
 /// Most ranges an array may be written with: each is in the state for as long as its job.
 pub const MAX_ARRAY_RANGES: usize = 10_000;

@@ -1,4 +1,4 @@
-//! Placeholders: `{name}` in a command, its environment, inputs, outputs and name (interfaces, section 2).
+//! Placeholders: `{name}` in a command, its environment, inputs, outputs and name.
 //!
 //! `{name}` is a placeholder when name is `[A-Za-z_][A-Za-z0-9_.]*` and no `$` stands in front of it; `{{name}}` is the
 //! text `{name}`; every other brace stays as it is written. `template/cases.tsv` has examples, by which the Python

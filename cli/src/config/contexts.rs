@@ -123,8 +123,7 @@ fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Res
     if new == old {
         return Ok(());
     }
-    let hidden = path.with_file_name(format!(".config.toml.{}", std::process::id()));
-    files::replace_through(&hidden, path, new.as_bytes(), 0o666).map_err(|error| Failure::file("write", path, &error))
+    files::replace(path, new.as_bytes(), 0o666).map_err(|error| Failure::file("write", path, &error))
 }
 
 /// Atomically writes a certificate or a key of a context, which only its owner can read.

@@ -76,7 +76,7 @@ impl Failure {
         move |source| Self::File { what, path, source }
     }
 
-    /// The process's exit code (interfaces, section 2).
+    /// The process's exit code.
     pub fn exit_code(&self) -> u8 {
         match self {
             Self::ForeignFolder(_)

@@ -11,7 +11,7 @@ use super::{
 };
 use crate::identity::Files;
 
-/// `dev status -o json` (interfaces, section 2).
+/// `dev status -o json`.
 #[derive(Debug, Serialize)]
 struct Status<'a> {
     state: &'a Path,

@@ -1,4 +1,4 @@
-//! Job files: `millgrid submit -f job.toml` (interfaces, section 3).
+//! Job files: `millgrid submit -f job.toml`.
 //!
 //! A file becomes the options, scripts and commands that a command line would have, and those become jobs: there is one
 //! set of rules for both.

@@ -49,7 +49,7 @@ pub struct Settings {
 }
 
 impl Settings {
-    /// The default settings, from `design.md` 6.
+    /// The default settings.
     pub fn new(cluster_id: String, proposer: u64) -> Self {
         Self {
             cluster_id,

@@ -1,6 +1,4 @@
 //! Checks the invariants of a state: all derived data is recomputed from the records, slowly and plainly, and compared.
-//!
-//! The checks are `#[inline]` so that they are compiled only where they are called: in tests and in the simulator.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -69,7 +67,6 @@ struct Census {
 
 impl State {
     /// Checks every invariant, in time proportional to the state: for tests, simulations and doubts.
-    #[inline]
     pub fn check(&self) -> Result<(), Violation> {
         let newest = self.removed_newest().map(|(owner, job)| (owner.clone(), *job)).collect();
         let mut census = Census { newest, ..Census::default() };
@@ -82,7 +79,6 @@ impl State {
         self.check_tables(&census)
     }
 
-    #[inline]
     fn check_job(&self, id: u64, job: &Job, census: &mut Census) -> Result<(), Violation> {
         let counts = &job.counts;
         let at = |what: &str| format!("job {id}: {what}: {counts:?}");
@@ -213,7 +209,6 @@ impl State {
         Ok(())
     }
 
-    #[inline]
     fn check_sessions(&self, census: &Census) -> Result<(), Violation> {
         for (id, session) in &self.sessions {
             let expected = census.sessions.get(id).cloned().unwrap_or_default();
@@ -232,7 +227,6 @@ impl State {
         holds("no lease outlives its session", dead.is_none(), || format!("session {dead:?}"))
     }
 
-    #[inline]
     fn check_indexes(&self, census: &Census) -> Result<(), Violation> {
         let indexes = &self.indexes;
         let ready: BTreeMap<Bucket, BTreeSet<QueuePosition>> =
@@ -257,7 +251,6 @@ impl State {
         equal("sums agree with the jobs", &sums, &(census.unended, census.unpublished, census.spec_bytes))
     }
 
-    #[inline]
     fn check_history(&self, census: &Census) -> Result<(), Violation> {
         let history = &self.history;
         let count = history.segments.len();
@@ -288,7 +281,6 @@ impl State {
         Ok(())
     }
 
-    #[inline]
     fn check_tables(&self, census: &Census) -> Result<(), Violation> {
         for (name, license) in &self.licenses.by_name {
             let used = census.licenses.get(name).copied().unwrap_or_default();

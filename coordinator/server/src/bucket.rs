@@ -4,7 +4,7 @@ use std::time::{Duration, SystemTime};
 
 use aws_sdk_s3::{Client, error::SdkError, primitives::ByteStream};
 use bytes::Bytes;
-use millgrid_aws::{Access, S3Request, connect};
+use millgrid_aws::{Access, connect};
 use tokio::sync::OnceCell;
 
 use crate::config::Config;
@@ -118,7 +118,7 @@ impl Bucket {
 
     async fn read(&self, key: &str, range: Option<String>) -> Result<Object, Trouble> {
         let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key)).set_range(range);
-        let object = request.send_boxed().await.map_err(trouble)?;
+        let object = request.send().await.map_err(trouble)?;
         let length = object.content_length().unwrap_or_default().max(0) as u64;
         if length > MOST_BYTES {
             return Err(Trouble::Refused(format!("{} is larger than anything that the grid writes", self.url(key))));
@@ -137,12 +137,12 @@ impl Bucket {
             Only::IfAbsent => request.if_none_match("*"),
             Only::IfTagged(tag) => request.if_match(tag),
         };
-        request.body(ByteStream::from(bytes)).send_boxed().await.map(drop).map_err(trouble)
+        request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(trouble)
     }
 
     /// The time at which an object was last written.
     pub async fn written(&self, key: &str) -> Result<SystemTime, Trouble> {
-        let found = self.client().await?.head_object().bucket(&self.name).key(self.key(key)).send_boxed().await;
+        let found = self.client().await?.head_object().bucket(&self.name).key(self.key(key)).send().await;
         Ok(time_of(found.map_err(trouble)?.last_modified()))
     }
 
@@ -176,7 +176,7 @@ impl Bucket {
     ) -> Result<(Vec<String>, Option<String>), Trouble> {
         let folder = self.key(folder);
         let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
-        let page = request.set_continuation_token(token).send_boxed().await.map_err(trouble)?;
+        let page = request.set_continuation_token(token).send().await.map_err(trouble)?;
         let names = page.contents().iter().filter_map(|object| object.key()?.strip_prefix(&folder));
         Ok((names.map(str::to_owned).collect(), page.next_continuation_token))
     }
@@ -184,7 +184,7 @@ impl Bucket {
     /// Removes an object.
     pub async fn delete(&self, key: &str) -> Result<(), Trouble> {
         let request = self.client().await?.delete_object().bucket(&self.name).key(self.key(key));
-        request.send_boxed().await.map(drop).map_err(trouble)
+        request.send().await.map(drop).map_err(trouble)
     }
 
     async fn client(&self) -> Result<&Client, Trouble> {

@@ -19,7 +19,7 @@ use crate::auth::issuing::{aws, oidc};
 
 pub use self::log::LogFormat;
 pub use check::load;
-pub use logged::{Counted, Secret, SecretUrl};
+pub use logged::{Secret, SecretUrl};
 pub use replication::Election;
 
 /// The default address for load balancers' health checks.
@@ -86,7 +86,7 @@ pub struct Config {
     /// The S3 endpoint; absent: AWS.
     pub s3_endpoint: Option<SecretUrl>,
     /// The largest workers that could ever be launched; a job that fits none is refused. Empty: nothing is refused.
-    pub pools: Counted<Pool>,
+    pub pools: Vec<Pool>,
     /// The shell command that starts and stops machines of pools.
     pub fleet_command: Option<String>,
     /// Connections served at one time on each port.

@@ -31,7 +31,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::{background, threads::inbox::Inbox};
+use crate::threads::inbox::Inbox;
 
 /// Commands that run concurrently.
 const AT_ONCE: usize = 8;
@@ -57,11 +57,11 @@ pub struct Fleet {
 pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<FleetOrder> {
     let (sender, mut orders) = unbounded_channel();
     let fleet = Arc::new(fleet);
-    background::spawn(async move {
+    tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(AT_ONCE));
         while let Some(order) = orders.recv().await {
             let (fleet, core, places) = (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
-            background::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, order).await)) });
+            tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, order).await)) });
         }
     });
     sender

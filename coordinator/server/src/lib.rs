@@ -18,7 +18,6 @@ pub mod cluster;
 pub mod config;
 pub mod exit;
 
-mod background;
 mod backup;
 mod bucket;
 mod checkpoints;

@@ -137,7 +137,7 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(Arc::clone(&member).keep_in_touch());
     tokio::spawn(Arc::clone(&member).keep_claim());
     tokio::spawn(Arc::clone(&member).keep_founding());
-    events::start(Arc::clone(&member));
+    tokio::spawn(events::send(Arc::clone(&member)));
     tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
     tokio::spawn(checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());

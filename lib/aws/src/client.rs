@@ -1,6 +1,6 @@
 //! Builds S3 clients: endpoint, region and credentials.
 
-use std::{env, pin::Pin, time::Duration};
+use std::{env, time::Duration};
 
 use aws_config::{
     BehaviorVersion, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
@@ -18,9 +18,6 @@ use crate::trouble::Tell;
 const REGION: &str = "us-east-1";
 /// Variables that name a service other than AWS's.
 const ENDPOINTS: [&str; 2] = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL"];
-
-/// A future that is compiled here. An `async fn` is compiled anew in each crate that awaits it, with the SDK's code in it.
-pub type Boxed<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A program's own S3 settings; all else is found as the AWS SDK does.
 #[derive(Debug, Clone, Default)]
@@ -42,11 +39,7 @@ pub struct Access {
 
 /// Builds an S3 client. Region and credentials come from the first of these that has them: `access`, the environment,
 /// the profile (`~/.aws/config`), the instance's metadata.
-pub fn connect(access: Access) -> Boxed<Client> {
-    Box::pin(connect_in_place(access))
-}
-
-async fn connect_in_place(access: Access) -> Client {
+pub async fn connect(access: Access) -> Client {
     let (endpoint, foreign) = (access.endpoint.clone(), access.endpoint.is_some() || named().is_some());
     let on_try = access.on_try;
     let mut config = aws_sdk_s3::config::Builder::from(&load(access).await).force_path_style(foreign);
@@ -69,11 +62,7 @@ pub fn network() -> SharedHttpClient {
 }
 
 /// The shared configuration of AWS SDK clients: region, credentials and HTTP client.
-pub fn load(access: Access) -> Boxed<SdkConfig> {
-    Box::pin(load_in_place(access))
-}
-
-async fn load_in_place(access: Access) -> SdkConfig {
+pub async fn load(access: Access) -> SdkConfig {
     // The loader gives this HTTP client to every provider of its chains. A provider built separately would have none,
     // and could not reach the metadata service.
     let mut loader = aws_config::defaults(BehaviorVersion::v2026_01_12()).http_client(network());

@@ -35,7 +35,7 @@ use aws_smithy_runtime_api::client::{
 use bytes::Bytes;
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::{Access, Boxed, caller::credentials_of, load};
+use crate::{Access, caller::credentials_of, load};
 
 /// A bucket's route is used so long. Temporary credentials are replaced minutes before they expire.
 const FRESH: Duration = Duration::from_secs(60);
@@ -136,20 +136,16 @@ impl Direct {
 
 impl Route {
     /// Reads host, path and region from a URL that the SDK has presigned, so that all its rules for endpoints hold.
-    fn find(client: &Client, shared: &SdkConfig, bucket: &str) -> Boxed<Option<Self>> {
-        let (sample, shared) = (client.get_object().bucket(bucket).key(SAMPLE_KEY), shared.clone());
-        Box::pin(async move {
-            let sample = sample.presigned(PresigningConfig::expires_in(FRESH).ok()?).await.ok()?;
-            let (url, query) = sample.uri().split_once('?')?;
-            let (_, scope) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "X-Amz-Credential")?;
-            let (_, region) = scope.strip_suffix("/s3/aws4_request")?.rsplit_once('/')?;
-            let identity = credentials_of(&shared).await.ok()?.into();
-            Some(Self { url: url.strip_suffix(SAMPLE_KEY)?.to_owned(), region: region.to_owned(), identity })
-        })
+    async fn find(client: &Client, shared: &SdkConfig, bucket: &str) -> Option<Self> {
+        let sample = client.get_object().bucket(bucket).key(SAMPLE_KEY);
+        let sample = sample.presigned(PresigningConfig::expires_in(FRESH).ok()?).await.ok()?;
+        let (url, query) = sample.uri().split_once('?')?;
+        let (_, scope) = form_urlencoded::parse(query.as_bytes()).find(|(name, _)| name == "X-Amz-Credential")?;
+        let (_, region) = scope.strip_suffix("/s3/aws4_request")?.rsplit_once('/')?;
+        let identity = credentials_of(shared).await.ok()?.into();
+        Some(Self { url: url.strip_suffix(SAMPLE_KEY)?.to_owned(), region: region.to_owned(), identity })
     }
 
-    // This runs for each request, so the caller's crate compiles it, with optimisation.
-    #[inline]
     fn sign(&self, request: &Request<'_>) -> Option<HttpRequest> {
         // Without a key the request would be about the bucket.
         if request.key.is_empty() {

@@ -9,14 +9,12 @@ pub mod direct;
 mod client;
 mod parameter;
 mod role;
-mod sending;
 mod service;
 mod trouble;
 
 pub use caller::{CallerProof, NotProven, prove_caller};
-pub use client::{Access, Boxed, connect, load, network};
+pub use client::{Access, connect, load, network};
 pub use parameter::ask_parameter;
 pub use role::{NotAssumed, Role};
-pub use sending::S3Request;
 pub use service::{Service, SignedRequest};
 pub use trouble::root_cause;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use aws_config::{SdkConfig, sts::AssumeRoleProvider};
 use aws_sdk_s3::config::{Credentials, ProvideCredentials};
 
-use crate::client::{Access, Boxed, load};
+use crate::client::{Access, load};
 
 /// The credentials' lifetime: the most that AWS allows where one role assumes another.
 const LIFE: Duration = Duration::from_secs(3_600);
@@ -35,11 +35,9 @@ impl Role {
     }
 
     /// Credentials for an hour, which allow what both the role and `policy` allow.
-    pub fn assume(&self, session: &str, policy: &str) -> Boxed<Result<Credentials, NotAssumed>> {
+    pub async fn assume(&self, session: &str, policy: &str) -> Result<Credentials, NotAssumed> {
         let builder = AssumeRoleProvider::builder(&self.arn).configure(&self.shared);
         let provider = builder.session_name(session).policy(policy).session_length(LIFE).build();
-        Box::pin(async {
-            provider.await.provide_credentials().await.map_err(|error| NotAssumed(crate::root_cause(&error)))
-        })
+        provider.await.provide_credentials().await.map_err(|error| NotAssumed(crate::root_cause(&error)))
     }
 }

@@ -7,7 +7,7 @@
 
 pub mod download;
 
-use std::{io, net::IpAddr, pin::Pin, time::Duration};
+use std::{io, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
@@ -162,34 +162,31 @@ impl Service {
         self.ask(url, request, body, patience).await
     }
 
-    // An `async fn` would be compiled anew in each crate that awaits it, with all of hyper's client.
-    fn ask<'a>(
-        &'a self,
-        url: &'a str,
+    async fn ask(
+        &self,
+        url: &str,
         request: http::request::Builder,
         body: Bytes,
         patience: Duration,
-    ) -> Pin<Box<dyn Future<Output = Result<Answer, Failure>> + Send + 'a>> {
-        Box::pin(async move {
-            let request = request.header(USER_AGENT, "millgrid");
-            let request = request.body(Full::new(body)).map_err(|_| Failure::Address(url.to_owned()))?;
-            let host = request.uri().host().unwrap_or_default().to_owned();
-            let answer = async {
-                let unreachable = |why: String| Failure::Unreachable { host: host.clone(), why };
-                let response = self.client.request(request).await.map_err(|error| unreachable(innermost(&error)))?;
-                let status = response.status();
-                let body = Limited::new(response.into_body(), MOST_BYTES).collect().await.map_err(|error| {
-                    if error.is::<LengthLimitError>() {
-                        Failure::Long(host.clone())
-                    } else {
-                        unreachable(innermost(&*error))
-                    }
-                })?;
-                Ok(Answer { status, body: body.to_bytes(), host: host.clone() })
-            };
-            let slow = Failure::Slow { host: host.clone(), patience };
-            tokio::time::timeout(patience, answer).await.unwrap_or(Err(slow))
-        })
+    ) -> Result<Answer, Failure> {
+        let request = request.header(USER_AGENT, "millgrid");
+        let request = request.body(Full::new(body)).map_err(|_| Failure::Address(url.to_owned()))?;
+        let host = request.uri().host().unwrap_or_default().to_owned();
+        let answer = async {
+            let unreachable = |why: String| Failure::Unreachable { host: host.clone(), why };
+            let response = self.client.request(request).await.map_err(|error| unreachable(innermost(&error)))?;
+            let status = response.status();
+            let body = Limited::new(response.into_body(), MOST_BYTES).collect().await.map_err(|error| {
+                if error.is::<LengthLimitError>() {
+                    Failure::Long(host.clone())
+                } else {
+                    unreachable(innermost(&*error))
+                }
+            })?;
+            Ok(Answer { status, body: body.to_bytes(), host: host.clone() })
+        };
+        let slow = Failure::Slow { host: host.clone(), patience };
+        tokio::time::timeout(patience, answer).await.unwrap_or(Err(slow))
     }
 }
 

@@ -343,7 +343,7 @@ impl World {
             Event::Peer { to, message } => {
                 let lost = self.members[to].tell_replica(replication::Input::Message(message));
                 if let Some(lost) = lost {
-                    self.oracle.violated("promise 1", format!("member {}: {lost}", to + 1));
+                    self.oracle.violated("durability", format!("member {}: {lost}", to + 1));
                 }
                 self.drive_member(to);
             }

@@ -18,7 +18,6 @@ use std::{
 
 use anyhow::Context;
 use bytes::Bytes;
-use futures::future::BoxFuture;
 use sd_notify::NotifyState;
 use tokio::{
     runtime::Handle,
@@ -36,7 +35,6 @@ use crate::{
     attempt::{
         cleanup::Sweeper, exec::Execs, fork_server, launch::Launcher, prepare::Ready, record::Record, task_proxy,
     },
-    background,
     config::Config,
     files,
     image::Images,
@@ -143,7 +141,11 @@ struct Agent {
 }
 
 /// Runs the agent until it can't go on. What moves data or waits for S3 runs on `staging`.
-pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: Handle) -> anyhow::Result<()> {
+pub async fn run(
+    mut config: Config,
+    renewal: impl Future<Output = ()> + Send + 'static,
+    staging: Handle,
+) -> anyhow::Result<()> {
     let tasks = config.state_dir.join("tasks");
     std::fs::create_dir_all(&tasks)?;
     let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
@@ -160,7 +162,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
-    background::spawn_on(&staging, renewal);
+    staging.spawn(renewal);
     let secrets = task_proxy::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
     task_proxy::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {
@@ -225,7 +227,7 @@ pub async fn run(mut config: Config, renewal: BoxFuture<'static, ()>, staging: H
     }
     agent.look_at_disks();
     agent.step(agent.stage.noted_large_inputs());
-    background::spawn_on(&agent.staging, agent.stage.clone().sync_cache());
+    agent.staging.spawn(agent.stage.clone().sync_cache());
     agent.find_keeper();
     let mut disks = tokio::time::interval(DISKS_PERIOD);
     disks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -415,7 +417,7 @@ impl Agent {
             Effect::Feed { input } => self.feed(input),
             Effect::Exec { order } => {
                 if let Some(open) = &self.stream {
-                    background::spawn_on(&self.staging, self.execs.step(order, open.sender()));
+                    self.staging.spawn(self.execs.step(order, open.sender()));
                 }
             }
             Effect::SessionOpened { stream, session, cluster_id, grid_prefix, limits_folders, worker } => {

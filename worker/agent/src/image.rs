@@ -30,7 +30,7 @@ use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
-use crate::{background, config::Config, isolation::sandbox};
+use crate::{config::Config, isolation::sandbox};
 use failure::Failure;
 use manifest::Resolved;
 pub use store::Entry;
@@ -116,7 +116,7 @@ impl Images {
 }
 
 async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, Failure> + Send + 'static) -> Result<T, Failure> {
-    background::blocking(work).await.map_err(io::Error::other)?
+    tokio::task::spawn_blocking(work).await.map_err(io::Error::other)?
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {

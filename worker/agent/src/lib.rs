@@ -3,7 +3,6 @@
 #![deny(missing_docs)]
 
 mod attempt;
-mod background;
 mod config;
 mod core_loop;
 mod files;

@@ -4,7 +4,6 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
-use futures::future::BoxFuture;
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
@@ -21,8 +20,6 @@ use crate::{
     stage,
 };
 
-/// The name by which log filters select this file's lines.
-const LOG_TARGET: &str = "millgrid_worker";
 /// The exit code for an invalid configuration.
 const EXIT_CONFIG: u8 = 2;
 
@@ -81,16 +78,16 @@ pub fn main() -> ExitCode {
 fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new("info"));
     log::start(filter, config.log);
-    tracing::info!(target: LOG_TARGET, config = %config.redacted(), "starts");
+    tracing::info!(config = %config.redacted(), "starts");
     certificate::look_at(&config.cert_pem);
     if grounds.is_some() {
         joining::warn_of_labels(&config);
     }
-    let renewal = Box::pin(joining::keep_fresh(config.endpoints.clone(), config.files.clone(), grounds));
+    let renewal = joining::keep_fresh(config.endpoints.clone(), config.files.clone(), grounds);
     match serve(config, renewal) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
-            tracing::error!(target: LOG_TARGET, "{error:#}");
+            tracing::error!("{error:#}");
             ExitCode::FAILURE
         }
     }
@@ -98,7 +95,7 @@ fn run(config: Config, grounds: Option<Grounds>) -> ExitCode {
 
 /// Runs the agent until a signal stops it, or it can't go on. `renewal` keeps the certificate fresh; it is started once the
 /// state directory is this agent's.
-fn serve(config: Config, renewal: BoxFuture<'static, ()>) -> anyhow::Result<()> {
+fn serve(config: Config, renewal: impl Future<Output = ()> + Send + 'static) -> anyhow::Result<()> {
     stage::memory::return_large_buffers();
     // One thread decides and carries the streams: on its way through it a short task never waits for a wake-up.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;

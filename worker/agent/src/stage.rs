@@ -49,12 +49,12 @@ use aws_sdk_s3::{
     primitives::{ByteStream, Length},
 };
 use bytes::Bytes;
-use millgrid_aws::{Access, S3Request};
+use millgrid_aws::Access;
 use millgrid_http::download::Origin;
 use tokio::sync::{OnceCell, Semaphore};
 
 use self::progress::tried;
-use crate::{background, files};
+use crate::files;
 pub use failure::StageFailure;
 use object::ObjectUrl;
 pub use output::Earlier;
@@ -208,7 +208,7 @@ impl Stage {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let client = self.own_client().await;
         let request = || client.put_object().bucket(&bucket).key(&key).body(ByteStream::from(body.clone()));
-        self.ask(request).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        self.ask(|| request().send()).await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// Stores the first `length` bytes of a file as an object.
@@ -220,7 +220,7 @@ impl Stage {
         let body = ByteStream::read_from().path(path).length(Length::Exact(length)).build().await;
         let body = body.map_err(|error| StageFailure::permanent(url, error))?;
         let request = self.own_client().await.put_object().bucket(bucket).key(key).body(body);
-        request.send_boxed().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
+        request.send().await.map(drop).map_err(|error| StageFailure::of_request(url, &error))
     }
 
     /// The client for inputs and outputs.
@@ -240,7 +240,7 @@ async fn on_disk<T: Send + 'static>(
     bytes: u64,
     work: impl FnOnce() -> std::io::Result<T> + Send + 'static,
 ) -> std::io::Result<T> {
-    if bytes <= QUICK_BYTES { work() } else { background::blocking(work).await? }
+    if bytes <= QUICK_BYTES { work() } else { tokio::task::spawn_blocking(work).await? }
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ pub const SPEC_BYTES: usize = 32 << 20;
 pub const ENDED_REMEMBERED: usize = 16_384;
 /// Most bytes of an end's detail.
 pub const DETAIL_BYTES: usize = 1_024;
-/// The time between SIGTERM and SIGKILL before a reclaim (interfaces, section 2); less where the notice is short.
+/// The time between SIGTERM and SIGKILL before a reclaim; less where the notice is short.
 pub const RECLAIM_GRACE_MS: u64 = 30_000;
 /// Before the machine is taken back so much time remains for ends and logs...
 pub const RECLAIM_MARGIN_MS: u64 = 5_000;

@@ -37,7 +37,7 @@ enum Budget {
     None,
 }
 
-/// The rules of retry: those of the job, or the default ones (interfaces, section 2).
+/// The rules of retry: those of the job, or the default ones.
 fn budget_of(rules: &[Rule], cause: Cause, exit_code: i32) -> Budget {
     let named = || rules.is_empty() || rules.iter().any(|rule| rule.holds(cause, exit_code));
     match cause {

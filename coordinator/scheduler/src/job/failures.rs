@@ -24,7 +24,7 @@ pub(crate) struct Group {
     pub detail: Box<str>,
 }
 
-/// Whether an end for this cause is the grid's fault and not the task's own (interfaces, section 2: 125).
+/// Whether an end for this cause is the grid's fault and not the task's own (exit code 125).
 pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
     match cause {
         Cause::SpotReclaimed
@@ -45,7 +45,7 @@ pub(crate) fn grid_is_to_blame(cause: Cause) -> bool {
     }
 }
 
-/// The exit code that a shell would report for this end (interfaces, section 2).
+/// The exit code that a shell would report for this end.
 fn shell_code(cause: Cause, exit_code: i32, signal: i32) -> i32 {
     match cause {
         Cause::ExitCode => exit_code,

@@ -37,7 +37,6 @@ impl State {
             pieces.into_iter().chain(shard.into_iter().flat_map(|(id, job)| task_pieces(id, job)))
         });
         let end = [Piece::End(StateEnd { jobs: self.jobs.len() })];
-        // Unboxed, the iterator would be compiled in the caller's crate, which may be unoptimised.
         Box::new(before.chain(jobs).chain(end).map(|piece| StatePiece { piece: Some(piece) }.encode_to_vec().into()))
     }
 

@@ -40,8 +40,6 @@ use crate::{
     identity::Identity,
 };
 
-/// The name by which log filters select this file's lines.
-const LOG_TARGET: &str = "coordinator::front::identities";
 /// Bytes of a request. The limit is low because anonymous callers reach this service.
 const REQUEST_BYTES: usize = 64 << 10;
 /// Calls for a certificate that are under way at one time, over all addresses.
@@ -185,7 +183,7 @@ impl Identities {
             }
         };
         let issued = issuer.issue(&caller, &public_key).map_err(|not_issued| not_signed(&not_issued))?;
-        tracing::info!(target: LOG_TARGET, name = issued.name, "a certificate was issued");
+        tracing::info!(name = issued.name, "a certificate was issued");
         Ok(issued)
     }
 
@@ -305,7 +303,7 @@ fn no_issuer() -> Status {
 }
 
 fn unreadable_issuer(invalid: &Invalid) -> Status {
-    tracing::warn!(target: LOG_TARGET, %invalid, "no certificate is issued");
+    tracing::warn!(%invalid, "no certificate is issued");
     let message = "this coordinator can't read its issuing authority at present";
     status::refused(Code::Unavailable, "NO_ISSUER", message, "call again, or see its log", "")
 }

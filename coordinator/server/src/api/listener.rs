@@ -35,7 +35,7 @@ use crate::{
         permits::{Permit, Permits},
     },
     auth::tls::{Port, Tls},
-    background, clock,
+    clock,
     identity::{Identity, Unidentified},
 };
 
@@ -109,7 +109,7 @@ pub struct Peer {
 /// Serves `tcp` until the receiver is dropped.
 pub fn accept(tcp: TcpListener, tls: Arc<Tls>, terms: Terms) -> mpsc::Receiver<Connection> {
     let (sender, receiver) = mpsc::channel(64);
-    background::spawn(accept_loop(tcp, tls, terms, sender));
+    tokio::spawn(accept_loop(tcp, tls, terms, sender));
     receiver
 }
 
@@ -124,7 +124,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
         let Some(arriving) = begin_handshake(&handshakes, address) else { continue };
         let (tls, terms, sender) = (tls.clone(), terms.clone(), sender.clone());
         let (handshakes, places, strangers) = (handshakes.clone(), places.clone(), strangers.clone());
-        background::spawn(async move {
+        tokio::spawn(async move {
             let address = match balancer::caller(&mut stream, address, &terms.balancers).await {
                 Ok(caller) => caller,
                 Err(error) => return debug!(%address, %error, "the load balancer named no caller"),
@@ -164,7 +164,7 @@ async fn accept_loop(tcp: TcpListener, tls: Arc<Tls>, terms: Terms, sender: mpsc
                     let is_worker = identity.as_ref().is_ok_and(|identity| identity.role == Role::Worker);
                     let account_of_tasks = is_worker.then(|| terms.accounts.of(&format!("{name}\ntasks")));
                     let (end, over) = oneshot::channel();
-                    background::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
+                    tokio::spawn(guard(identity.as_ref().ok().cloned(), terms.revoked.clone(), end));
                     let peer = Peer { identity, address, account, account_of_tasks };
                     // The send fails only when the process is ending.
                     let _ = sender.send(Connection { stream, peer, silence: Some(silence), over, _place: place }).await;

@@ -16,7 +16,6 @@ use crate::{
         routes::Routes,
     },
     auth::tls::Port,
-    background,
     cluster::{channels, member::Member, peers::PeerListener},
     config::{Config, HEALTH},
     exit::{Ending, Exit},
@@ -150,7 +149,7 @@ fn server(stream_window: u32, connection_window: u32) -> Server {
 }
 
 fn run(server: Server, routes: Routes, connections: mpsc::Receiver<Connection>, ending: Ending) {
-    background::spawn(async move {
+    tokio::spawn(async move {
         let incoming = ReceiverStream::new(connections).map(Ok::<_, Infallible>);
         if let Err(error) = server.serve_with_incoming(routes, incoming).await {
             error!(%error, "a listener ended");

@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{Answers, Front, answers, identity, name_leader};
-use crate::{api::calls::Way, background};
+use crate::api::calls::Way;
 
 /// Workers of a grid up to this size hold their sessions at the leader itself: a relay less for each start and each end.
 /// Those of larger ones are spread, so that the leader has few connections.
@@ -23,7 +23,7 @@ impl Front {
         let connect = WorkerConnect { certificate_expire_s: identity(&extensions)?.expires_s };
         let mut call = self.open(&extensions, call_request::Request::WorkerConnect(connect)).await?;
         let (way, closed) = call.way();
-        background::spawn(forward(messages, way, closed));
+        tokio::spawn(forward(messages, way, closed));
         let mut response = Response::new(answers(call, |response| match response {
             call_response::Response::Coordinator(message) => Some(message),
             _ => None,

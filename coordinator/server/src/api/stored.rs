@@ -24,7 +24,6 @@ use tracing::{debug, warn};
 use super::Answers;
 use crate::{
     api::status,
-    background,
     bucket::{Bucket, Patience, Trouble},
     config::Config,
 };
@@ -91,7 +90,7 @@ impl Stored {
     /// The pieces of a log that its caller asked for; what is not to be found counts as lost.
     pub fn read(self: Arc<Self>, log: StoredLog) -> Answers<ReadLogsResponse> {
         let (sender, receiver) = mpsc::channel(4);
-        background::spawn(async move {
+        tokio::spawn(async move {
             // The receiver is gone: its caller hung up.
             let _ = self.send(&log, &sender).await;
         });

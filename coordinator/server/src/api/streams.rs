@@ -10,10 +10,7 @@ use tokio::{sync::oneshot, time::sleep};
 use tonic::Streaming;
 
 use super::{Answers, answers};
-use crate::{
-    api::calls::{Call, Way},
-    background,
-};
+use crate::api::calls::{Call, Way};
 
 /// The retry pause while the queue to the leader is full. Nothing is read from the client meanwhile.
 const NO_ROOM: Duration = Duration::from_millis(2);
@@ -21,7 +18,7 @@ const NO_ROOM: Duration = Duration::from_millis(2);
 /// Carries both directions of a stream.
 pub fn serve(messages: Streaming<StreamJobsRequest>, mut call: Call) -> Answers<StreamJobsResponse> {
     let (way, closed) = call.way();
-    background::spawn(forward(messages, way, closed));
+    tokio::spawn(forward(messages, way, closed));
     answers(call, |response| match response {
         call_response::Response::StreamJobs(message) => Some(message),
         _ => None,

@@ -21,7 +21,7 @@ use tokio::{runtime::Handle, sync::mpsc};
 pub use joining::refused;
 pub use service::PeerListener;
 
-use crate::{background, exit::Ending};
+use crate::exit::Ending;
 
 /// Messages for one member that may wait, and the bytes of their entries. Further messages are dropped: raft sends them
 /// again.
@@ -88,7 +88,7 @@ impl Peers {
         let bytes = Arc::new(AtomicUsize::new(0));
         let (counted, ending) = (Arc::clone(&bytes), self.ending.clone());
         let stream = push::Stream { membership, peer, channels, messages, bytes: counted, replica, ending };
-        background::spawn_on(&self.runtime, stream.run());
+        self.runtime.spawn(stream.run());
         self.queues.insert(peer, Queue { sender, bytes });
         true
     }
@@ -101,7 +101,7 @@ impl Peers {
 
     /// Streams the snapshot that `message` names, then the message. The outcome is always reported to the replica.
     pub fn send_snapshot(&self, message: PeerMessage) {
-        background::spawn_on(&self.runtime, self.snapshots.clone().send(message));
+        self.runtime.spawn(self.snapshots.clone().send(message));
     }
 }
 

@@ -6,7 +6,7 @@ use proto::internal::{MemberReport, relay_service_client::RelayServiceClient};
 use tokio::{sync::watch, task::JoinHandle, time::timeout};
 use tracing::debug;
 
-use crate::{background, cluster::channels::Channels, threads::activity::Duty};
+use crate::{cluster::channels::Channels, threads::activity::Duty};
 
 /// Timeout of one report; it is not retried.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -26,7 +26,7 @@ pub async fn tell(channels: Arc<Channels>, reports: watch::Receiver<MemberReport
         });
         for peer in others {
             told.entry(peer).or_insert_with(|| {
-                background::spawn(tell_one(peer, Arc::clone(&channels), reports.clone(), Arc::clone(&duty)))
+                tokio::spawn(tell_one(peer, Arc::clone(&channels), reports.clone(), Arc::clone(&duty)))
             });
         }
         let mut words = reports.clone();

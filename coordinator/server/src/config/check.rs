@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration}
 use crate::{
     auth::issuing::{aws, oidc},
     config::{
-        Config, Counted, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
+        Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
         keys::{Keys, LargestWorker, Task, missing},
         log::EnvFilter,
     },
@@ -113,7 +113,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
             Some(text) if !text.is_empty() => Some(SecretUrl(url("s3_endpoint", text, "http")?)),
             _ => None,
         },
-        pools: Counted(pools(keys.pool)?),
+        pools: pools(keys.pool)?,
         fleet_command: keys.fleet_command.filter(|command| !command.trim().is_empty()),
         max_connections: match keys.max_connections {
             0 => return Err(word("max_connections", "0", "write at least 1")),

@@ -33,13 +33,3 @@ impl fmt::Debug for SecretUrl {
         }
     }
 }
-
-/// A list of which `Debug` shows the length.
-#[derive(Clone)]
-pub struct Counted<T>(pub Vec<T>);
-
-impl<T> fmt::Debug for Counted<T> {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.len().fmt(f)
-    }
-}

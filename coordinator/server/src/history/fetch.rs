@@ -19,10 +19,7 @@ use tonic::Code;
 use tracing::{debug, warn};
 
 use super::format::Expected;
-use crate::{
-    background,
-    cluster::channels::{self, Channels},
-};
+use crate::cluster::channels::{self, Channels};
 
 /// Timeout for fetching a segment from one member.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -49,7 +46,7 @@ impl Fetcher {
     /// when nobody gives them now. After the runtime's end, `then` isn't called any more.
     pub fn fetch(&self, wanted: Vec<(u32, Expected)>, then: impl FnOnce(Vec<Option<Bytes>>) + Send + 'static) {
         let fetcher = self.clone();
-        background::spawn_on(&self.runtime, async move {
+        self.runtime.spawn(async move {
             let mut fetched = Vec::with_capacity(wanted.len());
             for (number, expected) in wanted {
                 fetched.push(fetcher.one(number, &expected).await);

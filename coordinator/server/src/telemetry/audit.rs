@@ -92,7 +92,7 @@ impl Files {
     }
 
     /// Passes the lines after index `behind` to `take`, oldest first, until it returns false. A line that a crash cut
-    /// short is skipped. `take` is no generic parameter, so that an unoptimised caller gets the optimised parser.
+    /// short is skipped.
     pub fn read(&self, behind: u64, take: &mut dyn FnMut(&str, &Line) -> bool) -> io::Result<()> {
         let files = self.list()?;
         let first = files.iter().rposition(|path| index_of(path).is_some_and(|first| first <= behind + 1)).unwrap_or(0);

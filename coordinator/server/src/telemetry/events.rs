@@ -15,10 +15,7 @@ use tokio::time::sleep;
 use tracing::{info, warn};
 
 use self::{bridge::Bridge, ends::Reader, traces::Collector};
-use crate::{
-    background,
-    cluster::member::{Member, Running},
-};
+use crate::cluster::member::{Member, Running};
 
 /// The pause after finding the outbox empty, and after a first failure.
 const PAUSE: Duration = Duration::from_millis(200);
@@ -38,13 +35,8 @@ enum NotSent {
     History { job: u64 },
 }
 
-/// Starts sending events whenever this coordinator leads, if any are asked for. The work grows with the tasks that end, so
-/// it is spawned, and thereby compiled, in this optimised crate.
-pub fn start(member: Arc<Member>) {
-    background::spawn(send(member));
-}
-
-async fn send(member: Arc<Member>) {
+/// Sends events whenever this coordinator leads, if any are asked for.
+pub async fn send(member: Arc<Member>) {
     let config = &member.config;
     if !config.sends_ends() {
         return;

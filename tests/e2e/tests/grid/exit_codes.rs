@@ -1,4 +1,4 @@
-//! The exit codes of interfaces, section 2, as a matrix.
+//! The documented exit codes, as a matrix.
 
 use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;

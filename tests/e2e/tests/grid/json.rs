@@ -1,4 +1,4 @@
-//! The documents of `-o json`: every field of interfaces, section 2, always there and of its type.
+//! The documents of `-o json`: every documented field, always there and of its type.
 
 use e2e::{CommandLine, Grid, check_fields, text, whole};
 use serde_json::Value;

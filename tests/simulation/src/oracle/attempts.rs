@@ -10,7 +10,7 @@ use worker_core::{Key, Task};
 use super::{Oracle, is_over};
 use crate::figures::Figures;
 
-/// Attempts that the infrastructure may cost a task (`interfaces`: ten of their own).
+/// Attempts that the infrastructure may cost a task, apart from its retries.
 const INFRASTRUCTURE_ATTEMPTS: usize = 10;
 
 /// The ends of tasks, final unless a retry is asked for.

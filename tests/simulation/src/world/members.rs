@@ -32,14 +32,14 @@ impl World {
         }
         if let Err(failure) = self.members[member].start(self.plant, self.has_extras, &mut self.random, self.now_us) {
             let detail = format!("member {} can't start after a crash: {failure}", self.members[member].id);
-            return self.oracle.violated("promise 1", detail);
+            return self.oracle.violated("durability", detail);
         }
         // Two leaders in one term are too rare a consequence to wait for.
         let (sent, recovered) = (self.members[member].sent_vote, self.members[member].recovered_vote);
         if recovered.0 <= sent.0 && recovered != sent {
             let detail =
                 format!("a member has sent the vote {sent:?} (term, candidate), and starts with {recovered:?}");
-            return self.oracle.violated("promise 1", detail);
+            return self.oracle.violated("durability", detail);
         }
         let boot = self.members[member].boot;
         let first_us = self.random.below(TICK_US);

@@ -282,7 +282,7 @@ self.tell_after(delay_us, worker, Input::CheckpointSaved { key, result: Ok(()) }
         let at_most_once = task.job.spec.as_ref().is_some_and(|spec| spec.at_most_once);
         let retried = self.known.get(&key.job).is_some_and(|facts| facts.retried);
         if at_most_once && !retried && self.oracle.starts(key.job, key.ordinal) > 1 {
-            self.oracle.violated("promise 3", format!("{key} must be started at most once and was started again"));
+            self.oracle.violated("at most once", format!("{key} must be started at most once and was started again"));
         }
         let queue = task.job.spec.as_ref().map_or("", |spec| spec.queue.as_str());
         let load = self.workload.saturation().and_then(|saturation| saturation.loads.get(queue));

@@ -17,7 +17,7 @@ use crate::{
         job_outputs,
         launch::{Launch, Malformed, Plan, Values},
     },
-    background, files,
+    files,
     image::Pulled,
     isolation::task_user::TaskUser,
     session::{blobs::Blobs, connection::Coordinators, session_record::Grounds},
@@ -148,7 +148,7 @@ pub async fn fetch(
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
     let (places, task) = (places.clone(), task.clone());
-    let handed_over = background::blocking(move || places.hand_over(&task)).await;
+    let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
     handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
 }
 

@@ -10,12 +10,9 @@ use tokio::{
 };
 use worker_core::Key;
 
-use crate::{
-    background,
-    stage::{
-        checkpoint::{Checkpoints, Folder},
-        progress::{self, Works},
-    },
+use crate::stage::{
+    checkpoint::{Checkpoints, Folder},
+    progress::{self, Works},
 };
 
 /// The activity that `explain` shows for a slow or failing save.
@@ -43,7 +40,7 @@ impl Saver {
     ) -> Self {
         let (hurry, (tell, saved)) = (Arc::new(Notify::new()), watch::channel(None));
         let hurried = Arc::clone(&hurry);
-        let work = background::spawn_on(runtime, async move {
+        let work = runtime.spawn(async move {
             let (mut known, mut began) = (None, Instant::now());
             loop {
                 let _ = timeout(interval.saturating_sub(began.elapsed()), hurried.notified()).await;

@@ -28,9 +28,7 @@ use tonic::{
 use tonic_types::{ErrorDetails, StatusExt};
 use worker_core::Key;
 
-use crate::{
-    background, config::Config, core_loop::Event, isolation::users::TaskUsers, session::connection::Coordinators,
-};
+use crate::{config::Config, core_loop::Event, isolation::users::TaskUsers, session::connection::Coordinators};
 
 pub use secrets::Secrets;
 pub use socket::FOLDER;
@@ -76,10 +74,7 @@ pub fn serve(
     let listener = socket::listen(&config.state_dir, config.task_users != TaskUsers::Worker)?;
     let grid = Coordinators::new(config, spread)?.with_window(WINDOW, ALL_WINDOWS);
     let _context = runtime.enter();
-    background::spawn_on(
-        runtime,
-        accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })),
-    );
+    runtime.spawn(accept(UnixListener::from_std(listener)?, Arc::new(Inside { secrets, grid, events })));
     Ok(())
 }
 
@@ -88,7 +83,7 @@ async fn accept(listener: UnixListener, inside: Arc<Inside>) {
     while let Ok(permit) = Arc::clone(&room).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
-                background::spawn_on(&Handle::current(), carry(stream, Arc::clone(&inside), permit));
+                tokio::spawn(carry(stream, Arc::clone(&inside), permit));
             }
             Err(error) => {
                 // Out of file descriptors, most likely: without a pause this would spin until one is free.

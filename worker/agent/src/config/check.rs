@@ -264,7 +264,7 @@ fn pem(key: &'static str, path: Option<PathBuf>) -> Result<String, Problem> {
     text.map_err(|error| Problem::Value { key, problem: format!("can't read `{}`: {error}", path.display()) })
 }
 
-/// A size such as `8G` or `1.5 TiB`, in MiB, rounded down (interfaces, section 2).
+/// A size such as `8G` or `1.5 TiB`, in MiB, rounded down.
 fn mib(key: &'static str, text: &str) -> Result<u64, Problem> {
     let number = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
     let unit = &text[number.len()..];

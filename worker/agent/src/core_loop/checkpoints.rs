@@ -13,7 +13,6 @@ use crate::{
         record::Record,
         saver::{ACTIVITY, Saver},
     },
-    background,
     stage::checkpoint::Folder,
 };
 
@@ -56,7 +55,7 @@ impl Agent {
 
     pub(super) fn delete_checkpoints(&self, key: Key) {
         let checkpoints = self.stage.checkpoints(&self.grounds, key);
-        background::spawn_on(&self.staging, async move { checkpoints.delete().await });
+        self.staging.spawn(async move { checkpoints.delete().await });
     }
 }
 

@@ -8,7 +8,6 @@ use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 use super::{Agent, Event};
 use crate::{
     attempt::record::{Memo, Record},
-    background,
     isolation::sandbox,
     keeper::{self, Keeper},
 };
@@ -18,7 +17,7 @@ impl Agent {
         let (events, state_dir, with_rooms) =
             (self.events.clone(), self.config.state_dir.clone(), self.users.is_some());
         let with_sandboxes = self.sandbox.is_some();
-        background::spawn_on(&tokio::runtime::Handle::current(), async move {
+        tokio::spawn(async move {
             let (keeper, welcome) = Keeper::find(&state_dir, with_rooms, with_sandboxes).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
         });

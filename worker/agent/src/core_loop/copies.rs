@@ -10,7 +10,7 @@ use crate::{
         cleanup::{STDERR, STDOUT},
         record::Calls,
     },
-    background, files,
+    files,
 };
 
 /// The state of copying one attempt's logs. A restarted agent begins anew, under the same names.
@@ -36,10 +36,8 @@ impl Agent {
                 None => Copying::Seen,
                 Some(Copying::Seen | Copying::Inherited { .. }) if has_written(STDOUT) || has_written(STDERR) => {
                     let folder = self.folder_of_copies(*key);
-                    let work = background::spawn_on(
-                        &self.staging,
-                        self.stage.clone().copy_logs(record.directory.clone(), folder.clone()),
-                    );
+                    let work =
+                        self.staging.spawn(self.stage.clone().copy_logs(record.directory.clone(), folder.clone()));
                     Copying::Begun { folder, work: work.abort_handle() }
                 }
                 Some(_) => continue,
@@ -76,7 +74,7 @@ impl Agent {
     /// Deletes the copies of an attempt whose end was accepted and whose logs are stored, unless they were kept.
     pub(super) fn delete_copies(&mut self, key: Key) {
         if let Some(Copying::Begun { folder, .. } | Copying::Inherited { folder }) = self.copying.remove(&key) {
-            background::spawn_on(&self.staging, self.stage.clone().delete_copies(folder));
+            self.staging.spawn(self.stage.clone().delete_copies(folder));
         }
     }
 }

@@ -10,7 +10,7 @@ use crate::{
         cleanup::{STDERR, STDOUT},
         record::{Calls, Logs},
     },
-    background, files,
+    files,
     session::session_record::Grounds,
     stage::logs::{LeftLog, LogUploads, are_long, hashes},
 };
@@ -57,7 +57,7 @@ impl Agent {
         });
         self.uploads = Some(uploads);
         let events = self.events.clone();
-        background::spawn_on(&self.staging, async move {
+        self.staging.spawn(async move {
             let mut batch = Vec::new();
             while uploaded.recv_many(&mut batch, EVENTS).await > 0 {
                 let keys = batch.drain(..).map(Key::from).collect();

@@ -19,7 +19,6 @@ use crate::{
         reuse::Lookup,
         secrets::Vault,
     },
-    background,
     image::Wanted,
     isolation::{
         sandbox,
@@ -129,7 +128,7 @@ impl Agent {
             }
         }
         let events = self.events.clone();
-        let working = background::spawn_on(&self.staging, async move {
+        let working = self.staging.spawn(async move {
             let _ = events.send(work.await);
         });
         if let Some(record) = self.records.get_mut(&key) {
@@ -261,7 +260,7 @@ impl Agent {
     pub(super) fn publish(&mut self, key: Key, manifest: Manifest, index: u64) {
         let (stage, events, works) = (self.stage.clone(), self.events.clone(), self.works.clone());
         let (labels, grid, grounds) = (self.labels(key, index), Arc::clone(&self.grid), self.grounds.clone());
-        let working = background::spawn_on(&self.staging, async move {
+        let working = self.staging.spawn(async move {
             // `publish` retries transient S3 errors itself, so a failure here is final.
             let published = async {
                 let stage = loop {

@@ -19,7 +19,6 @@ use crate::{
         cleanup::{STDERR, STDOUT},
         record::{Calls, Record},
     },
-    background,
     config::Config,
     files, machine,
 };
@@ -59,7 +58,7 @@ impl TaskLogs {
     /// Starts the sender on `runtime`; `None` if the worker has no log group.
     pub fn start(config: &Config, runtime: &Handle) -> Option<Self> {
         let (queue, queued) = mpsc::unbounded_channel();
-        background::spawn_on(runtime, sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
+        runtime.spawn(sender::run(config.task_log_group.clone()?, config.name.clone(), queued));
         Some(Self::new(queue))
     }
 

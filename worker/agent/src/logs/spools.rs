@@ -21,7 +21,7 @@ use worker_core::Key;
 
 use crate::{
     attempt::cleanup::{STDERR, STDOUT},
-    background, files,
+    files,
 };
 
 /// The longest wait of a `follow` request; it is then answered even without data.
@@ -86,7 +86,7 @@ impl Spools {
     /// held, so missing spools may still appear.
     pub fn answer(&self, request: ReadLog, expected: bool, answers: mpsc::UnboundedSender<WorkerMessage>) {
         let spools = self.clone();
-        background::spawn_on(&Handle::current(), async move {
+        tokio::spawn(async move {
             let data = spools.read(&request, expected, &answers).await;
             let _ = answers.send(WorkerMessage { message: Some(worker_message::Message::LogData(data)) });
         });
@@ -142,7 +142,7 @@ impl Spools {
             return 0;
         }
         let (spool, since_ms) = (self.path(key, request.stream()), request.since_ms);
-        background::blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
+        tokio::task::spawn_blocking(move || times::offset_at(&time_index(&spool), since_ms)).await.unwrap_or(0)
     }
 
     fn look(&self, key: Key, request: &ReadLog, earliest: u64) -> io::Result<Found> {

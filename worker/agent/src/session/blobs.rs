@@ -11,7 +11,7 @@ use bytes::Bytes;
 use proto::v1::{Blob, Cause, FetchBlobRequest, LocalFile, worker_session_service_client::WorkerSessionServiceClient};
 use worker_core::{Failure, outputs};
 
-use crate::{attempt::prepare, background, files, session::connection::Coordinators};
+use crate::{attempt::prepare, files, session::connection::Coordinators};
 
 /// Bytes of blobs kept in memory: an array's tasks all want the same ones.
 const KEPT_BYTES: usize = 32 << 20;
@@ -58,7 +58,7 @@ impl Blobs {
         // Writing a small file is faster than waking another thread.
         let written = match small {
             true => write(),
-            false => background::blocking(write).await.map_err(io::Error::other).and_then(|written| written),
+            false => tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|written| written),
         };
         written.map_err(|error| prepare::system(&format!("write `{}`", file.path), &error))
     }

@@ -4,8 +4,6 @@
 use crate::machine;
 use x509_parser::pem::Pem;
 
-/// The name by which log filters select this file's lines.
-const LOG_TARGET: &str = "millgrid_worker::certificate";
 /// The lead time of the warning about the expiry, in seconds.
 const SOON_S: i64 = 14 * 86_400;
 
@@ -39,10 +37,10 @@ pub fn look_at(pem: &str) {
     let hint = "issue one with `millgrid cluster issue-cert`, and put it in the place of this one";
     match left_s {
         Ok(..=0) => {
-            tracing::error!(target: LOG_TARGET, "this worker's certificate has expired: no coordinator accepts it; {hint}")
+            tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}")
         }
         Ok(left_s @ 1..SOON_S) => {
-            tracing::warn!(target: LOG_TARGET, "this worker's certificate ends in {} days; {hint}", left_s / 86_400);
+            tracing::warn!("this worker's certificate ends in {} days; {hint}", left_s / 86_400);
         }
         Ok(_) | Err(_) => {}
     }

@@ -17,8 +17,6 @@ use crate::{
     files,
 };
 
-/// The name by which log filters select this file's lines.
-const LOG_TARGET: &str = "millgrid_worker::joining";
 /// The folder of the key and the certificates, in the state directory.
 const FOLDER: &str = "identity";
 /// The timeout of one certificate request.
@@ -153,7 +151,7 @@ pub fn warn_of_labels(config: &Config) {
     let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
     if !ignored.is_empty() {
         let hint = "give them by `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
-        tracing::warn!(target: LOG_TARGET, "the labels {ignored:?} count only as this worker's certificate has them; {hint}");
+        tracing::warn!("the labels {ignored:?} count only as this worker's certificate has them; {hint}");
     }
 }
 
@@ -182,7 +180,7 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Gr
         match renewed {
             Ok(()) => told = false,
             Err(why) if !std::mem::replace(&mut told, true) => {
-                tracing::warn!(target: LOG_TARGET, "this worker's certificate isn't renewed: {why}; it goes on asking");
+                tracing::warn!("this worker's certificate isn't renewed: {why}; it goes on asking");
             }
             Err(_) => {}
         }
@@ -205,6 +203,6 @@ async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result
     let issued =
         obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await.map_err(|error| error.to_string())?;
     files::replace(&files.cert, issued.chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))?;
-    tracing::debug!(target: LOG_TARGET, name = issued.name, "another certificate is in use from now on");
+    tracing::debug!(name = issued.name, "another certificate is in use from now on");
     Ok(())
 }

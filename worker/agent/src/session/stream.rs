@@ -11,7 +11,6 @@ use tonic_types::StatusExt;
 use worker_core::Input;
 
 use crate::{
-    background,
     core_loop::Event,
     session::connection::{Coordinators, Failure},
 };
@@ -39,7 +38,7 @@ impl Stream {
     pub fn open(number: u64, elsewhere: bool, grid: Arc<Coordinators>, events: mpsc::UnboundedSender<Event>) -> Self {
         // The channel needs no bound: reports wait for acknowledgements, and log data is asked for.
         let (messages, outgoing) = mpsc::unbounded_channel();
-        let task = background::spawn_on(&Handle::current(), async move {
+        let task = tokio::spawn(async move {
             let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
                 Ok(()) => true,
                 Err(End::Moved { endpoint }) => {

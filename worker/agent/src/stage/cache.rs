@@ -14,7 +14,7 @@ use std::{
 
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
-use crate::{background, files};
+use crate::files;
 
 /// The cache may fill its file system's size divided by this.
 const SHARE: u64 = 4;
@@ -145,7 +145,7 @@ impl Cache {
         for name in names {
             // The object may have been evicted, or still be on its way.
             let Ok(file) = files::open(&self.path(&name, false)) else { continue };
-            let Ok(synced) = background::blocking(move || file.sync_all().map(|()| file)).await else { return };
+            let Ok(synced) = tokio::task::spawn_blocking(move || file.sync_all().map(|()| file)).await else { return };
             let claim = self.claim_by_name(name).await;
             if let Err(error) = synced.and_then(|file| claim.mark_synced(&file)) {
                 tracing::warn!(%error, "cannot sync a cached object, and drops it");

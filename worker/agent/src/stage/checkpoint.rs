@@ -23,7 +23,7 @@ use super::{
     object::ObjectUrl,
     upload::{Part, Upload, part_len},
 };
-use crate::{background, files, isolation::task_user::Rights, session::session_record::Grounds};
+use crate::{files, isolation::task_user::Rights, session::session_record::Grounds};
 
 const SUBJECT: &str = "checkpoint";
 /// The assumed upload rate, by which the timeout of a last save grows with its size.
@@ -81,7 +81,7 @@ impl Checkpoints {
         let fetched = self.stage.fetch_into(&newest, &file).await;
         fetched.map_err(|failure| StageFailure { retryable: true, ..failure })?;
         let root = work.join(parts.join("/"));
-        let unpacked = background::blocking(move || {
+        let unpacked = tokio::task::spawn_blocking(move || {
             fs::remove_dir_all(&root)?;
             fs::create_dir(&root)?;
             (&*file).rewind()?;
@@ -203,7 +203,7 @@ async fn as_task<T: Send + 'static>(
     user: u32,
     read: impl FnOnce() -> Result<T, Unfit> + Send + 'static,
 ) -> Result<T, StageFailure> {
-    let done = background::blocking(move || {
+    let done = tokio::task::spawn_blocking(move || {
         let _rights = Rights::of(user)?;
         read()
     });

@@ -13,7 +13,7 @@ use proto::v1::LogStream;
 use super::{Stage, StageFailure};
 use crate::{
     attempt::cleanup::{STDERR, STDOUT},
-    background, files,
+    files,
 };
 
 /// The interval between two rounds of copying.
@@ -57,7 +57,7 @@ impl Stage {
         for number in (*copied / CHUNK).max(chunks.saturating_sub(ROUND_CHUNKS))..chunks {
             let url = format!("{folder}{}", copies::name(stream, number));
             let (spool, begin, end) = (spool.to_owned(), number * CHUNK, length.min((number + 1) * CHUNK));
-            let read = background::blocking(move || {
+            let read = tokio::task::spawn_blocking(move || {
                 let mut bytes = vec![0; (end - begin) as usize];
                 files::open(&spool)?.read_exact_at(&mut bytes, begin).map(|()| bytes)
             });

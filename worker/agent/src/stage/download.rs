@@ -149,7 +149,8 @@ impl Stage {
             .key(&object.key)
             .set_if_match(etag.map(str::to_owned))
             .checksum_mode(ChecksumMode::Enabled);
-        let output = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output =
+            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let size = output.content_length().and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
             return Err(StageFailure::transient(&url, "S3 told neither size nor ETag"));
@@ -220,7 +221,7 @@ impl Stage {
         }
         let request = self.client().await.get_object().bucket(&object.bucket).key(&object.key).if_match(&head.etag);
         let request = if asks_checksum { request.checksum_mode(ChecksumMode::Enabled) } else { request.range(range) };
-        let output = self.ask(|| request.clone()).await.map_err(|error| match trouble(&error) {
+        let output = self.ask(|| request.clone().send()).await.map_err(|error| match trouble(&error) {
             Trouble::Changed => Broken::Changed,
             _ => Broken::Failed(StageFailure::of_request(&object.to_string(), &error)),
         })?;

@@ -9,7 +9,7 @@ use worker_core::outputs::parts;
 use super::{
     MAX_REQUESTS, ResolvedInput, Stage, StageFailure, connections::Allowance, download::Head, object::ObjectUrl, web,
 };
-use crate::{background, stage::progress};
+use crate::stage::progress;
 
 impl Stage {
     /// Fetches all inputs, side by side. They are there, whole and checked, when it returns; read-only, since
@@ -75,7 +75,7 @@ impl Stage {
         }
         let (stage, directory, target) = (self.clone(), directory.to_owned(), path.clone());
         // The claim is held meanwhile, so that the file isn't evicted while it is placed.
-        let placed = background::blocking(move || stage.inner.placer.place(&cached, &directory, &target)).await;
+        let placed = tokio::task::spawn_blocking(move || stage.inner.placer.place(&cached, &directory, &target)).await;
         drop(claim);
         match placed {
             Ok(Ok(())) => Ok(()),

@@ -12,7 +12,7 @@ use worker_core::{Input, Task, outputs::parts};
 use super::{Stage, cache::LARGE_INPUTS};
 use crate::{
     attempt::launch::{Plan, Values},
-    background, files,
+    files,
 };
 
 /// Files of one task that are measured; many inputs may share a large folder.
@@ -30,7 +30,7 @@ impl Stage {
             Some((fingerprint(&input.source, task.key.job, task.index, || task.row.clone()), path))
         };
         let located = plan.spec().inputs.iter().take(CACHED_INPUTS).filter_map(locate).collect();
-        let inputs = background::blocking(move || measure(located)).await.ok()?;
+        let inputs = tokio::task::spawn_blocking(move || measure(located)).await.ok()?;
         (!inputs.is_empty()).then_some(Input::Cached { inputs, cache_mib: self.inner.cache.limit >> 20 })
     }
 

@@ -28,7 +28,7 @@ use super::{
     log_journal::{Note, Notes},
 };
 
-use crate::{background, files, logs::spools::time_index};
+use crate::{files, logs::spools::time_index};
 
 pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
@@ -189,7 +189,7 @@ impl LogUploads {
 
     fn start(&self, bundle: u32, spools: Vec<Spools>, session: u64, note: Note) {
         let inner = self.inner.clone();
-        background::spawn_on(&self.inner.runtime, async move {
+        self.inner.runtime.spawn(async move {
             match bundle {
                 0 => inner.upload_alone(spools, session, note).await,
                 number => inner.upload_bundle(number, spools, session, note).await,
@@ -205,7 +205,7 @@ impl Inner {
         if open.spools.is_empty() {
             let inner = shared.clone();
             let age = if self.hurried.load(Ordering::Relaxed) { HURRIED_AGE } else { BUNDLE_AGE };
-            background::spawn_on(&self.runtime, async move {
+            self.runtime.spawn(async move {
                 tokio::time::sleep(age).await;
                 inner.close(number);
             });
@@ -235,7 +235,7 @@ impl Inner {
             (std::mem::take(&mut open.spools), std::mem::replace(&mut open.note, next))
         };
         let runtime = self.runtime.clone();
-        background::spawn_on(&runtime, async move { self.upload_bundle(number, spools, self.session, note).await });
+        runtime.spawn(async move { self.upload_bundle(number, spools, self.session, note).await });
     }
 
     async fn upload_bundle(&self, number: u32, spools: Vec<Spools>, session: u64, note: Note) {
@@ -246,7 +246,7 @@ impl Inner {
         loop {
             // The spools are reread for each try instead of being kept in memory: S3 may be down for hours.
             let read = spools.clone();
-            let stored = match background::blocking(move || bundle(&read)).await {
+            let stored = match tokio::task::spawn_blocking(move || bundle(&read)).await {
                 Ok(body) => self.stage.put_object(&url, body.into()).await,
                 Err(stopped) => Err(StageFailure::transient(&url, stopped)),
             };
@@ -296,7 +296,7 @@ impl Inner {
 
     /// Tries once: without its index a log is read from its beginning.
     async fn store_times(&self, url: &str, spool: PathBuf) {
-        let read = background::blocking(move || times::text(&times::thinned(&time_index(&spool)))).await;
+        let read = tokio::task::spawn_blocking(move || times::text(&times::thinned(&time_index(&spool)))).await;
         let Some(text) = read.ok().filter(|text| !text.is_empty()) else { return };
         if let Err(failure) = self.stage.put_object(url, text.into()).await {
             tracing::warn!(%failure, "cannot upload the time index of a log");
@@ -305,7 +305,7 @@ impl Inner {
 
     async fn store_hashes(&self, url: &str, streams: &[(LogStream, PathBuf, u64); 2]) {
         let spools = streams.clone().map(|(_, path, length)| (path, length));
-        let read = background::blocking(move || hashes(&spools)).await.map_err(io::Error::other);
+        let read = tokio::task::spawn_blocking(move || hashes(&spools)).await.map_err(io::Error::other);
         let hashes = match read.and_then(|read| read) {
             Ok(hashes) => Bytes::from(hashes),
             Err(error) => return tracing::error!(url, %error, "a log can't be read"),

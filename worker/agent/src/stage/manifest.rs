@@ -1,7 +1,6 @@
 //! Manifests, too long for an entry of the log, as objects of the grid's own.
 
 use bytes::Bytes;
-use millgrid_aws::S3Request;
 use proto::v1;
 
 use super::{Stage, StageFailure, object::ObjectUrl};
@@ -68,7 +67,7 @@ impl Stage {
 
     async fn get_by_hash(&self, url: &str, hash: &[u8]) -> Result<Bytes, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let output = self.own_client().await.get_object().bucket(bucket).key(key).send_boxed().await;
+        let output = self.own_client().await.get_object().bucket(bucket).key(key).send().await;
         let output = output.map_err(|error| StageFailure::of_request(url, &error))?;
         let body = output.body.collect().await.map_err(|error| StageFailure::transient(url, error))?.into_bytes();
         if blake3::hash(&body).as_bytes() != hash {

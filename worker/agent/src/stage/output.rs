@@ -9,7 +9,7 @@ use super::{
     MAX_REQUESTS, MAX_TRANSFERS, ResolvedOutput, Stage, StageFailure, UploadLabels, object::ObjectUrl, select,
     streaming::Streamed,
 };
-use crate::{background, isolation::task_user::Rights, stage::progress};
+use crate::{isolation::task_user::Rights, stage::progress};
 
 /// Uploads that exist before an attempt's outputs are staged.
 #[derive(Default)]
@@ -38,7 +38,7 @@ impl Stage {
             return Ok(v1::Manifest::default());
         }
         let (walked, wanted) = (directory.to_owned(), outputs.to_vec());
-        let selected = background::blocking(move || {
+        let selected = tokio::task::spawn_blocking(move || {
             let _rights = rights()?;
             select::select(&walked, &wanted)
         });

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use aws_sdk_s3::types::ChecksumType;
 use futures::{StreamExt, TryStreamExt, stream};
-use millgrid_aws::S3Request;
 use proto::{folders::Use, v1};
 
 use super::{
@@ -86,7 +85,7 @@ impl Stage {
                 .checksum_crc32_c(base64(entry.checksum))
                 .checksum_type(ChecksumType::FullObject)
                 .multipart_upload(parts.clone());
-            let error = match self.ask(|| request.clone()).await {
+            let error = match self.ask(|| request.clone().send()).await {
                 Ok(output) => return Ok(output.e_tag().unwrap_or_default().to_owned()),
                 Err(error) => error,
             };
@@ -107,7 +106,7 @@ impl Stage {
 
     /// Whether the object there is the one that the upload was to become.
     async fn completed_before(&self, object: &ObjectUrl, labels: &UploadLabels) -> Settled {
-        match self.client().await.head_object().bucket(&object.bucket).key(&object.key).send_boxed().await {
+        match self.client().await.head_object().bucket(&object.bucket).key(&object.key).send().await {
             Ok(output) if output.metadata().is_some_and(|found| labels.are_in(found)) => {
                 Settled::Ours(output.e_tag().unwrap_or_default().to_owned())
             }

@@ -12,7 +12,7 @@ impl Stage {
         object.check_free(grid_prefix)?;
         self.check_folder(Use::Read, &object)?;
         let request = self.client().await.get_object().bucket(object.bucket).key(object.key);
-        let answer = self.ask(|| request.clone()).await;
+        let answer = self.ask(|| request.clone().send()).await;
         answer.map(|output| output.body).map_err(|error| StageFailure::of_request(url, &error))
     }
 }

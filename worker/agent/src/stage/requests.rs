@@ -7,7 +7,6 @@ use aws_sdk_s3::{
     error::{ProvideErrorMetadata, SdkError},
 };
 use futures::{StreamExt, TryStreamExt, stream};
-use millgrid_aws::S3Request;
 use tokio::sync::SemaphorePermit;
 
 use super::{MAX_REQUESTS, Stage, StageFailure, TRANSFER_MIB, download::Head, object::ObjectUrl};
@@ -29,14 +28,15 @@ impl Stage {
     /// Sends a request, again and again while S3 says `SlowDown`. The SDK's own tries last seconds, and end altogether when
     /// many requests fail; to give up then would throw away all parts that have arrived. A request keeps its place while it
     /// pauses, so that the whole worker slows down.
-    pub(super) async fn ask<R>(&self, request: impl Fn() -> R) -> Result<R::Output, SdkError<R::Error, HttpResponse>>
+    pub(super) async fn ask<T, E, F>(&self, request: impl Fn() -> F) -> F::Output
     where
-        R: S3Request<Error: ProvideErrorMetadata>,
+        E: ProvideErrorMetadata,
+        F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
     {
         let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
         let mut pauses = 0;
         loop {
-            match request().send_boxed().await {
+            match request().await {
                 Err(error) if pauses < PAUSES && is_throttled(&error) => {}
                 answer => return answer,
             }
@@ -57,7 +57,8 @@ impl Stage {
         let mut request = self.client().await.list_objects_v2().bucket(&bucket).prefix(key);
         let mut objects = Vec::new();
         while objects.len() < MAX_LISTED {
-            let page = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(url, &error))?;
+            let page =
+                self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
             objects.extend(page.contents.into_iter().flatten().filter_map(|object| {
                 let size = object.size.and_then(|size| u64::try_from(size).ok());
                 let head = size.zip(object.e_tag).map(|(size, etag)| Head { size, etag, checksum: None });
@@ -73,7 +74,7 @@ impl Stage {
     pub(super) async fn delete(&self, objects: Vec<ObjectUrl>) -> Result<(), StageFailure> {
         let delete = |object: ObjectUrl| async move {
             let request = self.own_client().await.delete_object().bucket(&object.bucket).key(&object.key);
-            let deleted = self.ask(|| request.clone()).await;
+            let deleted = self.ask(|| request.clone().send()).await;
             deleted.map(drop).map_err(|error| StageFailure::of_request(&object.to_string(), &error))
         };
         stream::iter(objects).map(delete).buffer_unordered(MAX_REQUESTS).try_collect().await

@@ -94,7 +94,7 @@ impl Stage {
         self.check_folder(Use::Read, object)?;
         let url = object.to_string();
         let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
-        let head = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let head = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag"))?;
         if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
             return Err(StageFailure::permanent(&url, "the object was replaced since"));
@@ -151,7 +151,7 @@ impl Stage {
     async fn read_record(&self, url: &str) -> Result<Record, StageFailure> {
         let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
         let request = self.own_client().await.get_object().bucket(bucket).key(key);
-        let found = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(url, &error))?;
+        let found = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
         if found.content_length.is_none_or(|length| length > RECORD_BYTES as i64) {
             return Err(StageFailure::permanent(url, "too long for a record"));
         }

@@ -6,7 +6,6 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
-use millgrid_aws::S3Request;
 use proto::folders::Use;
 
 use super::{ResolvedOutput, Stage, StageFailure, object::ObjectUrl, select::Selected};
@@ -56,7 +55,7 @@ impl Stage {
         for _ in 0..PAGES {
             let request = self.client().await.list_multipart_uploads().bucket(&bucket).prefix(&key);
             let request = request.set_key_marker(key_marker).set_upload_id_marker(upload_marker);
-            let page = request.send_boxed().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
+            let page = request.send().await.map_err(|error| StageFailure::of_request(prefix, &error))?;
             for upload in page.uploads() {
                 if let (Some(key), Some(upload_id)) = (upload.key(), upload.upload_id())
                     && is_left(key, upload_id)

@@ -22,7 +22,7 @@ use super::{
     select::{Selected, select},
     upload::{Part, Upload, open, part_count, part_len},
 };
-use crate::{background, isolation::task_user::Rights, stage::progress};
+use crate::{isolation::task_user::Rights, stage::progress};
 
 /// The time between two looks at the task's directory, at least.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -135,7 +135,7 @@ impl Stage {
         let (mut streamed, mut pause) = (Streamed::default(), PERIOD);
         while timeout(pause, stopped.changed()).await.is_err() {
             let (began, walked) = (Instant::now(), Arc::clone(&source));
-            let files = background::blocking(move || walked.files()).await;
+            let files = tokio::task::spawn_blocking(move || walked.files()).await;
             pause = PERIOD.max(began.elapsed() * REST);
             // The task may have renamed something during the walk. A lasting error is reported at its end.
             let Ok(Some(files)) = files else { continue };

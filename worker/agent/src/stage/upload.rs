@@ -18,7 +18,7 @@ use super::{
     MAX_TRANSFERS, PART_LEN, Stage, StageFailure, UploadLabels, object::ObjectUrl, on_disk, place, select::Selected,
     streaming::Begun,
 };
-use crate::{background, isolation::task_user::Rights, stage::progress};
+use crate::{isolation::task_user::Rights, stage::progress};
 
 /// S3's bound on the parts of an upload (docs.aws.amazon.com/AmazonS3/latest/userguide/qfacts.html).
 const MAX_PARTS: u64 = 10_000;
@@ -80,7 +80,8 @@ impl Stage {
             .set_metadata(labels.map(UploadLabels::metadata))
             .checksum_algorithm(ChecksumAlgorithm::Crc32C)
             .checksum_type(ChecksumType::FullObject);
-        let created = self.ask(|| request.clone()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let created =
+            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 named no upload"))?;
         Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
@@ -88,7 +89,7 @@ impl Stage {
     /// Aborts a multipart upload. If that fails, the bucket's lifecycle rule does it.
     pub(super) async fn abort(&self, object: &ObjectUrl, upload_id: &str) {
         let request = self.client().await.abort_multipart_upload().bucket(&object.bucket).key(&object.key);
-        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id)).await {
+        if let Err(error) = self.ask(|| request.clone().upload_id(upload_id).send()).await {
             tracing::debug!(%object, error = %super::failure::describe(&error), "cannot abort an upload");
         }
     }
@@ -127,7 +128,8 @@ impl Upload {
                 .checksum_crc32_c(base64(checksum))
                 .body(ByteStream::from(bytes.clone()))
         };
-        let output = self.stage.ask(request).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let output =
+            self.stage.ask(|| request().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
         output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))
     }
 
@@ -177,7 +179,7 @@ impl Upload {
             .checksum_type(ChecksumType::FullObject)
             .checksum_crc32_c(base64(checksum_of(&parts)))
             .multipart_upload(completed(parts.iter().map(|part| &part.etag)));
-        let done = self.stage.ask(|| request.clone()).await;
+        let done = self.stage.ask(|| request.clone().send()).await;
         done.map_err(|error| StageFailure::of_request(&self.object.to_string(), &error))?;
         self.keep();
         Ok(())
@@ -195,7 +197,7 @@ impl Drop for Upload {
             && let Ok(runtime) = tokio::runtime::Handle::try_current()
         {
             let (stage, object, id) = (self.stage.clone(), self.object.clone(), std::mem::take(&mut self.id));
-            background::spawn_on(&runtime, async move { stage.abort(&object, &id).await });
+            runtime.spawn(async move { stage.abort(&object, &id).await });
         }
     }
 }

@@ -12,7 +12,7 @@ use super::{
     connections::Allowance,
     download::digest,
 };
-use crate::{background, stage::progress};
+use crate::stage::progress;
 
 impl Stage {
     /// The cached file of a source, fetched if need be; valid while the claim is held.
@@ -59,10 +59,10 @@ impl Stage {
             claim.reserve(size);
             progress::arrived(length);
             let write = move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
-            background::blocking(write).await.map_err(io::Error::other).and_then(|done| done).map_err(disk)?;
+            tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|done| done).map_err(disk)?;
         }
         let read = Arc::clone(&file);
-        let found = background::blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
+        let found = tokio::task::spawn_blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
         let found = found.map_err(io::Error::other).and_then(|found| found).map_err(disk)?;
         let found: String = found.iter().map(|byte| format!("{byte:02x}")).collect();
         if found != expected {

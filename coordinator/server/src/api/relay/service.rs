@@ -28,7 +28,6 @@ use crate::{
         calls::{CoreHandle, Delivery, Sink, not_leading, overloaded, wrong_role},
         status,
     },
-    background,
     cluster::member::{Member, Running},
     identity::Identity,
     threads::inbox::Lane,
@@ -93,7 +92,7 @@ impl RelayService for Relays {
         }
         let (down, frames) = Down::new();
         let stream = Front { running, identity: front, down, calls: Arc::default() };
-        background::spawn(stream.serve(request.into_inner(), leadership.term));
+        tokio::spawn(stream.serve(request.into_inner(), leadership.term));
         Ok(Response::new(Box::pin(frames)))
     }
 

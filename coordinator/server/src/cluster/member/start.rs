@@ -12,7 +12,7 @@ use tracing::{error, info, warn};
 use super::{Member, Running};
 use crate::{
     api::{calls::CoreHandle, relay},
-    background, clock,
+    clock,
     cluster::{
         address_book::Roster,
         channels::Channels,
@@ -103,7 +103,7 @@ pub(super) fn start(
     core_settings.member = me;
     core_settings.members.clone_from(&members.voters);
     core_settings.leaving.clone_from(&members.voters_outgoing);
-    core_settings.pools = config.pools.0.clone();
+    core_settings.pools = config.pools.clone();
     core_settings.snapshot_commands = config.snapshot_commands;
     core_settings.snapshot_bytes = config.snapshot_bytes;
     core_settings.newest_rules = config.newest_rules;
@@ -162,7 +162,7 @@ pub(super) fn start(
     threads.extend(handles);
     let to_others = watch::Sender::default();
     let duty = Arc::new(Duty::default());
-    background::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
+    tokio::spawn(reports::tell(Arc::clone(&channels), to_others.subscribe(), Arc::clone(&duty)));
     let (lives, core_lives) = mpsc::channel();
     let watchdog = watchdog::Parts {
         look: watchdog::LOOK,
@@ -216,11 +216,11 @@ pub(super) fn start(
     )?);
     let disk = Arc::new(Disk::default());
     if let Some(reserve) = directory.reserve() {
-        background::spawn(disk::watch(reserve.clone(), Arc::clone(&disk), Arc::clone(&inbox), leads.clone()));
+        tokio::spawn(disk::watch(reserve.clone(), Arc::clone(&disk), Arc::clone(&inbox), leads.clone()));
     }
     let links = watch::Sender::new(None);
     let linked = links.subscribe();
-    background::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
+    tokio::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
 
     Ok(Arc::new(Running {
         membership,

@@ -12,7 +12,7 @@ use tonic::{Code, Status};
 use tracing::warn;
 
 use super::snapshot;
-use crate::{api::status, background, cluster::member::Running, identity::Identity};
+use crate::{api::status, cluster::member::Running, identity::Identity};
 
 /// A snapshot on its way.
 pub(super) type Chunks = Pin<Box<dyn Stream<Item = Result<SnapshotChunk, Status>> + Send>>;
@@ -101,7 +101,7 @@ pub(super) fn snapshot_for(running: &Running, request: &FetchSnapshotRequest) ->
     };
     let (sender, chunks) = mpsc::channel(4);
     let cluster_id = running.cluster_id().to_owned();
-    background::spawn(async move {
+    tokio::spawn(async move {
         let message = PeerMessage { snapshot: Some(metadata), ..PeerMessage::default() };
         if let Err(status) = snapshot::feed(&files, &cluster_id, message, sender).await {
             warn!(member = id, %status, "a snapshot could not be sent to a newcomer");

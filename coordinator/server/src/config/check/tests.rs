@@ -44,7 +44,7 @@ fn paths_of_the_file_are_relative_to_it_and_flags_win() {
     assert_eq!(config.ca, PathBuf::from("/etc/ca.pem"));
     assert_eq!(config.grid_prefix, "s3://dev/.millgrid/");
     assert_eq!(config.listen.port(), 7070);
-    assert_eq!(config.pools.0.len(), 1);
+    assert_eq!(config.pools.len(), 1);
 }
 
 #[test]

@@ -26,8 +26,6 @@ use worker_keeper::{
     protocol::{End, Exec, Exited, Window},
 };
 
-use crate::background;
-
 /// Output that is still read after the command's end: two pipes of the largest size. A daemon may write for ever.
 const LAST_BYTES: usize = 2 << 20;
 /// Ctrl-D twice: the first may only end a line that was begun.
@@ -68,7 +66,7 @@ impl Process {
         let order =
             Exec { key: Some(key.into()), argv: start.command, terminal: start.terminal.map(window), term: start.term };
         let ExecProcess { control, stdin, stdout, stderr } =
-            background::blocking(move || ExecProcess::start(&state_dir, &order)).await??;
+            tokio::task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
         Ok(Self {
             control: register(control)?,
             stdout: register(stdout)?,
