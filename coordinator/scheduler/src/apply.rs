@@ -33,9 +33,8 @@ use std::collections::BTreeSet;
 use proto::internal::{Mark, NoteRefusal, OrdinalRange, Request, command::Command};
 
 use crate::{
-    Event, Outcome, Rejection, State,
+    Event, Feature, Outcome, Rejection, State,
     job::{Moment, Span},
-    rules::LOG_TIME_RULES,
 };
 
 /// The application of one entry.
@@ -76,9 +75,9 @@ macro_rules! commands {
             /// Refuses a command that a member of an older release could not read: it must not even be proposed.
             pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_since(match command {
-                    Command::CreateToken(create) if !create.labels.is_empty() => crate::rules::TOKEN_LABEL_RULES,
-                    Command::SetPool(set) if set.auto_idle => crate::rules::AUTO_IDLE_RULES,
-                    Command::SetPool(set) if pools::has_newer_fields(set) => crate::rules::POOL_LABEL_RULES,
+                    Command::CreateToken(create) if !create.labels.is_empty() => Feature::TokenLabels.since(),
+                    Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
+                    Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),
                     $(Command::$command(_) => $rules,)*
                 })
             }
@@ -291,7 +290,7 @@ impl<'s> Step<'s> {
                 history.set_free(*rules, id, job, false);
             }
             if ends_now {
-                job.end(*wall_ms, if *rules >= LOG_TIME_RULES { *time_ms } else { 0 });
+                job.end(*wall_ms, if *rules >= Feature::LogTime.since() { *time_ms } else { 0 });
             } else if !ended {
                 (job.ended_ms, job.ended_s) = (Moment::NONE, 0);
             }

@@ -16,13 +16,7 @@ mod settle;
 use imbl::{OrdMap, OrdSet, Vector};
 
 pub use self::archive::{Archive, Detail};
-use crate::{
-    State,
-    job::Job,
-    limits,
-    owners::bytes_of,
-    rules::{LOG_TIME_RULES, SHARE_RULES},
-};
+use crate::{Feature, State, job::Job, limits, owners::bytes_of};
 
 /// The state's record of a segment. Segments are numbered from 1.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -131,7 +125,7 @@ impl History {
 /// Older rules used the wall clock, in milliseconds.
 pub(crate) fn time_of_end(rules: u32, job: &Job) -> Option<i64> {
     let ended_ms = job.ended_ms.get()?;
-    Some(if rules >= LOG_TIME_RULES { i64::from(job.ended_s) } else { ended_ms })
+    Some(if rules >= Feature::LogTime.since() { i64::from(job.ended_s) } else { ended_ms })
 }
 
 /// The bytes of an ended job: its submission and the facts of its attempts. The value must not change while the job is
@@ -176,7 +170,7 @@ impl State {
 
     /// Whether ended jobs exceed their limit in bytes by more than `over`.
     fn is_heavy(&self, over: u64) -> bool {
-        self.rules >= SHARE_RULES && self.history.free_bytes > limits::KEEP_BYTES + over
+        self.has(Feature::OwnerShares) && self.history.free_bytes > limits::KEEP_BYTES + over
     }
 
     /// The ended job to be written next, if one is due.
@@ -184,7 +178,7 @@ impl State {
         let history = &self.history;
         let (ended, id) = history.free.get_min().copied()?;
         let many = history.free.len() as u64 > history.keep_jobs || self.is_heavy(0);
-        let age = if self.rules >= LOG_TIME_RULES {
+        let age = if self.has(Feature::LogTime) {
             i64::try_from(time_ms).unwrap_or(i64::MAX).saturating_sub(1_000 * ended)
         } else {
             wall_ms.saturating_sub(ended)

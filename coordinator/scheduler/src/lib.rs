@@ -54,10 +54,7 @@ pub use proto::limits;
 pub use rejection::{Code, Rejection};
 pub use requests::Note;
 pub use requirements::QUEUE_LABEL;
-pub use rules::{
-    ACCESS_RULES, CERTIFIED_RULES, IMAGE_RULES, MACHINE_RULES, NEWEST_RULES, OLDEST_RULES, OUTBOX_RULES, PROOF_RULES,
-    SECRET_RULES,
-};
+pub use rules::{Feature, NEWEST_RULES, OLDEST_RULES};
 pub use snapshot::Malformed;
 pub use state::State;
 pub use view::{Backlog, Instruction, JobFilter, JobSubmissionView, LogLocation, Page, SessionView};

@@ -10,11 +10,10 @@ use imbl::{OrdMap, Vector};
 use proto::internal::{SetOutbox, StateOutbox};
 
 use crate::{
-    Malformed, Outcome, State,
+    Feature, Malformed, Outcome, State,
     apply::{Step, ordinals_in},
     job::{Job, Span, TaskPhase, Tasks},
     limits,
-    rules::OUTBOX_SHARE_RULES,
 };
 
 /// The label, name and value, with which a job asks for the ends of its tasks to be sent too.
@@ -171,7 +170,7 @@ impl State {
 
     /// Whether the outbox is open, and takes each end once and within its owner's share.
     pub(crate) fn shares_outbox(&self) -> bool {
-        self.outbox.open && self.rules >= OUTBOX_SHARE_RULES
+        self.outbox.open && self.has(Feature::OutboxShares)
     }
 
     pub(crate) fn post_job_end(&mut self, id: u64) {

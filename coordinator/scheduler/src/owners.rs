@@ -8,13 +8,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 use proto::internal::JobSubmission;
 
-use crate::{
-    Rejection, State,
-    indexes::Bucket,
-    job::Job,
-    limits,
-    rules::{SHARE_RULES, UNPUBLISHED_SHARE_RULES},
-};
+use crate::{Feature, Rejection, State, indexes::Bucket, job::Job, limits};
 
 /// The amounts that one owner, or all owners, hold in the state.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -149,14 +143,9 @@ impl State {
         self.indexes.owners.by_name.iter().map(|(name, holdings)| (&**name, *holdings))
     }
 
-    /// Whether the rules count shares per owner, so that a blob must name its owner.
-    pub fn has_shares(&self) -> bool {
-        self.rules >= SHARE_RULES
-    }
-
     /// Refuses blobs of so many bytes together, if they are more than the owner's share has room for.
     pub fn check_blobs(&self, owner: &str, bytes: u64) -> Result<(), Rejection> {
-        match self.has_shares() {
+        match self.has(Feature::OwnerShares) {
             true => self.admit_share(owner, Holdings { blob_bytes: bytes, ..Holdings::default() }),
             false => Ok(()),
         }
@@ -165,7 +154,7 @@ impl State {
     /// The number of unpublished tasks that keeps an owner's tasks with outputs from being granted, if it does.
     pub(crate) fn too_many_unpublished(&self, owner: &str) -> Option<u64> {
         let (all, most) = (self.indexes.owners.all.unpublished, limits::UNPUBLISHED as u64);
-        if self.rules < UNPUBLISHED_SHARE_RULES {
+        if !self.has(Feature::UnpublishedShares) {
             return (all >= most).then_some(all);
         }
         let mine = self.indexes.owners.of(owner).unpublished;

@@ -13,13 +13,7 @@ use proto::{
     v1::{MachineGroup, MachinePrice},
 };
 
-use crate::{
-    State, limits,
-    queue::take,
-    rules::{AUTO_IDLE_RULES, POOL_LABEL_RULES},
-    session::WorkerDescriptor,
-    shape::Shape,
-};
+use crate::{Feature, State, limits, queue::take, session::WorkerDescriptor, shape::Shape};
 
 mod views;
 
@@ -138,7 +132,7 @@ impl Pool {
 
     /// A pool with the defaults of a version of the rules.
     pub fn by_rules(rules: u32) -> Self {
-        if rules >= AUTO_IDLE_RULES {
+        if rules >= Feature::AutoIdle.since() {
             Self { auto_idle: true, idle_ms: AUTO_IDLE_MS, backlog_ms: BACKLOG_MS, ..Self::new() }
         } else {
             Self::new()
@@ -223,7 +217,7 @@ impl Pool {
         if let Some(group) = self.groups.iter_mut().find(|one| one.name == group) {
             group.machine = Some(about.capacity);
             group.instance_type = about.labels.get(TYPE_LABEL).map(|name| name.as_str().into()).unwrap_or_default();
-            if rules >= POOL_LABEL_RULES {
+            if rules >= Feature::PoolLabels.since() {
                 let mut labels = about.labels.clone();
                 labels.retain(|name, _| !VARYING_LABELS.contains(&name.as_str()));
                 group.labels = Arc::new(labels);

@@ -27,61 +27,95 @@ pub const OLDEST_RULES: u32 = 1;
 pub const NEWEST_RULES: u32 = 7;
 const _: () = assert!(proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES, "a field of spec.proto needs newer rules");
 
-/// The first version that knows a history.
-pub(crate) const HISTORY_RULES: u32 = 2;
-/// The first version with an outbox of ends.
-pub const OUTBOX_RULES: u32 = 6;
-/// The first version in which an end enters the outbox once, and counts against its owner's share.
-pub(crate) const OUTBOX_SHARE_RULES: u32 = 7;
-/// The first version in which a task may succeed with the outputs of an earlier one.
-const REUSE_RULES: u32 = 7;
-/// The first version by which a session belongs to a machine, and a worker's own troubles are in the state.
-pub const MACHINE_RULES: u32 = 3;
-/// The first version in which tasks are cancelled and retried by ranges with steps.
-const STEP_RULES: u32 = 3;
-/// The first version in which the work of a tick is bounded.
-const BOUNDED_TICK_RULES: u32 = 3;
-/// The first version in which a job's end re-evaluates only the edges to that job, while a dependent has other open
-/// edges.
-const LONE_EDGE_RULES: u32 = 3;
-/// The first version in which an owner has a share of the grid and no more.
-pub(crate) const SHARE_RULES: u32 = 3;
-/// The first version in which no decision depends on a wall clock.
-pub(crate) const LOG_TIME_RULES: u32 = 3;
-/// The first version that keeps the log proof of an attempt.
-pub const PROOF_RULES: u32 = 3;
-/// The first version that knows images.
-pub const IMAGE_RULES: u32 = 7;
-/// The first version in which doubled braces are an escape only in `{{name}}`.
-pub(crate) const BRACES_RULES: u32 = 3;
-/// The first version with tokens, roles and revocations.
-pub const ACCESS_RULES: u32 = 4;
-/// The first version in which a token names the labels of its workers.
-pub(crate) const TOKEN_LABEL_RULES: u32 = 7;
-/// The first version in which a session records what its worker's certificate entitled it to.
-pub const CERTIFIED_RULES: u32 = 7;
-/// The first version in which a token stays revoked while it has jobs, and a revocation is never shortened.
-pub(crate) const LASTING_REVOCATION_RULES: u32 = 7;
-/// The first version that knows workers that serve one queue alone.
-pub(crate) const QUEUE_WORKER_RULES: u32 = 6;
-/// The first version with quotas per owner.
-pub(crate) const QUOTA_RULES: u32 = 5;
-/// The first version with the same bound on retries as clients have.
-const RETRY_RULES: u32 = 6;
-/// The first version in which pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
-pub(crate) const POOL_LABEL_RULES: u32 = 6;
-/// The first version in which new pools have a backlog and an automatic idle time.
-pub(crate) const AUTO_IDLE_RULES: u32 = 7;
-/// The first version in which the stops of a deleted pool are still confirmed.
-pub(crate) const DELETED_POOL_RULES: u32 = 7;
-/// The first version in which a changed price doesn't count as another one.
-pub(crate) const CHANGED_PRICE_RULES: u32 = 7;
-/// The first version in which unpublished tasks hold up their own owner alone.
-pub(crate) const UNPUBLISHED_SHARE_RULES: u32 = 7;
-/// The first version that bounds the entries of an inline manifest, and the ETags of a publication.
-pub(crate) const BOUNDED_OUTPUT_RULES: u32 = 7;
-/// The first version with grants of secrets.
-pub const SECRET_RULES: u32 = 5;
+/// A behaviour that a version of the rules introduced. Older versions keep the behaviour that they had.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Feature {
+    /// Jobs that ended long ago move to the history.
+    History,
+    /// A session belongs to a machine, and a worker's own faults are in the state.
+    MachineSessions,
+    /// Tasks are cancelled and retried by ranges with steps.
+    SteppedRanges,
+    /// The work of a tick is bounded.
+    BoundedTicks,
+    /// A job's end re-evaluates only the edges to that job, while a dependent has other open edges.
+    SingleEdgeEvaluation,
+    /// Each owner is limited to a share of the grid.
+    OwnerShares,
+    /// No decision depends on a wall clock.
+    LogTime,
+    /// An attempt keeps the proof of its log.
+    LogProofs,
+    /// Doubled braces are an escape only in `{{name}}`.
+    LiteralBraces,
+    /// Tokens, roles and revocations.
+    AccessControl,
+    /// Quotas per owner.
+    Quotas,
+    /// Grants of secrets.
+    SecretGrants,
+    /// Ends of jobs and tasks enter an outbox.
+    Outbox,
+    /// A worker may serve a single queue.
+    QueueWorkers,
+    /// The rules have the same bound on retries as clients have.
+    RetryLimit,
+    /// Pools have labels, a backlog and a metrics mode, and stops of machines are confirmed.
+    PoolLabels,
+    /// An end enters the outbox once, and counts against its owner's share.
+    OutboxShares,
+    /// A task may succeed with the outputs of an earlier one.
+    Reuse,
+    /// Tasks may run in images.
+    Images,
+    /// A token names the labels of its workers.
+    TokenLabels,
+    /// A session records what its worker's certificate entitled it to.
+    CertifiedSessions,
+    /// A token stays revoked while it has jobs, and a revocation is never shortened.
+    LastingRevocations,
+    /// New pools have a backlog and an automatic idle time.
+    AutoIdle,
+    /// The stops of a deleted pool are still confirmed.
+    DeletedPoolStops,
+    /// A changed price doesn't count as another one.
+    PriceChanges,
+    /// Unpublished tasks hold up only their own owner.
+    UnpublishedShares,
+    /// The entries of an inline manifest and the ETags of a publication are bounded.
+    BoundedOutputs,
+}
+
+impl Feature {
+    /// The first version of the rules that has this feature.
+    pub const fn since(self) -> u32 {
+        match self {
+            Self::History => 2,
+            Self::MachineSessions
+            | Self::SteppedRanges
+            | Self::BoundedTicks
+            | Self::SingleEdgeEvaluation
+            | Self::OwnerShares
+            | Self::LogTime
+            | Self::LogProofs
+            | Self::LiteralBraces => 3,
+            Self::AccessControl => 4,
+            Self::Quotas | Self::SecretGrants => 5,
+            Self::Outbox | Self::QueueWorkers | Self::RetryLimit | Self::PoolLabels => 6,
+            Self::OutboxShares
+            | Self::Reuse
+            | Self::Images
+            | Self::TokenLabels
+            | Self::CertifiedSessions
+            | Self::LastingRevocations
+            | Self::AutoIdle
+            | Self::DeletedPoolStops
+            | Self::PriceChanges
+            | Self::UnpublishedShares
+            | Self::BoundedOutputs => 7,
+        }
+    }
+}
 
 impl State {
     /// The version of the rules that the next command is read by.
@@ -89,26 +123,13 @@ impl State {
         self.rules
     }
 
-    /// Whether commands may name tasks by ranges with steps.
-    pub fn knows_steps(&self) -> bool {
-        self.rules >= STEP_RULES
+    /// Whether the active rules have this feature.
+    pub fn has(&self, feature: Feature) -> bool {
+        self.rules >= feature.since()
     }
 
     pub(crate) fn most_retries(&self) -> u32 {
-        if self.rules >= RETRY_RULES { limits::RETRIES } else { limits::FORMER_RETRIES }
-    }
-
-    pub(crate) fn bounds_ticks(&self) -> bool {
-        self.rules >= BOUNDED_TICK_RULES
-    }
-
-    /// Whether jobs may ask for `reuse`.
-    pub fn knows_reuse(&self) -> bool {
-        self.rules >= REUSE_RULES
-    }
-
-    pub(crate) fn weighs_edges_alone(&self) -> bool {
-        self.rules >= LONE_EDGE_RULES
+        if self.has(Feature::RetryLimit) { limits::RETRIES } else { limits::FORMER_RETRIES }
     }
 
     pub(crate) fn admit_raise(&self, raise: &RaiseRules) -> Result<(), Rejection> {
@@ -133,8 +154,8 @@ impl State {
 impl Step<'_> {
     pub fn raise_rules(&mut self, raise: &RaiseRules) -> Outcome {
         self.state.rules = raise.version;
-        self.state.requests.by_owner = self.state.has_shares();
-        if raise.version == LOG_TIME_RULES {
+        self.state.requests.by_owner = self.state.has(Feature::OwnerShares);
+        if raise.version == Feature::LogTime.since() {
             self.state.date_ends_by_log_time();
         }
         Outcome::Nothing

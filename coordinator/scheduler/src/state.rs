@@ -6,7 +6,7 @@ use imbl::{OrdMap, Vector};
 use proto::internal::{Command, Entry, command};
 
 use crate::{
-    Applied, Outcome, Rejection,
+    Applied, Feature, Outcome, Rejection,
     access::Access,
     apply::Step,
     blobs::Blobs,
@@ -20,7 +20,7 @@ use crate::{
     pools::Pool,
     queue::{self, Queue},
     requests::Requests,
-    rules::{LOG_TIME_RULES, OLDEST_RULES},
+    rules::OLDEST_RULES,
     session::Session,
     streams::Streams,
 };
@@ -98,7 +98,7 @@ impl State {
         self.index = index;
         // Log time never goes back, whatever a leader says. The wall clock does, when it was wrong.
         self.time_ms = self.time_ms.max(entry.time_ms);
-        self.wall_ms = if self.rules >= LOG_TIME_RULES { entry.wall_ms } else { self.wall_ms.max(entry.wall_ms) };
+        self.wall_ms = if self.has(Feature::LogTime) { entry.wall_ms } else { self.wall_ms.max(entry.wall_ms) };
         let mut step = Step::new(self);
         let mut marked = false;
         let mut outcomes = Vec::with_capacity(entry.commands.len());

@@ -8,7 +8,7 @@ use proto::{
     },
     v1::{self, Role},
 };
-use scheduler::{State, TOKEN, token_id};
+use scheduler::{Feature, State, TOKEN, token_id};
 
 use crate::{
     auth::{
@@ -72,7 +72,7 @@ pub(crate) fn allowed() -> Response {
 
 /// Decides whether a caller may have a certificate.
 pub(crate) fn admit(context: &mut Context, asker: &Asker, asked: AdmitRequest) -> Result<(), Refusal> {
-    if context.state().rules_version() < scheduler::ACCESS_RULES {
+    if !context.state().has(Feature::AccessControl) {
         // An older coordinator would take every such certificate for an admin's.
         let message = "not all coordinators know certificates with roles yet";
         return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));

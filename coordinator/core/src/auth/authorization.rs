@@ -7,9 +7,11 @@
 
 use bytes::Bytes;
 use prost::Message;
-use proto::internal::{Caller, Grant, Refusal};
-use proto::v1::{JobSpec, RoleBinding, UserRole};
-use scheduler::{State, Visibility};
+use proto::{
+    internal::{Caller, Grant, Refusal},
+    v1::{JobSpec, RoleBinding, UserRole},
+};
+use scheduler::{Feature, State, Visibility};
 
 use crate::refusal::{self, Code};
 
@@ -232,7 +234,7 @@ pub(crate) fn check_secrets(state: &State, caller: &Caller, spec: &JobSpec) -> R
     if spec.secrets.is_empty() && of_image.is_none() {
         return Ok(());
     }
-    if state.rules_version() < scheduler::SECRET_RULES {
+    if !state.has(Feature::SecretGrants) {
         let message = "not all coordinators know secrets yet";
         return Err(refusal::refusal(Code::Unavailable, "OLD_RULES", message, "call again once all are upgraded"));
     }

@@ -6,7 +6,7 @@ use proto::{
     labels::is_self_reported,
     v1::OpenSession,
 };
-use scheduler::{CERTIFIED_RULES, QUEUE_LABEL, State};
+use scheduler::{Feature, QUEUE_LABEL, State};
 
 /// Replaces what a worker claims by what its certificate says.
 pub(crate) fn impose(grant: &Grant, open: &mut OpenSession) {
@@ -19,7 +19,7 @@ pub(crate) fn impose(grant: &Grant, open: &mut OpenSession) {
 /// The record of a worker's certificate in a new session. The session's labels can't stand in for it: they include the
 /// machine's facts and the labels that the pool had then.
 pub(crate) fn record(state: &State, grant: Option<&Grant>) -> Bytes {
-    let grant = grant.filter(|_| state.rules_version() >= CERTIFIED_RULES);
+    let grant = grant.filter(|_| state.has(Feature::CertifiedSessions));
     grant.map(|grant| Bytes::copy_from_slice(&terms(grant))).unwrap_or_default()
 }
 

@@ -5,7 +5,7 @@ use proto::{
     internal::{Caller, Mark, Refusal, call_request::Request, call_response::Response, command::Command},
     v1::{self, Role},
 };
-use scheduler::Outcome;
+use scheduler::{Feature, Outcome};
 
 use super::{context::Context, outcomes};
 use crate::{
@@ -308,7 +308,7 @@ fn not_here() -> Result<(), Refusal> {
 impl Parts<'_> {
     /// Takes up a call, once this coordinator leads.
     pub(super) fn open(&mut self, call: CallId, mut caller: Caller, request: Request) {
-        if self.context.state().rules_version() < scheduler::ACCESS_RULES {
+        if !self.context.state().has(Feature::AccessControl) {
             // An older member would halt at an entry that contains the caller's address.
             caller.address.clear();
         }

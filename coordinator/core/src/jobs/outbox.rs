@@ -1,9 +1,9 @@
 //! The leader opens or closes the outbox as its settings say, and writes to the log how far its ends were sent.
 
 use proto::internal::{SetOutbox, command::Command};
-use scheduler::OUTBOX_RULES;
 
 use crate::{core::context::Context, raft::proposals::Waiter};
+use scheduler::Feature;
 
 /// Interval between proposals. A lost proposal is repeated after it; a repeat changes nothing.
 const PAUSE_MS: u64 = 250;
@@ -25,7 +25,7 @@ impl Sent {
     pub(crate) fn tick(&mut self, context: &mut Context) {
         let (outbox, open) = (context.state().outbox(), context.settings().sends_ends);
         let differs = outbox.is_open() != open || self.position > outbox.first();
-        if differs && context.now_ms() >= self.not_before_ms && context.state().rules_version() >= OUTBOX_RULES {
+        if differs && context.now_ms() >= self.not_before_ms && context.state().has(Feature::Outbox) {
             self.not_before_ms = context.now_ms() + PAUSE_MS;
             context.propose_urgent(Command::SetOutbox(SetOutbox { open, sent: self.position }), Waiter::Nobody);
         }

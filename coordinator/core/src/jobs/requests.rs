@@ -10,7 +10,7 @@ use proto::{
     v1::{self, IndexRange},
     wire::Wire,
 };
-use scheduler::State;
+use scheduler::{Feature, State};
 
 use crate::{
     auth::authorization::{Action, Permission, Rights},
@@ -127,7 +127,10 @@ fn submission(
 
 /// Older rules know no owners of blobs.
 fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
-    Command::PutBlob(PutBlob { data, owner: if state.has_shares() { owner.to_owned() } else { String::new() } })
+    Command::PutBlob(PutBlob {
+        data,
+        owner: if state.has(Feature::OwnerShares) { owner.to_owned() } else { String::new() },
+    })
 }
 
 pub(crate) fn upload_blob(
@@ -206,11 +209,11 @@ fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto:
     let known = state.ranges(job).ok_or_else(|| refusal::job_not_found(job))?;
     let tasks = select(job, known, ranges)?;
     let by_steps = tasks.iter().any(|range| range.stride() > 1);
-    if !by_steps || (state.knows_steps() && !state.waits_by_task(job)) {
+    if !by_steps || (state.has(Feature::SteppedRanges) && !state.waits_by_task(job)) {
         return Ok(tasks);
     }
     proto::ranges::without_steps(&tasks).ok_or_else(|| {
-        let why = if state.knows_steps() {
+        let why = if state.has(Feature::SteppedRanges) {
             "they wait for those of another array one by one, or are waited for"
         } else {
             "not all coordinators run a release that knows steps in such numbers"

@@ -6,7 +6,7 @@ use proto::{
     internal::Refusal,
     v1::{Ended, JobSpec, Report, report_item::Item},
 };
-use scheduler::State;
+use scheduler::{Feature, State};
 
 use crate::refusal::invalid;
 
@@ -33,7 +33,7 @@ pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
     let asks = |job| state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).is_some_and(|spec| spec.wants_reuse());
     for item in &mut report.items {
         let Some(Item::Ended(Ended { manifest: Some(manifest), detail, .. })) = &mut item.item else { continue };
-        if !state.knows_reuse() {
+        if !state.has(Feature::Reuse) {
             (manifest.reuse_key, manifest.reused_job_id) = Default::default();
         } else if manifest.entry_count > 0
             && manifest.reuse_key.is_empty()

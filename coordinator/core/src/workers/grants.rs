@@ -6,7 +6,7 @@ use proto::v1::{
     AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows, TimeLimit,
     coordinator_message, open_session::Resume,
 };
-use scheduler::{Event, Instruction, State};
+use scheduler::{Event, Feature, Instruction, State};
 
 use crate::{core::context::Context, jobs::rows::RowReader, limits, messages::CallId};
 
@@ -60,7 +60,7 @@ impl Spec {
         let length = encoded.len();
         let mut spec = JobSpec::decode(encoded).ok()?;
         // The next leader may be of an older release, which ends the stream of a worker that asks for input.
-        spec.takes_input &= state.rules_version() >= scheduler::MACHINE_RULES;
+        spec.takes_input &= state.has(Feature::MachineSessions);
         // The worker gets its own row with each grant; the whole table it has no use for.
         let rows = spec.array.take().and_then(|array| array.rows);
         let owner = state.submission(job)?.terms.owner;

@@ -17,7 +17,7 @@ use proto::{
         coordinator_message::Message, report_item, worker_message::Message as Said,
     },
 };
-use scheduler::{MACHINE_RULES, NAME_TAKEN, Outcome, Rejection, SessionView, State, Verdict};
+use scheduler::{Feature, NAME_TAKEN, Outcome, Rejection, SessionView, State, Verdict};
 
 use self::{machines::sentence, notes::Notes};
 use crate::{
@@ -297,7 +297,7 @@ impl Sessions {
                     labels: open.labels,
                     capacity: Some(capacity),
                     version: open.version,
-                    machine: open.machine.filter(|_| context.state().rules_version() >= MACHINE_RULES),
+                    machine: open.machine.filter(|_| context.state().has(Feature::MachineSessions)),
                     certified: certified::record(context.state(), grant.as_deref()),
                 };
                 let holder =
@@ -459,7 +459,7 @@ impl Sessions {
         self.forget_unheard(now_ms, context.settings());
         // A session noted as silent has had no renewal since, so its timeout keeps running across leader changes.
         let grace_ms = context.settings().session_expiry_ms.saturating_sub(context.settings().silent_after_ms);
-        let notes = context.state().rules_version() >= MACHINE_RULES;
+        let notes = context.state().has(Feature::MachineSessions);
         for (session, standing) in &mut self.standings {
             let Some(view) = context.state().session(*session).filter(|_| !standing.expiring) else { continue };
             if notes && let Some(note) = standing.notes.news(&view, now_ms) {
@@ -539,7 +539,7 @@ pub(crate) fn report_decided(
 fn check_proofs(report: &mut v1::Report, rules: u32) {
     for item in &mut report.items {
         if let Some(report_item::Item::Ended(ended)) = &mut item.item
-            && (rules < scheduler::PROOF_RULES || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
+            && (rules < Feature::LogProofs.since() || ended.log_proof.len() != scheduler::limits::LOG_PROOF_BYTES)
         {
             ended.log_proof.clear();
         }
@@ -547,7 +547,7 @@ fn check_proofs(report: &mut v1::Report, rules: u32) {
             report_item::Item::Started(v1::Started { image_digest, .. })
             | report_item::Item::Ended(v1::Ended { image_digest, .. }),
         ) = &mut item.item
-            && (rules < scheduler::IMAGE_RULES || image_digest.len() != size_of::<proto::image::Digest>())
+            && (rules < Feature::Images.since() || image_digest.len() != size_of::<proto::image::Digest>())
         {
             image_digest.clear();
         }

@@ -10,10 +10,9 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Code, Outcome, Rejection, State,
+    Code, Feature, Outcome, Rejection, State,
     access::{Revocation, TOKEN, Token, token_id},
     limits,
-    rules::{LASTING_REVOCATION_RULES, QUEUE_WORKER_RULES},
 };
 
 impl State {
@@ -26,7 +25,7 @@ impl State {
         }
         match (create.pool.is_empty(), create.role()) {
             (false, UserRole::Unspecified) if create.queue.is_empty() => {}
-            (false, UserRole::Unspecified) if self.rules >= QUEUE_WORKER_RULES => check_queue(self, &create.queue)?,
+            (false, UserRole::Unspecified) if self.has(Feature::QueueWorkers) => check_queue(self, &create.queue)?,
             (true, role) => check_role(self, role, &create.queue)?,
             (false, _) => {
                 return Err(Rejection::invalid("role", "a token is for workers of a pool, or for people with a role")
@@ -268,7 +267,7 @@ impl Step<'_> {
     }
 
     fn revoke(&mut self, subject: &str, until_ms: u64) {
-        let lasts = self.state.rules >= LASTING_REVOCATION_RULES;
+        let lasts = self.state.has(Feature::LastingRevocations);
         let State { access, indexes, time_ms, wall_ms, .. } = &mut *self.state;
         if lasts && access.revocations.get(subject).is_some_and(|known| known.until_ms == 0) {
             return;
@@ -307,7 +306,7 @@ mod tests {
     #[test]
     fn a_token_stays_revoked_while_it_has_jobs_or_was_revoked_for_good() {
         let mut state = State::new();
-        for version in 2..=LASTING_REVOCATION_RULES {
+        for version in 2..=Feature::LastingRevocations.since() {
             apply(&mut state, 1, Kind::RaiseRules(RaiseRules { version }));
         }
         let hashes = [[1_u8; 32], [2; 32], [3; 32]];

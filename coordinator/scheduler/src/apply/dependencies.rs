@@ -4,7 +4,7 @@ use super::Step;
 use proto::v1::JobState;
 
 use crate::{
-    State,
+    Feature, State,
     job::{DependencyState, Edge, Job, Span, TaskPhase},
 };
 
@@ -58,7 +58,7 @@ impl Step<'_> {
     pub(super) fn tell_dependents(&mut self, ended: u64) {
         let waiting: Vec<u64> =
             self.state.indexes.dependents.range((ended, 0)..=(ended, u64::MAX)).map(|(_, waiting)| *waiting).collect();
-        let alone = self.state.weighs_edges_alone();
+        let alone = self.state.has(Feature::SingleEdgeEvaluation);
         for id in waiting {
             if !alone || !self.meet_edges(id, ended) {
                 self.weigh_dependencies(id);

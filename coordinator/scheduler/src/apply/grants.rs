@@ -7,14 +7,13 @@ use proto::{
 
 use super::Step;
 use crate::{
-    Event, Outcome, Rejection, State,
+    Event, Feature, Outcome, Rejection, State,
     indexes::Indexes,
     job::{Job, Lease, Phase, Record, TaskPhase},
     licenses::Licenses,
     limits,
     queue::Queue,
     requirements::{Requirements, Unmet},
-    rules::QUEUE_WORKER_RULES,
     session::Session,
     shape::Shape,
 };
@@ -46,7 +45,7 @@ impl Step<'_> {
         if self.state.jobs.get(run.job_id).is_none_or(|job| !job.startable() || held_up(job)) {
             return 0;
         }
-        let binds_queues = self.state.rules >= QUEUE_WORKER_RULES;
+        let binds_queues = self.state.has(Feature::QueueWorkers);
         let State { jobs, sessions, queues, licenses, indexes, index, time_ms, wall_ms, half_life_ms, .. } =
             &mut *self.state;
         let Some(session) = sessions.get_mut(&run.session).filter(|session| session.accepts()) else { return 0 };

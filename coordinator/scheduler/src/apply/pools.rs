@@ -6,13 +6,12 @@ use proto::internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartM
 
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
-    Code, Event, Outcome, Rejection, State,
+    Code, Event, Feature, Outcome, Rejection, State,
     job::{Fact, Lease},
     limits,
     outcome::SessionEnd,
     pools::{MACHINE_LABEL, Machine, Pool, TYPE_LABEL, pool_of},
     requirements::{POOL, QUEUE_LABEL},
-    rules::{CHANGED_PRICE_RULES, DELETED_POOL_RULES, POOL_LABEL_RULES},
     session::WorkerDescriptor,
     shape::Shape,
 };
@@ -87,7 +86,7 @@ impl State {
         }
         let known = self.pools.get(&*set.name).map(|pool| &pool.prices);
         let is_known =
-            |name: &str| self.rules >= CHANGED_PRICE_RULES && known.is_some_and(|known| known.contains_key(name));
+            |name: &str| self.has(Feature::PriceChanges) && known.is_some_and(|known| known.contains_key(name));
         let added = prices.iter().filter(|price| !is_known(&price.instance_type)).count();
         if known.map_or(0, imbl::OrdMap::len) + added > limits::PRICES {
             return Err(Rejection::invalid("prices", format!("a pool has at most {} of them", limits::PRICES)));
@@ -158,7 +157,7 @@ impl Step<'_> {
         let name = set.name.as_str();
         if set.removed {
             let stopped = pools.remove(name).map(|pool| pool.stopped).unwrap_or_default();
-            if *rules >= DELETED_POOL_RULES && !stopped.is_empty() {
+            if *rules >= Feature::DeletedPoolStops.since() && !stopped.is_empty() {
                 deleted_pools.insert(name.into(), Pool { stopped, ..Pool::new() });
             }
         } else {
@@ -288,7 +287,7 @@ impl Step<'_> {
         let known = pool_of(name).and_then(|pool| self.state.pools.get(pool)?.machines.get(name));
         let Some(known) = known.filter(|machine| machine.retired) else { return Outcome::Count(0) };
         let session = self.state.session_on(name, known);
-        let is_in_doubt = known.group.is_empty() && self.state.rules >= POOL_LABEL_RULES;
+        let is_in_doubt = known.group.is_empty() && self.state.has(Feature::PoolLabels);
         let pool = pool_of(name).and_then(|pool| self.state.pools.get_mut(pool)).expect("it was found");
         if is_in_doubt {
             if pool.stopped.len() >= limits::MACHINES as usize {

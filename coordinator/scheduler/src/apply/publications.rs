@@ -10,10 +10,9 @@ use proto::{
 
 use super::{Step, cancel::cut, ends::Ending};
 use crate::{
-    Event, Outcome, State,
+    Event, Feature, Outcome, State,
     job::{Fact, Phase, Publication, Published, TaskPhase},
     limits,
-    rules::BOUNDED_OUTPUT_RULES,
 };
 
 impl Step<'_> {
@@ -61,7 +60,7 @@ impl Step<'_> {
 
     pub(super) fn published(&mut self, session_id: u64, key: &AttemptKey, etags: &[String]) -> bool {
         let (count, bytes) = (etags.len(), etags.iter().map(String::len).sum::<usize>());
-        if self.state.rules >= BOUNDED_OUTPUT_RULES && (count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES)
+        if self.state.has(Feature::BoundedOutputs) && (count > limits::MANIFEST_ENTRIES || bytes > limits::ETAGS_BYTES)
         {
             // A shortened ETag would match no object, and without one a dependent job could read another version.
             let detail = format!("the worker reported {count} ETags of {bytes} bytes, more than can be recorded");

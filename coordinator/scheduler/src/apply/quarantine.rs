@@ -8,10 +8,9 @@ use proto::v1::{AttemptKey, Cause};
 
 use super::Step;
 use crate::{
-    Event, State,
+    Event, Feature, State,
     job::{Fact, TaskPhase},
     limits,
-    rules::MACHINE_RULES,
     session::{Row, Session},
 };
 
@@ -71,7 +70,7 @@ impl Step<'_> {
             return;
         }
         let mut reason = self.state.fails_whatever_it_gets(session_id);
-        if reason.is_none() && self.state.rules >= MACHINE_RULES && !wants_another_worker(fact) {
+        if reason.is_none() && self.state.has(Feature::MachineSessions) && !wants_another_worker(fact) {
             reason = self.state.fails_what_others_do(session_id, key);
         }
         let Some(reason) = reason else { return };

@@ -12,10 +12,9 @@ use super::{
     ends::{Ending, requeue},
 };
 use crate::{
-    Event, Outcome, Rejection, State, Verdict,
+    Event, Feature, Outcome, Rejection, State, Verdict,
     job::{Fact, Lease, Phase, TaskPhase},
     limits,
-    rules::BOUNDED_OUTPUT_RULES,
 };
 
 impl State {
@@ -28,7 +27,7 @@ impl State {
         let oversize = |item: &ReportItem| match &item.item {
             Some(Item::Ended(Ended { manifest: Some(manifest), .. })) => {
                 // An empty entry has two bytes here, and more than a hundred in the state.
-                let too_many = self.rules >= BOUNDED_OUTPUT_RULES && manifest.entries.len() > limits::MANIFEST_ENTRIES;
+                let too_many = self.has(Feature::BoundedOutputs) && manifest.entries.len() > limits::MANIFEST_ENTRIES;
                 too_many || manifest.encoded_len() > limits::MANIFEST_BYTES
             }
             _ => false,

@@ -13,11 +13,10 @@ use super::{
     needs::admit_resources,
 };
 use crate::{
-    Outcome, Rejection, State,
+    Feature, Outcome, Rejection, State,
     job::{DependencyState, Edge, Fact, Job, Span, TaskPhase},
     limits,
     owners::Holdings,
-    rules::QUOTA_RULES,
     shape::Shape,
 };
 
@@ -58,14 +57,14 @@ impl State {
             return Err(Rejection::conflict("QUEUE_NOT_FOUND", message)
                 .hint(format!("create it again with `millgrid queue create {}`", job.terms.queue)));
         }
-        if self.rules >= QUOTA_RULES {
+        if self.has(Feature::Quotas) {
             self.admit_waiting(&job.terms.owner, &job.terms.queue, count)?;
         }
         if job.terms.at_most_once && self.started_once(job, &spans, retry.failed_only) {
             let message = format!("job {id} is to run at most once, and these tasks may have started");
             return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("submit it as a new job"));
         }
-        if self.has_shares() {
+        if self.has(Feature::OwnerShares) {
             self.admit_share(&job.terms.owner, Holdings { tasks: count, ..Holdings::default() })?;
         } else if self.indexes.owners.all.tasks + count > limits::UNENDED_TASKS {
             return Err(Rejection::exhausted("TOO_MANY_TASKS", "ranges", "the grid is full").hint("retry it later"));

@@ -9,11 +9,10 @@ use proto::{
 
 use super::{Step, cancel::cut, ends::Ending, reports::fact_of, submit::admit_labels};
 use crate::{
-    Code, Event, Outcome, Rejection, State,
+    Code, Event, Feature, Outcome, Rejection, State,
     job::{Job, Phase},
     limits,
     outcome::SessionEnd,
-    rules::{CERTIFIED_RULES, MACHINE_RULES},
     session::{Health, Holds, Session, WorkerDescriptor},
     shape::Shape,
 };
@@ -21,10 +20,10 @@ use crate::{
 impl State {
     pub(crate) fn admit_session(&self, open: &OpenSession) -> Result<(), Rejection> {
         if open.machine.is_some() {
-            self.admit_since(MACHINE_RULES)?;
+            self.admit_since(Feature::MachineSessions.since())?;
         }
         if !open.certified.is_empty() {
-            self.admit_since(CERTIFIED_RULES)?;
+            self.admit_since(Feature::CertifiedSessions.since())?;
             if open.certified.len() != 32 {
                 return Err(Rejection::invalid("certified", "the hash doesn't have 32 bytes"));
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::internal::{Refusal, StreamJobs, stream_jobs::item::Item};
 
 use super::{Step, cancel::cut};
-use crate::{Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::Answer};
+use crate::{Feature, Outcome, Rejection, State, limits, owners::ONE_STREAM, requests, streams::Answer};
 
 impl State {
     pub(crate) fn admit_stream(&self, stream: &StreamJobs) -> Result<(), Rejection> {
@@ -17,7 +17,7 @@ impl State {
         }
         Rejection::at_most("specs", stream.items.len(), limits::JOBS_IN_A_MESSAGE, "{} jobs in one message")?;
         let known = self.streams.known.contains_key(&requests::key_of(request));
-        if !known && self.has_shares() {
+        if !known && self.has(Feature::OwnerShares) {
             self.admit_share(&request.owner, ONE_STREAM)?;
         } else if !known && self.streams.known.len() >= limits::STREAMS {
             let message = format!("there are {} streams of submits that were not closed", limits::STREAMS);
@@ -70,12 +70,12 @@ impl Step<'_> {
                 Some(Item::Refusal(refusal)) => refusal.clone(),
                 None => Refusal::from(Rejection::invalid("specs", "there is no job under this number")),
             };
-            let refusal = if self.state.has_shares() { clipped(refusal) } else { refusal };
+            let refusal = if self.state.has(Feature::OwnerShares) { clipped(refusal) } else { refusal };
             stream.decide(Answer::Refused(Arc::new(refusal)));
         }
         let (last, decided) = (stream.last, stream.answers(first, end));
         if is_new {
-            if self.state.has_shares() {
+            if self.state.has(Feature::OwnerShares) {
                 stream.owner = owner;
             }
             self.state.indexes.owners.add(&stream.owner, ONE_STREAM);

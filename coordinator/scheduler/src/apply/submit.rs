@@ -12,7 +12,7 @@ use proto::{
 
 use super::{Step, dependencies::state_word};
 use crate::{
-    Code, Event, Outcome, Rejection, State,
+    Code, Event, Feature, Outcome, Rejection, State,
     blobs::Hash,
     job::{
         Array, Asked, Counts, Edge, Extra, Indexed, Job, JobSettings, Moment, Runs, TaskPhase, Tasks, Text, backoff_of,
@@ -20,7 +20,6 @@ use crate::{
     limits,
     owners::{self, Holdings},
     queue::DEFAULT,
-    rules::BRACES_RULES,
 };
 
 impl State {
@@ -42,7 +41,7 @@ impl State {
         if owner.len() > limits::NAME_BYTES {
             return Err(Rejection::invalid("owner", format!("the owner's name has {} bytes", owner.len())));
         }
-        if !self.has_shares() && self.jobs.here() + count as u64 > limits::JOBS {
+        if !self.has(Feature::OwnerShares) && self.jobs.here() + count as u64 > limits::JOBS {
             let message = format!("the grid is full: {} jobs of {}", self.jobs.here(), limits::JOBS);
             return Err(Rejection::exhausted("TOO_MANY_JOBS", "specs", message));
         }
@@ -57,7 +56,7 @@ impl State {
             job_bytes += owners::bytes_asked(job);
             *by_queue.entry(queue_of(job)).or_default() += tasks_of_job;
         }
-        if self.has_shares() {
+        if self.has(Feature::OwnerShares) {
             self.admit_share(owner, Holdings { jobs: count as u64, tasks, job_bytes, ..Holdings::default() })?;
         } else {
             self.admit_sums(tasks, spec_bytes)?;
@@ -219,7 +218,7 @@ impl State {
             return Err(Rejection::invalid("owner", format!("the owner's name has {} bytes", put.owner.len())));
         }
         let is_stored = || self.blobs.stored.contains_key(blake3::hash(&put.data).as_bytes());
-        if self.has_shares() {
+        if self.has(Feature::OwnerShares) {
             let admitted = self.admit_share(&put.owner, Holdings { blob_bytes: length as u64, ..Holdings::default() });
             return if admitted.is_err() && is_stored() { Ok(()) } else { admitted };
         }
@@ -276,7 +275,7 @@ pub(super) fn admit_labels(labels: &BTreeMap<String, String>) -> Result<(), Reje
 fn name_of(asked: &str, job: u64, rules: u32) -> String {
     let value = |name: &str| (name == "job").then(|| job.to_string());
     let expanded = match rules {
-        BRACES_RULES.. => template::expand(asked, value),
+        rules if rules >= Feature::LiteralBraces.since() => template::expand(asked, value),
         _ => template::expand_halving(asked, value),
     };
     expanded.unwrap_or_else(|_| asked.to_owned())

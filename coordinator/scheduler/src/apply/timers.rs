@@ -4,7 +4,7 @@ use proto::internal::Tick;
 
 use super::{Step, ends::requeue};
 use crate::{
-    Event, Outcome, State,
+    Event, Feature, Outcome, State,
     job::Phase,
     limits,
     owners::{Holdings, ONE_STREAM},
@@ -14,7 +14,7 @@ impl Step<'_> {
     pub fn tick(&mut self, _: &Tick) -> Outcome {
         let mut count = 0;
         // Timers beyond this bound stay due, and the leader proposes the next tick at once.
-        let most = if self.state.bounds_ticks() { limits::DUE_IN_A_TICK } else { u32::MAX };
+        let most = if self.state.has(Feature::BoundedTicks) { limits::DUE_IN_A_TICK } else { u32::MAX };
         while let Some((until_ms, id, ordinal)) = self.due().filter(|_| count < most) {
             let State { jobs, indexes, .. } = &mut *self.state;
             indexes.timers.remove(&(until_ms, id, ordinal));

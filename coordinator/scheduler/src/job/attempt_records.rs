@@ -29,9 +29,9 @@ pub(crate) struct Fact {
     pub stdout_bytes: u64,
     pub stderr_bytes: u64,
     pub log_bundle: u32,
-    /// The proof, present from [`crate::rules::PROOF_RULES`] on, for attempts that wrote a log.
+    /// The proof, present from [`crate::Feature::LogProofs`] on, for attempts that wrote a log.
     pub log_proof: Option<LogProof>,
-    /// The digest, present from [`crate::rules::IMAGE_RULES`] on, for attempts that ran in an image.
+    /// The digest, present from [`crate::Feature::Images`] on, for attempts that ran in an image.
     pub image: Option<Digest>,
     pub detail: Box<str>,
 }

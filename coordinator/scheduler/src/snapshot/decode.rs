@@ -19,7 +19,7 @@ use super::{
     records::{hash_of, read_chunk, read_job, read_published, read_record, read_terms},
 };
 use crate::{
-    NEWEST_RULES, OLDEST_RULES, State,
+    Feature, NEWEST_RULES, OLDEST_RULES, State,
     access::Access,
     job::{Job, JobSettings, Jobs, Phase, Record, Runs, Tombstone},
     licenses::{License, Licenses},
@@ -29,7 +29,6 @@ use crate::{
     quotas::Quotas,
     requests::{Answer, Note, Stored},
     requirements::Requirements,
-    rules::{ACCESS_RULES, HISTORY_RULES},
     session::{Health, Holds, Row, Session, WorkerDescriptor},
     shape::Shape,
     streams::{self, Run, Stream},
@@ -122,12 +121,12 @@ impl Reader {
         self.header = true;
         let state = &mut self.state;
         state.rules = header.rules_version;
-        state.requests.by_owner = state.has_shares();
-        if header.history.is_some() != (state.rules >= HISTORY_RULES) {
+        state.requests.by_owner = state.has(Feature::OwnerShares);
+        if header.history.is_some() != (state.has(Feature::History)) {
             return Err(Malformed("a history doesn't go with these rules"));
         }
         state.history = header.history.map(read_history).transpose()?.unwrap_or_default();
-        if header.access.is_some() != (state.rules >= ACCESS_RULES) {
+        if header.access.is_some() != (state.has(Feature::AccessControl)) {
             return Err(Malformed("what it says of access doesn't go with these rules"));
         }
         state.access = header.access.map(Access::read).transpose()?.unwrap_or_default();

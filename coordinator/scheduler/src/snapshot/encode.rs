@@ -12,12 +12,11 @@ use proto::internal::{
 
 use super::{PIECE_BYTES, fact_bytes};
 use crate::{
-    State,
+    Feature, State,
     job::{Chunk, Extra, Job, JobSettings, Phase, Published, Record},
     licenses::License,
     pools,
     requests::{Answer, Key},
-    rules::{ACCESS_RULES, HISTORY_RULES},
     session::Row,
     streams::{self, Run, Stream},
 };
@@ -85,8 +84,8 @@ impl State {
             queues: queues.collect(),
             half_life_ms: self.half_life_ms,
             licenses: self.licenses.by_name.iter().map(license).collect(),
-            history: (self.rules >= HISTORY_RULES).then(|| self.history.header()),
-            access: (self.rules >= ACCESS_RULES).then(|| self.access.header()),
+            history: (self.has(Feature::History)).then(|| self.history.header()),
+            access: (self.has(Feature::AccessControl)).then(|| self.access.header()),
             removed_newest: self.removed_newest().map(|(owner, job)| (owner.to_string(), *job)).collect(),
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),

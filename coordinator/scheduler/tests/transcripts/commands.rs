@@ -11,7 +11,7 @@ use proto::{
     },
     v1::{Cause, Constraint, DependencyCondition, JobSpec, ParentTask, Resources, RetryRule},
 };
-use scheduler::State;
+use scheduler::{Feature, State};
 
 use crate::{
     fields,
@@ -87,7 +87,7 @@ pub fn read(text: &str, state: &State) -> Option<C> {
         "blob" => C::PutBlob(PutBlob {
             data: word("data").into(),
             // Older rules don't know the field.
-            owner: if state.has_shares() { word("owner") } else { String::new() },
+            owner: if state.has(Feature::OwnerShares) { word("owner") } else { String::new() },
         }),
         "grant" => {
             let (job_id, ahead, alternative) = (number("job"), line.flag("ahead"), number("alternative") as u32);

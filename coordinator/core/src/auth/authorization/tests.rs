@@ -3,11 +3,12 @@
 use proto::internal::{Command, Entry, SetRole, command};
 
 use super::*;
+use scheduler::Feature;
 
 /// A state with the queues `gpu` and `cpu` and these role bindings. It has no jobs; `whose` supplies them.
 pub(super) fn state(bindings: &[(&str, UserRole, &str)]) -> State {
     let mut state = State::new();
-    let raise = (2..=scheduler::ACCESS_RULES)
+    let raise = (2..=Feature::AccessControl.since())
         .map(|version| command::Command::RaiseRules(proto::internal::RaiseRules { version }));
     let create = ["gpu", "cpu"].map(|name| {
         command::Command::CreateQueue(proto::internal::CreateQueue { name: name.to_owned(), ..Default::default() })
