@@ -161,7 +161,7 @@ fn in_turn<'z>(zones: &'z [String], machine: &str) -> impl Iterator<Item = &'z s
 
 fn token(machine: &str, zone: &str) -> String {
     let hash = Sha256::digest(format!("{machine} {zone}"));
-    hash.iter().map(|byte| format!("{byte:02x}")).collect::<String>()[..TOKEN].to_owned()
+    hex::encode(hash)[..TOKEN].to_owned()
 }
 
 fn why(error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> anyhow::Error {

@@ -127,15 +127,11 @@ pub fn md5(bytes: &[u8]) -> [u8; 16] {
 
 /// The first half of a SHA-256, in hexadecimal: a file name for any text.
 pub fn name_of(text: &str) -> String {
-    hex(&Sha256::checksum(text.as_bytes())[..16])
+    hex::encode(&Sha256::checksum(text.as_bytes())[..16])
 }
 
 pub fn base64(bytes: &[u8]) -> String {
     STANDARD.encode(bytes)
-}
-
-pub fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 /// The bytes behind `hex`, if it was that.

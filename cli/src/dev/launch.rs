@@ -160,5 +160,5 @@ pub fn random_hex(bytes: usize) -> Result<String, Failure> {
     let mut random = vec![0; bytes];
     let path = "/dev/urandom";
     File::open(path).and_then(|mut file| file.read_exact(&mut random)).map_err(Failure::file("read", path))?;
-    Ok(random.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(random))
 }

@@ -90,7 +90,7 @@ impl Visibility {
 
 /// The id of a token, which is the beginning of its hash.
 pub fn token_id(secret_hash: &[u8]) -> String {
-    secret_hash.iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&secret_hash[..6])
 }
 
 impl Token {

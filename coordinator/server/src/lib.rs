@@ -31,8 +31,3 @@ mod threads;
 
 pub use coordinator_auth::identity;
 pub use program::main;
-
-/// Bytes as lower-case hexadecimal digits.
-pub fn hexadecimal(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
-}

@@ -107,7 +107,7 @@ pub async fn door(settings: Settings) -> Result<v1::Door, Error> {
 /// [`Error::Settings`] when the key can't be read.
 pub fn binding(door: &v1::Door, key_pem: &str) -> Result<String, Error> {
     let hash = Sha256::digest(grant::bound_to(&door.cluster_id, &public_key(key_pem)?));
-    Ok(hash.iter().map(|byte| format!("{byte:02x}")).collect())
+    Ok(hex::encode(hash))
 }
 
 fn public_key(key_pem: &str) -> Result<Vec<u8>, Error> {

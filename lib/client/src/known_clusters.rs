@@ -39,7 +39,7 @@ impl Known {
     /// The file that the settings name, if any.
     pub(crate) fn of(settings: &Settings) -> Option<Self> {
         let digest = Sha256::digest(&settings.ca_pem);
-        let authority = digest.iter().take(16).map(|byte| format!("{byte:02x}")).collect();
+        let authority = hex::encode(&digest[..16]);
         let mut endpoints: Vec<String> =
             settings.endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect();
         endpoints.sort_unstable();

@@ -2,7 +2,7 @@
 
 /// A fresh request id: 128 random bits in hexadecimal.
 pub fn request_id() -> String {
-    crate::random::<16>().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(crate::random::<16>())
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub struct Support {
 pub fn probe(sandbox: &protocol::Sandbox) -> io::Result<Support> {
     Sandbox::build(sandbox, Tenant::Task, None)?.reap();
     Ok(Support {
-        landlock: landlock::version().is_some(),
+        landlock: landlock::is_usable(),
         cgroups: Hierarchy::find().map(|hierarchy| hierarchy.version()),
         firewall: Sandboxes::default().firewall(sandbox).map(drop),
     })

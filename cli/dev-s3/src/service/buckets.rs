@@ -123,7 +123,7 @@ fn token_after(last: &Entry) -> String {
         Entry::Object { .. } => 'k',
         Entry::Prefix(_) => 'p',
     };
-    format!("{kind}{}", digest::hex(last.text().as_bytes()))
+    format!("{kind}{}", hex::encode(last.text().as_bytes()))
 }
 
 fn resume(query: &mut Query, token: &str) -> S3Result<()> {

@@ -117,7 +117,7 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
 /// Proposes the use of a token. The token is checked first, so that guesses add no entries to the log.
 fn use_token(context: &mut Context, asker: &Asker, secret_hash: Bytes, key_hash: &Bytes) -> Result<(), Refusal> {
     let owner = format!("{TOKEN}{}", token_id(&secret_hash));
-    let id = key_hash.iter().map(|byte| format!("{byte:02x}")).collect();
+    let id = hex::encode(key_hash);
     let payload_hash = secret_hash.clone();
     let request = Some(Request { owner, id, payload_hash, from: asker.caller.address.clone() });
     let command = Command::UseToken(UseToken { request, secret_hash });

@@ -3,6 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bytes::Bytes;
+use rand_xoshiro::{
+    SplitMix64,
+    rand_core::{Rng, SeedableRng},
+};
 use replication::{Crash, Input, JoinState, Outputs, PeerMessage, Proposal, Unchanged};
 
 use crate::member::{Member, Plant, State};
@@ -17,14 +21,11 @@ pub const FORMER_VALUES: u64 = 1 << 32;
 const APPEND_RESPONSE: u32 = 4;
 
 /// SplitMix64.
-pub struct Dice(u64);
+pub struct Dice(SplitMix64);
 
 impl Dice {
     fn next(&mut self) -> u64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let z = (self.0 ^ (self.0 >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        let z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^ (z >> 31)
+        self.0.next_u64()
     }
 
     fn below(&mut self, bound: u64) -> u64 {
@@ -86,7 +87,7 @@ pub struct World {
 impl World {
     pub fn new(seed: u64, plant: Plant) -> World {
         let mut world = World {
-            dice: Dice(seed),
+            dice: Dice(SplitMix64::seed_from_u64(seed)),
             now: 0,
             plant,
             seed,

@@ -103,7 +103,7 @@ pub fn read(text: &str, state: &State) -> Option<C> {
             C::UseToken(UseToken { request: line.get("key").and(Some(of_key)), secret_hash })
         }
         "revoke-token" => {
-            let id = secret_hash[..6].iter().map(|byte| format!("{byte:02x}")).collect();
+            let id = hex::encode(&secret_hash[..6]);
             C::RevokeToken(RevokeToken { request, id })
         }
         verb => {

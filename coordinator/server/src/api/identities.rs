@@ -271,7 +271,7 @@ impl Identities {
 
 /// The hash that binds a proof to this grid and this key, so that the proof is useless elsewhere.
 fn binding(cluster_id: &str, public_key: &[u8]) -> String {
-    crate::hexadecimal(&Sha256::digest(grant::bound_to(cluster_id, public_key)))
+    hex::encode(Sha256::digest(grant::bound_to(cluster_id, public_key)))
 }
 
 fn address_of(extensions: &Extensions) -> String {

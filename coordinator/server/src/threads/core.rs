@@ -284,7 +284,7 @@ impl Thread {
             match mark {
                 None => self.statuses.push((wanted, answer)),
                 Some((digest_index, digest)) => {
-                    let digest = if digest_index == 0 { String::new() } else { crate::hexadecimal(&digest) };
+                    let digest = if digest_index == 0 { String::new() } else { hex::encode(digest) };
                     // The send below fails harmlessly if the requester has timed out.
                     let whole = core.newest_whole_digest();
                     let status = MemberStatus {
@@ -292,7 +292,7 @@ impl Thread {
                         digest_index,
                         digest,
                         state_digest_index: whole.map_or(0, |(index, _)| index),
-                        state_digest: whole.map(|(_, digest)| crate::hexadecimal(&digest)).unwrap_or_default(),
+                        state_digest: whole.map(|(_, digest)| hex::encode(digest)).unwrap_or_default(),
                         ..Default::default()
                     };
                     let _ = answer.send(status);

@@ -154,7 +154,7 @@ impl ForkServer {
     }
 
     fn folder(&self, state_dir: &Path) -> PathBuf {
-        state_dir.join(FOLDER).join(self.folder_id.iter().map(|byte| format!("{byte:02x}")).collect::<String>())
+        state_dir.join(FOLDER).join(hex::encode(&self.folder_id))
     }
 }
 

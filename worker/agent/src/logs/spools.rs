@@ -13,7 +13,6 @@ use bytes::Bytes;
 use log_format::times::{self, Mark};
 use proto::v1::{LogData, LogStream, ReadLog, WorkerMessage, worker_message};
 use tokio::{
-    runtime::Handle,
     sync::mpsc,
     time::{Instant, sleep},
 };

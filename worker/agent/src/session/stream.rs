@@ -5,7 +5,7 @@ use std::sync::Arc;
 use proto::v1::{
     WorkerMessage, coordinator_message::Message, worker_session_service_client::WorkerSessionServiceClient,
 };
-use tokio::{runtime::Handle, sync::mpsc, task::AbortHandle};
+use tokio::{sync::mpsc, task::AbortHandle};
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic_types::StatusExt;
 use worker_core::Input;

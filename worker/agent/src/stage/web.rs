@@ -64,7 +64,7 @@ impl Stage {
         let read = Arc::clone(&file);
         let found = tokio::task::spawn_blocking(move || digest(&read, ChecksumAlgorithm::Sha256)).await;
         let found = found.map_err(io::Error::other).and_then(|found| found).map_err(disk)?;
-        let found: String = found.iter().map(|byte| format!("{byte:02x}")).collect();
+        let found: String = hex::encode(found);
         if found != expected {
             return Err(StageFailure::permanent(
                 name,

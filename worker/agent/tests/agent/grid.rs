@@ -88,7 +88,7 @@ impl WorkerSessionService for Service {
             // A task's call is answered with the attempt in whose name it arrived.
             return Ok(Response::new(FetchBlobResponse { data: attempt.as_bytes().to_vec().into() }));
         }
-        let name = hex(&request.get_ref().hash);
+        let name = hex::encode(&request.get_ref().hash);
         match fs::read(self.blobs.join(name)) {
             Ok(data) => Ok(Response::new(FetchBlobResponse { data: data.into() })),
             Err(_) => Err(Status::not_found("no such blob")),
@@ -433,10 +433,6 @@ pub fn await_true(mut condition: impl FnMut() -> bool) {
 
 pub fn read(path: &Path) -> String {
     fs::read_to_string(path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
-}
-
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 struct Pki {

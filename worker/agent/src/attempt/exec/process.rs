@@ -66,7 +66,7 @@ impl Process {
         let order =
             Exec { key: Some(key.into()), argv: start.command, terminal: start.terminal.map(window), term: start.term };
         let ExecProcess { control, stdin, stdout, stderr } =
-            tokio::task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
+            task::spawn_blocking(move || ExecProcess::start(&state_dir, &order)).await??;
         Ok(Self {
             control: register(control)?,
             stdout: register(stdout)?,

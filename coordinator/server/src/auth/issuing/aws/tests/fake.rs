@@ -15,7 +15,7 @@ use hyper_util::rt::TokioIo;
 use sha2::{Digest, Sha256};
 use tokio::net::TcpListener;
 
-use crate::hexadecimal as hex;
+use hex::encode as hex;
 
 /// The region of the fake STS.
 pub const REGION: &str = "eu-central-1";
