@@ -69,7 +69,7 @@ from ._views import (
     Worker,
 )
 
-__version__ = "0.1.0"
+__version__ = "0.2.0"
 
 __all__ = [
     "AlreadyExists",
