@@ -2,7 +2,7 @@
 //! (docs.aws.amazon.com/AWSEC2/latest/APIReference).
 //!
 //! The calls are written by hand since AWS's own client for all of EC2 takes longer to compile than the rest of
-//! Millgrid (`docs/decisions/2026-12-22-machines-of-ec2.md`).
+//! Millgrid (`docs/design/aws.md`).
 
 mod answers;
 

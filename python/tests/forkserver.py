@@ -1,4 +1,4 @@
-"""The keeper's side of a fork server, see `docs/fork-servers.md`: calls without a grid."""
+"""The keeper's side of a fork server, see `docs/design/fork-servers.md`: calls without a grid."""
 
 from __future__ import annotations
 

@@ -39,7 +39,7 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
 }
 
 fn task(spec: &JobSpec, index: u64, row: &Value) -> FirstTask {
-    // Values follow the worker's rules (`worker/agent/src/launch.rs`).
+    // Values follow the worker's rules (`worker/agent/src/attempt/launch.rs`).
     let value = |name: &str| match name {
         "index" => index.to_string(),
         "attempt" => "1".to_owned(),

@@ -23,7 +23,7 @@ pub use views::{GroupTerms, MachineView, PoolTerms};
 const IDLE_MS: u64 = 300_000;
 /// The automatic idle time of the last machine, which costs about as much as starting it again.
 const AUTO_IDLE_MS: u64 = 60_000;
-/// Work that may be queued for each machine when nothing is said: 8 minutes (`docs/decisions/2026-12-25-waits-against-cost.md`).
+/// Work that may be queued for each machine when nothing is said: 8 minutes (`docs/design/autoscaling.md`).
 const BACKLOG_MS: u64 = 480_000;
 /// The default boot time of a machine: a minute.
 const BOOT_MS: u64 = 60_000;

@@ -1,5 +1,5 @@
 //! First tries of requests to S3, signed and sent without the SDK's pipeline, which costs more processor time than moving a
-//! small object does (`docs/decisions/2026-12-25-staging-at-full-speed.md`).
+//! small object does (`docs/design/staging.md`).
 //!
 //! *Invariant*: only a success is returned. After anything else the caller repeats the request through the SDK, so retries and
 //! the meaning of errors stay the SDK's.

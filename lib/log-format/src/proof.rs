@@ -2,7 +2,7 @@
 //!
 //! Each stream is cut into chunks of [`CHUNK`] bytes, and each chunk has its BLAKE3. The end of the task carries one
 //! short hash of all of these, the [`proof`]; the hashes of the chunks lie on S3 beside the log. So a part of a long
-//! log can be checked without the rest. `docs/decisions/2026-12-17-stored-logs-are-checked.md` says why, and why twelve
+//! log can be checked without the rest. `docs/design/staging.md` says why, and why twelve
 //! bytes are enough.
 
 use proto::v1::AttemptKey;

@@ -1,7 +1,7 @@
 """A client talks to coordinators of one cluster alone: that of the first that answered, or the one it remembers.
 
 A coordinator that lost its disk and was made a grid of its own would otherwise get every third job. The file in which
-clusters are remembered from one process to the next is the command line's, too (`lib/client/src/known.rs`).
+clusters are remembered from one process to the next is the command line's, too (`lib/client/src/known_clusters.rs`).
 """
 
 from __future__ import annotations

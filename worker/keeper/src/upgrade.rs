@@ -1,7 +1,7 @@
 //! An upgrade in place: the keeper executes another program, and so stays the parent of its tasks.
 //!
 //! The keeper writes its state to a memory file (`proto/handover.proto`), leaving the listed descriptors open. Saving changes
-//! nothing, so after a failed `execve` the keeper goes on as it was. See `docs/decisions/2026-12-25-upgrade-in-place.md`.
+//! nothing, so after a failed `execve` the keeper goes on as it was. See `docs/design/task-supervision.md`.
 
 #![allow(unsafe_code)]
 

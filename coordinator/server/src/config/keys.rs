@@ -1,7 +1,7 @@
 //! The keys of a coordinator's configuration.
 //!
 //! A new key is a field here, and a field of [`super::Config`] and a line in [`super::check`]. The tests of this
-//! crate write its row in `docs/grid.md` with `UPDATE_GOLDEN=1`.
+//! crate write its row in `docs/reference/configuration.md` with `UPDATE_GOLDEN=1`.
 
 mod sources;
 

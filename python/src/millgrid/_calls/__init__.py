@@ -1,4 +1,4 @@
 """Calls of functions: how they travel, where they run, and how their results come back.
 
-See `docs/decisions/2026-11-30-calls-of-functions.md`.
+See `docs/design/python-calls.md`.
 """

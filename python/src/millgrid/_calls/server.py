@@ -1,6 +1,6 @@
 """A fork server: an interpreter that has everything loaded, and makes the processes of tasks.
 
-`docs/fork-servers.md` says what it and the worker tell each other. This is the last part of the program that tasks run
+`docs/design/fork-servers.md` says what it and the worker tell each other. This is the last part of the program that tasks run
 (see `runner.py`). Without it everything works, only slower: a worker whose fork server ends starts an interpreter for
 each task. `returning.py` and `traces.py` serve it alone.
 """

@@ -15,7 +15,7 @@ use serde::{
 use super::log::LogFormat;
 
 /// All keys, as they are written. Each is a flag, a variable and a key of the file; its comment is its help and its row
-/// in `docs/grid.md`, which the tests write with `UPDATE_GOLDEN=1`.
+/// in `docs/reference/configuration.md`, which the tests write with `UPDATE_GOLDEN=1`.
 #[derive(Debug, Default, clap::Args, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Keys {

@@ -1,4 +1,4 @@
-"""A minimal fork server (`docs/fork-servers.md`). Its tasks run the arguments; a task that it hasn't made does nothing."""
+"""A minimal fork server (`docs/design/fork-servers.md`). Its tasks run the arguments; a task that it hasn't made does nothing."""
 
 import ctypes
 import os
