@@ -201,6 +201,8 @@ pub struct Exit {
     pub detail: String,
     /// Bytes of output that could not be stored. Any loss fails the attempt, whatever its exit code.
     pub lost_bytes: u64,
+    /// Bytes that the process has read from its standard input; `None` if it takes no input, or if the count is unknown.
+    pub input_read: Option<u64>,
     /// Length of the process's standard output.
     pub stdout_bytes: u64,
     /// Length of the process's standard error.

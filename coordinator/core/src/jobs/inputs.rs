@@ -201,7 +201,8 @@ impl Inputs {
         let (offset, data, end, attempt) = (writer.offset, writer.data.clone(), writer.end, wanted.attempt);
         self.wanted.remove(&job);
         let behind = offset + data.len() as u64;
-        context.send_worker(worker, Message::Input(InputData { attempt: Some(attempt), offset, data, end }));
+        let piece = InputData { attempt: Some(attempt), offset, data, end, wait_until_read: false };
+        context.send_worker(worker, Message::Input(piece));
         self.answer(context, call, behind, false);
     }
 

@@ -105,7 +105,7 @@ async fn a_piece_of_input_that_was_handed_over_is_not_asked_for_again() {
     assert_eq!(session.wanted().await, 0);
     // The input is more than a pipe holds, so that the keeper answers when the task reads.
     let data = vec![b'x'; 200_000].into();
-    session.send(Down::Input(InputData { attempt: Some(key(1, 0)), offset: 0, data, end: false }));
+    session.send(Down::Input(InputData { attempt: Some(key(1, 0)), offset: 0, data, ..InputData::default() }));
     session.log(key(1, 0), LogStream::Stdout, 0, false).await;
     drop(session);
     let (mut session, _) = grid.connection().await;

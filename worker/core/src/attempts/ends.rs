@@ -251,6 +251,7 @@ fn ended(exit: Exit, kill: Option<Cause>) -> Ended {
         manifest: None,
         answer: exit.answer,
         log_proof: exit.log_proof,
+        input_read: exit.input_read,
     }
 }
 
