@@ -1,0 +1,128 @@
+# The manual. `cargo xtask docs` builds it; xtask/docs/requirements.txt pins the tools.
+site_name: Millgrid
+site_description: A batch-job scheduler for EC2
+site_dir: target/site
+strict: true
+
+theme:
+  name: material
+  font: false
+  palette:
+    - media: "(prefers-color-scheme: light)"
+      scheme: default
+    - media: "(prefers-color-scheme: dark)"
+      scheme: slate
+  features:
+    - content.code.copy
+    - navigation.footer
+    - navigation.tabs
+    - search.highlight
+
+extra_css:
+  - style.css
+
+plugins:
+  - meta
+  - search
+
+markdown_extensions:
+  - tables
+  - toc:
+      permalink: true
+      toc_depth: 3
+  - pymdownx.highlight
+  - pymdownx.superfences:
+      custom_fences:
+        - name: mermaid
+          class: mermaid
+          format: !!python/name:pymdownx.superfences.fence_code_format
+
+# A strict build fails on any of these.
+validation:
+  omitted_files: warn
+  absolute_links: warn
+  unrecognized_links: warn
+  anchors: warn
+
+nav:
+  - Start:
+      - index.md
+      - quickstart.md
+      - concepts.md
+      - guarantees.md
+      - benchmarks.md
+  - Guide:
+      - guide/submitting.md
+      - guide/arrays.md
+      - guide/job-files.md
+      - guide/dependencies.md
+      - guide/retries.md
+      - guide/code.md
+      - guide/data.md
+      - guide/checkpoints.md
+      - guide/images.md
+      - guide/secrets.md
+      - guide/reuse.md
+      - guide/monitoring.md
+      - guide/debugging.md
+      - guide/command-line.md
+  - Python:
+      - python/jobs.md
+      - python/functions.md
+      - python/environments.md
+      - python/data.md
+      - python/flows.md
+      - python/testing.md
+      - python/integrations.md
+      - python/api.md
+  - Migrate:
+      - migrate/slurm.md
+      - migrate/aws-batch.md
+      - migrate/nomad.md
+      - migrate/hyperqueue.md
+  - Deploy:
+      - deploy/aws.md
+      - deploy/ec2-machines.md
+      - deploy/self-managed.md
+      - deploy/authentication.md
+      - deploy/authorization.md
+      - deploy/sandbox.md
+  - Operate:
+      - operate/queues.md
+      - operate/autoscaling.md
+      - operate/monitoring.md
+      - operate/events.md
+      - operate/history.md
+      - operate/coordinators.md
+      - operate/upgrades.md
+      - operate/backup.md
+      - operate/certificates.md
+      - operate/troubleshooting.md
+  - Reference:
+      - reference/cli.md
+      - reference/exit-codes.md
+      - reference/states.md
+      - reference/task-environment.md
+      - reference/job-file.md
+      - reference/configuration.md
+      - reference/metrics.md
+      - reference/limits.md
+      - reference/grpc.md
+      - reference/glossary.md
+  - Design:
+      - design/replication.md
+      - design/recovery.md
+      - design/scheduling.md
+      - design/overload.md
+      - design/sessions.md
+      - design/task-supervision.md
+      - design/isolation.md
+      - design/fork-servers.md
+      - design/staging.md
+      - design/history.md
+      - design/autoscaling.md
+      - design/aws.md
+      - design/identity.md
+      - design/python-calls.md
+      - design/testing.md
+      - design/builds.md
