@@ -35,6 +35,14 @@ def test_importing_it_starts_no_thread_and_needs_no_s3() -> None:
     assert ended.stdout.split() == ["1", "False", "False"]
 
 
+def test_code_inside_tasks_needs_neither_blake3_nor_cryptography() -> None:
+    code = (
+        "import sys; sys.modules['blake3'] = sys.modules['cryptography'] = None\n"
+        "from millgrid._certificate import Certificate; assert Certificate(b'', b'', b'').window is None\n"
+    )
+    subprocess.run([sys.executable, "-c", code], timeout=60, check=True)
+
+
 def test_without_boto3_large_things_say_what_is_missing() -> None:
     code = (
         "import sys; sys.modules['boto3'] = None\n"

@@ -11,7 +11,6 @@ import numpy
 import pytest
 
 import millgrid
-from millgrid import _blake3
 from calls import double, large
 from millgrid._calls import payload
 from millgrid._calls.shared import Shared
@@ -74,20 +73,6 @@ def test_a_long_list_of_outputs_is_checked(client: millgrid.DevClient) -> None:
         manifest.write_bytes(manifest.read_bytes().replace(b"many/7", b"many/8"))
     with pytest.raises(millgrid.StorageError, match="not what the task wrote"):
         job.outputs()
-
-
-def test_blake3_is_that_of_the_paper() -> None:
-    # From the test vectors of github.com/BLAKE3-team/BLAKE3: bytes counted modulo 251.
-    for length, expected in (
-        (0, "af1349b9f5f9a1a6a0404dea36dcc949"),
-        (1024, "42214739f095a406f3fc83deb889744a"),
-        (5121, "628bd2cb2004694adaab7bbd778a25df"),
-        (102400, "bc3e3d41a1146b069abffad3c0d44860"),
-        (200001, "8b682398b82e2a7b7b7a5a8a037303f1"),
-    ):
-        data = bytes(at % 251 for at in range(length))
-        assert _blake3._digest(data).hex().startswith(expected)
-
 
 
 def test_an_array_that_calls_share_is_read_once_for_each_and_sent_once_a_day(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -2,18 +2,20 @@
 
 from __future__ import annotations
 
-import base64
 import datetime
 import os
-import re
 import tempfile
 import time
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from pathlib import Path
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from cryptography import x509
 
 #: The marker of a certificate that a coordinator issued, and that is renewed by presenting it.
-_ISSUED = b"urn:millgrid:grant:"
+_ISSUED = "urn:millgrid:grant:"
 #: After a renewal that failed, the next try is made so many seconds later at most.
 _AGAIN = 30.0
 #: The files are read at most once in so many seconds.
@@ -22,23 +24,33 @@ _LOOK = 0.25
 
 def validity(pem: bytes) -> tuple[datetime.datetime, datetime.datetime] | None:
     """The validity period of the first certificate in a PEM text; none if that can't be read."""
-    times = re.search(rb"(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z(?:\x17\x0d(\d{12})|\x18\x0f(\d{14}))Z", _der(pem))
-    if not times:
+    certificate = _parse(pem)
+    return None if certificate is None else (certificate.not_valid_before_utc, certificate.not_valid_after_utc)
+
+
+def _parse(pem: bytes) -> x509.Certificate | None:
+    # A client inside a task has no certificate, and its worker may lack `cryptography`.
+    if not pem:
         return None
-    # Two digits for the year until 2049, and four from then on.
-    begin, end = (
-        datetime.datetime.strptime((long or b"20" + short).decode(), "%Y%m%d%H%M%S").replace(tzinfo=datetime.timezone.utc)
-        for short, long in ((times[1], times[2]), (times[3], times[4]))
-    )
-    return begin, end
+    from cryptography import x509
 
-
-def _der(pem: bytes) -> bytes:
-    found = re.search(rb"-----BEGIN CERTIFICATE-----([^-]+)-----END", pem)
     try:
-        return base64.b64decode(found[1]) if found else b""
-    except ValueError:
-        return b""
+        return x509.load_pem_x509_certificate(pem)
+    except (ValueError, x509.InvalidVersion):
+        return None
+
+
+def _is_issued(pem: bytes) -> bool:
+    from cryptography import x509
+
+    certificate = _parse(pem)
+    if certificate is None:
+        return False
+    try:
+        names = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
+    except (ValueError, x509.ExtensionNotFound, x509.DuplicateExtension, x509.UnsupportedGeneralNameType):
+        return False
+    return any(uri.startswith(_ISSUED) for uri in names.get_values_for_type(x509.UniformResourceIdentifier))
 
 
 @dataclass(frozen=True)
@@ -53,7 +65,7 @@ class Certificate:
     def window(self) -> tuple[float, float] | None:
         """The last third of the certificate's life, in seconds since the Unix epoch; none for one made by hand."""
         times = validity(self.cert)
-        if times is None or _ISSUED not in _der(self.cert):
+        if times is None or not _is_issued(self.cert):
             return None
         begin, end = (time.timestamp() for time in times)
         return end - (end - begin) / 3, end

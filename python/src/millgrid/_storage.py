@@ -8,7 +8,6 @@ import os
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from . import _blake3
 from ._config import Settings
 from ._errors import NotFound, StorageError
 from ._views import OutputObject
@@ -50,7 +49,7 @@ class Storage:
         """
         if not self._store.startswith("s3://"):
             hint = "give `Client(store='s3://bucket/prefix/')`, or set MILLGRID_STORE"
-            raise StorageError("no place on S3 is configured for what is larger than 64 KiB", hint=hint, field="store")
+            raise StorageError("no S3 location is configured for data larger than 64 KiB", hint=hint, field="store")
         return self._store.rstrip("/") + "/"
 
     def client(self) -> Any:
@@ -125,8 +124,10 @@ class Storage:
         return data
 
     def _proven(self, url: str, digest: bytes) -> bytes:
+        from blake3 import blake3  # `import millgrid` must work on a worker that lacks it.
+
         data = self.read(url)
-        if _blake3.digest(data) != digest:
+        if blake3(data).digest() != digest:
             raise _altered(url)
         return data
 
@@ -190,7 +191,7 @@ def _split(url: str) -> tuple[str, str]:
 
 
 def _altered(url: str) -> StorageError:
-    hint = "somebody wrote there; `millgrid retry` makes the task write it anew"
+    hint = "the object was overwritten; `millgrid retry` makes the task write it again"
     return StorageError(f"{url} is not what the task wrote", hint=hint, reason="ALTERED")
 
 
