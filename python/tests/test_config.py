@@ -101,7 +101,7 @@ def test_a_stopped_dev_grid_is_said_at_once(tmp_path: Path, monkeypatch: pytest.
     assert load(environ={"HOME": str(tmp_path / "home")}).dev
 
 
-@pytest.mark.parametrize(("days", "said"), [(-1, "ended on"), (3, "ends on"), (40, None)])
+@pytest.mark.parametrize(("days", "said"), [(-1, "expired on"), (3, "expires on"), (40, None)])
 def test_the_end_of_a_certificate_is_told(days: int, said: str | None) -> None:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization

@@ -124,7 +124,7 @@ def test_what_can_not_be_had_is_named(client: millgrid.Client, tmp_path: Path) -
         errors = [future.exception(90) for future in futures]
     for error in errors:
         assert isinstance(error, millgrid.EnvMismatch) and error.reason == "ENV_NOT_MADE"
-        assert "`tblib==0.0.77` can't be had" in str(error) and "exclude=" in str(error)
+        assert "`tblib==0.0.77` is not available" in str(error) and "exclude=" in str(error)
     numbers = {future.job_id for future in futures}
     said = [line for n in numbers for line in client.job(n or 0).logs() if "making the Python environment" in line]
     assert len(said) == 1, "what failed a moment ago is not tried again for each task"

@@ -188,5 +188,5 @@ def test_a_client_that_died_is_followed_by_another(client: millgrid.DevClient) -
 
 
 def test_a_job_of_programs_has_no_results(client: millgrid.Client) -> None:
-    with pytest.raises(millgrid.InvalidArgument, match="not one of functions"):
+    with pytest.raises(millgrid.InvalidArgument, match="not a job of function calls"):
         client.submit("true").results()

@@ -129,7 +129,7 @@ def test_in_a_flow_what_needs_a_failed_call_is_skipped(client: millgrid.Client) 
     with client.flow("broken") as flow:
         bad = flow.submit(picky, 2)
         after = flow.submit(str, bad)
-        with pytest.raises(millgrid.InvalidArgument, match="stands for no result"):
+        with pytest.raises(millgrid.InvalidArgument, match="is not a result of this flow"):
             flow.submit(str, flow.submit(["true"]))
     with pytest.raises(ValueError, match="not two"):
         bad.result(60)
@@ -192,7 +192,7 @@ def test_a_call_that_raises_is_told_where_it_stands(client: millgrid.Client) -> 
     found = dict(calls.as_completed(return_exceptions=True))
     error: object = found.pop(2)
     assert found == {0: 0, 1: 1, 3: 3} and isinstance(error, ValueError)
-    with pytest.raises(millgrid.InvalidArgument, match="not one of functions"):
+    with pytest.raises(millgrid.InvalidArgument, match="not a job of function calls"):
         list(millgrid.Calls[int](client, client.submit("true").id))
 
 

@@ -100,7 +100,7 @@ class AsyncJob:
         try:
             await asyncio.wait_for(ended, timeout)
         except asyncio.TimeoutError:
-            hint = "it goes on; wait again, or cancel it"
+            hint = "the job is still running; wait again, or cancel it"
             message = f"job {self.id} has not ended within {timeout:g} s"
             raise WaitTimeout(message, hint=hint, reason="TIMEOUT") from None
         finally:

@@ -32,7 +32,7 @@ class Blobs:
             return name
         name = self._grid.call(UPLOAD_BLOB, jobs.UploadBlobRequest(data=data)).hash
         if len(name) != 32:
-            raise MillgridError("the grid stored a piece of data under no hash")
+            raise MillgridError("the grid returned no hash for the uploaded data")
         with self._lock:
             if len(self._known) > 10_000:
                 self._known = {key: value for key, value in self._known.items() if value[0] > now}

@@ -47,8 +47,8 @@ def resumed(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
         if not ended:
             sys.stderr.write(f"millgrid: attempt {attempt} is told to end, and asks for a checkpoint\n")
             left = _asked(checkpoint, args, kwargs)
-            then = "the next attempt goes on from the checkpoint" if isinstance(left, bytes) else left
-            error = TimeoutError(f"the time was over; {then}")
+            then = "the next attempt resumes from the checkpoint" if isinstance(left, bytes) else left
+            error = TimeoutError(f"the time limit was reached; {then}")
             setattr(error, CHECKPOINT, left)
             ended.append(error)
             # The exception is raised inside the function, which may have something to close.
@@ -99,6 +99,6 @@ def _asked(checkpoint: Callable[..., Any], args: tuple[Any, ...], kwargs: dict[s
     except Exception as error:
         return f"there is no checkpoint: {type(error).__name__}: {error}"
     if len(data) > MAX_BYTES:
-        hint = "keep what is large in a file on S3 or a shared file system"
+        hint = "keep large data in a file on S3 or a shared file system"
         return f"the checkpoint has {len(data) / (1 << 20):.1f} MiB, {MAX_BYTES >> 20} at most; {hint}"
     return data

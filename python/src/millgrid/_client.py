@@ -138,7 +138,7 @@ class Client:
         rest: Options = {**options}
         given = rest.pop("request_id", None)
         if given == "":
-            raise refuse("request_id", "it is empty", "leave it out, and one is drawn")
+            raise refuse("request_id", "it is empty", "leave it out to get a random one")
         spec = build(command, rest, self.settings.queue, self._blobs.store)
         return self._submit(spec, given)
 
@@ -194,7 +194,7 @@ class Client:
             try:
                 request.states.append(jobs.JobState.Value(f"JOB_STATE_{state.upper()}"))  # type: ignore[arg-type]
             except ValueError:
-                raise refuse("states", f"`{state}` is no state of a job") from None
+                raise refuse("states", f"`{state}` is not a job state") from None
         if since is not None:
             stamp = Timestamp()
             stamp.FromDatetime(since)

@@ -54,8 +54,8 @@ class Belonging:
             if self._id not in ("", found):
                 message = f"{endpoint} belongs to another grid: to cluster {found}, and it was cluster {self._id} before"
                 hint = (
-                    "ask its operator: this coordinator may have lost its disk. If the whole grid was made anew on "
-                    "purpose, say so with `millgrid cluster accept`"
+                    "ask its operator: this coordinator may have lost its disk. If the whole grid was recreated on "
+                    "purpose, run `millgrid cluster accept`"
                 )
                 raise errors.IdentityError(message, hint=hint, reason="OTHER_CLUSTER")
             self._id = found

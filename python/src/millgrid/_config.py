@@ -197,9 +197,9 @@ def _look_at_certificate(pem: bytes) -> None:
         return
     begin, end = times
     now = datetime.datetime.now(datetime.timezone.utc)
-    hint = "come in again with `millgrid login`, or have one made by `millgrid cluster issue-cert`"
+    hint = "log in again with `millgrid login`, or issue a new one with `millgrid cluster issue-cert`"
     if end <= now:
-        raise ConfigurationError(f"your certificate ended on {end:%Y-%m-%d}", hint=hint, field="cert")
+        raise ConfigurationError(f"your certificate expired on {end:%Y-%m-%d}", hint=hint, field="cert")
     # A certificate that was made for a few days is renewed all the time: nobody needs to be told.
     if end - now < _SOON and end - begin > 2 * _SOON:
-        warnings.warn(f"your certificate ends on {end:%Y-%m-%d}; {hint}", stacklevel=4)
+        warnings.warn(f"your certificate expires on {end:%Y-%m-%d}; {hint}", stacklevel=4)

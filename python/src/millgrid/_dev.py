@@ -33,7 +33,7 @@ def find_program() -> str:
     found = named or shutil.which("millgrid", path=os.pathsep.join(_scripts())) or shutil.which("millgrid")
     if not found or not os.access(found, os.X_OK):
         hint = "install the wheel `millgrid-bin`, or build with `cargo xtask install`, or name it with MILLGRID_PROGRAM"
-        raise ConfigurationError(f"the command `{named or 'millgrid'}` is not there", hint=hint)
+        raise ConfigurationError(f"the command `{named or 'millgrid'}` was not found", hint=hint)
     return found
 
 

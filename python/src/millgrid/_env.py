@@ -85,7 +85,7 @@ class Env:
             InvalidArgument: The path isn't absolute.
         """
         if not os.path.isabs(path):
-            raise refuse("env", f"`{os.fspath(path)}` is not absolute", "give the whole path that it has on the workers")
+            raise refuse("env", f"`{os.fspath(path)}` is not absolute", "give its absolute path on the workers")
         return cls(python=os.path.join(path, "bin", "python"))
 
     def with_variables(self, variables: Mapping[str, str]) -> Env:

@@ -119,7 +119,7 @@ def array(field: str, value: str | int | range) -> tuple[list[jobs.IndexRange], 
         return _checked(field, [_range(field, value[0], value[-1], value.step)]), 0
     text, _, limit = value.partition("%")
     if "%" in value and not (re.fullmatch(r"\d+", limit) and int(limit) > 0):
-        raise refuse(field, "after `%` stands how many tasks may run at once", "e.g. `0-999%50`")
+        raise refuse(field, "the number after `%` is how many tasks may run at once", "e.g. `0-999%50`")
     ranges = []
     for part in text.split(","):
         found = re.fullmatch(r"(\d+)(?:-(\d+)(?::(\d+))?)?", part)
@@ -176,7 +176,7 @@ def resources(field: str, asked: Mapping[str, object]) -> jobs.Resources:
         elif name == "gpus" and isinstance(value, int) and value >= 0:
             found.gpus = value
         else:
-            raise refuse(field, f"`{name}={value}` is none of cpus, mem, gpus, scratch", "e.g. {'cpus': 8, 'mem': '4G'}")
+            raise refuse(field, f"`{name}={value}` is not one of cpus, mem, gpus, scratch", "e.g. {'cpus': 8, 'mem': '4G'}")
     return found
 
 
@@ -190,11 +190,11 @@ def retry_rules(field: str, asked: Iterable[str | int]) -> list[jobs.RetryRule]:
             name, code = "exit_code", name
         if name not in _CAUSES or (code and name != "exit_code"):
             known = "exit_code, exit_code=75, signal, out_of_memory, time_limit"
-            raise refuse(field, f"`{one}` can't be retried by a rule", f"there are {known}; what the grid itself lost "
-                         "is tried again anyway")
+            raise refuse(field, f"`{one}` can't be retried by a rule", f"expected one of {known}; attempts that the "
+                         "grid loses are always retried")
         if code:
             if not (code.isdigit() and 1 <= int(code) <= 255):
-                raise refuse(field, f"{code} is no exit code of a failure", "they are 1 to 255")
+                raise refuse(field, f"{code} is not the exit code of a failure", "use an exit code from 1 to 255")
             codes.append(int(code))
         else:
             rules.append(jobs.RetryRule(cause=_CAUSES[name]))
@@ -215,7 +215,7 @@ def growth(field: str, text: str | float) -> tuple[int, int]:
     factor, dots, most = str(text).partition("..")
     number = _decimal(factor)
     if number is None or not Fraction(1001, 1000) <= number <= 100 or (dots and not most):
-        raise refuse(field, f"`{text}` has no factor above 1, 100 at most", "write e.g. `1.5` or `1.5..32G`")
+        raise refuse(field, f"`{text}` needs a factor above 1 and up to 100", "write e.g. `1.5` or `1.5..32G`")
     return math.ceil(number * 1000), mib(field, most) if dots else 0
 
 
@@ -235,5 +235,5 @@ def script(text: str | bytes) -> bytes:
     body = (text.encode() if isinstance(text, str) else text).removeprefix(b"\xef\xbb\xbf")
     if not body.partition(b"\n")[0].endswith(b"\r"):
         return body
-    warnings.warn("the script has the line ends of DOS; the job has it with those of Unix, to run at all", stacklevel=5)
+    warnings.warn("the script has DOS line endings; they were converted to Unix line endings so that it can run", stacklevel=5)
     return b"\n".join(line.removesuffix(b"\r") for line in body.split(b"\n"))

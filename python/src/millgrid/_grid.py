@@ -462,7 +462,7 @@ def sort(error: grpc.RpcError, endpoint: str, request_id: str = "") -> Trouble:
         upper = text.upper()
         for word, problem in _IDENTITY_PROBLEMS:
             if word in upper:
-                hint = "use a certificate of this grid's own authority that has not expired"
+                hint = "use a certificate from this grid's CA that has not expired"
                 return Trouble(1, errors.IdentityError(f"{endpoint}: {problem}", hint=hint), broken=True)
         if code == grpc.StatusCode.DEADLINE_EXCEEDED:
             hint = "raise the timeout; a write may be repeated safely under the same request id"

@@ -30,7 +30,7 @@ def progress(done: int, total: int, message: str = "") -> None:
     except (TypeError, ValueError):
         request = None
     if request is None or not request.total or request.done > request.total:
-        raise refuse("done", f"{done!r} of {total!r} is no progress", "give whole numbers, e.g. `progress(40, 100)`")
+        raise refuse("done", f"{done!r} of {total!r} is not valid progress", "give whole numbers, e.g. `progress(40, 100)`")
     request.message = message
     _report(request)
 

@@ -59,7 +59,7 @@ def files(environ: Mapping[str, str], chosen: bool) -> list[dict[str, Any]]:
     why = "it names a grid that you have not agreed to" if own else "it belongs to another user"
     remark = f"`{_FILE}` is not followed: {why}"
     if not chosen and (claims["current"] is not None or claims["grids"]):
-        hint = "look at it, and say `millgrid context trust` if it may; or choose a grid with `context=` or `endpoint=`"
+        hint = "review the file, and run `millgrid context trust` to allow it; or choose a grid with `context=` or `endpoint=`"
         raise ConfigurationError(remark, hint=hint, field="context")
     warnings.warn(remark, stacklevel=4)
     return []
@@ -76,7 +76,7 @@ def _read() -> str | None:
         raise ConfigurationError(f"can't read `{_FILE}`: {error.strerror}") from error
     with open(descriptor, "rb") as file:
         if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-            raise ConfigurationError(f"can't read `{_FILE}`: it is no regular file")
+            raise ConfigurationError(f"can't read `{_FILE}`: it is not a regular file")
         return file.read(_MAX_BYTES).decode("utf-8-sig", "replace")
 
 

@@ -285,7 +285,7 @@ class _Stream(Watch):
 
 
 def closed_error() -> Closed:
-    return Closed("the client was closed", hint="jobs go on; another client finds them by their numbers")
+    return Closed("the client was closed", hint="jobs keep running; another client can find them by their numbers")
 
 
 def ended_tasks(grid: Grid, job: jobs.Job) -> Iterator[jobs.Task]:

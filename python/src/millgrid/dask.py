@@ -179,7 +179,7 @@ class MillgridCluster(SpecCluster):
         self._grid_client = client or _default.client()
         self._variables = dict(env or {})
         if not isinstance(cores, int) or cores < 1:
-            raise refuse("cores", f"{cores!r} is not a whole number from 1 on")
+            raise refuse("cores", f"{cores!r} is not a positive whole number")
         memory_bytes = int(dask.utils.parse_bytes(memory)) if memory is not None else 0
         self._needs = cast(Needs, {"cpus": cores, "grace": GRACE, **options})
         if memory_bytes:
@@ -335,7 +335,7 @@ class MillgridCluster(SpecCluster):
             logger.error("%d workers ended before they reached the scheduler; no more are started until `scale` or "
                          "`adapt` is called", self._futile)  # fmt: skip
             if (adaptive := getattr(self, "_adaptive", None)) is not None:
-                adaptive.stop(reason="workers end at once")
+                adaptive.stop(reason="workers exit right after they start")
             return
         self.worker_spec.update(self.new_worker_spec())
         await self._correct_state()

@@ -230,7 +230,7 @@ class MillgridJob(core.Job[R]):
             else:
                 self._outcome = found[0]
         if self._outcome is None:
-            hint = "the call was made; only its result is gone"
+            hint = "the function ran; only its result was lost"
             self._outcome = Outcome(error=ResultLost(f"the result of `{name}` is lost", hint=hint))
         return self._outcome
 

@@ -89,7 +89,7 @@ class GridJobs:
                 asked = self._options(info.job, env)
                 asked["script"] = f"{SCRIPT}{command}\n"
                 for one in left:
-                    self._client.job(one.id).cancel(reason="another run of the workflow makes this anew")
+                    self._client.job(one.id).cancel(reason="another run of the workflow is rebuilding this output")
                 if left:
                     asked["after_any"] = [one.id for one in left]
                 job = self._client.submit([], **asked)

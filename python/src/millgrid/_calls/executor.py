@@ -196,7 +196,7 @@ class GridExecutor(Executor):
     def _wait(self) -> None:
         """Waits for the end of all calls and threads."""
         if getattr(_SETTLING, "executor", None) is self:
-            raise RuntimeError("shutdown(wait=True) in a callback would wait for itself; say wait=False")
+            raise RuntimeError("shutdown(wait=True) in a callback would wait for itself; pass wait=False")
         self._drain()
         if self._dispatcher is not None and self._dispatcher is not threading.current_thread():
             self._dispatcher.join()
@@ -448,7 +448,7 @@ class GridExecutor(Executor):
         if self._once() or task.calls[0].lost > results.LOST_RETRIES:
             name = task.job.line.name
             message = f"the result of `{name}` died with {news.worker} before it was stored"
-            error = ResultLost(message, reason="RESULT_LOST", hint="the call was made; only its result is gone")
+            error = ResultLost(message, reason="RESULT_LOST", hint="the function ran; only its result was lost")
             return self._finish(task, [(call, results.Outcome(error=error)) for call in task.calls], [])
         request = jobs.RetryJobRequest(request_id=request_id(), job_id=news.job_id)
         request.ranges.add(first=news.index, last=news.index, step=1)

@@ -57,7 +57,7 @@ def told(error: BaseException) -> str:
     try:
         text = "".join(traceback.format_exception(type(error), error, error.__traceback__))
     except BaseException as another:
-        text = "%s: it can't be told: %s\n" % (type(error).__name__, type(another).__name__)
+        text = "%s: can't report the error: %s\n" % (type(error).__name__, type(another).__name__)
     if len(text) > MAX_CHARACTERS:
         half = MAX_CHARACTERS // 2
         text = "%s\n... %d characters ...\n%s" % (text[:half], len(text) - 2 * half, text[-half:])

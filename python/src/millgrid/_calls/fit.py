@@ -35,8 +35,8 @@ def refuse_if_nowhere(client: Client, environment: Env) -> None:
     theirs = ", ".join(sorted(have, key=lambda version: [int(part) for part in version.split(".")])) or "none"
     asked = environment.python or f"Python {wanted}, which the client is"
     hint = (
-        "run the client with a version of theirs, let workers that have uv make one with "
-        "`env=millgrid.Env.current()`, or name an interpreter that they have by its path: `python='/path/of/python'`"
+        "run the client with a Python version that the workers have, let workers with uv install yours with "
+        "`env=millgrid.Env.current()`, or give the path of an interpreter on the workers: `python='/path/of/python'`"
     )
     raise EnvMismatch(f"no worker has {asked}; they have: {theirs}", hint=hint, reason="ENV_MISMATCH")
 

@@ -35,7 +35,7 @@ class _Pickler(cloudpickle.Pickler):  # type: ignore[misc]
             return None
         if not isinstance(one, FlowCall) or one._flow is not self._flow:
             hint = "pass what `Flow.submit` returned for a function of the same flow"
-            raise refuse("arguments", f"{one!r} stands for no result in this flow", hint)
+            raise refuse("arguments", f"{one!r} is not a result of this flow", hint)
         self.used[one._position] = one
         return str(one._position)
 

@@ -81,7 +81,7 @@ def held(directory: str, wait: bool) -> "Iterator[bool]":
             if not wait:
                 yield False
                 return
-            say("another task makes the Python environment; waiting for it ...")
+            say("another task is creating the Python environment; waiting for it ...")
             fcntl.flock(file, fcntl.LOCK_EX)
         yield True
 
@@ -158,7 +158,7 @@ def run(command: "List[str]", failed: str, wanted: "Optional[List[str]]" = None)
     if ended.returncode:
         said = ended.stdout.decode(errors="replace").strip()
         culprit = named(said, wanted or [])
-        what = "`%s` can't be had here" % culprit if culprit else failed
+        what = "`%s` is not available on this worker" % culprit if culprit else failed
         raise Failed("the Python environment can't be made: %s: %s" % (what, said[-TAIL:]))
 
 

@@ -47,7 +47,7 @@ _PROGRAM = "pickles.py", "failures.py", "runner.py", "traces.py", "returning.py"
 _LAUNCH = (
     'for p in "$@"; do case "$p" in /*) test -x "$p" || continue;; *) command -v "$p" >/dev/null 2>&1 || continue;; '
     'esac; exec "$p" -u "$MILLGRID_CALL_FILE"; done; '
-    'echo "* refused mismatch none of these interpreters is there: $*"; exit 127'
+    'echo "* refused mismatch none of these interpreters was found: $*"; exit 127'
 )
 _FILE = "millgrid_call.py"
 
@@ -167,7 +167,7 @@ def _environment(options: CallOptions) -> tuple[Env, Mapping[str, str]]:
     if not isinstance(asked, Env):
         return Env(python=python), asked
     if python:
-        raise refuse("python", "`env` says already what calls run in", "give one of the two")
+        raise refuse("python", "`env` already chooses the Python environment", "give one of the two")
     return asked, asked.variables
 
 

@@ -204,7 +204,7 @@ class RemoteFunction(Generic[P, T]):
             if size <= payload.ROW_BYTES and not any(one.buffers for one in arguments):
                 continue
             if chunksize > 1:
-                hint = "use a smaller `chunksize`; with 1, what is larger goes through S3"
+                hint = "use a smaller `chunksize`; with `chunksize=1`, larger arguments go through S3"
                 raise Unpicklable(f"arguments of `{name}` have {size} bytes, 92 KiB at most in one task", hint=hint)
             if not large:
                 # Without a store for large arguments, this raises before anything is sent.

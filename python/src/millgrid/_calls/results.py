@@ -164,7 +164,7 @@ def _stored(client: Client, task: jobs.Task, file: str) -> Any:
     path = f"values/{file}" if file == "value" else f"results/{file}"
     url, etag = versions[path]
     if not etag:
-        raise ResultLost(f"nobody knows which version of {url} is the result", reason="NO_VERSION")
+        raise ResultLost(f"can't tell which version of {url} holds the result", reason="NO_VERSION")
     _, body = client._storage.get(url, etag)
     return pickles.load(_Body(body))
 
@@ -211,24 +211,24 @@ def _last_of(text: str) -> str:
 def _refused(word: str, text: str, name: str, worker: str) -> CallFailed:
     if word == "mismatch":
         hint = (
-            "run the client with the workers' version, have yours made there with `env=millgrid.Env.current()`, or name "
-            "one of theirs: `python='/path/of/python'`"
+            "run the client with the workers' version, install yours there with `env=millgrid.Env.current()`, or name "
+            "an interpreter on the workers: `python='/path/of/python'`"
         )
         return EnvMismatch(f"{worker}: {text}", hint=hint, reason="ENV_MISMATCH")
     if word == "environment":
-        hint = "leave out what workers can't have with `Env.current(exclude=[...])`, or see that they can have it"
+        hint = "leave packages out with `Env.current(exclude=[...])`, or make them available to the workers"
         return EnvMismatch(f"{worker}: {text}", hint=hint, reason="ENV_NOT_MADE")
     if word == "module":
         hint = (
-            "have it installed on the workers with `env=millgrid.Env.current()`, name their interpreter with `python=`, "
+            "install it on the workers with `env=millgrid.Env.current()`, name their interpreter with `python=`, "
             "or send your own code with `ship=`"
         )
         return MissingModule(f"`{name}` can't run on {worker}: {text}", hint=hint, reason="MISSING_MODULE")
     if word == "large":
-        hint = "give `Client(store='s3://bucket/prefix/')` or MILLGRID_STORE; what is above 64 KiB goes through S3"
+        hint = "give `Client(store='s3://bucket/prefix/')` or MILLGRID_STORE; results above 64 KiB go through S3"
         return CallFailed(f"`{name}` on {worker}: {text}", hint=hint, reason="RESULT_TOO_LARGE")
     if word == "result":
-        hint = "return plain data; open files, locks and connections stay where they are"
+        hint = "return plain data; open files, locks and connections can't be sent"
         if "'generator'" in text:
             hint = "a generator can't leave its process; return `list(...)` of it"
         return Unpicklable(f"the result of `{name}` can't be pickled: {text}", hint=hint, reason="UNPICKLABLE")
@@ -255,7 +255,7 @@ def died(task: jobs.Task, name: str, number: int) -> CallFailed:
     if cause in ("command_not_found", "command_not_executable"):
         return EnvMismatch(f"there is no Python {where}{detail}", hint="name one with `python=`", reason="NO_PYTHON")
     state = _views.word(jobs.TaskState, task.state)
-    return CallFailed(f"{call} was not answered: its task {state}, {cause}{detail}", hint=see, reason=cause.upper())
+    return CallFailed(f"{call} returned no result: its task {state}, {cause}{detail}", hint=see, reason=cause.upper())
 
 
 def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Outcome]:
@@ -263,7 +263,7 @@ def outcomes(client: Client, job: Job, timeout: float | None = None) -> list[Out
     known = job._get()
     if MARK not in known.spec.env:
         hint = "its output is in `logs()` and `outputs()`"
-        raise refuse("job", f"job {job.id} is not one of functions", hint)
+        raise refuse("job", f"job {job.id} is not a job of function calls", hint)
     read: list[list[Outcome] | None] = []
     for _ in range(LOST_RETRIES + 1):
         job.wait(timeout)
@@ -289,7 +289,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
     deadline = None if timeout is None else time.monotonic() + timeout
     known = job._get()
     if MARK not in known.spec.env:
-        raise refuse("job", f"job {job.id} is not one of functions", "its output is in `logs()` and `outputs()`")
+        raise refuse("job", f"job {job.id} is not a job of function calls", "its output is in `logs()` and `outputs()`")
     read: queue.SimpleQueue[tuple[int, list[Outcome] | BaseException]] = queue.SimpleQueue()
     dealt_with: dict[int, int] = {}
     lost: dict[int, int] = {}
@@ -324,7 +324,7 @@ def as_they_come(client: Client, job: Job, timeout: float | None = None) -> Iter
             try:
                 index, found = read.get(timeout=None if deadline is None else max(0.0, deadline - time.monotonic()))
             except queue.Empty:
-                hint = "it goes on; what was not read yet can be read again"
+                hint = "the job is still running; you can read the remaining results later"
                 text = f"{known.task_count - len(told)} tasks of job {job.id} have not ended within {timeout:g} s"
                 raise WaitTimeout(text, hint=hint, reason="TIMEOUT") from None
             if isinstance(found, BaseException):

@@ -71,7 +71,7 @@ class Runner:
                 sys.path.append(path)
         here = " ".join((os.uname().sysname, os.uname().machine))
         if head["compiled"] and here != head["platform"]:
-            raise Refused("mismatch", "the code that came along is compiled for %s, this worker is %s" % (
+            raise Refused("mismatch", "the shipped code is compiled for %s, this worker is %s" % (
                 head["platform"], here))
         for name in head["archives"]:
             path = os.path.join(self.folder, name)
@@ -197,7 +197,7 @@ class Runner:
         elif self.head["value"]:
             self.frame(number, "stored", "value", size)
         elif not self.head["store"]:
-            raise Refused("large", "the result has %d bytes, and no place on S3 is configured" % size)
+            raise Refused("large", "the result has %d bytes, and no S3 location is configured" % size)
         else:
             store_file(os.path.join(self.folder, "results", str(number)), data, buffers)
             self.frame(number, "stored", number, size)
