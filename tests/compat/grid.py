@@ -1,0 +1,136 @@
+"""The parts of the interface that need a running grid: JSON fields and metrics."""
+
+import http.client
+import json
+import re
+import shlex
+import ssl
+import subprocess
+import tempfile
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+from programs import environment
+
+#: Commands that run in this order with `-o json`. Job 1 succeeds with an output, job 2 fails, and job 3 is held.
+COMMANDS = """
+version
+whoami
+config explain
+context ls
+dev status
+folders
+license set solver --total 2
+queue create lab --weight 2 --max-running 9 --guarantee-cpus 1
+queue quota lab --max-running 8
+queue quota lab ann --max-running 7
+queue fair-share
+role grant ann submitter --queue lab
+secret grant file:key ann
+token create --role worker --pool cpu
+cluster revoke bob
+submit --plan --array 0-1 --in s3://dev/in --out out=s3://dev/out/ -- true
+submit --name first --cpus 0.1 --out out=s3://dev/out/ -- sh -c 'echo hello | tee out'
+wait 1
+submit --array 0-1 --cpus 0.1 --retries 1 --backoff 1ms..1ms -- sh -c 'echo no >&2; exit 3'
+wait 2
+submit --hold --queue lab --license solver --after 1 --in job:1/out --env A=b --time 1h --mem 1M -- true
+ls --all
+show 1
+show 2 --tasks
+show 2.0
+show 3
+show 999
+explain 1
+explain 2
+explain 3
+logs 1
+job outputs 1
+job events 2
+job set 3 --priority 1
+queue ls
+queue show lab
+license ls
+role ls
+secret ls
+token ls
+worker ls
+worker show worker-1
+pool ls
+pool show cpu
+pool simulate --history 1d
+cluster status
+cluster owners
+cluster history
+cluster revoke
+cluster audit
+cluster backup now
+cluster backup ls
+cancel 3
+retry 2 --failed
+"""
+FAILING = {"wait 2", "show 999"}
+#: Objects whose keys are data, not field names.
+MAPS = {"labels", "env"}
+TIMEOUT = 120
+
+
+def json_and_metrics(millgrid: Path) -> Iterator[str]:
+    """Starts a grid, and yields the JSON fields of `COMMANDS` and the coordinators' metrics."""
+    with tempfile.TemporaryDirectory(prefix="millgrid-compat-") as home:
+        variables = environment(home)
+
+        def run(command: str, check: bool = True) -> str:
+            words = [str(millgrid), *shlex.split(command)]
+            ended = subprocess.run(words, cwd=home, env=variables, capture_output=True, text=True, timeout=TIMEOUT)
+            if ended.returncode != 0 and check:
+                raise RuntimeError(f"`millgrid {command}` failed: {ended.stderr}")
+            # With `-o json`, an error is a document too.
+            return ended.stdout or ended.stderr
+
+        try:
+            run("dev --detach --workers 1 --pool cpu=1..1 --boot 1s")
+            variables.update(word.partition("=")[::2] for word in shlex.split(run("dev env")) if word != "export")
+            deadline = time.monotonic() + TIMEOUT
+            while len(run("worker ls -o id").split()) < 2:
+                if time.monotonic() > deadline:
+                    raise TimeoutError("the pool's worker did not join")
+                time.sleep(0.1)
+            for command in COMMANDS.strip().splitlines():
+                head, separator, tail = command.partition(" -- ")
+                output = run(f"{head} -o json{separator}{tail}", check=command not in FAILING)
+                # Some commands only prepare the grid, and print plain text.
+                if output.startswith(("{", "[")):
+                    yield from _fields(f"json {' '.join(head.split()[:3])}: ", json.loads(output))
+            for process in json.loads(run("dev status -o json"))["processes"]:
+                for listener in process["listeners"]:
+                    if process["role"] == "coordinator" and listener["name"] == "http":
+                        yield from _metrics(listener["address"], variables)
+        finally:
+            run("dev down", check=False)
+
+
+def _fields(scope: str, value: Any) -> Iterator[str]:
+    if isinstance(value, list):
+        for item in value:
+            yield from _fields(f"{scope}[]", item)
+    elif isinstance(value, dict):
+        for key, item in value.items():
+            yield f"{scope}.{key}"
+            if key not in MAPS:
+                yield from _fields(f"{scope}.{key}", item)
+
+
+def _metrics(address: str, variables: dict[str, str]) -> Iterator[str]:
+    tls = ssl.create_default_context(cafile=variables["MILLGRID_CA"])
+    tls.verify_flags &= ~ssl.VERIFY_X509_STRICT  # Python 3.13 would demand extensions that the grid's CA omits.
+    tls.load_cert_chain(variables["MILLGRID_CERT"], variables["MILLGRID_KEY"])
+    connection = http.client.HTTPSConnection(address, context=tls, timeout=TIMEOUT)
+    connection.request("GET", "/metrics")
+    text = connection.getresponse().read().decode()
+    connection.close()
+    yield from (f"metric {name} {kind}" for name, kind in re.findall(r"^# TYPE (\w+) (\w+)", text, re.MULTILINE))
+    for name, labels in re.findall(r"^(\w+)\{(.*)}", text, re.MULTILINE):
+        yield from (f"metric {name} label {label}" for label in re.findall(r'(\w+)="[^"]*"', labels))
