@@ -3,7 +3,7 @@
 //! Every step goes through the `millgrid` binary, as a user would do it. The result is checked against a count made
 //! here.
 
-mod grid;
+pub mod grid;
 mod words;
 
 use std::{

@@ -76,12 +76,14 @@ fn build(workspace: &Workspace, interrupt: &Interrupt, folder: &Path) -> anyhow:
     let version = String::from_utf8(version.stdout)?;
     let host = version.lines().find_map(|line| line.strip_prefix("host: ")).context("rustc names no host")?;
     // With an explicit `--target`, `RUSTFLAGS` doesn't apply to build scripts.
-    let mut build = workspace.cargo(["build", "--release", "--locked", "--package", "fuzz", "--features", "coverage"]);
+    let mut build = workspace.cargo(["build", "--locked", "--package", "fuzz", "--features", "coverage"]);
     build.args(["--target", host, "--target-dir"]).arg(folder).env("RUSTFLAGS", COVERAGE.join(" "));
+    // Checks stay on, but unoptimised parsers would try too few inputs a second.
+    build.env("CARGO_PROFILE_DEV_OPT_LEVEL", "1");
     if !process::run(&mut build, interrupt)? {
         bail!("the build failed; it needs a C++ compiler besides what the tests need");
     }
-    Ok(folder.join(host).join("release/fuzz"))
+    Ok(folder.join(host).join("debug/fuzz"))
 }
 
 /// Fuzzes one target; returns true if nothing was found.

@@ -8,6 +8,7 @@ mod process;
 mod python;
 mod test;
 mod tidy;
+mod tools;
 mod wheel;
 mod workspace;
 
@@ -15,7 +16,10 @@ use std::{path::PathBuf, process::ExitCode};
 
 use clap::{Parser, Subcommand};
 
-use crate::{process::Interrupt, workspace::Workspace};
+use crate::{
+    process::Interrupt,
+    workspace::{Profile, Workspace},
+};
 
 #[derive(Parser)]
 #[command(name = "cargo xtask", bin_name = "cargo xtask", about = "The project's own commands")]
@@ -28,11 +32,23 @@ struct Options {
 enum Command {
     /// Start a replicated grid here, run a real job on it, kill its leader in the middle, show the result
     Demo(demo::Options),
-    /// Run every test that CI runs; the last line is `N passed, N failed`
+    /// Run every test that CI runs; the last line is `N passed, N failed`, with `, N skipped` if any were
     Test(test::Options),
+    /// Run the end-to-end tests that are too slow or heavy for CI
+    Soak {
+        /// Run only tests with this in their name
+        filter: Option<String>,
+    },
     /// Format the sources
     Fix,
-    /// Measure the figures of the README
+    /// Record the public interface of a release, for the test step `compat`
+    RecordInterface {
+        /// A checkout of the released commit
+        checkout: PathBuf,
+        /// The directory of its four built programs
+        programs: PathBuf,
+    },
+    /// Run the benchmarks of docs/benchmarks.md
     Bench {
         /// One figure's name; all if left out. `pools`: pools beside AWS's target
         /// tracking. `python`, or one of its figures: calls of functions beside Ray and Dask.
@@ -48,7 +64,7 @@ enum Command {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
         arguments: Vec<String>,
     },
-    /// Try what comes from outside with random bytes: requests, ranges, placeholders, the keeper's messages
+    /// Fuzz the parsers of external input: requests, ranges, placeholders, the keeper's messages
     Fuzz(fuzz::Options),
     /// Check on a deployed grid what no emulator of AWS can; asks before it starts machines, for a few cents
     #[command(disable_help_flag = true)]
@@ -69,7 +85,7 @@ enum Command {
         #[arg(long, default_value = "dist")]
         into: PathBuf,
     },
-    /// Play a day of a grid on an emulated AWS: pools, spot notices, a lost zone, a lost disk, an upgrade, a restore. Needs root
+    /// Run a grid on an emulated AWS: pools, Spot interruptions, a lost zone, a lost disk, an upgrade, a restore. Needs root
     Day {
         /// Tasks in all, each with an input and an output on S3
         #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(100..=100_000))]
@@ -81,6 +97,15 @@ enum Command {
         #[arg(long, default_value = "~/.local")]
         prefix: PathBuf,
     },
+}
+
+impl Command {
+    fn profile(&self) -> Profile {
+        match self {
+            Self::Install { .. } | Self::Package { .. } | Self::Wheel { .. } | Self::Bench { .. } => Profile::Release,
+            _ => Profile::Dev,
+        }
+    }
 }
 
 fn main() -> ExitCode {
@@ -95,12 +120,16 @@ fn main() -> ExitCode {
 }
 
 fn run(command: Command) -> anyhow::Result<ExitCode> {
-    let workspace = Workspace::open()?;
+    let workspace = Workspace::open(command.profile())?;
     let interrupt = Interrupt::register()?;
     match command {
         Command::Demo(options) => demo::run(&workspace, &interrupt, &options),
         Command::Test(options) => test::run(&workspace, &interrupt, &options),
-        Command::Fix => process::replace(workspace.cargo(["fmt", "--all"])),
+        Command::Soak { filter } => test::soak(&workspace, &interrupt, filter.as_deref()),
+        Command::Fix => fix(&workspace, &interrupt),
+        Command::RecordInterface { checkout, programs } => {
+            test::compat::record(&workspace, &interrupt, &checkout, &programs)
+        }
         Command::Bench { name: Some(name), output } if name.starts_with("python") => {
             python::bench(&workspace, &interrupt, &name, &output)
         }
@@ -128,5 +157,24 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Package { into } => package::run(&workspace, &interrupt, &into),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
         Command::Install { prefix } => install::run(&workspace, &interrupt, &prefix),
+    }
+}
+
+fn fix(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<ExitCode> {
+    process::output(&mut workspace.cargo(["fmt", "--all"]), interrupt)?;
+    let mut ruff = test::ruff::environment(workspace, interrupt)?.command(["-m", "ruff", "format", "--no-cache"]);
+    ruff.current_dir(&workspace.root);
+    process::replace(ruff)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn programs_that_ship_or_are_measured_are_optimised_and_the_others_have_checks() {
+        let profile = |command: &str| Options::parse_from(["xtask", command]).command.profile();
+        assert_eq!(["install", "package", "wheel", "bench"].map(profile), [Profile::Release; 4]);
+        assert_eq!(["demo", "test", "soak", "day", "simulate", "fuzz"].map(profile), [Profile::Dev; 6]);
     }
 }

@@ -81,7 +81,7 @@ pub fn make(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow
 
     let (tarball, bill) = (format!("{name}.tar.gz"), format!("{name}.cdx.json"));
     call("tar", &["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "-czf", &tarball, &name])?;
-    fs::write(into.join(&bill), format!("{:#}\n", bill::of_materials(workspace)?))?;
+    fs::write(into.join(&bill), bill::of_materials(workspace, interrupt)?)?;
     let mut files = vec![tarball, bill];
     if on_path("dpkg-deb").is_some() {
         let (folder, package) = (tempfile::tempdir_in(into)?, format!("millgrid_{VERSION}_{ARCHITECTURE}.deb"));

@@ -4,6 +4,7 @@ mod dependencies;
 mod files;
 mod layers;
 mod modules;
+mod profiles;
 mod words;
 
 use std::{
@@ -55,6 +56,12 @@ pub fn check(workspace: &Workspace) -> anyhow::Result<Vec<Finding>> {
         Finding { rule: "pure crates touch no clock, thread, file or socket", broken: words::impure(&sources) },
         Finding { rule: "the parts of the coordinator's core import in no circle", broken: modules::circles(&sources) },
         Finding { rule: "the parts of the coordinator's core own their fields", broken: modules::fields(&sources) },
+        Finding { rule: "the CLI's lower modules don't import its commands", broken: modules::cli_layers(&sources) },
+        Finding {
+            rule: "no import cycle spans two top-level modules of the CLI",
+            broken: modules::cli_cycles(&sources),
+        },
+        Finding { rule: "a release has no unoptimised crate", broken: profiles::unoptimised(&sources)? },
         Finding { rule: "programs and tests share what they build on", broken: dependencies::unshared(workspace)? },
         Finding { rule: "nothing is left to do later", broken: words::unfinished(&sources) },
         Finding { rule: "no file is longer than it can be read", broken: files::long(&sources) },
@@ -72,7 +79,7 @@ fn sources(root: &Path) -> anyhow::Result<Vec<Source>> {
     };
     let skipped = |path: &Path| {
         let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
-        matches!(name, "target" | ".git" | "_generated")
+        matches!(name, "target" | ".git" | "_generated" | ".venv" | "node_modules")
     };
     let mut sources = Vec::new();
     for entry in WalkDir::new(root).sort_by_file_name().into_iter().filter_entry(|entry| !skipped(entry.path())) {

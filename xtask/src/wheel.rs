@@ -17,7 +17,7 @@ pub fn run(workspace: &Workspace, interrupt: &Interrupt, into: &Path) -> anyhow:
     let into = env::current_dir()?.join(into);
     let mut build = environment.pip(["wheel", "--no-deps", "--wheel-dir"]);
     build.arg(&into).args(["python", "python/programs"].map(|folder| workspace.root.join(folder)));
-    if !process::run(build.env("MILLGRID_BINARIES", workspace.target.join("release")), interrupt)? {
+    if !process::run(build.env("MILLGRID_BINARIES", workspace.programs()), interrupt)? {
         bail!("pip can't build the wheels");
     }
     println!("{}", into.display());

@@ -22,6 +22,17 @@ pub struct Workspace {
     pub target: PathBuf,
     /// Every member, by name.
     pub packages: Vec<Package>,
+    /// The profile in which programs are built and looked up.
+    pub profile: Profile,
+}
+
+/// A Cargo profile; see `docs/design/builds.md`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Profile {
+    /// Fast to build, with overflow checks and debug assertions.
+    Dev,
+    /// Fully optimised, for programs that are shipped or measured.
+    Release,
 }
 
 /// One member crate.
@@ -59,7 +70,7 @@ pub enum Kind {
 
 impl Workspace {
     /// Reads the repository's metadata.
-    pub fn open() -> anyhow::Result<Self> {
+    pub fn open(profile: Profile) -> anyhow::Result<Self> {
         // The run-time variable comes first, because the repository may have moved since this program was compiled.
         let manifest = env::var_os("CARGO_MANIFEST_DIR").map(PathBuf::from);
         let manifest = manifest.unwrap_or_else(|| PathBuf::from(env!("CARGO_MANIFEST_DIR")));
@@ -76,7 +87,7 @@ impl Workspace {
         let metadata: Value = serde_json::from_slice(&output.stdout).context("`cargo metadata` is no JSON")?;
         let target = metadata["target_directory"].as_str().context("`cargo metadata` names no target folder")?.into();
         let packages = metadata["packages"].as_array().map(Vec::as_slice).unwrap_or_default();
-        Ok(Self { root, target, packages: packages.iter().map(package).collect() })
+        Ok(Self { root, target, packages: packages.iter().map(package).collect(), profile })
     }
 
     /// Cargo at the root, without what an outer cargo put into the environment: build scripts that watch those
@@ -98,9 +109,17 @@ impl Workspace {
         String::from_utf8(output.stdout).context("cargo prints no text")
     }
 
+    /// The directory of the built programs.
+    pub fn programs(&self) -> PathBuf {
+        self.target.join(match self.profile {
+            Profile::Dev => "debug",
+            Profile::Release => "release",
+        })
+    }
+
     /// The path of a built program.
     pub fn program(&self, name: &str) -> PathBuf {
-        self.target.join("release").join(name)
+        self.programs().join(name)
     }
 
     /// Builds the programs of the product and nothing else.
@@ -118,7 +137,8 @@ impl Workspace {
     pub fn build<'a>(&self, programs: impl IntoIterator<Item = &'a str>, interrupt: &Interrupt) -> anyhow::Result<()> {
         // Programs selected by name have the features of the whole workspace, as in `test`. With other features, what
         // they share with the rest would be compiled twice.
-        let mut build = self.cargo(["build", "--release", "--locked", "--workspace"]);
+        let mut build = self.cargo(["build", "--locked", "--workspace"]);
+        build.args((self.profile == Profile::Release).then_some("--release"));
         build.args(programs.into_iter().flat_map(|name| ["--bin", name]));
         if !process::run_cargo(&mut build, interrupt)? {
             bail!("the build failed");
@@ -130,10 +150,6 @@ impl Workspace {
 fn cargo_in(root: &Path) -> Command {
     let mut command = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     command.current_dir(root);
-    if cfg!(target_os = "linux") {
-        // rustc's allocator, jemalloc, then uses huge pages, which saves about 4 % of a build.
-        command.env("MALLOC_CONF", "thp:always,metadata_thp:always");
-    }
     let ours = ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_", "CARGO_CRATE_", "CARGO_PRIMARY_", "OUT_DIR"];
     for (name, _) in env::vars_os() {
         if name.to_str().is_some_and(|name| ours.iter().any(|prefix| name.starts_with(prefix))) {

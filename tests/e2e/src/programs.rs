@@ -63,6 +63,6 @@ fn program(name: &str) -> PathBuf {
     let folder = own.parent().unwrap();
     let folder = if folder.ends_with("deps") { folder.parent().unwrap() } else { folder };
     let program = folder.join(name);
-    assert!(program.exists(), "{} is not built: cargo build --release --locked --bins", program.display());
+    assert!(program.exists(), "{} is not built: cargo build --locked --bins", program.display());
     program
 }

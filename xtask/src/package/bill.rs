@@ -1,56 +1,47 @@
-//! The software bill of materials of a release, in CycloneDX 1.5 (cyclonedx.org/docs/1.5/json).
+//! The software bill of materials of a release, written by `cargo-cyclonedx`.
 
-use std::collections::BTreeSet;
+use std::{fs, process::Command};
 
-use serde_json::{Value, json};
+use anyhow::Context;
 
-use crate::workspace::Workspace;
+use super::place;
+use crate::{
+    process::{self, Interrupt},
+    tools,
+    workspace::Workspace,
+};
 
-/// The crates that have the programs of a release.
-const PACKAGES: [&str; 4] = ["cli", "coordinator-program", "worker-program", "machine"];
+const CYCLONEDX_VERSION: &str = "0.5.10";
 
-/// Lists the crates of others that are linked into the programs.
-pub fn of_materials(workspace: &Workspace) -> anyhow::Result<Value> {
-    let mut tree =
-        vec!["tree", "--locked", "--edges", "normal,no-proc-macro", "--prefix", "none", "--format", "{p}|{l}"];
-    tree.extend(PACKAGES.iter().flat_map(|package| ["--package", package]));
-    Ok(json!({
-        "bomFormat": "CycloneDX",
-        "specVersion": "1.5",
-        "version": 1,
-        "metadata": { "component": { "type": "application", "name": "millgrid", "version": super::VERSION } },
-        "components": components(&workspace.output(&tree)?),
-    }))
-}
+/// The crates that hold the programs of a release, with their directories.
+const PACKAGES: [(&str, &str); 4] =
+    [("cli", "cli"), ("coordinator", "coordinator/server"), ("worker-agent", "worker/agent"), ("machine", "machine")];
 
-fn components(tree: &str) -> Vec<Value> {
-    let lines: BTreeSet<&str> = tree.lines().map(|line| line.trim_end_matches(" (*)")).collect();
-    let component = |line: &str| {
-        // Crates of this repository have their path in brackets.
-        let (package, licence) = line.split_once('|').filter(|(package, _)| !package.contains('('))?;
-        let (name, version) = package.split_once(" v")?;
-        Some(json!({
-            "type": "library",
-            "name": name,
-            "version": version,
-            "purl": format!("pkg:cargo/{name}@{}", version.replace('+', "%2B")),
-            "licenses": [{ "expression": licence.split('/').map(str::trim).collect::<Vec<_>>().join(" OR ") }],
-        }))
-    };
-    lines.into_iter().filter_map(component).collect()
-}
+/// The lock file, and the directories that hold the workspace's crates.
+const COPIED: [&str; 9] = ["Cargo.lock", "cli", "coordinator", "lib", "machine", "proto", "tests", "worker", "xtask"];
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_crate_of_others_is_listed_once() {
-        let found = components(
-            "cli v0.1.0 (/a/cli)|Apache-2.0\nfnv v1.0.7|Apache-2.0 / MIT\n\nfnv v1.0.7|Apache-2.0 / MIT (*)\n",
-        );
-        assert_eq!(found.len(), 1);
-        assert_eq!(found[0]["purl"], "pkg:cargo/fnv@1.0.7");
-        assert_eq!(found[0]["licenses"][0]["expression"], "Apache-2.0 OR MIT");
+/// Returns a CycloneDX 1.5 document, in JSON, of the crates that the programs are built from.
+pub fn of_materials(workspace: &Workspace, interrupt: &Interrupt) -> anyhow::Result<String> {
+    let program = tools::cargo(workspace, "cargo-cyclonedx", CYCLONEDX_VERSION, interrupt)?;
+    // The tool writes one document per crate, beside its manifest. In a copy of the workspace, a crate that depends on all
+    // programs gives one document for the release, and the sources stay untouched.
+    let folder = tempfile::tempdir()?;
+    let mut copy = Command::new("cp");
+    process::output(copy.arg("-r").args(COPIED).arg(folder.path()).current_dir(&workspace.root), interrupt)?;
+    let mut manifest = fs::read_to_string(workspace.root.join("Cargo.toml"))?;
+    manifest += "[package]\nname = 'millgrid'\nversion.workspace = true\nlicense.workspace = true\n[dependencies]\n";
+    for (name, directory) in PACKAGES {
+        manifest += &format!("{name}.path = '{directory}'\n");
+        // Cargo ignores a dependency that has no library.
+        fs::write(folder.path().join(directory).join("src/lib.rs"), "")?;
     }
+    fs::write(folder.path().join("Cargo.toml"), manifest)?;
+    fs::write(place(folder.path(), "src/main.rs")?, "")?;
+
+    let mut cyclonedx = Command::new(program);
+    cyclonedx.args(["cyclonedx", "--format", "json", "--spec-version", "1.5", "--no-build-deps"]);
+    process::output(cyclonedx.current_dir(&folder), interrupt)?;
+    let bill = fs::read_to_string(folder.path().join("millgrid.cdx.json")).context("cargo-cyclonedx wrote no file")?;
+    // References to this repository's crates would name directories of the build machine.
+    Ok(bill.replace(&format!("file://{}", folder.path().display()), "file://.") + "\n")
 }

@@ -9,16 +9,18 @@ use std::{
     time::Duration,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, anyhow};
 
 use super::{
     Tally,
     infrastructure::made,
-    steps::{Surroundings, count, show, with_tests},
+    libtest,
+    steps::{Surroundings, show, with_tests},
 };
 use crate::{
     process::{self, Ended},
     python::on_path,
+    tools,
 };
 
 const QEMU: &str = "qemu-system-x86_64";
@@ -71,13 +73,14 @@ const FILES: [(&str, &str); 8] = [
 
 /// Boots the machine, and counts the tests that it prints.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    if env::consts::ARCH != "x86_64" || on_path(QEMU).is_none() || !Path::new(SYSTEMD).exists() {
-        let needs = "it takes Debian on x86-64 with the packages `qemu-system-x86` and `systemd`";
-        if env::var_os("CI").is_some() && env::consts::ARCH == "x86_64" {
-            bail!(needs);
-        }
-        println!("   nothing is checked: {needs}");
-        return Ok(Tally::default());
+    if env::consts::ARCH != "x86_64" {
+        return Ok(Tally::skip("the virtual machine needs an x86-64 host"));
+    }
+    if let Err(error) = tools::apt(&[(QEMU, "qemu-system-x86"), ("systemd-run", "systemd")], surroundings.interrupt) {
+        return Tally::skip_outside_ci(error);
+    }
+    if on_path("apt-get").is_none() || !Path::new(SYSTEMD).exists() {
+        return Tally::skip_outside_ci(anyhow!("the virtual machine is built from Debian's packages and {SYSTEMD}"));
     }
     let debian = made(surroundings, &surroundings.workspace.target.join("xtask/cgroup2"), DEBIAN, &[])?;
     let folder = tempfile::Builder::new().prefix("millgrid-cgroup2-").tempdir()?;
@@ -96,7 +99,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     qemu.arg("-append").arg(format!("{options} rdinit={SYSTEMD} systemd.log_level=warning systemd.unit=tests.service"));
     let (ended, output) =
         process::run_into(&mut qemu, &surroundings.logs.join("cgroup2.log"), LIMIT, surroundings.interrupt)?;
-    let mut tally = count(&output);
+    let mut tally = libtest::read(&output).tally;
     if ended != Ended::Success || tally.passed == 0 || tally.failed > 0 {
         tally.failed = tally.failed.max(1);
         show(surroundings, "cgroup2", ended, &output);
@@ -125,6 +128,9 @@ fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Res
             copy(library.as_ref(), library)?;
         }
     }
+    // The files live in the guest's memory, and the symbols of unoptimised programs are large.
+    let mut strip = Command::new("strip");
+    process::output(strip.args(["bin/keeper-tests", "usr/local/bin/millgrid-worker"]).current_dir(root), interrupt)?;
     for name in process::output(Command::new(busybox).arg("--list"), interrupt)?.lines() {
         if !["busybox", "sh"].contains(&name) {
             symlink("busybox", root.join("bin").join(name))?;

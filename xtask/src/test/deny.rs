@@ -1,7 +1,7 @@
 //! `cargo deny` by `deny.toml`, and a planted fault for each of its checks, which it must find.
 
 use std::{
-    env, fs,
+    fs,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -17,9 +17,10 @@ use super::{
 use crate::{
     process::{self, Ended},
     python::on_path,
+    tools,
 };
 
-/// The version of `cargo deny`, which is installed as a binary: to compile it takes minutes.
+/// The version of `cargo deny`, which is installed as a binary if possible: to compile it takes minutes.
 const VERSION: &str = "0.19.0";
 /// The default advisory database of `cargo deny`.
 const DATABASE: &str = "https://github.com/RustSec/advisory-db";
@@ -58,11 +59,9 @@ struct Deny<'a> {
 
 /// Checks licences and sources, and advisories where their database can be reached.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let Some(program) = program(surroundings)? else {
-        let missing = "nothing is checked: install `cargo-deny`, or `micromamba` to fetch it";
-        ensure!(env::var_os("CI").is_none(), missing);
-        println!("   {missing}");
-        return Ok(Tally::default());
+    let program = match program(surroundings) {
+        Ok(program) => program,
+        Err(error) => return Tally::skip_outside_ci(error),
     };
     let (workspace, folder) = (surroundings.workspace, tempfile::tempdir()?);
     let deny = Deny { surroundings, program, metadata: folder.path().join("metadata.json") };
@@ -71,24 +70,26 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     fs::write(&deny.metadata, metadata)?;
 
     let (config, mut checks) = (workspace.root.join("deny.toml"), vec!["licenses", "sources"]);
+    let mut tally = Tally::default();
     if deny.fetch(&config, &[])? {
         checks.push("advisories");
     } else {
-        println!("   advisories are NOT checked: {DATABASE} can't be reached from here");
+        tally.add(&Tally::skip(format!("advisories, because {DATABASE} can't be reached")));
     }
-    let mut tally = plain(surroundings, "deny", deny.check(&config, &checks))?;
+    tally.add(&plain(surroundings, "deny", deny.check(&config, &checks))?);
     tally.add(&deny.planted(&fs::read_to_string(config)?, folder.path())?);
     Ok(tally)
 }
 
-fn program(surroundings: &Surroundings) -> anyhow::Result<Option<PathBuf>> {
+fn program(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
     if on_path("micromamba").is_none() {
-        return Ok(on_path("cargo-deny"));
+        let compile = || tools::cargo(surroundings.workspace, "cargo-deny", VERSION, surroundings.interrupt);
+        return on_path("cargo-deny").map_or_else(compile, Ok);
     }
     let folder = surroundings.workspace.target.join("xtask/deny").join(VERSION);
     let install =
         format!("micromamba create --quiet --yes --prefix \"$PWD/env\" --channel conda-forge cargo-deny={VERSION}");
-    Ok(Some(made(surroundings, &folder, &install, &[])?.join("env/bin/cargo-deny")))
+    Ok(made(surroundings, &folder, &install, &[])?.join("env/bin/cargo-deny"))
 }
 
 impl Deny<'_> {
@@ -130,10 +131,10 @@ impl Deny<'_> {
         let (ended, output) = logged(self.surroundings, "deny-planted", &mut check)?;
         let faults = ["error[vulnerability]: Planted", "error[rejected]", "error[source-not-allowed]"];
         if ended != Ended::Success && faults.iter().all(|fault| output.contains(fault)) {
-            return Ok(Tally { passed: 1, failed: 0 });
+            return Ok(Tally::PASSED);
         }
         println!("   a planted fault was not found; expected are {faults:?}");
         show(self.surroundings, "deny-planted", ended, &output);
-        Ok(Tally { passed: 0, failed: 1 })
+        Ok(Tally::FAILED)
     }
 }

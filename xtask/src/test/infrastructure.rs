@@ -11,11 +11,12 @@ use anyhow::{Context, bail};
 
 use super::{
     Tally, leftovers, python,
-    steps::{Surroundings, logged, plain, show},
+    steps::{NPM, Surroundings, logged, plain, show},
 };
 use crate::{
     process::{self, Ended},
     python::{Environment, on_path},
+    tools,
 };
 
 /// The folder of the installed tools, below the target folder.
@@ -36,11 +37,11 @@ const BUILDER: &str = r#"unshare --mount --pid --kill-child bash "$1" "$2" >&2"#
 
 /// Installs what the tests need below the target folder, and runs them.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    for tool in ["terraform", "npm"] {
-        if on_path(tool).is_none() {
-            println!("   nothing is checked: `{tool}` isn't installed");
-            return Ok(Tally::default());
-        }
+    if on_path("terraform").is_none() {
+        return Ok(Tally::skip("`terraform` is not installed, and Debian has no package of it"));
+    }
+    if let Err(error) = tools::apt(&[NPM], surroundings.interrupt) {
+        return Tally::skip_outside_ci(error);
     }
     let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
     let home = workspace.target.join(HOME);
@@ -73,7 +74,7 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     tests.arg(workspace.root.join("packer/tests")).arg(&sources);
     tests
         .env("MILLGRID_AWS_BINDINGS", bindings.join("package/lib"))
-        .env("MILLGRID_PROGRAMS", workspace.target.join("release"))
+        .env("MILLGRID_PROGRAMS", workspace.programs())
         .env("PYTHONPYCACHEPREFIX", home.join("bytecode"))
         // Without bytecode each call of the AWS command line takes seconds.
         .env_remove("PYTHONDONTWRITEBYTECODE")
@@ -116,7 +117,7 @@ pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> 
     let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[])?;
     let mut day = environment.command([]);
     day.arg(workspace.root.join("tests/emulated-aws/day")).args(["--tasks", &tasks.to_string()]);
-    day.arg("--programs").arg(workspace.target.join("release")).arg("--logs").arg(surroundings.logs.join("day"));
+    day.arg("--programs").arg(workspace.programs()).arg("--logs").arg(surroundings.logs.join("day"));
     day.arg("--bindings").arg(bindings.join("package/lib"));
     day.env("PYTHONPATH", sources).env("PYTHONPYCACHEPREFIX", home.join("bytecode"));
     process::replace(day)

@@ -53,13 +53,14 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn pytest(surroundings: &Surroundings, environment: &Environment, package: &Path) -> anyhow::Result<Tally> {
-    let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider"]);
+    let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-rfEs"]);
     if let Some(filter) = surroundings.filter {
         tests.args(["-k", filter]);
     }
     tests.current_dir(package).envs(torch(surroundings)?.map(|python| (TORCH_PYTHON, python)));
     let (ended, output, mut tally) = watched(surroundings, "python-pytest", tests)?;
     tally.add(&count(&output));
+    output.lines().filter(|line| line.starts_with("SKIPPED")).for_each(|line| println!("   {line}"));
     // A run without any passed test counts as a failure.
     if ended != Ended::Success || count(&output).passed == 0 {
         tally.failed = tally.failed.max(1);
@@ -101,8 +102,10 @@ fn others(surroundings: &Surroundings, tested: &Environment, package: &Path) -> 
     let wheel = only_file(wheels.path())?;
     for name in INTERPRETERS.into_iter().filter(|name| name.contains('.') && *name != tested_name.trim()) {
         let folder = surroundings.workspace.target.join("xtask").join(name);
-        // Versions that are missing or broken are skipped.
-        let Ok(Some(environment)) = Environment::of(&folder, name, surroundings.interrupt) else { continue };
+        let Ok(Some(environment)) = Environment::of(&folder, name, surroundings.interrupt) else {
+            total.add(&Tally::skip(format!("{name} is not installed, or can't create a virtual environment")));
+            continue;
+        };
         println!("   {name}");
         let mut needs = environment.pip(["install"]);
         needs.arg(&wheel);
@@ -131,7 +134,11 @@ fn only_file(folder: &Path) -> anyhow::Result<PathBuf> {
 }
 
 /// Runs with this repository's programs; no process of it outlives it, which is one check.
-fn watched(surroundings: &Surroundings, name: &str, mut command: Command) -> anyhow::Result<(Ended, String, Tally)> {
+pub fn watched(
+    surroundings: &Surroundings,
+    name: &str,
+    mut command: Command,
+) -> anyhow::Result<(Ended, String, Tally)> {
     let root = tempfile::Builder::new().prefix("millgrid-python-").tempdir()?;
     command.env("TMPDIR", root.path()).env_remove("PYTHONPATH");
     command.env("MILLGRID_PROGRAM", surroundings.workspace.program("millgrid"));
@@ -139,11 +146,11 @@ fn watched(surroundings: &Surroundings, name: &str, mut command: Command) -> any
     let left = leftovers::kill(root.path())?;
     let (ended, output) = ran?;
     if left.is_empty() {
-        return Ok((ended, output, Tally { passed: 1, failed: 0 }));
+        return Ok((ended, output, Tally::PASSED));
     }
     println!("   left behind, and killed:");
     left.iter().for_each(|process| println!("     {process}"));
-    Ok((ended, output, Tally { passed: 0, failed: 1 }))
+    Ok((ended, output, Tally::FAILED))
 }
 
 /// The counts in pytest's last line.
@@ -156,6 +163,7 @@ pub fn count(output: &str) -> Tally {
         let Ok(number) = number.parse::<u64>() else { continue };
         match word.split_whitespace().next() {
             Some("passed") => tally.passed += number,
+            Some("skipped") => tally.skipped += number,
             Some("failed" | "error" | "errors") => tally.failed += number,
             _ => {}
         }
@@ -170,14 +178,14 @@ mod tests {
     #[test]
     fn the_last_line_of_pytest_is_counted() {
         let table = [
-            ("....\n90 passed in 38.76s\n", 90, 0),
-            ("F\n=== short test summary info ===\n1 failed, 90 passed, 2 skipped in 38.76s\n", 90, 1),
-            ("==== 2 passed, 1 error in 1.00s ====\n", 2, 1),
-            ("no tests ran in 0.01s\n", 0, 0),
-            ("", 0, 0),
+            ("....\n90 passed in 38.76s\n", 90, 0, 0),
+            ("F\n=== short test summary info ===\n1 failed, 90 passed, 2 skipped in 38.76s\n", 90, 1, 2),
+            ("==== 2 passed, 1 error in 1.00s ====\n", 2, 1, 0),
+            ("no tests ran in 0.01s\n", 0, 0, 0),
+            ("", 0, 0, 0),
         ];
-        for (output, passed, failed) in table {
-            assert_eq!(count(output), Tally { passed, failed }, "{output}");
+        for (output, passed, failed, skipped) in table {
+            assert_eq!(count(output), Tally { passed, failed, skipped }, "{output}");
         }
     }
 }

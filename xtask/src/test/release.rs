@@ -1,4 +1,4 @@
-//! A release is packed, and unpacked as its users would.
+//! Packs a release from the programs of the `dev` profile, and unpacks it as its users would.
 
 use std::{fs, process::Command};
 
@@ -10,7 +10,7 @@ use crate::{package, process};
 /// The glibc of Ubuntu 22.04 and Debian 12. Programs that are built there must run on Amazon Linux 2023.
 const PORTABLE_BUILDERS: [&str; 2] = ["glibc 2.35", "glibc 2.36"];
 
-/// One check for the sums, one for glibc, and one for each archive: its programs run, and it has their manual.
+/// One check each for the sums, the bill of materials and glibc, and one for each archive: its programs run, and it has their manual.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let Surroundings { workspace, interrupt, .. } = surroundings;
     let folder = tempfile::tempdir_in(surroundings.logs)?;
@@ -20,12 +20,17 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     };
     call("sha256sum", &["--check", "SHA256SUMS"])?;
     fs::remove_dir_all(folder.path().join(&release.name))?;
-    let mut passed = 1;
+    let mut tally = Tally::PASSED;
+    check_bill(&fs::read_to_string(folder.path().join(format!("{}.cdx.json", release.name)))?)?;
+    tally.passed += 1;
     if PORTABLE_BUILDERS.contains(&call("getconf", &["GNU_LIBC_VERSION"])?.trim()) {
         package::check_portable(&release)?;
-        passed += 1;
+        tally.passed += 1;
     } else {
-        println!("   portability isn't checked: a release is built on Debian 12 or Ubuntu 22.04");
+        tally.add(&Tally::skip("portability, which needs a build on Debian 12 or Ubuntu 22.04"));
+    }
+    if !release.files.iter().any(|file| file.ends_with(".deb")) {
+        tally.add(&Tally::skip("the Debian package, because `dpkg-deb` is not installed"));
     }
     for file in &release.files {
         let prefix = folder.path().join(match file.rsplit('.').next() {
@@ -38,7 +43,18 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
             ensure!(said.contains(env!("CARGO_PKG_VERSION")), "`{program}` of {file} is of another release: {said}");
         }
         ensure!(prefix.join("share/man/man1/millgrid.1").is_file(), "{file} has no manual");
-        passed += 1;
+        tally.passed += 1;
     }
-    Ok(Tally { passed, failed: 0 })
+    Ok(tally)
+}
+
+/// The bill of materials has a dependency of each program, and none that only tests use.
+fn check_bill(text: &str) -> anyhow::Result<()> {
+    let bill: serde_json::Value = serde_json::from_str(text)?;
+    let has = |name: &str| bill["components"].as_array().is_some_and(|all| all.iter().any(|one| one["name"] == name));
+    for name in ["ratatui", "raft", "landlock", "aws-sdk-autoscaling"] {
+        ensure!(has(name), "the bill of materials lacks `{name}`");
+    }
+    ensure!(!has("proptest"), "the bill of materials lists `proptest`, which only tests use");
+    Ok(())
 }

@@ -2,10 +2,10 @@
 
 use std::{env, path::Path, process::Command, thread, time::Duration};
 
-use super::{Tally, cgroup2, deny, images, infrastructure, leftovers, python, release};
+use super::{Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff};
 use crate::{
     process::{self, Ended, Interrupt},
-    tidy,
+    tidy, tools,
     workspace::Workspace,
 };
 
@@ -35,9 +35,12 @@ pub struct Step {
 pub const STEPS: &[Step] = &[
     Step { name: "tidy", about: "layers, purity, length, leftovers", run: tidy },
     Step { name: "fmt", about: "cargo fmt --check", run: fmt },
+    Step { name: "ruff", about: "lints, formatting and types of Python files", run: ruff::run },
     Step { name: "deny", about: "cargo deny: licences, sources, advisories", run: deny::run },
     Step { name: "clippy", about: "cargo clippy, warnings denied", run: clippy },
+    Step { name: "doc", about: "cargo doc, warnings denied", run: doc },
     Step { name: "build", about: "the programs and their tests", run: build },
+    Step { name: "compat", about: "the interface of the last release still exists", run: compat::run },
     Step { name: "units", about: "the tests of every crate", run: units },
     Step { name: "cgroup2", about: "limits and systemd with cgroup v2, in a virtual machine", run: cgroup2::run },
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
@@ -46,6 +49,12 @@ pub const STEPS: &[Step] = &[
     Step { name: "simulation", about: "a grid on one thread, with faults", run: simulation },
     Step { name: "release", about: "a release, packed and unpacked", run: release::run },
 ];
+
+/// The only step of `cargo xtask soak`.
+pub const SOAK: Step = Step { name: "soak", about: "slow and heavy tests of real processes", run: soak };
+
+/// The tests of single sign-on run an OpenID provider from npm.
+pub const NPM: (&str, &str) = ("npm", "npm");
 
 /// No command may hang a build for ever. The longest, which compiles everything, takes half of this on two idle cores.
 const LIMIT: Duration = Duration::from_secs(40 * 60);
@@ -83,9 +92,20 @@ fn fmt(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 }
 
 fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
-    let mut clippy = surroundings.workspace.cargo(["clippy", "--release", "--workspace", "--all-targets", "--locked"]);
-    clippy.args(["--", "-D", "warnings"]);
-    plain(surroundings, "clippy", clippy)
+    let mut tally = Tally::default();
+    // `--all-targets` leaves out a test program with `test = false`.
+    for (name, targets) in [("clippy", "--all-targets"), ("clippy-soak", "--test=soak")] {
+        let clippy =
+            surroundings.workspace.cargo(["clippy", "--workspace", "--locked", targets, "--", "-D", "warnings"]);
+        tally.add(&plain(surroundings, name, clippy)?);
+    }
+    Ok(tally)
+}
+
+fn doc(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let mut doc = surroundings.workspace.cargo(["doc", "--workspace", "--locked", "--no-deps", "--keep-going"]);
+    doc.env("RUSTDOCFLAGS", "-D warnings");
+    plain(surroundings, "doc", doc)
 }
 
 fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
@@ -96,16 +116,22 @@ fn build(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 
 /// Cargo, for a verb that compiles tests. With the features of single packages, half of all crates would be compiled again.
 pub fn with_tests(workspace: &Workspace, verb: &str) -> Command {
-    let mut cargo = workspace.cargo([verb, "--release", "--workspace", "--locked"]);
-    if env::var_os("RUSTC_WRAPPER").is_none() {
-        cargo.env("RUSTC_WRAPPER", workspace.root.join("xtask/rustc-for-tests.sh"));
+    workspace.cargo([verb, "--workspace", "--locked"])
+}
+
+/// Installs tools that single tests need. Without them those tests are skipped, and the others still run.
+fn install(surroundings: &Surroundings, needs: &[(&str, &str)]) {
+    if let Err(error) = tools::apt(needs, surroundings.interrupt) {
+        println!("   {error:#}");
     }
-    cargo
 }
 
 fn units(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    install(surroundings, &[NPM]);
     let mut units = with_tests(surroundings.workspace, "test");
-    units.args(["--tests", "--exclude", "e2e", "--no-fail-fast", "--"]).args(surroundings.filter);
+    units.args(["--tests", "--exclude", "e2e", "--no-fail-fast", "--", "--show-output"]).args(surroundings.filter);
+    // This test needs the virtual machine of the step `cgroup2`, which runs it.
+    units.args(["--skip", "systemd_restarts_and_upgrades_the_worker"]);
     // One change, one verdict: random tests start from one seed unless the caller names another.
     if env::var_os("PROPTEST_RNG_SEED").is_none() {
         units.env("PROPTEST_RNG_SEED", "20261122");
@@ -121,12 +147,25 @@ fn e2e(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         }
         prepared => prepared?,
     }
+    // Tests wait more than they work, but a grid is nine processes: more at once would measure the machine.
+    real_processes(surroundings, "e2e", &["--test=grid", "--test=attacks"], "4")
+}
+
+fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    let tally = real_processes(surroundings, "soak", &["--test=soak"], "1")?;
+    // The check for leftover processes always counts.
+    anyhow::ensure!(tally != Tally::PASSED, "no soak test matches the filter");
+    Ok(tally)
+}
+
+/// Runs test programs of the crate `e2e`.
+fn real_processes(surroundings: &Surroundings, name: &str, programs: &[&str], threads: &str) -> anyhow::Result<Tally> {
+    install(surroundings, &[("ip", "iproute2"), ("tmux", "tmux"), NPM]);
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
     let mut e2e = with_tests(surroundings.workspace, "test");
-    e2e.args(["--no-fail-fast", "--test", "grid", "--test", "attacks", "--"]).args(surroundings.filter);
-    // Tests wait more than they work, but a grid is nine processes: more at once would measure the machine.
-    e2e.args(["--test-threads", "4"]).env("TMPDIR", root.path());
-    let tally = tests(surroundings, "e2e", e2e);
+    e2e.arg("--no-fail-fast").args(programs).args(["--", "--show-output", "--test-threads", threads]);
+    e2e.args(surroundings.filter).env("TMPDIR", root.path());
+    let tally = tests(surroundings, name, e2e);
     // Whatever happened to the tests, no process of theirs outlives them.
     let left = leftovers::kill(root.path())?;
     let mut tally = tally?;
@@ -188,22 +227,23 @@ fn simulation(surroundings: &Surroundings) -> anyhow::Result<Tally> {
 pub fn plain(surroundings: &Surroundings, name: &str, mut command: Command) -> anyhow::Result<Tally> {
     let (ended, output) = logged(surroundings, name, &mut command)?;
     if ended == Ended::Success {
-        return Ok(Tally { passed: 1, failed: 0 });
+        return Ok(Tally::PASSED);
     }
     show(surroundings, name, ended, &output);
-    Ok(Tally { passed: 0, failed: 1 })
+    Ok(Tally::FAILED)
 }
 
 /// Runs test programs, and counts each test as a check.
 fn tests(surroundings: &Surroundings, name: &str, mut command: Command) -> anyhow::Result<Tally> {
     let (ended, output) = logged(surroundings, name, &mut command)?;
-    let mut tally = count(&output);
+    let libtest::Report { mut tally, skipped, rest } = libtest::read(&output);
+    skipped.iter().for_each(|test| println!("   {test}"));
     if ended == Ended::Success {
         return Ok(tally);
     }
     // The build failed, or a test program died before it could count.
     tally.failed = tally.failed.max(1);
-    show(surroundings, name, ended, &output);
+    show(surroundings, name, ended, &rest);
     Ok(tally)
 }
 
@@ -211,23 +251,6 @@ fn tests(surroundings: &Surroundings, name: &str, mut command: Command) -> anyho
 pub fn logged(surroundings: &Surroundings, name: &str, command: &mut Command) -> anyhow::Result<(Ended, String)> {
     let log = surroundings.logs.join(format!("{name}.log"));
     process::run_into(command, &log, LIMIT, surroundings.interrupt)
-}
-
-/// Adds up what libtest prints at the end of each test program.
-pub fn count(output: &str) -> Tally {
-    let mut tally = Tally::default();
-    for line in output.lines() {
-        let Some((_, counts)) = line.split_once("test result: ") else { continue };
-        for (number, word) in counts.split([';', '.']).filter_map(|part| part.trim().split_once(' ')) {
-            let Ok(number) = number.parse::<u64>() else { continue };
-            match word {
-                "passed" => tally.passed += number,
-                "failed" => tally.failed += number,
-                _ => {}
-            }
-        }
-    }
-    tally
 }
 
 /// Prints what matters of a failed step.
@@ -245,20 +268,4 @@ pub fn show(surroundings: &Surroundings, name: &str, ended: Ended, output: &str)
     }
     lines.iter().skip(skipped).for_each(|line| println!("   | {line}"));
     println!("   all of it: {}", surroundings.logs.join(format!("{name}.log")).display());
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn results_of_all_test_programs_are_added_up() {
-        let output = "\
-test a ... ok
-test result: ok. 12 passed; 0 failed; 0 ignored; 0 measured; 3 filtered out; finished in 0.10s
-junk
-test result: FAILED. 3 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s
-";
-        assert_eq!(count(output), Tally { passed: 15, failed: 2 });
-    }
 }

@@ -4,7 +4,8 @@ use super::Broken;
 use crate::workspace::{Dependency, Kind, Package};
 
 /// Small crates without I/O, which every pure crate may use.
-const PURE: [&str; 8] = ["prost", "prost-types", "bytes", "imbl", "blake3", "crc32c", "lz4_flex", "thiserror"];
+const PURE: [&str; 10] =
+    ["prost", "prost-types", "bytes", "imbl", "blake3", "crc32c", "lz4_flex", "thiserror", "hex", "rand_xoshiro"];
 
 /// Crates that bring the network, a runtime or the cloud along.
 const OUTSIDE: [&str; 9] =
@@ -26,7 +27,7 @@ enum Others {
     Not(&'static [&'static str]),
 }
 
-const LAYERS: [Layer; 26] = [
+const LAYERS: [Layer; 23] = [
     Layer { package: "proto", members: &[], others: Others::Pure(&["tonic"]) },
     Layer { package: "scheduler", members: &["proto"], others: Others::Pure(&[]) },
     Layer { package: "replication", members: &["proto"], others: Others::Pure(&["raft", "slog", "rustix"]) },
@@ -45,26 +46,11 @@ const LAYERS: [Layer; 26] = [
             "coordinator-core",
             "coordinator-auth",
             "millgrid-http",
-            "settings",
+            "millgrid-config",
             "millgrid-aws",
             "log-format",
         ],
         others: Others::Not(&[]),
-    },
-    Layer {
-        package: "coordinator-program",
-        members: &[
-            "proto",
-            "scheduler",
-            "replication",
-            "coordinator",
-            "coordinator-core",
-            "coordinator-auth",
-            "millgrid-http",
-            "settings",
-            "millgrid-aws",
-        ],
-        others: Others::Not(&["raft"]),
     },
     Layer { package: "worker-core", members: &["proto"], others: Others::Pure(&["globset"]) },
     Layer { package: "worker-keeper", members: &["worker-core"], others: Others::Not(&OUTSIDE) },
@@ -77,23 +63,9 @@ const LAYERS: [Layer; 26] = [
             "worker-keeper",
             "client",
             "millgrid-http",
-            "settings",
+            "millgrid-config",
             "millgrid-aws",
             "log-format",
-            "dev-s3",
-        ],
-        others: Others::Not(&["raft"]),
-    },
-    Layer {
-        package: "worker-program",
-        members: &[
-            "proto",
-            "worker-agent",
-            "worker-keeper",
-            "client",
-            "millgrid-http",
-            "settings",
-            "millgrid-aws",
             "dev-s3",
         ],
         others: Others::Not(&["raft"]),
@@ -101,14 +73,13 @@ const LAYERS: [Layer; 26] = [
     Layer { package: "client", members: &["proto"], others: Others::Not(&["raft", "aws-config", "aws-sdk-s3"]) },
     Layer { package: "millgrid-aws", members: &[], others: Others::Not(&["raft", "tonic"]) },
     Layer { package: "millgrid-http", members: &[], others: Others::Not(&["raft", "tonic"]) },
-    Layer { package: "settings", members: &[], others: Others::Not(&OUTSIDE) },
+    Layer { package: "millgrid-config", members: &[], others: Others::Not(&OUTSIDE) },
     Layer { package: "log-format", members: &["proto"], others: Others::Pure(&["serde", "serde_json"]) },
     Layer {
         package: "cli",
-        members: &["proto", "client", "millgrid-http", "pool-sim", "millgrid-aws", "cli-rows", "dev-s3"],
+        members: &["proto", "client", "millgrid-http", "pool-sim", "millgrid-aws", "millgrid-config", "dev-s3"],
         others: Others::Not(&["raft"]),
     },
-    Layer { package: "cli-rows", members: &[], others: Others::Not(&OUTSIDE) },
     Layer { package: "dev-s3", members: &[], others: Others::Not(&["raft", "tonic"]) },
     Layer {
         package: "simulation",
@@ -145,7 +116,7 @@ const LAYERS: [Layer; 26] = [
     // This crate's tests run the other programs with what it wrote.
     Layer {
         package: "machine",
-        members: &["e2e", "millgrid-http", "millgrid-aws"],
+        members: &["e2e", "millgrid-config", "millgrid-http", "millgrid-aws"],
         others: Others::Not(&["raft", "tonic"]),
     },
     Layer { package: "xtask", members: &[], others: Others::Not(&["tokio", "tonic", "raft"]) },

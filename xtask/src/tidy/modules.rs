@@ -1,21 +1,25 @@
 //! The files of the coordinator's core import one another in no circle and keep their state to themselves, so that each
-//! can be read and changed alone.
+//! can be read and changed alone. The CLI has two layers, and no import cycle between its top-level modules.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Broken, Source};
 
-const FOLDER: &str = "coordinator/core/src/";
+const CORE: &str = "coordinator/core/src/";
+const CLI: &str = "cli/src/";
+
+/// The top layer of the CLI, with `lib.rs`.
+const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];
 
 /// The structs that may have public fields: arguments and answers, not state.
 const RECORDS: [&str; 11] = [
     "Asker",
     "Audited",
     "CallId",
-    "Figures",
     "FleetDone",
     "FleetOrder",
     "Look",
+    "Metrics",
     "Parts",
     "Patterns",
     "PoolMetrics",
@@ -35,7 +39,7 @@ struct Module<'a> {
 
 /// The files in an import cycle. Only a file and one of its own submodules may import each other.
 pub fn circles(sources: &[Source]) -> Vec<Broken> {
-    let modules = modules(sources);
+    let modules = modules(sources, CORE);
     let reached: BTreeMap<&Name, BTreeSet<Name>> = modules.keys().map(|name| (name, reach(&modules, name))).collect();
     let mut broken = Vec::new();
     for (name, module) in &modules {
@@ -48,9 +52,38 @@ pub fn circles(sources: &[Source]) -> Vec<Broken> {
     broken
 }
 
+/// The files of the CLI's lower layer that import from its top layer. Tests may.
+pub fn cli_layers(sources: &[Source]) -> Vec<Broken> {
+    let modules = modules(sources, CLI);
+    let is_top = |name: &Name| name.first().is_none_or(|first| CLI_TOP.contains(first));
+    let mut broken = Vec::new();
+    for (_, module) in modules.iter().filter(|(name, _)| !is_top(name) && !name.contains(&"tests")) {
+        for import in module.imports.iter().filter(|import| is_top(import)) {
+            let problem = format!("it imports {}: move the shared code to a lower module", modules[import].path);
+            broken.push(Broken { place: module.path.to_owned(), problem });
+        }
+    }
+    broken
+}
+
+/// The imports that close a cycle between two top-level modules of the CLI.
+pub fn cli_cycles(sources: &[Source]) -> Vec<Broken> {
+    let modules = modules(sources, CLI);
+    let mut broken = Vec::new();
+    for (name, module) in &modules {
+        for import in module.imports.iter().filter(|import| import.first() != name.first()) {
+            if reach(&modules, import).contains(name) {
+                let problem = format!("it imports {}, which leads back to it", modules[import].path);
+                broken.push(Broken { place: module.path.to_owned(), problem });
+            }
+        }
+    }
+    broken
+}
+
 /// The two ways to a field of another file: a public field, and a submodule, from which Rust hides nothing.
 pub fn fields(sources: &[Source]) -> Vec<Broken> {
-    let modules = modules(sources);
+    let modules = modules(sources, CORE);
     let mut broken = Vec::new();
     for (name, module) in &modules {
         let mut report = |problem: String| broken.push(Broken { place: module.path.to_owned(), problem });
@@ -87,17 +120,17 @@ fn has_public_field(item: &[&str]) -> bool {
     false
 }
 
-fn modules(sources: &[Source]) -> BTreeMap<Name<'_>, Module<'_>> {
+fn modules<'a>(sources: &'a [Source], folder: &str) -> BTreeMap<Name<'a>, Module<'a>> {
     let mut files: BTreeMap<Name, &Source> = BTreeMap::new();
     for source in sources {
-        if let Some(file) = source.path.strip_prefix(FOLDER).and_then(|file| file.strip_suffix(".rs")) {
+        if let Some(file) = source.path.strip_prefix(folder).and_then(|file| file.strip_suffix(".rs")) {
             files.insert(file.split('/').filter(|part| *part != "lib").collect(), source);
         }
     }
     let mut modules = BTreeMap::new();
     for (name, &source) in &files {
         let tokens = tokens(&source.text);
-        // The longest name is meant: `core::desk::Desk` is in `core::desk`.
+        // The longest name is meant: `core::context::Context` is in `core::context`.
         let imports: BTreeSet<Name> = paths(name, &tokens)
             .iter()
             .filter_map(|path| files.keys().rfind(|file| path.starts_with(file)).cloned())
@@ -170,7 +203,11 @@ mod tests {
     use super::*;
 
     fn check(rule: fn(&[Source]) -> Vec<Broken>, files: &[(&str, &str)], expected: &[&str]) {
-        let path = |name: &str| format!("{FOLDER}{name}.rs");
+        check_in(CORE, rule, files, expected);
+    }
+
+    fn check_in(folder: &str, rule: fn(&[Source]) -> Vec<Broken>, files: &[(&str, &str)], expected: &[&str]) {
+        let path = |name: &str| format!("{folder}{name}.rs");
         let sources: Vec<Source> =
             files.iter().map(|&(name, text)| Source { path: path(name), text: text.to_owned() }).collect();
         let places: Vec<String> = rule(&sources).into_iter().map(|broken| broken.place).collect();
@@ -198,6 +235,26 @@ mod tests {
         let root = |b| [("lib", "pub use a::A;"), ("a", "use crate::b::B;"), ("b", b)];
         check(circles, &root("use crate::Effect;"), &["lib", "a", "b"]);
         check(circles, &root("/// See [`crate::A`].\nmod tests {\n    use super::*;\n}"), &[]);
+    }
+
+    #[test]
+    fn only_the_top_layer_of_the_cli_imports_from_it() {
+        let files = [
+            ("lib", "use crate::commands::run;"),
+            ("commands/run", "use crate::view;"),
+            ("slurm", "use crate::commands::run;"),
+            ("table", "use crate::Cli;"),
+            ("view", "use crate::commands::run::Args;"),
+            ("view/tests", "use crate::slurm;"),
+        ];
+        check_in(CLI, cli_layers, &files, &["table", "view"]);
+    }
+
+    #[test]
+    fn a_cycle_in_the_cli_must_stay_within_one_top_level_module() {
+        let files = |job| [("table", "use crate::view::Row;"), ("view", "use self::job::Job;"), ("view/job", job)];
+        check_in(CLI, cli_cycles, &files("use super::Row;"), &[]);
+        check_in(CLI, cli_cycles, &files("use crate::table;"), &["table", "view/job"]);
     }
 
     #[test]

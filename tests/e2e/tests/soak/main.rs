@@ -1,0 +1,2 @@
+//! End-to-end tests that are too slow or heavy for CI. Run them with `cargo xtask soak [FILTER]`.
+#![allow(clippy::unwrap_used)]

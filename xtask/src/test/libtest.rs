@@ -1,0 +1,107 @@
+//! Reads the output of Rust's test programs.
+//!
+//! libtest can't skip a test at run time. A test that lacks a tool or a privilege prints a line that starts with `SKIPPED` and
+//! returns; `--show-output` makes that line visible here.
+
+use super::Tally;
+
+/// The output of one or more test programs.
+pub struct Report {
+    /// The counts. A test that was skipped doesn't count as passed.
+    pub tally: Tally,
+    /// The name of each skipped test, with its reason.
+    pub skipped: Vec<String>,
+    /// The output without the sections about tests that passed.
+    pub rest: String,
+}
+
+/// Where a line stands. `--show-output` prints the heading `successes:` twice: above the outputs, and above the names.
+enum Section {
+    Other,
+    Outputs,
+    Names,
+}
+
+/// Adds up the results of all test programs in `output`.
+pub fn read(output: &str) -> Report {
+    let (mut skipped, mut rest) = (Vec::new(), String::new());
+    let (mut section, mut test) = (Section::Other, None);
+    for line in output.lines() {
+        match (&section, line) {
+            (Section::Other, "successes:") => section = Section::Outputs,
+            (Section::Other, _) => rest.extend([line, "\n"]),
+            (Section::Outputs, "successes:") => section = Section::Names,
+            (Section::Outputs, _) => {
+                if let Some(name) = line.strip_prefix("---- ").and_then(|line| line.strip_suffix(" stdout ----")) {
+                    test = Some(name);
+                } else if line.starts_with("SKIPPED") || line.starts_with("skipped:") {
+                    skipped.extend(test.take().map(|name| format!("{name}: {line}")));
+                }
+            }
+            (Section::Names, "") => section = Section::Other,
+            (Section::Names, _) => {}
+        }
+    }
+    let mut tally = count(&rest);
+    tally.skipped = skipped.len() as u64;
+    tally.passed = tally.passed.saturating_sub(tally.skipped);
+    Report { tally, skipped, rest }
+}
+
+/// Adds up what libtest prints at the end of each test program.
+fn count(output: &str) -> Tally {
+    let mut tally = Tally::default();
+    for line in output.lines() {
+        let Some((_, counts)) = line.split_once("test result: ") else { continue };
+        for (number, word) in counts.split([';', '.']).filter_map(|part| part.trim().split_once(' ')) {
+            let Ok(number) = number.parse::<u64>() else { continue };
+            match word {
+                "passed" => tally.passed += number,
+                "failed" => tally.failed += number,
+                _ => {}
+            }
+        }
+    }
+    tally
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn results_of_all_test_programs_are_added_up() {
+        let output = "\
+test a ... ok
+test result: ok. 12 passed; 0 failed; 0 ignored; 0 measured; 3 filtered out; finished in 0.10s
+junk
+test result: FAILED. 3 passed; 2 failed; 0 ignored; 0 measured; 0 filtered out; finished in 1.00s
+";
+        assert_eq!(read(output).tally, Tally { passed: 15, failed: 2, skipped: 0 });
+    }
+
+    #[test]
+    fn a_test_that_skips_itself_counts_once_and_not_as_passed() {
+        let output = "\
+successes:
+
+---- a stdout ----
+SKIPPED: it needs root
+SKIPPED: it needs tmux
+
+---- b stdout ----
+test result: ok. 7 passed; 0 failed; of a child process
+
+
+successes:
+    a
+    b
+
+test result: ok. 2 passed; 0 failed; 0 ignored; 0 measured; 0 filtered out; finished in 0.10s
+";
+        let report = read(output);
+        assert_eq!(report.tally, Tally { passed: 1, failed: 0, skipped: 1 });
+        assert_eq!(report.skipped, ["a: SKIPPED: it needs root"]);
+        assert_eq!(report.rest.lines().count(), 1);
+    }
+}
