@@ -167,6 +167,7 @@ variable "alarms" {
     disk_free_gib      = optional(number)
     certificate_days   = optional(number)
     pool_stuck_minutes = optional(number)
+    backup_age_minutes = optional(number)
   })
   default     = {}
   description = "Thresholds of alarms. modules/observability says what each is, and has the defaults."

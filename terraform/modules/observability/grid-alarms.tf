@@ -19,6 +19,14 @@ locals {
       metric = "CertificateLeft", statistic = "Minimum", comparison = "LessThanThreshold", threshold = var.alarms.certificate_days * 86400, minutes = 3
       advice = "The certificate of a coordinator, its issuer or the root ends within ${var.alarms.certificate_days} days. See docs/operate/certificates.md."
     }
+    backup-age = {
+      metric = "BackupAge", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.backup_age_minutes * 60, minutes = 3
+      advice = "Changes have been waiting for a backup for over ${var.alarms.backup_age_minutes} minutes. Run `millgrid doctor`, and see docs/operate/backup.md."
+    }
+    backup-failure = {
+      metric = "BackupFailures", statistic = "Sum", comparison = "GreaterThanThreshold", threshold = 0, minutes = 5
+      advice = "Backups have failed in each of the last 5 minutes. `millgrid cluster backup now` shows the error."
+    }
     pool-stuck = {
       metric = "PoolStuck", statistic = "Maximum", comparison = "GreaterThanThreshold", threshold = var.alarms.pool_stuck_minutes * 60, minutes = 1
       advice = "For ${var.alarms.pool_stuck_minutes} minutes a pool has got none of the machines that it wants, or can't stop one. `millgrid pool show POOL` says why."

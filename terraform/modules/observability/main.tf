@@ -134,7 +134,7 @@ resource "aws_cloudwatch_dashboard" "this" {
           region  = data.aws_region.here.region
           stat    = "Maximum"
           period  = 60
-          metrics = [for metric in ["OldestWaitingTask", "PoolStuck"] : [local.namespace, metric, "Grid", var.name]]
+          metrics = [for metric in ["OldestWaitingTask", "PoolStuck", "BackupAge"] : [local.namespace, metric, "Grid", var.name]]
         }
       },
     ]

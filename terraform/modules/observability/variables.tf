@@ -58,9 +58,10 @@ variable "alarms" {
     disk_free_gib      = optional(number, 4)
     certificate_days   = optional(number, 14)
     pool_stuck_minutes = optional(number, 30)
+    backup_age_minutes = optional(number, 30)
   })
   default     = {}
-  description = "Thresholds: the age of the oldest task that waits for a worker, a coordinator's free disk, the life left to its certificates, and the time in which a pool can't grow or shrink."
+  description = "Thresholds: the age of the oldest task that waits for a worker, a coordinator's free disk, the life left to its certificates, the time in which a pool can't grow or shrink, and the time that changes wait for a backup."
 
   validation {
     condition     = alltrue([for threshold in values(var.alarms) : threshold > 0])

@@ -36,12 +36,12 @@ run "thresholds_are_in_the_units_of_the_metrics" {
   command = plan
 
   variables {
-    alarms = { waiting_hours = 0.5, disk_free_gib = 1 }
+    alarms = { waiting_hours = 0.5, disk_free_gib = 1, backup_age_minutes = 20 }
   }
 
   assert {
     condition = { for name, alarm in aws_cloudwatch_metric_alarm.grid : name => alarm.threshold } == {
-      no-leader = 1, oldest-waiting-task = 1800, disk = 1073741824, certificate-expiry = 1209600, pool-stuck = 1800
+      no-leader = 1, oldest-waiting-task = 1800, disk = 1073741824, certificate-expiry = 1209600, pool-stuck = 1800, backup-age = 1200, backup-failure = 0
     }
     error_message = "Coordinators publish seconds and bytes."
   }
