@@ -6,9 +6,9 @@ mod bootstrap;
 use std::{path::PathBuf, time::Duration};
 
 use proto::v1::{
-    ChangeMembersRequest, CreateBackupRequest, GetClusterStatusRequest, GetHistoryRequest, ListBackupsRequest,
-    ListOwnersRequest, ListRevocationsRequest, SetHistoryRequest, SetRevocationRequest, TransferLeaderRequest,
-    change_members_request::Change,
+    ChangeMembersRequest, ConfirmActiveRequest, CreateBackupRequest, GetClusterStatusRequest, GetHistoryRequest,
+    ListBackupsRequest, ListOwnersRequest, ListRevocationsRequest, SetHistoryRequest, SetRevocationRequest,
+    TransferLeaderRequest, change_members_request::Change,
 };
 use serde::Serialize;
 
@@ -153,6 +153,12 @@ pub enum Verb {
     },
     /// Take the cluster that answers now for this grid, after it was made anew on purpose
     Accept,
+    /// Resume writes that are paused because S3 can't confirm that this cluster is still the active one
+    ///
+    /// After the grid was frozen, stopped or without a leader, it accepts writes only once S3 shows that no restored
+    /// cluster has replaced it. Run this only if you know that nobody has run `restore` or `recover`: otherwise the jobs
+    /// that this cluster accepts are lost.
+    ConfirmActive,
 }
 
 /// They are made by themselves, too: every five minutes in which something changed.
@@ -199,6 +205,11 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Audit { since, owner } => audit::run(since, owner, context).await,
         Verb::Bootstrap { single } => bootstrap::run(single, context).await,
         Verb::Accept => bootstrap::accept(context).await,
+        Verb::ConfirmActive => {
+            context.grid()?.cluster().confirm_active(ConfirmActiveRequest {}).await?;
+            context.note("confirmed that this cluster is the active one; writes resume within seconds");
+            Ok(())
+        }
         Verb::InitCa { out } => written(identity::init_ca(&out), context),
         Verb::IssueCert { ca, role, name, hosts, out } => {
             let out = out.unwrap_or_else(|| ca.clone());

@@ -1,14 +1,13 @@
 //! `millgrid doctor`
 
 mod aws;
+mod backups;
 mod disks;
 mod route;
 
 use std::time::{Duration, SystemTime};
 
-use proto::v1::{
-    ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, ListBackupsRequest, Member, WorkerState,
-};
+use proto::v1::{ClusterStatus, GetCallerRequest, GetClusterStatusRequest, GetMemberRequest, Member, WorkerState};
 use tokio::{
     net::{TcpStream, lookup_host},
     time::{Instant, timeout},
@@ -32,8 +31,9 @@ const PATIENCE: Duration = Duration::from_secs(5);
 const CLOCK: Duration = Duration::from_secs(5);
 /// A higher latency to a coordinator is reported.
 const SLOW: Duration = Duration::from_millis(200);
-/// Where something changed, a backup is made every five minutes by default.
-const BACKUP: Duration = Duration::from_secs(3_600);
+/// The next step when a quorum is lost.
+const RECOVER: &str = "start the coordinators that are down, and check their peer ports; if most disks are lost for good, \
+                       run `millgrid-coordinator recover` on a coordinator that still has its disk";
 
 /// What is looked at beyond the usual.
 #[derive(Debug, Clone, clap::Args)]
@@ -64,9 +64,9 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
     match context.config.settings() {
         Ok(settings) => {
             findings.push(certificate(&settings));
-            let mut answers = 0;
+            let (mut answers, mut all_down) = (0, true);
             for endpoint in &settings.endpoints {
-                let finding = coordinator(&settings, endpoint).await;
+                let finding = coordinator(&settings, endpoint, &mut all_down).await;
                 let has_answered = finding.judgement != Judgement::Wrong;
                 findings.push(finding);
                 if has_answered {
@@ -76,6 +76,10 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
             }
             if answers > 0 {
                 findings.extend(grid(context).await?);
+            } else if all_down {
+                let advice =
+                    "start them; if all their disks are lost, run `millgrid-coordinator restore --from latest`";
+                findings.push(Finding::wrong("coordinators", "none can be reached", advice));
             }
         }
         Err(failure) => findings.push(Finding::wrong("configuration", failure.to_string(), failure.hint_text())),
@@ -99,8 +103,9 @@ fn certificate(settings: &client::Settings) -> Finding {
     Finding::good(name, format!("it holds until {until}"))
 }
 
-/// Whether one coordinator, or the load balancer before them, can be reached and answers this caller.
-async fn coordinator(settings: &client::Settings, endpoint: &str) -> Finding {
+/// Whether one coordinator, or the load balancer before them, can be reached and answers this caller. Clears
+/// `all_down` if it accepts a connection.
+async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut bool) -> Finding {
     let Some(host) = host_of(endpoint) else {
         return Finding::wrong(endpoint, "it is no URL", "write https://HOST:7070");
     };
@@ -123,6 +128,7 @@ async fn coordinator(settings: &client::Settings, endpoint: &str) -> Finding {
         return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
     }
     let connected = began.elapsed();
+    *all_down = false;
     let asked = SystemTime::now();
     match ask(settings, endpoint).await {
         Ok(member) => judge(endpoint, &member, asked, looked_up + connected),
@@ -149,8 +155,7 @@ async fn ask(settings: &client::Settings, endpoint: &str) -> Result<Member, clie
 fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> Finding {
     let name = &member.name;
     if member.cluster_id.is_empty() {
-        let advice = "a new grid is begun by `millgrid cluster bootstrap`; one that was lost is joined by itself";
-        return Finding::wrong(endpoint, format!("{name} answers, and belongs to no grid"), advice);
+        return empty_disk(endpoint, member);
     }
     let theirs = member.time.and_then(|time| SystemTime::try_from(time).ok());
     // The coordinator read its clock between the request and now.
@@ -173,10 +178,37 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
     Finding::good(endpoint, detail)
 }
 
+/// The finding for a coordinator that belongs to no cluster. A bootstrap is right only if there never was one.
+fn empty_disk(endpoint: &str, member: &Member) -> Finding {
+    let Member { name, lost_cluster_id, backed_up_cluster_id, .. } = member;
+    if !lost_cluster_id.is_empty() {
+        let detail = format!("{name} has lost its disk, and was a member of cluster {lost_cluster_id}");
+        Finding::wrong(endpoint, detail, format!("it rejoins by itself once there is a leader: {RECOVER}"))
+    } else if !backed_up_cluster_id.is_empty() {
+        let detail = format!("{name} has an empty disk, and S3 has backups of cluster {backed_up_cluster_id}");
+        let advice = "start the coordinators that still have their disks; if they are too few for a quorum, run \
+                      `millgrid-coordinator recover` on one; if none is left, run `millgrid-coordinator restore --from \
+                      latest`";
+        Finding::wrong(endpoint, detail, advice)
+    } else {
+        let advice = "for a new grid, run `millgrid cluster bootstrap`; to join a running grid, set `join`";
+        Finding::wrong(endpoint, format!("{name} answers, but belongs to no grid"), advice)
+    }
+}
+
 /// The findings about the grid's status, as far as this caller may read it.
 async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     let grid = context.grid()?;
     let mut findings = Vec::new();
+    let status = grid.cluster().status(GetClusterStatusRequest {}).await;
+    match &status {
+        // Without a leader, every further call would only wait for its timeout.
+        Ok(status) if status.leader.is_empty() => return Ok(members(status)),
+        Err(error) if error.code() == Code::Unavailable => {
+            return Ok(vec![Finding::wrong("coordinators", error.to_string(), error.hint())]);
+        }
+        _ => {}
+    }
     match grid.identities().caller(GetCallerRequest {}).await {
         Ok(caller) if caller.roles.is_empty() => {
             let advice = format!("ask an admin for `millgrid role grant {} submitter`", caller.name);
@@ -185,30 +217,16 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
         Ok(caller) => findings.push(Finding::good("you", format!("the grid knows you as {}", caller.name))),
         Err(error) => findings.push(Finding::wrong("you", error.to_string(), error.hint())),
     }
-    match grid.cluster().status(GetClusterStatusRequest {}).await {
-        Ok(status) => findings.extend(members(&status)),
+    match &status {
+        Ok(status) => findings.extend(members(status)),
         Err(error) if error.code() == Code::PermissionDenied => {}
         Err(error) => findings.push(Finding::wrong("coordinators", error.to_string(), error.hint())),
     }
     if let Ok(workers) = grid.workers().all().await {
         findings.push(self::workers(&workers));
     }
-    match grid.cluster().backups(ListBackupsRequest {}).await {
-        Ok(answer) => findings.push(backups(answer.backups.first())),
-        Err(error) if error.code() == Code::PermissionDenied => {}
-        Err(error) => findings.push(Finding::doubtful("backups", error.to_string(), error.hint())),
-    }
+    findings.extend(backups::finding(&grid, &status.unwrap_or_default()).await);
     Ok(findings)
-}
-
-fn backups(newest: Option<&proto::v1::Backup>) -> Finding {
-    let Some(made) = newest.and_then(|backup| moment(backup.create_time)) else {
-        return Finding::doubtful("backups", "there are none", "the first is made some minutes after a grid began");
-    };
-    let age = times::between(made, jiff::Timestamp::now());
-    let detail = format!("the newest is {} old", duration::short(age));
-    let advice = "fine if nothing changed since; else see the coordinators' logs";
-    if age > BACKUP { Finding::doubtful("backups", detail, advice) } else { Finding::good("backups", detail) }
 }
 
 fn members(status: &ClusterStatus) -> Vec<Finding> {
@@ -217,8 +235,7 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         status.members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
     let all = status.members.len();
     let first = if status.leader.is_empty() {
-        let advice = "a majority of them has to run and to reach one another on their peer ports";
-        Finding::wrong(name, format!("none of {all} leads"), advice)
+        Finding::wrong(name, format!("none of {all} leads"), RECOVER)
     } else if silent.is_empty() {
         Finding::good(name, format!("{} leads, and all {all} answer it", status.leader))
     } else {
@@ -229,7 +246,17 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         let remark = certificate_remark(moment(member.certificate_expire_time))?;
         Some(Finding::doubtful(&member.name, remark, "put another into its place; it is read again by itself"))
     });
-    std::iter::once(first).chain(expiry).chain(versions(status)).chain(disks::of_coordinators(status)).collect()
+    let paused = status.members.iter().any(|member| member.active_unconfirmed).then(|| {
+        let advice = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, run `millgrid \
+                      cluster confirm-active`";
+        Finding::wrong("writes", "paused until S3 confirms that this cluster is still the active one", advice)
+    });
+    std::iter::once(first)
+        .chain(paused)
+        .chain(expiry)
+        .chain(versions(status))
+        .chain(disks::of_coordinators(status))
+        .collect()
 }
 
 fn versions(status: &ClusterStatus) -> Option<Finding> {

@@ -263,7 +263,7 @@ fn a_member_that_is_away_has_nulls() {
         state: "voter".to_owned(),
         version: "0.1.0".to_owned(),
         zone: "a".to_owned(),
-        disk_free_bytes: None,
+        ..MemberStatus::default()
     };
     let away = MemberStatus { id: 2, name: "c2".to_owned(), ..MemberStatus::default() };
     let status =

@@ -3,6 +3,7 @@
 pub(crate) mod context;
 mod outcomes;
 mod routes;
+mod write_gate;
 
 use std::collections::VecDeque;
 
@@ -19,6 +20,7 @@ pub(crate) use self::routes::{need_of, row};
 use self::{
     context::{Context, Leadership},
     routes::Parts,
+    write_gate::WriteGate,
 };
 use crate::{
     auth::audit,
@@ -54,6 +56,7 @@ pub struct Core {
     context: Context,
     /// Calls that wait for a newly elected leader to apply the first entry of its term.
     parked: VecDeque<(CallId, Arrived)>,
+    write_gate: WriteGate,
     sessions: Sessions,
     watches: Watches,
     answers: Answers,
@@ -112,6 +115,7 @@ impl Core {
         let mut core = Self {
             context: Context::new(settings, index, state),
             parked: VecDeque::new(),
+            write_gate: WriteGate::default(),
             sessions: Sessions::default(),
             watches: Watches::beginning(index),
             answers: Answers::default(),
@@ -139,6 +143,11 @@ impl Core {
     /// Registers a callback that runs before each piece of work begins.
     pub fn observe(&mut self, tell: impl Fn(Work) + Send + 'static) {
         self.context.observe(Observer::telling(tell));
+    }
+
+    /// Refuses users' writes from this local time on. Without a call, they are never refused.
+    pub fn allow_writes_until(&mut self, until_ms: u64) {
+        self.write_gate.allow_until(until_ms);
     }
 
     /// The replicated state as far as it is applied here.
@@ -178,6 +187,8 @@ impl Core {
     pub fn step(&mut self, input: Input, now_ms: u64, wall_ms: i64) {
         self.context.set_time(now_ms, wall_ms);
         self.context.begin(Work::Upkeep);
+        self.write_gate.expire(&mut self.context);
+        self.forget_ended();
         match input {
             Input::Committed { index, term, data } => self.committed(index, term, &data),
             Input::Restored { index, state } => self.restored(index, *state),
@@ -502,7 +513,11 @@ impl Core {
     fn take_in(&mut self, call: CallId, arrived: Arrived) {
         self.context.begin(Work::Call(call));
         match arrived {
-            Arrived::Call(caller, request) => self.parts().open(call, caller, request),
+            Arrived::Call(caller, request) => {
+                if self.write_gate.admit(&mut self.context, call, &request) {
+                    self.parts().open(call, caller, request);
+                }
+            }
             Arrived::Worker(message) => self.worker_message(call, message),
             Arrived::Stream(message) => {
                 self.streams.message(&mut self.context, &self.marks, &mut self.paces, call, message)
@@ -617,6 +632,7 @@ impl Core {
     /// Tells all parts which calls have ended since the last time.
     fn forget_ended(&mut self) {
         while let Some(call) = self.context.next_ended() {
+            self.write_gate.remove(call);
             self.sessions.detach(call);
             self.watches.remove(call);
             self.logs.remove(call);

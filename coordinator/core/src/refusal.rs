@@ -11,6 +11,8 @@ pub const NOT_LEADER: &str = "NOT_LEADER";
 pub const LEADER_CHANGED: &str = "LEADER_CHANGED";
 /// The leader's disk is almost full: new jobs are refused, what runs goes on.
 pub const DISK_LOW: &str = "DISK_LOW";
+/// The grid was frozen, stopped or without a leader, and S3 has not confirmed since that it is still the active one.
+pub const ACTIVE_UNCONFIRMED: &str = "ACTIVE_UNCONFIRMED";
 /// The replicas have diverged, and no digest has a majority.
 pub const DIVERGED: &str = "DIVERGED";
 /// The caller has used up its share of a resource.

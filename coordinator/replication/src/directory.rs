@@ -45,6 +45,7 @@ pub struct Identity {
 /// reserve     room that the log gives up when the disk is full
 /// former/     what was here before this disk began another cluster
 /// sync-failed only after a failed fsync, or of an old copy: nothing is started from this directory any more
+/// removed     only after this member was removed or replaced: likewise
 /// ```
 #[derive(Debug)]
 pub struct DataDirectory {
@@ -62,6 +63,9 @@ impl DataDirectory {
     /// identity, [`Failure::InUse`] if another process has it, [`Failure::Condemned`] after [`DataDirectory::condemn`].
     pub fn open(path: &Path, name: &str, drawn_id: u64) -> Result<DataDirectory, Failure> {
         let mut volume = FileVolume::open(path)?;
+        if failed_marker::is_removed(path) {
+            return Err(Failure::Removed { path: path.to_owned() });
+        }
         if failed_marker::is_condemned(path) {
             return Err(Failure::Condemned { path: path.to_owned() });
         }
@@ -94,6 +98,14 @@ impl DataDirectory {
     /// A disk failure; the mark may have been written nevertheless.
     pub fn condemn(path: &Path) -> Result<(), Failure> {
         failed_marker::condemn(path).map_err(failed("mark", path.to_owned()))
+    }
+
+    /// Marks the directory as that of a removed member; every later start fails with [`Failure::Removed`].
+    ///
+    /// # Errors
+    /// A disk failure; the mark may have been written nevertheless.
+    pub fn mark_removed(path: &Path) -> Result<(), Failure> {
+        failed_marker::mark_removed(path).map_err(failed("mark", path.to_owned()))
     }
 
     /// Sets the size of the log's reserve. The space isn't allocated before [`Reserve::make`].

@@ -35,6 +35,12 @@ pub enum Failure {
         /// The data directory.
         path: PathBuf,
     },
+    /// The directory's member was removed from its cluster, or replaced.
+    #[error("{} belongs to a coordinator that was removed or replaced; to rejoin, empty this directory", path.display())]
+    Removed {
+        /// The data directory.
+        path: PathBuf,
+    },
     /// An earlier write or sync failed, so the log refuses all further writes.
     #[error("the log at {} failed before and takes nothing any more", path.display())]
     Poisoned {
@@ -140,10 +146,11 @@ pub enum Failure {
 
 impl Failure {
     /// The process's exit code for this failure: 70 after a failed sync, now or earlier (the process must not be
-    /// restarted), 71 when the disk is damaged, else 1.
+    /// restarted), 71 when the disk is damaged, 73 for a removed member, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Sync { .. } | Failure::Condemned { .. } | Failure::Poisoned { .. } => 70,
+            Failure::Removed { .. } => 73,
             Failure::Corrupt { .. }
             | Failure::Contradiction { .. }
             | Failure::Wiped { .. }

@@ -1,9 +1,15 @@
 //! Recovery at start: the log and the snapshots, checked against each other.
 
 use bytes::Bytes;
-use proto::internal::{Configuration, HardState, LogEntry, SnapshotMetadata};
+use proto::{
+    internal::{Configuration, HardState, LogEntry, MembersChange, SnapshotMetadata},
+    v1::Member,
+};
 
-use crate::{Failure, LogContents, Snapshots, Volume};
+use crate::{
+    Failure, LogContents, Snapshots, Volume,
+    replica::{MEMBERS, REMOVED, VOTER},
+};
 
 /// The recovered state that a replica starts from.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,6 +38,29 @@ impl Recovered {
     pub fn data_behind(&self, index: u64) -> impl Iterator<Item = (u64, &Bytes)> {
         let entries = self.entries.iter().filter(move |entry| entry.index > index);
         entries.filter(|entry| entry.kind == 0 && !entry.data.is_empty()).map(|entry| (entry.index, &entry.data))
+    }
+
+    /// The members and the voters' ids after the committed changes in the log, which `configuration` doesn't include.
+    pub fn newest_members(&self) -> (Vec<Member>, Vec<u64>) {
+        let Configuration { mut members, mut voters, .. } = self.configuration.clone();
+        let applied = self.snapshot.as_ref().map_or(0, |snapshot| snapshot.index);
+        let is_change = |entry: &&LogEntry| entry.kind == MEMBERS && entry.index > applied;
+        let entries = self.entries.iter().filter(is_change).filter(|entry| entry.index <= self.hard_state.commit);
+        for change in entries.filter_map(|entry| MembersChange::decode(&*entry.data).ok()) {
+            if let Some(joins) = Member::decode(&*change.context).ok().filter(|member| member.id != 0) {
+                members.retain(|member| member.id != joins.id);
+                members.push(joins);
+            }
+            for one in &change.changes {
+                voters.retain(|id| *id != one.member);
+                match one.kind {
+                    VOTER => voters.push(one.member),
+                    REMOVED => members.retain(|member| member.id != one.member),
+                    _ => {}
+                }
+            }
+        }
+        (members, voters)
     }
 
     /// The term of an entry in the log, or of its base.

@@ -26,6 +26,7 @@ mod tests;
 mod timeout;
 mod validate;
 
+pub(crate) use self::convert::{MEMBERS, REMOVED, VOTER};
 pub use self::{
     members::{JoinState, Unchanged},
     validate::Refused,

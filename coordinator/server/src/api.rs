@@ -67,7 +67,7 @@ pub type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 impl Front {
     /// The services of `member`.
     pub fn new(member: Arc<Member>) -> Self {
-        let stored = Arc::new(Stored::new(&member.config));
+        let stored = Arc::new(Stored::new(&member.config, &member.bucket));
         Self { member, stored }
     }
 
@@ -76,7 +76,7 @@ impl Front {
         &self.member
     }
 
-    /// Makes a unary call. A call refused with `NOT_LEADER` is retried until `CALL_WAIT` is over.
+    /// Makes a unary call. A call that a new leader can't take yet is retried until `CALL_WAIT` is over.
     pub async fn unary(
         &self,
         extensions: &Extensions,
@@ -88,7 +88,7 @@ impl Front {
             let mut call = self.open_until(extensions, request.clone(), anywhere, deadline).await?;
             match call.next().await {
                 Some(Ok(response)) => return Ok(response),
-                Some(Err(refused)) if refused.reason == refusal::NOT_LEADER && Instant::now() < deadline => {
+                Some(Err(refused)) if is_early(&refused.reason) && Instant::now() < deadline => {
                     // This member may be too far behind, which the leader never is.
                     anywhere = false;
                     tokio::time::sleep(Duration::from_millis(20)).await;
@@ -159,6 +159,11 @@ impl Front {
             route(&running, &own, &Arc::default(), request, false, deadline).await.ok()?.next().await
         }));
     }
+}
+
+/// Whether a refusal usually ends within moments of an election.
+fn is_early(reason: &str) -> bool {
+    matches!(reason, refusal::NOT_LEADER | refusal::ACTIVE_UNCONFIRMED)
 }
 
 /// Adds the leader's address to a response, so that the caller can connect there and save the relay.

@@ -9,6 +9,7 @@
 //!
 //! A follower makes the backups, to spare the leader's disk and network. Unchanged data is stored only once.
 
+mod health;
 pub(crate) mod restore;
 mod retention;
 
@@ -24,6 +25,7 @@ use replication::{Failure, SnapshotContent};
 use serde::{Deserialize, Serialize};
 use tokio::{task::spawn_blocking, time::timeout};
 
+pub use health::BackupHealth;
 pub use retention::keep;
 
 use crate::{

@@ -1,11 +1,21 @@
 //! The grid's own objects on S3, below `grid_prefix`. Keys are relative to it.
 
-use std::time::{Duration, SystemTime};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, SystemTime},
+};
 
-use aws_sdk_s3::{Client, error::SdkError, primitives::ByteStream};
+use aws_sdk_s3::{
+    Client,
+    error::{ProvideErrorMetadata, SdkError},
+    primitives::ByteStream,
+};
 use bytes::Bytes;
 use millgrid_aws::{Access, connect};
-use tokio::sync::OnceCell;
+use tokio::{sync::OnceCell, time::timeout};
 
 use crate::config::Config;
 
@@ -71,6 +81,7 @@ pub struct Bucket {
     prefix: String,
     access: Access,
     client: OnceCell<Client>,
+    errors: Arc<AtomicU64>,
 }
 
 impl Bucket {
@@ -93,7 +104,33 @@ impl Bucket {
             attempt_timeout: Some(Duration::from_secs(seconds)),
             ..Access::default()
         };
-        Self { name: name.to_owned(), prefix: prefix.to_owned(), access, client: OnceCell::new() }
+        Self {
+            name: name.to_owned(),
+            prefix: prefix.to_owned(),
+            access,
+            client: OnceCell::new(),
+            errors: Arc::default(),
+        }
+    }
+
+    /// This bucket, with its errors counted as those of `other`.
+    pub fn counted_with(self, other: &Self) -> Self {
+        Self { errors: Arc::clone(&other.errors), ..self }
+    }
+
+    /// The number of requests that have failed after their retries, or timed out.
+    pub fn errors(&self) -> u64 {
+        self.errors.load(Ordering::Relaxed)
+    }
+
+    /// Runs requests to this bucket, and fails if they take longer than `limit`.
+    pub async fn within<T>(
+        &self,
+        limit: Duration,
+        requests: impl Future<Output = Result<T, Trouble>>,
+    ) -> Result<T, Trouble> {
+        let late = |_| Err(self.failed(format!("no answer from S3 within {} s", limit.as_secs())));
+        timeout(limit, requests).await.unwrap_or_else(late)
     }
 
     /// Whether a bucket is configured.
@@ -118,14 +155,14 @@ impl Bucket {
 
     async fn read(&self, key: &str, range: Option<String>) -> Result<Object, Trouble> {
         let request = self.client().await?.get_object().bucket(&self.name).key(self.key(key)).set_range(range);
-        let object = request.send().await.map_err(trouble)?;
+        let object = request.send().await.map_err(|error| self.trouble(&error))?;
         let length = object.content_length().unwrap_or_default().max(0) as u64;
         if length > MOST_BYTES {
             return Err(Trouble::Refused(format!("{} is larger than anything that the grid writes", self.url(key))));
         }
         let total = object.content_range().and_then(|text| text.rsplit_once('/')?.1.parse().ok());
         let tag = object.e_tag().unwrap_or_default().to_owned();
-        let read = object.body.collect().await.map_err(|error| Trouble::Refused(error.to_string()))?;
+        let read = object.body.collect().await.map_err(|error| self.failed(error.to_string()))?;
         Ok(Object { bytes: read.into_bytes(), size: total.unwrap_or(length), tag })
     }
 
@@ -137,13 +174,13 @@ impl Bucket {
             Only::IfAbsent => request.if_none_match("*"),
             Only::IfTagged(tag) => request.if_match(tag),
         };
-        request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(trouble)
+        request.body(ByteStream::from(bytes)).send().await.map(drop).map_err(|error| self.trouble(&error))
     }
 
     /// The time at which an object was last written.
     pub async fn written(&self, key: &str) -> Result<SystemTime, Trouble> {
         let found = self.client().await?.head_object().bucket(&self.name).key(self.key(key)).send().await;
-        Ok(time_of(found.map_err(trouble)?.last_modified()))
+        Ok(time_of(found.map_err(|error| self.trouble(&error))?.last_modified()))
     }
 
     /// The names of the objects in a folder, which ends with `/`, and when each was written; in order.
@@ -153,7 +190,7 @@ impl Bucket {
         let mut pages = request.into_paginator().send();
         let mut names = Vec::new();
         while let Some(page) = pages.next().await {
-            for object in page.map_err(trouble)?.contents() {
+            for object in page.map_err(|error| self.trouble(&error))?.contents() {
                 if let Some(name) = object.key().and_then(|key| key.strip_prefix(&folder))
                     && !name.is_empty()
                 {
@@ -176,7 +213,7 @@ impl Bucket {
     ) -> Result<(Vec<String>, Option<String>), Trouble> {
         let folder = self.key(folder);
         let request = self.client().await?.list_objects_v2().bucket(&self.name).prefix(&folder);
-        let page = request.set_continuation_token(token).send().await.map_err(trouble)?;
+        let page = request.set_continuation_token(token).send().await.map_err(|error| self.trouble(&error))?;
         let names = page.contents().iter().filter_map(|object| object.key()?.strip_prefix(&folder));
         Ok((names.map(str::to_owned).collect(), page.next_continuation_token))
     }
@@ -184,7 +221,7 @@ impl Bucket {
     /// Removes an object.
     pub async fn delete(&self, key: &str) -> Result<(), Trouble> {
         let request = self.client().await?.delete_object().bucket(&self.name).key(self.key(key));
-        request.send().await.map(drop).map_err(trouble)
+        request.send().await.map(drop).map_err(|error| self.trouble(&error))
     }
 
     async fn client(&self) -> Result<&Client, Trouble> {
@@ -197,23 +234,31 @@ impl Bucket {
     fn key(&self, key: &str) -> String {
         format!("{}{key}", self.prefix)
     }
+
+    fn trouble<E>(&self, error: &SdkError<E>) -> Trouble
+    where
+        E: std::error::Error + ProvideErrorMetadata + 'static,
+    {
+        match error.raw_response().map(|raw| raw.status().as_u16()) {
+            Some(404) if error.code() == Some("NoSuchBucket") => {
+                self.failed(format!("the S3 bucket `{}` doesn't exist", self.name))
+            }
+            // Status 416 means that the object is too short for the requested range.
+            Some(404 | 416) => Trouble::Absent,
+            Some(409 | 412) => Trouble::Changed,
+            _ => {
+                let chain = std::iter::successors(Some(error as &dyn std::error::Error), |error| error.source());
+                self.failed(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
+            }
+        }
+    }
+
+    fn failed(&self, why: String) -> Trouble {
+        self.errors.fetch_add(1, Ordering::Relaxed);
+        Trouble::Refused(why)
+    }
 }
 
 fn time_of(time: Option<&aws_sdk_s3::primitives::DateTime>) -> SystemTime {
     time.and_then(|time| SystemTime::try_from(*time).ok()).unwrap_or(SystemTime::UNIX_EPOCH)
-}
-
-fn trouble<E>(error: SdkError<E>) -> Trouble
-where
-    E: std::error::Error + 'static,
-{
-    match error.raw_response().map(|raw| raw.status().as_u16()) {
-        // Status 416 means that the object is too short for the requested range.
-        Some(404 | 416) => Trouble::Absent,
-        Some(409 | 412) => Trouble::Changed,
-        _ => {
-            let chain = std::iter::successors(Some(&error as &dyn std::error::Error), |error| error.source());
-            Trouble::Refused(chain.map(ToString::to_string).collect::<Vec<_>>().join(": "))
-        }
-    }
 }

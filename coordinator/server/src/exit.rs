@@ -37,6 +37,7 @@ impl Exit {
         match failure.exit_code() {
             70 => Exit::Sync,
             71 => Exit::Corrupt,
+            73 => Exit::Removed,
             _ => Exit::Failed,
         }
     }

@@ -57,7 +57,7 @@ pub fn main() -> ! {
         match task {
             Task::Serve => run(config, peers.handle().clone()).await,
             Task::Restore { from } => report(&restore::restore(&config, &from).await),
-            Task::Recover => report(&restore::recover(&config).await),
+            Task::Recover { ignore_newer_backup } => report(&restore::recover(&config, ignore_newer_backup).await),
         }
     });
     // Remaining tasks are not awaited: one of them may be stuck on the disk.
@@ -98,7 +98,10 @@ async fn run(config: Config, peers: Handle) -> Exit {
     let directory = config.data_dir.clone();
     let exit = serve(config, peers).await.unwrap_or_else(|exit| exit);
     if matches!(exit, Exit::Sync | Exit::Removed) {
-        let marked = tokio::task::spawn_blocking(move || DataDirectory::condemn(&directory));
+        let marked = tokio::task::spawn_blocking(move || match exit {
+            Exit::Removed => DataDirectory::mark_removed(&directory),
+            _ => DataDirectory::condemn(&directory),
+        });
         match timeout(MARK, marked).await {
             Ok(Ok(Ok(()))) => {}
             // A disk that failed one sync may fail this one too.

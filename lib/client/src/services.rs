@@ -102,6 +102,7 @@ calls! { "The coordinators themselves." cluster -> Cluster:
     read change_members(ChangeMembersRequest) -> ChangeMembersResponse, "Lets a coordinator in, or takes one out; a repeat changes nothing more.";
     read create_backup(CreateBackupRequest) -> Backup, "Makes a backup; a repeat makes another one.";
     read backups(ListBackupsRequest) -> ListBackupsResponse, "All backups, the newest first.";
+    read confirm_active(ConfirmActiveRequest) -> ConfirmActiveResponse, "Resumes writes without confirmation from S3; idempotent.";
     read bootstrap(BootstrapRequest) -> Member, "Names the first members; a repeat changes nothing.";
 }
 

@@ -206,8 +206,14 @@ impl Cluster {
     /// Tells a process to stop, as a service manager does.
     #[track_caller]
     pub fn terminate(&self, name: &str) {
+        self.signal(name, Signal::TERM);
+    }
+
+    /// Sends a signal to a process.
+    #[track_caller]
+    pub fn signal(&self, name: &str, signal: Signal) {
         let child = self.processes.get(name).unwrap_or_else(|| panic!("`{name}` was not started"));
-        kill_process(Pid::from_child(child), Signal::TERM).unwrap();
+        kill_process(Pid::from_child(child), signal).unwrap();
     }
 
     /// The status and text of a coordinator's answer to a health check of `path`; `None` without an answer.

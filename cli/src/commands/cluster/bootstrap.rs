@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, time::Duration};
 
+use futures::future::join_all;
 use proto::v1::{BootstrapRequest, GetMemberRequest, Member};
 use serde::Serialize;
 
@@ -9,6 +10,9 @@ use crate::{context::Context, failure::Failure};
 
 /// The members of a grid that miss a coordinator say so within this time.
 const HEARD: Duration = Duration::from_secs(3);
+
+/// The time for which `accept` waits for an endpoint if another one has answered.
+const ACCEPT_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Serialize)]
 struct Answered<'a> {
@@ -59,16 +63,21 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
 pub async fn accept(context: &Context) -> Result<(), Failure> {
     let settings = context.config.settings()?;
     let timeout = context.globals.timeout.unwrap_or(client::DEFAULT_TIMEOUT);
-    let members = members(&settings, timeout).await?;
+    let mut members = answering(&settings, timeout, context).await?;
+    // Right after a recovery, the other coordinators have empty disks and have yet to join.
+    if members.iter().any(|member| !member.cluster_id.is_empty()) {
+        members.retain(|member| !member.cluster_id.is_empty());
+    }
     let said = |member: &Member| match member.cluster_id.as_str() {
-        "" => format!("`{}` of none", member.name),
-        id => format!("`{}` of {id}", member.name),
+        "" => format!("`{}` is in none", member.name),
+        id => format!("`{}` is in {id}", member.name),
     };
     let clusters: BTreeSet<&str> = members.iter().map(|member| member.cluster_id.as_str()).collect();
     let (Some(cluster_id), 1) = (clusters.first().filter(|id| !id.is_empty()), clusters.len()) else {
         let said: Vec<String> = members.iter().map(said).collect();
-        return Err(Failure::conflict(format!("the coordinators are not of one cluster: {}", said.join(", ")))
-            .hint("name only those with `--endpoint` that are of the right one, and look why the others are not"));
+        return Err(Failure::conflict(format!("the coordinators are not in one cluster: {}", said.join(", "))).hint(
+            "start the coordinators of the right cluster and stop the others; `millgrid doctor` checks each one",
+        ));
     };
     remember(&settings, cluster_id)?;
     let names = members.iter().map(|member| member.name.as_str()).collect();
@@ -123,6 +132,24 @@ async fn members(settings: &client::Settings, timeout: Duration) -> Result<Vec<M
         members.push(one(settings, url, timeout)?.cluster().member(GetMemberRequest {}).await?);
     }
     Ok(members)
+}
+
+/// The coordinators that answer; an error if none does within `timeout`.
+async fn answering(settings: &client::Settings, timeout: Duration, context: &Context) -> Result<Vec<Member>, Failure> {
+    let any = client::Settings { timeout, known_clusters: None, ..settings.clone() };
+    let first = client::Grid::connect(any)?.cluster().member(GetMemberRequest {}).await?;
+    let ask = async |url: &str| -> Result<Member, Failure> {
+        Ok(one(settings, url, timeout.min(ACCEPT_TIMEOUT))?.cluster().member(GetMemberRequest {}).await?)
+    };
+    let answers = join_all(settings.endpoints.iter().map(|url| ask(url))).await;
+    let mut members = Vec::new();
+    for (url, answer) in settings.endpoints.iter().zip(answers) {
+        match answer {
+            Ok(member) => members.push(member),
+            Err(failure) => context.note(&format!("skipping {url}: {failure}")),
+        }
+    }
+    Ok(if members.is_empty() { vec![first] } else { members })
 }
 
 /// A client for a single coordinator, which skips the check of the known cluster: these calls are never relayed.

@@ -17,6 +17,7 @@ mod streams;
 mod task_calls;
 mod watches;
 mod workers;
+mod write_gate;
 
 use coordinator_core::{CallId, Input};
 use proto::internal::{call_request::Request, call_response::Response};

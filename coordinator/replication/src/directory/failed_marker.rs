@@ -12,21 +12,39 @@ const TEXT: &str = "This disk may hold less than this member promised to the oth
                     old copy. So this member must never be started from this directory again, even if all in it can be \
                     read. Keep the other members' disks.\n";
 
+const REMOVED: &str = "removed";
+
+const REMOVED_TEXT: &str = "This member was removed from its cluster, or replaced. To rejoin, empty this directory.\n";
+
 /// Writes the marker, as durably as the disk still allows. Even if this sync fails too, the marker stays visible until
 /// the machine reboots.
 pub(super) fn condemn(directory: &Path) -> io::Result<()> {
-    let mut file = match OpenOptions::new().write(true).create_new(true).open(directory.join(MARK)) {
-        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
-        made => made?,
-    };
-    file.write_all(TEXT.as_bytes())?;
-    let written = file.sync_all();
-    let named = File::open(directory)?.sync_all();
-    written.and(named)
+    write(directory, MARK, TEXT)
+}
+
+/// Writes the marker of a removed member. The other marker follows, since older releases know only that one.
+pub(super) fn mark_removed(directory: &Path) -> io::Result<()> {
+    write(directory, REMOVED, REMOVED_TEXT).and(write(directory, MARK, REMOVED_TEXT))
 }
 
 /// Whether the mark is there.
 pub(super) fn is_condemned(directory: &Path) -> bool {
     // A failed lookup counts as condemned: the directory is trusted only if the marker is certainly absent.
     !matches!(directory.join(MARK).try_exists(), Ok(false))
+}
+
+/// Whether the member was removed from its cluster.
+pub(super) fn is_removed(directory: &Path) -> bool {
+    directory.join(REMOVED).exists()
+}
+
+fn write(directory: &Path, name: &str, text: &str) -> io::Result<()> {
+    let mut file = match OpenOptions::new().write(true).create_new(true).open(directory.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Ok(()),
+        made => made?,
+    };
+    file.write_all(text.as_bytes())?;
+    let written = file.sync_all();
+    let named = File::open(directory)?.sync_all();
+    written.and(named)
 }

@@ -10,10 +10,10 @@ use raft::eraftpb::{
 use super::validate::Kind;
 
 /// Kind of an entry that changes the members, as the library numbers them; all others are 0.
-pub(super) const MEMBERS: u32 = 2;
+pub(crate) const MEMBERS: u32 = 2;
 /// Kinds of membership changes, as raft-rs numbers them.
-pub(super) const VOTER: u32 = 0;
-pub(super) const REMOVED: u32 = 1;
+pub(crate) const VOTER: u32 = 0;
+pub(crate) const REMOVED: u32 = 1;
 pub(super) const LEARNER: u32 = 2;
 
 /// Converts a validated message; `kind` is the result of the validation.

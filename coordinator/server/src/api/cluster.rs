@@ -22,11 +22,12 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use crate::{
     api::{Answers, Front, identity, mark, route, status},
     backup::{self, Manifest, NotMade},
-    bucket::Trouble,
+    bucket::{Bucket, Trouble},
     clock,
     cluster::{
         leadership::Leadership,
         member::{Member as Coordinator, Running},
+        prefix_lock::Claim,
     },
     telemetry::audit,
 };
@@ -35,6 +36,9 @@ use crate::{
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(1);
 /// A step of a planned change of leader takes no longer than this, or has failed.
 const TRANSFER_WAIT: Duration = Duration::from_secs(3);
+
+/// Timeout for S3's first answer in a call about backups. A client gives up on a coordinator after ten seconds.
+const S3_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// Lines of one message.
 const AUDIT_LINES: usize = 500;
@@ -102,6 +106,13 @@ impl ClusterService for Cluster {
     async fn create_backup(&self, request: Request<CreateBackupRequest>) -> Result<Response<Backup>, Status> {
         self.front.check_admin(request.extensions(), "CreateBackup").await?;
         let (running, member) = (self.member.running()?, Arc::clone(&self.member));
+        if let Err(refused) = reach(&member.bucket).await {
+            if member.bucket.is_set() {
+                running.backup_health.failed();
+            }
+            self.front.audit(request.extensions(), "CreateBackup", "", Some(&refused));
+            return Err(refused);
+        }
         let turn = member.backups().try_lock_owned().map_err(|_| {
             let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
             status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
@@ -109,6 +120,10 @@ impl ClusterService for Cluster {
         // The backup continues even if its caller hangs up.
         let making = tokio::spawn(async move {
             let made = backup::make(&running, &member.bucket).await;
+            match &made {
+                Ok(backup) => running.backup_health.saved(backup),
+                Err(_) => running.backup_health.failed(),
+            }
             drop(turn);
             made.map(|backup| described(&member, &backup))
         });
@@ -123,9 +138,24 @@ impl ClusterService for Cluster {
         request: Request<ListBackupsRequest>,
     ) -> Result<Response<ListBackupsResponse>, Status> {
         self.front.check_admin(request.extensions(), "ListBackups").await?;
+        reach(&self.member.bucket).await?;
         let all = backup::list(&self.member.bucket).await.map_err(|trouble| no_backup(&trouble.into()))?;
         let backups = all.iter().map(|backup| described(&self.member, backup)).collect();
         Ok(Response::new(ListBackupsResponse { backups }))
+    }
+
+    async fn confirm_active(
+        &self,
+        request: Request<ConfirmActiveRequest>,
+    ) -> Result<Response<ConfirmActiveResponse>, Status> {
+        self.front.check_admin(request.extensions(), "ConfirmActive").await?;
+        let running = self.member.running()?;
+        // Without a leader to extend it, the lease would run out again.
+        led(&mut running.leadership(), Instant::now() + TRANSFER_WAIT).await?;
+        // The leader learns of it by its next probe.
+        running.lease.confirm(clock::boot_ms());
+        self.front.audit(request.extensions(), "ConfirmActive", "", None);
+        Ok(Response::new(ConfirmActiveResponse {}))
     }
 
     type ReadAuditStream = Answers<ReadAuditResponse>;
@@ -238,18 +268,35 @@ impl Cluster {
     }
 }
 
+/// Checks that S3 answers, so that the caller learns of an outage before its own timeout.
+async fn reach(bucket: &Bucket) -> Result<(), Status> {
+    match bucket.within(S3_TIMEOUT, Claim::read(bucket)).await {
+        Ok(_) | Err(Trouble::Foreign(_)) => Ok(()),
+        Err(trouble) => Err(no_backup(&trouble.into())),
+    }
+}
+
 /// The status for a failed call about backups.
 fn no_backup(trouble: &NotMade) -> Status {
-    let (code, reason, hint) = match trouble {
-        NotMade::Bucket(Trouble::NoBucket) => {
-            (Code::FailedPrecondition, "NO_BUCKET", "set it in the configuration of all coordinators, and restart them")
-        }
-        NotMade::NoLeader => (Code::Unavailable, status::NO_LEADER, "call again"),
-        NotMade::Bucket(_) | NotMade::Disk(_) | NotMade::TooLate => {
-            (Code::Unavailable, "BACKUP_FAILED", "call again; see the coordinator's log")
+    let (code, reason, what, hint) = match trouble {
+        NotMade::Bucket(Trouble::NoBucket) => (
+            Code::FailedPrecondition,
+            "NO_BUCKET",
+            "backups need S3",
+            "set it in the configuration of all coordinators, and restart them",
+        ),
+        NotMade::NoLeader => return status::no_leader(),
+        NotMade::Bucket(_) => (
+            Code::Unavailable,
+            "BACKUP_FAILED",
+            "the coordinator can't use its backups on S3",
+            "check that the bucket of `grid_prefix` exists, and the coordinators' credentials and network path to S3",
+        ),
+        NotMade::Disk(_) | NotMade::TooLate => {
+            (Code::Unavailable, "BACKUP_FAILED", "the backup failed", "retry, and see the coordinator's log")
         }
     };
-    status::refused(code, reason, &format!("no backup: {trouble}"), hint, "")
+    status::refused(code, reason, &format!("{what}: {trouble}"), hint, "")
 }
 
 fn described(member: &Coordinator, backup: &Manifest) -> Backup {

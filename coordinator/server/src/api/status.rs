@@ -76,7 +76,9 @@ pub fn wrong_peer(message: &str) -> Status {
 
 /// The status for a call that finds no leader.
 pub fn no_leader() -> Status {
-    refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", "call again", "")
+    let hint = "retry, and start the coordinators that are down; if most disks are lost for good, run \
+                `millgrid-coordinator recover` on a coordinator that still has its disk";
+    refused(Code::Unavailable, NO_LEADER, "no coordinator leads that this one can reach", hint, "")
 }
 
 /// This coordinator is not a member of any cluster yet.
@@ -85,7 +87,8 @@ pub fn not_bootstrapped() -> Status {
         Code::Unavailable,
         NOT_BOOTSTRAPPED,
         "this coordinator is not bootstrapped",
-        "a new grid is told once who its members are: `millgrid cluster bootstrap` with the endpoints of all of them",
+        "for a new grid, run `millgrid cluster bootstrap` with the endpoints of all coordinators; if the grid ran before, \
+         run `millgrid doctor`",
         "",
     )
 }

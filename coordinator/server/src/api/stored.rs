@@ -81,10 +81,10 @@ struct Piece {
 }
 
 impl Stored {
-    /// Reads below `config.grid_prefix`. Connects on first use.
-    pub fn new(config: &Config) -> Self {
+    /// Reads below `config.grid_prefix`. Connects on first use, and counts its errors with those of `own`.
+    pub fn new(config: &Config, own: &Bucket) -> Self {
         // Timeouts are short, so that a reader soon learns that S3 doesn't answer, and retries.
-        Self { bucket: Bucket::new(config, Patience::Caller) }
+        Self { bucket: Bucket::new(config, Patience::Caller).counted_with(own) }
     }
 
     /// The pieces of a log that its caller asked for; what is not to be found counts as lost.

@@ -42,6 +42,7 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.v1.ClusterService/CreateBackup", CLIENTS),
     ("/millgrid.v1.ClusterService/ListBackups", CLIENTS),
     ("/millgrid.v1.ClusterService/ReadAudit", CLIENTS),
+    ("/millgrid.v1.ClusterService/ConfirmActive", CLIENTS),
     ("/millgrid.internal.v1.RelayService/Relay", COORDINATORS),
     ("/millgrid.internal.v1.RelayService/GetMemberStatus", COORDINATORS),
     ("/millgrid.internal.v1.RelayService/Report", COORDINATORS),
@@ -51,6 +52,7 @@ pub const METHODS: &[(&str, &[Role])] = &[
     ("/millgrid.internal.v1.PeerService/FetchSegment", COORDINATORS),
     ("/millgrid.internal.v1.PeerService/Join", COORDINATORS),
     ("/millgrid.internal.v1.PeerService/FetchSnapshot", COORDINATORS),
+    ("/millgrid.internal.v1.PeerService/Probe", COORDINATORS),
     ("/grpc.health.v1.Health/Check", ALL),
     ("/grpc.health.v1.Health/Watch", ALL),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", ALL),
@@ -73,7 +75,7 @@ pub fn roles(path: &str) -> &'static [Role] {
 }
 
 /// Client methods that tasks may not call through their workers: certificates and the cluster's administration.
-const NOT_FOR_TASKS: [&str; 7] = [
+const NOT_FOR_TASKS: [&str; 8] = [
     // A task would get a certificate in its worker's name.
     ISSUE_CERTIFICATE,
     "/millgrid.v1.ClusterService/TransferLeader",
@@ -82,6 +84,7 @@ const NOT_FOR_TASKS: [&str; 7] = [
     "/millgrid.v1.ClusterService/CreateBackup",
     "/millgrid.v1.ClusterService/ListBackups",
     "/millgrid.v1.ClusterService/ReadAudit",
+    "/millgrid.v1.ClusterService/ConfirmActive",
 ];
 
 /// Asks the table, and puts the caller's identity and account into the request.

@@ -1,29 +1,30 @@
-//! A grid that begins with the state of another one: out of a backup, or of what is left on one disk.
+//! Disaster recovery: creates a new cluster from a backup (`restore`) or from one surviving disk (`recover`).
 //!
 //! The result is a new cluster with fresh ids and this coordinator as its first member; the other old members may join
 //! under their names. It takes over the claim on S3, which tells any survivors of the old cluster to stop.
 
-use std::{
-    collections::BTreeMap,
-    fmt,
-    time::{Duration, SystemTime},
-};
+mod checks;
+mod summary;
+
+use std::collections::BTreeMap;
 
 use coordinator_core::replay;
-use futures::{StreamExt, TryStreamExt, future::join_all, stream};
+use futures::{StreamExt, TryStreamExt, stream};
 use proto::v1::Member;
 use replication::{DataDirectory, Failure, Founding, LogSettings};
-use scheduler::{Given, Interrupted, Segment, State};
+use scheduler::{Given, Segment, State};
 use tonic::transport::ClientTlsConfig;
 
+use self::checks::{Position, Predecessor, newer_backups, refuse_living};
+pub use self::summary::Begun;
 use crate::{
     auth::tls,
     backup::{self, Manifest},
     bucket::{Bucket, Patience, Trouble},
     clock,
     cluster::{
-        member::{HISTORY, ask_who, draw_cluster_id, draw_id},
-        prefix_lock::{self, Claim, MemberAddress},
+        member::{HISTORY, draw_cluster_id, draw_id},
+        prefix_lock::{self, Claim},
     },
     config::{Config, Invalid},
     exit::Exit,
@@ -33,6 +34,9 @@ use crate::{
 
 /// Segments that are fetched at one time.
 const AT_ONCE: usize = 8;
+
+/// The most skipped backups that a claim remembers.
+const MAX_SKIPPED_BACKUPS: usize = 16;
 
 /// The failure of a restore or recovery. It changes nothing, so the command can be repeated.
 #[derive(Debug, thiserror::Error)]
@@ -67,63 +71,6 @@ impl NotBegun {
     }
 }
 
-/// The summary of a restore or recovery, for display.
-#[derive(Debug, Default)]
-pub struct Begun {
-    source: String,
-    /// The time of the last known entry, in milliseconds since the Unix epoch.
-    last_ms: i64,
-    jobs: u64,
-    interrupted: Interrupted,
-    /// Segments of the history that nobody has.
-    lost: Vec<u32>,
-    segments: usize,
-    awaited: Vec<String>,
-    first: String,
-}
-
-impl fmt::Display for Begun {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Begun { source, jobs, interrupted, lost, segments, first, .. } = self;
-        let last = SystemTime::UNIX_EPOCH + Duration::from_millis(self.last_ms.max(0) as u64);
-        let ago = humantime::format_duration(Duration::from_secs(last.elapsed().unwrap_or_default().as_secs()));
-        let last = humantime::format_rfc3339_seconds(last);
-        writeln!(f, "a new grid begins with {source}")?;
-        writeln!(f, "  its last entry is of {last}, {ago} ago: whatever was accepted later is lost")?;
-        writeln!(
-            f,
-            "  jobs that have not ended: {jobs}; tasks that were running, and run again: {}",
-            interrupted.again
-        )?;
-        if interrupted.at_most_once > 0 {
-            let failed = interrupted.at_most_once;
-            writeln!(f, "  tasks that must not start twice, and may have: {failed}; they have failed (worker_lost)")?;
-        }
-        if !lost.is_empty() {
-            let missing = lost.len();
-            writeln!(
-                f,
-                "  lost segments of the history: {missing} of {segments}; jobs in them can't be shown any more"
-            )?;
-        }
-        writeln!(f, "next:")?;
-        writeln!(f, "  start {first} as always; it is a grid of one")?;
-        if !self.awaited.is_empty() {
-            let names = listed(&self.awaited);
-            writeln!(f, "  start {names} with empty data directories, and `join` if `grid_prefix` isn't set")?;
-        }
-        write!(f, "  whoever used the old grid says `millgrid cluster accept` once")
-    }
-}
-
-/// Joins names as in "a, b and c".
-fn listed(names: &[String]) -> String {
-    match names {
-        [rest @ .., last] if !rest.is_empty() => format!("{} and {last}", rest.join(", ")),
-        names => names.concat(),
-    }
-}
-
 /// Begins a grid with the state of a backup.
 pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
     let tls = tls::load(config)?.client();
@@ -131,7 +78,7 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
     if let Some(record) = directory.bootstrap_record() {
         let (path, cluster) = (config.data_dir.display(), &record.cluster_id);
         return Err(NotBegun::Refused(format!(
-            "{path} holds a member of cluster {cluster}: move it away, or name an empty `data_dir`"
+            "{path} holds a member of cluster {cluster}: move it away, or set `data_dir` to an empty directory"
         )));
     }
     let (bucket, name) = locate(config, from).await?;
@@ -143,8 +90,10 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
     let manifest = match backup::read(&bucket, &name).await {
         Err(Trouble::Absent) => {
             let (url, folder) = (bucket.url(&place), bucket.url("backups/"));
-            let hint = "`latest` is the newest one, and `millgrid cluster backup ls` shows all of a grid that runs";
-            return Err(NotBegun::Refused(format!("--from: there is no {url}; {hint}, as does a listing of {folder}")));
+            let hint = "use `latest`, or a name from `millgrid cluster backup ls`";
+            return Err(NotBegun::Refused(format!(
+                "--from: {url} doesn't exist; {hint} or from a listing of {folder}"
+            )));
         }
         manifest => manifest.map_err(trouble(&place))?,
     };
@@ -153,7 +102,7 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
         let key = manifest.piece_key(hash);
         let piece = bucket.get(&key).await.map_err(trouble(&key))?.bytes;
         if *hash != blake3::hash(&piece).to_string() {
-            return Err(NotBegun::Refused(format!("{} was altered; take another backup", bucket.url(&key))));
+            return Err(NotBegun::Refused(format!("{} is corrupt; restore another backup", bucket.url(&key))));
         }
         content.extend_from_slice(&piece);
     }
@@ -163,25 +112,37 @@ pub async fn restore(config: &Config, from: &str) -> Result<Begun, NotBegun> {
     let lost = fetch_history(&bucket, &manifest, &state, &files).await?;
     let source = format!("{}, made by cluster {}", bucket.url(&manifest.key()), manifest.cluster_id);
     let members: Vec<Member> = manifest.members.iter().cloned().map(Member::from).collect();
+    // The claim's list is passed on, so that `latest` never hides what an earlier recovery left behind.
+    let position = Position { cluster_id: &manifest.cluster_id, index: manifest.index, term: manifest.term };
+    let mut skipped = newer_backups(&bucket, &position).await.map_err(trouble("backups/"))?;
+    add_skipped_before(&bucket, &mut skipped).await.map_err(trouble("cluster"))?;
+    skipped.retain(|url| *url != bucket.url(&manifest.key()));
     let founding = founding(config, &members, manifest.index, manifest.term);
-    begin(config, &tls, directory, state, founding, Begun { source, lost, ..Begun::default() }).await
+    begin(config, &tls, directory, state, founding, Begun { source, lost, skipped, ..Begun::default() }).await
 }
 
 /// Begins a grid with what one of its disks holds: the last snapshot, and all of the log behind it.
-pub async fn recover(config: &Config) -> Result<Begun, NotBegun> {
+///
+/// Refuses if a backup has writes that the disk lacks, or if that can't be ruled out, unless `ignore_newer_backup` is set.
+pub async fn recover(config: &Config, ignore_newer_backup: bool) -> Result<Begun, NotBegun> {
     let tls = tls::load(config)?.client();
     let directory = DataDirectory::open(&config.data_dir, &config.name, draw_id())?;
     let path = config.data_dir.display().to_string();
     let Some(record) = directory.bootstrap_record().cloned() else {
-        return Err(NotBegun::Refused(format!("{path} was never a member's: there is nothing to recover")));
+        return Err(NotBegun::Refused(format!(
+            "{path} holds no coordinator's data; run `recover` on a coordinator that still has its disk, or if none \
+             has, `restore --from latest`"
+        )));
     };
     let (log, files, recovered) = directory.recover(LogSettings::default())?;
     drop(log);
     let me = directory.identity().member_id;
-    let members = recovered.configuration.members.clone();
-    let votes = |member: &&Member| recovered.configuration.voters.contains(&member.id);
-    refuse_living(&record.cluster_id, Some(me), &members.iter().filter(votes).cloned().collect::<Vec<_>>(), &tls)
-        .await?;
+    let (members, voters) = recovered.newest_members();
+    let voters: Vec<Member> = members.iter().filter(|member| voters.contains(&member.id)).cloned().collect();
+    refuse_living(&record.cluster_id, Some(me), &voters, &tls).await?;
+    let index = recovered.last_index();
+    let position = Position { cluster_id: &record.cluster_id, index, term: recovered.term(index).unwrap_or_default() };
+    let skipped = compare_with_backups(config, &position, ignore_newer_backup).await?;
     let unreadable = |why: String| NotBegun::Refused(format!("what {path} holds can't be read: {why}"));
     let files = std::sync::Mutex::new(files);
     let mut state = match &recovered.snapshot {
@@ -200,44 +161,53 @@ pub async fn recover(config: &Config) -> Result<Begun, NotBegun> {
     if state.rules_version() > config.newest_rules {
         let rules = state.rules_version();
         return Err(NotBegun::Refused(format!(
-            "the grid follows rules {rules}: take the release that it had, or a newer one"
+            "the grid uses rules version {rules}; run the release that it used, or a newer one"
         )));
     }
     let is_lost = |(number, segment): &(u32, &Segment)| !history.has(*number, &Expected::from(*segment));
     let lost = (1..).zip(state.segments()).filter(is_lost).map(|(number, _)| number).collect();
-    let source = format!("what {path} held of cluster {}, which is in its folder `former` now", record.cluster_id);
+    let source =
+        format!("the data of cluster {} in {path}; the old files are in its subdirectory `former`", record.cluster_id);
     let founding = founding(config, &members, recovered.last_index().max(1), recovered.hard_state.term);
-    begin(config, &tls, directory, state, founding, Begun { source, lost, ..Begun::default() }).await
+    begin(config, &tls, directory, state, founding, Begun { source, lost, skipped, ..Begun::default() }).await
 }
 
-/// Refuses if a majority of the old cluster is alive, counting the disk `own`: a successor would stop it needlessly.
-async fn refuse_living(
-    cluster_id: &str,
-    own: Option<u64>,
-    members: &[Member],
-    tls: &ClientTlsConfig,
-) -> Result<(), NotBegun> {
-    let asked = members.iter().filter(|member| own != Some(member.id)).map(|member| ask_who(&member.address, tls));
-    let answers = join_all(asked).await.into_iter().flatten();
-    let living: BTreeMap<String, usize> =
-        answers.filter(|one| one.cluster_id == cluster_id).map(|one| (one.name, one.members.len())).collect();
-    // Live members know the current number of members best.
-    let of = living.values().copied().max().unwrap_or(members.len());
-    if living.len() + usize::from(own.is_some()) <= of / 2 {
-        return Ok(());
+/// Refuses a disk that is behind a backup, unless told to ignore that. Returns the backups that the new cluster lacks.
+async fn compare_with_backups(config: &Config, disk: &Position<'_>, ignore: bool) -> Result<Vec<String>, NotBegun> {
+    let bucket = Bucket::new(config, Patience::Caller);
+    let mut skipped = match newer_backups(&bucket, disk).await {
+        Ok(newer) => newer,
+        Err(_) if ignore => Vec::new(),
+        Err(trouble) => {
+            return Err(NotBegun::Refused(format!(
+                "can't check {} for a backup that is newer than this disk: {trouble}; fix the access to S3, or pass \
+                 --ignore-newer-backup",
+                bucket.url("backups/")
+            )));
+        }
+    };
+    if let Some(newer) = skipped.first().filter(|_| !ignore) {
+        return Err(NotBegun::Refused(format!(
+            "the backup {newer} has writes that this disk lacks; move {} away and run `millgrid-coordinator restore \
+             --from {newer}`, or pass --ignore-newer-backup to lose those writes",
+            config.data_dir.display()
+        )));
     }
-    let names = listed(&living.into_keys().collect::<Vec<_>>());
-    Err(NotBegun::Refused(match (own, names.as_str()) {
-        (Some(_), "") => {
-            "this coordinator is the only one of its grid, and has all of it: start it as always".to_owned()
+    if bucket.is_set() {
+        let failed = |trouble| NotBegun::Bucket { place: bucket.url("cluster"), trouble };
+        add_skipped_before(&bucket, &mut skipped).await.map_err(failed)?;
+    }
+    Ok(skipped)
+}
+
+/// Adds the backups that earlier recoveries skipped.
+async fn add_skipped_before(bucket: &Bucket, skipped: &mut Vec<String>) -> Result<(), Trouble> {
+    for url in Claim::read(bucket).await?.into_iter().flat_map(|claim| claim.skipped_backups) {
+        if !skipped.contains(&url) && skipped.len() < MAX_SKIPPED_BACKUPS {
+            skipped.push(url);
         }
-        (Some(_), names) => {
-            format!("{names} of the same grid answer, and with this one they are a majority: start it as always")
-        }
-        (None, names) => format!(
-            "{names} of cluster {cluster_id} answer, which would end: stop them first, or give the new grid another `grid_prefix`"
-        ),
-    }))
+    }
+    Ok(())
 }
 
 /// The bucket and the name of the backup that was meant.
@@ -247,7 +217,7 @@ async fn locate(config: &Config, from: &str) -> Result<(Bucket, String), NotBegu
         None if !from.contains('/') && !config.grid_prefix.is_empty() => (config.grid_prefix.clone(), from),
         _ => {
             let hint = "write `latest`, with `grid_prefix` in the configuration, or s3://BUCKET/PREFIX/backups/ID";
-            return Err(NotBegun::Refused(format!("--from: `{from}` names no backup; {hint}")));
+            return Err(NotBegun::Refused(format!("--from: `{from}` is not a backup; {hint}")));
         }
     };
     let bucket = Bucket::at(&prefix, config, Patience::Background);
@@ -301,8 +271,9 @@ fn founding(config: &Config, members: &[Member], index: u64, term: u64) -> Found
         ..Member::default()
     };
     let others = members.iter().filter(|member| member.name != config.name);
-    let mut awaited: Vec<Member> = others.map(|member| Member { id: draw_id(), ..member.clone() }).collect();
-    awaited.sort_by(|left, right| left.name.cmp(&right.name));
+    // During a replacement two disks share a name, and the newcomer is listed last.
+    let by_name: BTreeMap<&str, &Member> = others.map(|member| (member.name.as_str(), member)).collect();
+    let awaited = by_name.into_values().map(|member| Member { id: draw_id(), ..member.clone() }).collect();
     Founding { cluster_id: draw_cluster_id(), first, awaited, index, term }
 }
 
@@ -318,20 +289,10 @@ async fn begin(
     let bucket = Bucket::new(config, Patience::Background);
     let failed = |trouble| NotBegun::Bucket { place: bucket.url("cluster"), trouble };
     let present = if bucket.is_set() { Claim::read(&bucket).await.map_err(failed)? } else { None };
-    if let Some(present) = &present {
-        let places = present.members.iter().cloned().chain(MemberAddress::read_all(&bucket).await.map_err(failed)?);
-        let members: Vec<Member> = places.map(Member::from).collect();
-        refuse_living(&present.cluster_id, None, &members, tls).await?;
-        eprintln!("looking for a leader of cluster {} ...", present.cluster_id);
-        if prefix_lock::beats(&bucket, prefix_lock::look(config) * 5 / 2).await.map_err(failed)? {
-            return Err(NotBegun::Refused(format!(
-                "cluster {} lives, though it can't be reached from here, and would end: its leader writes to {}. Stop it first, or \
-                 give the new grid another `grid_prefix`",
-                present.cluster_id,
-                bucket.url(prefix_lock::LEADS)
-            )));
-        }
-    }
+    let predecessor = match &present {
+        Some(present) => Some(Predecessor::watch(&bucket, tls, present, prefix_lock::silence(config)).await?),
+        None => None,
+    };
     let files = Files::open(&config.data_dir.join(HISTORY), None)?;
     for number in &begun.lost {
         files.store(*number, &state.lose_segment(*number))?;
@@ -342,7 +303,16 @@ async fn begin(
     directory.prepare(&founding, snapshots::encode(&state))?;
     let given = state.given();
     let claim = Claim::new(&founding.cluster_id, std::slice::from_ref(&founding.first));
-    let claim = Claim { first_job: given.jobs + 1, first_session: given.sessions + 1, ..claim };
+    let claim = Claim {
+        first_job: given.jobs + 1,
+        first_session: given.sessions + 1,
+        skipped_backups: begun.skipped.clone(),
+        ..claim
+    };
+    // The old cluster may have come back while the directory was being written.
+    if let Some(predecessor) = &predecessor {
+        predecessor.check().await?;
+    }
     if bucket.is_set() {
         claim.take(&bucket).await.map_err(failed)?;
     }

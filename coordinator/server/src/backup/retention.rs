@@ -34,12 +34,19 @@ pub async fn keep(member: Arc<Member>) {
     let mut troubled = false;
     loop {
         sleep((interval / 10).min(LOOK)).await;
+        // The change is noted before any request to S3, which may hang.
+        if running.applied_index() > keeper.done {
+            running.backup_health.changed();
+        }
         let turn = member.backups().lock_owned().await;
         let tended = keeper.tend(&running, &member.bucket).await;
         drop(turn);
+        if tended.is_err() {
+            running.backup_health.failed();
+        }
         match &tended {
-            Err(trouble) if !troubled => warn!(%trouble, "no backup is made; it is tried again"),
-            Ok(()) if troubled => info!("backups are made again"),
+            Err(trouble) if !troubled => warn!(%trouble, "the backup failed; retrying"),
+            Ok(()) if troubled => info!("backups work again"),
             _ => {}
         }
         troubled = tended.is_err();
@@ -65,12 +72,14 @@ impl Keeper {
             && newest.index > self.done
         {
             (self.done, self.since) = (newest.index, Instant::now());
+            running.backup_health.saved(&newest);
         }
         if self.since.elapsed() < due || running.applied_index() <= self.done {
             return Ok(());
         }
-        self.done = make(running, bucket).await?.index;
-        self.since = Instant::now();
+        let made = make(running, bucket).await?;
+        (self.done, self.since) = (made.index, Instant::now());
+        running.backup_health.saved(&made);
         if self.tidied.is_none_or(|last| last.elapsed() > TIDY) {
             tidy(bucket, running.cluster_id()).await?;
             self.tidied = Some(Instant::now());

@@ -33,6 +33,8 @@ use crate::{
         tls::Tls,
     },
     bucket::{Bucket, Patience},
+    clock,
+    cluster::active_lease::ActiveLease,
     config::{Config, Invalid},
     exit::Ending,
     telemetry::metrics::Metrics,
@@ -65,6 +67,9 @@ pub struct Member {
     places: claiming::MemberAddresses,
     /// Evidence that this coordinator was a member of a cluster and has lost its disk.
     pub(crate) lost: Lost,
+    /// Before bootstrap: the cluster that holds the prefix lock and has backups.
+    backed_up_cluster: watch::Sender<Option<String>>,
+    lease: Arc<ActiveLease>,
     running: OnceLock<Arc<Running>>,
     started: watch::Sender<bool>,
     leaves: watch::Sender<bool>,
@@ -81,6 +86,8 @@ impl Member {
         let member = Arc::new(Self {
             provider: config.oidc.clone().map(|oidc| Provider::new(oidc).expect("its settings were looked at")),
             sts: config.aws.clone().map(Sts::new),
+            lease: Arc::new(ActiveLease::new(&config)),
+            backed_up_cluster: watch::Sender::new(None),
             config,
             tls: Arc::new(tls),
             revoked: Arc::default(),
@@ -103,7 +110,21 @@ impl Member {
 
     /// The running member, or a `NOT_BOOTSTRAPPED` refusal until the members are known.
     pub fn running(&self) -> Result<Arc<Running>, Status> {
-        self.running.get().cloned().ok_or_else(status::not_bootstrapped)
+        self.running.get().cloned().ok_or_else(|| self.not_bootstrapped())
+    }
+
+    /// The refusal of a coordinator with an empty disk. It advises a bootstrap only without a sign of an earlier cluster.
+    fn not_bootstrapped(&self) -> Status {
+        let (message, hint) = match (self.lost.cluster(), &*self.backed_up_cluster.borrow()) {
+            (Some(cluster), _) => (cluster.problem(), lost::HINT),
+            (None, Some(cluster)) => (
+                format!("this coordinator has an empty disk, but its `grid_prefix` has backups of cluster {cluster}"),
+                "start the coordinators that still have their disks; if they are too few for a quorum, run \
+                 `millgrid-coordinator recover` on one; if none is left, run `millgrid-coordinator restore --from latest`",
+            ),
+            (None, None) => return status::not_bootstrapped(),
+        };
+        status::refused(Code::Unavailable, status::NOT_BOOTSTRAPPED, &message, hint, "")
     }
 
     /// The id of this disk.
@@ -163,7 +184,10 @@ impl Member {
             (None, Some(cluster)) => {
                 v1::Member { lost_cluster_id: cluster.id, lost_cluster_member: cluster.member, ..member }
             }
-            (None, None) => member,
+            (None, None) => {
+                let backed_up_cluster_id = self.backed_up_cluster.borrow().clone().unwrap_or_default();
+                v1::Member { backed_up_cluster_id, ..member }
+            }
         }
     }
 
@@ -184,6 +208,8 @@ impl Member {
             }
             self.check_addresses(request)?;
             self.take_place(request).await?;
+            // A cluster that doesn't exist yet can't have been replaced.
+            self.lease.confirm(clock::boot_ms());
         }
         self.tell_members(request).await
     }

@@ -9,7 +9,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use proto::v1::{BootstrapRequest, Member};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::time::sleep;
 
 use crate::{
     bucket::{Bucket, Only, Trouble},
@@ -37,6 +36,9 @@ pub struct Claim {
     /// The first session id of a restored cluster, used in the same way.
     #[serde(default)]
     pub first_session: u64,
+    /// URLs of backups with writes that this cluster lacks, because it was created from an older state.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub skipped_backups: Vec<String>,
 }
 
 /// A coordinator, and where it is reached.
@@ -70,7 +72,7 @@ impl Claim {
     /// A claim for a cluster with these members.
     pub fn new(cluster_id: &str, members: &[Member]) -> Self {
         let members = members.iter().map(MemberAddress::from).collect();
-        Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0 }
+        Self { cluster_id: cluster_id.to_owned(), members, first_job: 0, first_session: 0, skipped_backups: Vec::new() }
     }
 
     /// The bootstrap request for the claim's members.
@@ -117,22 +119,27 @@ pub fn look(config: &Config) -> Duration {
     }
 }
 
+/// Interval between checks that a refused caller may be waiting for.
+pub fn retry_pause(config: &Config) -> Duration {
+    look(config) / 5
+}
+
+/// The time for which a cluster must show no sign of life before `restore` or `recover` takes its claim.
+pub fn silence(config: &Config) -> Duration {
+    look(config) * 5 / 2
+}
+
 /// Writes the leader's heartbeat to S3.
 pub async fn beat(bucket: &Bucket, cluster_id: &str) -> Result<(), Trouble> {
     bucket.put(LEADS, format!("{cluster_id} {:016x}\n", random()).into(), Only::Always).await
 }
 
-/// Whether the heartbeat object changes within this time. Contents are compared, so clock skew doesn't matter.
-pub async fn beats(bucket: &Bucket, within: Duration) -> Result<bool, Trouble> {
-    let look = || async {
-        match bucket.get(LEADS).await {
-            Err(Trouble::Absent) => Ok(None),
-            object => Ok(Some(object?.bytes)),
-        }
-    };
-    let Some(before) = look().await? else { return Ok(false) };
-    sleep(within).await;
-    Ok(look().await?.is_some_and(|now| now != before))
+/// The heartbeat object's content. Contents are compared instead of times, so clock skew doesn't matter.
+pub async fn heartbeat(bucket: &Bucket) -> Result<Option<Bytes>, Trouble> {
+    match bucket.get(LEADS).await {
+        Err(Trouble::Absent) => Ok(None),
+        object => Ok(Some(object?.bytes)),
+    }
 }
 
 impl MemberAddress {

@@ -42,6 +42,9 @@ enum Verb {
     },
     /// Begin a new grid with what is on this coordinator's disk, when the majority of the others is gone for good
     Recover {
+        /// Recover even if a backup has writes that this disk lacks, or the backups can't be listed
+        #[arg(long)]
+        ignore_newer_backup: bool,
         #[command(flatten)]
         keys: Keys,
     },

@@ -42,9 +42,15 @@ pub async fn publish(member: Arc<Member>) {
         Err(error) => return error!(%error, "no metrics are published to CloudWatch"),
     };
     let (mut leadership, mut troubled) = (running.leadership(), false);
+    let mut sent_failures = 0;
     loop {
-        let leading = leadership.borrow().leading;
-        let sent = put(&service, form(grid, &measure(&member, &running, leading).await)).await;
+        let (leading, failures) = (leadership.borrow().leading, running.backup_health.failures());
+        let mut data = measure(&member, &running, leading).await;
+        data.push(("BackupFailures", "Count", failures - sent_failures));
+        let sent = put(&service, form(grid, &data)).await;
+        if sent.is_ok() {
+            sent_failures = failures;
+        }
         match (&sent, troubled) {
             (Err(trouble), false) => {
                 warn!(%trouble, "CloudWatch takes no metrics; the role needs cloudwatch:PutMetricData for {NAMESPACE}");
@@ -66,6 +72,7 @@ async fn measure(member: &Member, running: &Running, leading: bool) -> Vec<Datum
         ("Leader", "Count", u64::from(leading)),
         ("DiskFree", "Bytes", running.disk.free_bytes()),
         ("CertificateLeft", "Seconds", (expires_s - now_s).max(0) as u64),
+        ("BackupAge", "Seconds", running.backup_health.age().unwrap_or_default().as_secs()),
     ];
     if leading
         && let Ok(state) = running.core.inbox().ask_state().await

@@ -20,6 +20,7 @@ pub struct Metrics {
     snapshot: Histogram,
     snapshot_pause: Gauge<f64, AtomicU64>,
     expiries: Family<[(&'static str, &'static str); 1], Gauge>,
+    s3_errors: Counter<u64, AtomicU64>,
     scraped: Vec<Scraped>,
 }
 
@@ -57,6 +58,19 @@ const GAUGES: &[(&str, &str, Value)] = &[
     ("history_segments", "Segments of the history of ended jobs", |member| member.history.segments()),
     ("history_held", "Those of them that are on this disk", |member| member.history.held()),
     ("members", "Members of the cluster", |member| member.members().len() as u64),
+    ("voters", "Members that have a vote", |member| member.roster().configuration().voters.len() as u64),
+    ("voters_reachable", "Voters that this coordinator can reach, itself included", Running::reachable_voters),
+    (
+        "active_unconfirmed",
+        "1 while this leader refuses writes until S3 confirms that its cluster is active",
+        |member| u64::from(member.is_unconfirmed()),
+    ),
+    ("backup_age_seconds", "How long changes have been waiting for a backup; 0 if none are", |member| {
+        member.backup_health.age().unwrap_or_default().as_secs()
+    }),
+    ("backup_last_timestamp_seconds", "When the newest known backup was made; 0 if none is known", |member| {
+        member.backup_health.newest_time_s()
+    }),
     ("calls_open", "Calls under way at this leader", |member| member.figures().open_calls),
     ("watches", "Watches under way at this leader", |member| member.figures().watches),
     ("jobs_unended", "Jobs that have not ended", |member| member.figures().backlog.unended_jobs),
@@ -88,6 +102,7 @@ const COUNTERS: &[(&str, &str, Value)] = &[
     ("wall_clock_jumps", "How often this machine's clock was set to another time", |member| {
         member.figures().clock_jumps
     }),
+    ("backup_failures", "Failed tries of this coordinator to make a backup", |member| member.backup_health.failures()),
     ("snapshots_stored", "Snapshots stored since the start", |member| member.figures().snapshots),
 ];
 
@@ -110,6 +125,9 @@ impl Default for Metrics {
         let expiries = Family::default();
         let help = "When a certificate of this coordinator ends; 0 if it can't be read";
         registry.register_with_unit("certificate_expiry_timestamp", help, Unit::Seconds, expiries.clone());
+        let s3_errors = Counter::default();
+        let help = "Requests of this coordinator to S3 that failed after their retries, or timed out";
+        registry.register("s3_errors", help, s3_errors.clone());
         let mut scraped = Vec::new();
         for (name, help, value) in GAUGES {
             let gauge = Gauge::default();
@@ -121,7 +139,7 @@ impl Default for Metrics {
             registry.register(*name, *help, counter.clone());
             scraped.push(Scraped::Counter(counter, *value));
         }
-        Self { registry, log_sync, snapshot, snapshot_pause, expiries, scraped }
+        Self { registry, log_sync, snapshot, snapshot_pause, expiries, s3_errors, scraped }
     }
 }
 
@@ -146,6 +164,7 @@ impl Metrics {
         for (certificate, expires_s) in expiries(member) {
             self.expiries.get_or_create(&[("certificate", certificate)]).set(expires_s);
         }
+        self.s3_errors.inner().store(member.bucket.errors(), Ordering::Relaxed);
         if let Ok(running) = &member.running() {
             for one in &self.scraped {
                 match one {

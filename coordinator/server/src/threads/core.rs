@@ -18,6 +18,7 @@ use super::{digests, history::History, pauses::Pauses, queue, replica, snapshots
 use crate::{
     api::calls::Delivery,
     clock,
+    cluster::active_lease::ActiveLease,
     exit::{Ending, Exit},
     telemetry::metrics::Metrics,
     threads::{
@@ -78,6 +79,8 @@ pub struct Parts {
     pub ending: Ending,
     /// The values that the core publishes to other threads.
     pub published: Arc<Published>,
+    /// The lease that allows users' writes.
+    pub lease: Arc<ActiveLease>,
     /// The metrics that record pauses of apply.
     pub metrics: Arc<Metrics>,
 }
@@ -126,6 +129,7 @@ impl Thread {
                 self.load -= self.load.div_ceil(FORGET);
             }
             let (now, wall) = (clock::boot_ms(), clock::wall_ms());
+            self.parts.core.allow_writes_until(self.parts.lease.until_ms());
             for call in std::mem::take(&mut self.gone) {
                 self.parts.core.step(Input::Hangup { call }, now, wall);
             }

@@ -27,6 +27,8 @@ async fn health_and_metrics_say_what_is_missing() {
         ("/leaderz", "503 Service Unavailable"),
         ("/metrics", "millgrid_log_sync_seconds_count 0"),
         ("/metrics", "millgrid_disk_low 0"),
+        ("/metrics", "millgrid_s3_errors_total 0"),
+        ("/metrics", "millgrid_backup_failures_total 0"),
         // The certificates of these tests end with the year 4095.
         ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="coordinator"} 67090118400"#),
         ("/metrics", r#"millgrid_certificate_expiry_timestamp_seconds{certificate="root"} 67090118400"#),
@@ -46,7 +48,7 @@ async fn every_member_tells_how_much_there_is_to_do() {
     for node in &nodes {
         eventually("it is told", || async {
             let answer = get(&authority, node, "/metrics").await;
-            ["jobs_unended 1", "tasks_queued 1", "tasks_leased 0", "outputs_unpublished 0"]
+            ["jobs_unended 1", "tasks_queued 1", "tasks_leased 0", "outputs_unpublished 0", "voters_reachable 3"]
                 .iter()
                 .all(|line| answer.contains(&format!("\nmillgrid_{line}\n")))
                 .then_some(())

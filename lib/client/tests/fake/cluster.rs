@@ -23,6 +23,7 @@ impl ClusterService for Fake {
         bootstrap(BootstrapRequest) -> Member,
         read_audit(ReadAuditRequest) -> Self::ReadAuditStream,
         change_members(ChangeMembersRequest) -> ChangeMembersResponse,
+        confirm_active(ConfirmActiveRequest) -> ConfirmActiveResponse,
         create_backup(CreateBackupRequest) -> Backup,
         list_backups(ListBackupsRequest) -> ListBackupsResponse
     }

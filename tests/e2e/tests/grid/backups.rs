@@ -31,7 +31,7 @@ fn a_grid_that_lost_every_disk_begins_anew_with_what_was_accepted_before_a_backu
 
     COORDINATORS.iter().for_each(|name| drop(grid.dev("lose", &[name]).ok()));
     let restored = restore(&grid, "c1", made.trim());
-    for words in ["run again: 2", "may have: 2", "start c2 and c3"] {
+    for words in ["run again: 2", "may have started: 2", "start c2 and c3"] {
         assert!(restored.contains(words), "no `{words}`: {restored}");
     }
     COORDINATORS.iter().for_each(|name| drop(grid.dev("restart", &[name])));
@@ -143,7 +143,7 @@ fn coordinators_that_know_only_names_begin_a_grid_find_one_another_elsewhere_and
     let first = grid.endpoint("c1");
     until("it leads", SOON, || grid.millgrid(["cluster", "accept", "--endpoint", &first]).code == 0);
     // The new grid is alive with one member, and a repeated restore must not end it.
-    grid.coordinator("c2", &restore).exits(1).complains(&["lives", "another `grid_prefix`"]);
+    grid.coordinator("c2", &restore).exits(1).complains(&["still running", "another `grid_prefix`"]);
     grid.start_one("c2");
     grid.start_one("c3");
     until("its users accept it", SOON, || grid.millgrid(["cluster", "accept"]).code == 0);

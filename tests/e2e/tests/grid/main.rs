@@ -13,6 +13,7 @@ mod cluster;
 mod configuration;
 mod dependencies;
 mod dev;
+mod disasters;
 mod disks;
 mod doctor;
 mod event_bridge;

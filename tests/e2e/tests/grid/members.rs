@@ -110,7 +110,7 @@ fn a_new_machine_takes_a_lost_ones_place_elsewhere_and_the_old_disk_never_comes_
     grid.start_one(lost);
     assert_eq!(grid.exit_code(lost, SOON), 73, "{}", grid.log(lost));
     grid.start_one(lost);
-    assert_eq!(grid.exit_code(lost, SOON), 70, "{}", grid.log(lost));
+    assert_eq!(grid.exit_code(lost, SOON), 73, "{}", grid.log(lost));
 }
 
 #[test]

@@ -12,11 +12,12 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 use tracing::{debug, error, info, warn};
 
-use super::{Member, joining::ask_who, start::draw_cluster_id};
+use super::{Member, Running, joining::ask_who, start::draw_cluster_id};
 use crate::{
     api::status,
     backup,
     bucket::Trouble,
+    clock,
     cluster::prefix_lock::{self, Claim, MemberAddress},
     exit::Exit,
 };
@@ -25,6 +26,8 @@ use crate::{
 const AGAIN: Duration = Duration::from_millis(500);
 /// Timeout for S3 requests. After it a manual bootstrap goes on, and the claim is checked later.
 const ANSWER: Duration = Duration::from_secs(2);
+/// Timeout of one check of the claim, so that a hanging request doesn't hide the end of an S3 outage.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(10);
 /// The time for which the addresses read from S3 are cached.
 const HOLDS: Duration = Duration::from_secs(5);
 
@@ -36,33 +39,93 @@ impl Member {
     /// Keeps checking the claim on S3, and ends the process if another cluster has taken it. The leader also writes the
     /// heartbeat.
     pub async fn keep_claim(self: Arc<Self>) {
-        let Some(running) = self.wait_until_running().await.filter(|_| self.bucket.is_set()) else { return };
-        let (mut leadership, mut troubled) = (running.leadership(), false);
-        let mut written = MemberAddress::from(&self.record()).write(&self.bucket).await;
-        loop {
+        if !self.bucket.is_set() {
+            return;
+        }
+        let running = tokio::select! {
+            running = self.wait_until_running() => running,
+            () = self.look_for_backups() => None,
+        };
+        let Some(running) = running else { return };
+        let (mut leadership, mut troubled, mut published, mut paused) = (running.leadership(), false, false, false);
+        while self.ending.decided().is_none() {
             let leads = leadership.borrow_and_update().leading;
-            let looked = match Claim::read(&self.bucket).await {
-                Ok(Some(claim)) if claim.cluster_id != running.cluster_id() => {
-                    let place = self.bucket.url("cluster");
-                    error!(place, cluster_id = claim.cluster_id, "another cluster has taken this one's place");
-                    return self.ending.end(Exit::Superseded);
+            let checked = self.bucket.within(CHECK_TIMEOUT, async {
+                let checked = self.check_claim(&running, leads).await;
+                if !published {
+                    MemberAddress::from(&self.record()).write(&self.bucket).await?;
+                    published = true;
                 }
-                Ok(None) if leads => Claim::new(running.cluster_id(), &running.members()).begin(&self.bucket).await,
-                Ok(_) if leads => prefix_lock::beat(&self.bucket, running.cluster_id()).await,
-                Ok(_) => Ok(()),
-                Err(trouble) => Err(trouble),
-            };
-            if written.is_err() {
-                written = MemberAddress::from(&self.record()).write(&self.bucket).await;
-            }
-            match looked.as_ref().and(written.as_ref()) {
-                Err(trouble) if !troubled => warn!(%trouble, "the grid's own objects on S3 can't be read or written"),
-                Ok(()) if troubled => info!("the grid's own objects on S3 can be read and written again"),
+                checked
+            });
+            let checked = checked.await;
+            match &checked {
+                Err(trouble) if !troubled => warn!(%trouble, "can't read or write `grid_prefix` on S3"),
+                Ok(()) if troubled => info!("`grid_prefix` on S3 is accessible again"),
                 _ => {}
             }
-            troubled = looked.is_err() || written.is_err();
-            // A new leader checks the claim at once.
-            let _ = timeout(prefix_lock::look(&self.config), leadership.wait_for(|now| now.leading && !leads)).await;
+            troubled = checked.is_err();
+            match (std::mem::replace(&mut paused, troubled && running.is_unconfirmed()), paused) {
+                (false, true) => error!(
+                    "writes are paused until S3 confirms that this cluster is still the active one; to override, run \
+                     `millgrid cluster confirm-active`"
+                ),
+                (true, false) if leads => info!("writes are no longer paused"),
+                _ => {}
+            }
+            // A new leader checks the claim at once, and one that refuses writes does so often.
+            let unconfirmed = async {
+                sleep(prefix_lock::retry_pause(&self.config)).await;
+                while !running.is_unconfirmed() {
+                    sleep(AGAIN).await;
+                }
+            };
+            tokio::select! {
+                () = sleep(prefix_lock::look(&self.config)) => {}
+                () = unconfirmed => {}
+                _ = leadership.wait_for(|now| now.leading && !leads) => {}
+            }
+        }
+    }
+
+    /// Checks the claim once. A leader writes its heartbeat, and regains its lease if that has run out.
+    async fn check_claim(&self, running: &Running, leads: bool) -> Result<(), Trouble> {
+        match self.own_claim(running).await? {
+            None if leads => Claim::new(running.cluster_id(), &running.members()).begin(&self.bucket).await?,
+            Some(true) if leads => {}
+            _ => return Ok(()),
+        }
+        // The heartbeat stops a restore that is still waiting, and the read after it reveals one that has finished.
+        let beat_ms = clock::boot_ms();
+        prefix_lock::beat(&self.bucket, running.cluster_id()).await?;
+        if !running.lease.holds() && self.own_claim(running).await? == Some(true) {
+            running.lease.confirm(beat_ms);
+        }
+        Ok(())
+    }
+
+    /// Whether the claim is this cluster's; `None` if there is no claim. Ends the process if it is another cluster's.
+    async fn own_claim(&self, running: &Running) -> Result<Option<bool>, Trouble> {
+        let Some(Claim { cluster_id, .. }) = Claim::read(&self.bucket).await? else { return Ok(None) };
+        let is_own = cluster_id == running.cluster_id();
+        if !is_own {
+            error!(place = self.bucket.url("cluster"), cluster_id, "another cluster has taken over `grid_prefix`");
+            self.ending.end(Exit::Superseded);
+        }
+        Ok(Some(is_own))
+    }
+
+    /// Keeps looking for backups of an earlier cluster, so that a coordinator with an empty disk gives the right advice.
+    async fn look_for_backups(&self) {
+        loop {
+            let found = self.bucket.within(CHECK_TIMEOUT, async {
+                let Some(claim) = Claim::read(&self.bucket).await? else { return Ok(None) };
+                Ok(backup::newest_of(&self.bucket, &claim.cluster_id).await?.map(|newest| newest.cluster_id))
+            });
+            if let Ok(cluster_id) = found.await {
+                self.backed_up_cluster.send_replace(cluster_id);
+            }
+            sleep(prefix_lock::look(&self.config)).await;
         }
     }
 

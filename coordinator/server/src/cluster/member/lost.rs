@@ -16,6 +16,10 @@ use crate::api::status;
 /// one of them leads, and every few seconds during elections.
 const HOLDS: Duration = Duration::from_secs(15);
 
+/// The advice for a coordinator that has lost its disk.
+pub const HINT: &str = "it rejoins by itself once a quorum of the other coordinators is running; if most disks are lost \
+                        for good, run `millgrid-coordinator recover` on a coordinator that still has its disk";
+
 /// The cluster that last addressed this coordinator's former disk.
 #[derive(Default)]
 pub struct Lost {

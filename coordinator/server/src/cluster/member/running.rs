@@ -1,6 +1,7 @@
 //! A bootstrapped, running member: the handles that its services use.
 
 use std::{
+    collections::BTreeSet,
     path::PathBuf,
     sync::{Arc, Mutex, PoisonError, RwLock},
     thread::JoinHandle,
@@ -23,7 +24,10 @@ use tonic::{Code, Request};
 use crate::{
     api::{calls::CoreHandle, relay::Link, status},
     auth::tls::Tls,
-    cluster::{address_book::Roster, channels::Channels, leadership::Leadership, peers::Membership},
+    backup::BackupHealth,
+    cluster::{
+        active_lease::ActiveLease, address_book::Roster, channels::Channels, leadership::Leadership, peers::Membership,
+    },
     disk::Disk,
     exit::Ending,
     history::{Counts, Files},
@@ -66,6 +70,13 @@ pub struct Running {
     /// The handle that ends the process.
     pub(crate) ending: Ending,
     pub(super) threads: Mutex<Vec<JoinHandle<()>>>,
+    /// The lease that allows users' writes.
+    pub(crate) lease: Arc<ActiveLease>,
+    /// The other members that answered their last probe.
+    pub(crate) reachable: Mutex<BTreeSet<u64>>,
+    /// Whether backups keep up, as seen from here.
+    pub(crate) backup_health: BackupHealth,
+    pub(super) backup_interval: Option<Duration>,
 }
 
 impl Running {
@@ -87,6 +98,18 @@ impl Running {
     /// All members.
     pub fn members(&self) -> Vec<v1::Member> {
         self.roster().members()
+    }
+
+    /// The number of voters that this member can reach, itself included.
+    pub fn reachable_voters(&self) -> u64 {
+        let voters = self.roster().configuration().voters;
+        let reachable = self.reachable.lock().unwrap_or_else(PoisonError::into_inner);
+        voters.iter().filter(|id| **id == self.id() || reachable.contains(id)).count() as u64
+    }
+
+    /// Whether this member leads, and refuses users' writes because its lease has run out.
+    pub fn is_unconfirmed(&self) -> bool {
+        self.leadership.borrow().leading && !self.lease.holds()
     }
 
     /// A watch on who leads.
@@ -264,6 +287,9 @@ impl Running {
             version: self.membership.record.version.clone(),
             zone: self.membership.record.zone.clone(),
             disk_free_bytes: Some(self.disk.free_bytes()),
+            active_unconfirmed: self.is_unconfirmed(),
+            backup_age: self.backup_health.age().and_then(|age| age.try_into().ok()),
+            backup_overdue: self.backup_interval.is_some_and(|interval| self.backup_health.is_overdue(interval)),
             ..known.unwrap_or_default()
         })
     }

@@ -12,13 +12,15 @@ use tracing::{error, info, warn};
 use super::{Member, Running};
 use crate::{
     api::{calls::CoreHandle, relay},
+    backup::BackupHealth,
     clock,
     cluster::{
+        active_lease,
         address_book::Roster,
         channels::Channels,
         leadership::Leadership,
         peers::{Membership, Peers, snapshot},
-        reports,
+        prefix_lock, reports,
     },
     config::Config,
     disk::{self, Disk},
@@ -189,6 +191,7 @@ pub(super) fn start(
         reports: to_others,
         ending: member.ending.clone(),
         published: Arc::clone(&published),
+        lease: Arc::clone(&member.lease),
         metrics: Arc::clone(&member.metrics),
     })?);
     let sender = snapshot::Sender {
@@ -222,7 +225,7 @@ pub(super) fn start(
     let linked = links.subscribe();
     tokio::spawn(relay::keep_link(Arc::clone(&channels), leads.clone(), links));
 
-    Ok(Arc::new(Running {
+    let running = Arc::new(Running {
         membership,
         tls: Arc::clone(&member.tls),
         data_dir: config.data_dir.clone(),
@@ -240,7 +243,13 @@ pub(super) fn start(
         published,
         ending: member.ending.clone(),
         threads: Mutex::new(threads),
-    }))
+        lease: Arc::clone(&member.lease),
+        reachable: Mutex::default(),
+        backup_health: BackupHealth::default(),
+        backup_interval: config.backup_interval,
+    });
+    tokio::spawn(active_lease::keep(Arc::clone(&running), prefix_lock::retry_pause(config)));
+    Ok(running)
 }
 
 /// The id of a disk. 53 bits: exact in every reader of JSON.

@@ -8,7 +8,7 @@ use std::{
 
 use proto::internal::{
     FetchSegmentRequest, FetchSegmentResponse, FetchSnapshotRequest, JoinRequest, JoinResponse, PeerBatch,
-    PushResponse, SendSnapshotResponse, SnapshotChunk, peer_service_server::PeerService,
+    ProbeRequest, ProbeResponse, PushResponse, SendSnapshotResponse, SnapshotChunk, peer_service_server::PeerService,
 };
 use replication::Input;
 use tokio::time::timeout;
@@ -17,6 +17,7 @@ use tonic::{Code, Request, Response, Status, Streaming};
 use super::{joining, segment, snapshot};
 use crate::{
     api::{identity, status},
+    clock,
     cluster::member::{Member, Running},
     threads::replica,
 };
@@ -123,6 +124,16 @@ impl PeerService for PeerListener {
         let running = self.member.running()?;
         let identity = identity(request.extensions())?;
         joining::join(&running, &identity, request.into_inner()).await.map(Response::new)
+    }
+
+    async fn probe(&self, request: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
+        let running = self.member.running()?;
+        running.peer_of(&request)?;
+        let ProbeRequest { cluster_id, to } = request.into_inner();
+        if cluster_id != running.cluster_id() || to != running.id() {
+            return Err(status::wrong_peer("a probe for another member"));
+        }
+        Ok(Response::new(ProbeResponse { active_age_ms: running.lease.age_ms(clock::boot_ms()) }))
     }
 
     type FetchSnapshotStream = joining::Chunks;

@@ -25,7 +25,10 @@ pub enum Task {
         from: String,
     },
     /// Begin a new grid with the state on this disk.
-    Recover,
+    Recover {
+        /// Whether to go on although a backup may have writes that the disk lacks.
+        ignore_newer_backup: bool,
+    },
 }
 
 /// Reads the task and the keys: the flags of a command line, the process's environment, and the file they name.
@@ -36,7 +39,7 @@ pub fn read(line: Vec<OsString>) -> Result<(Task, Keys), Invalid> {
     let task = match verb {
         None => Task::Serve,
         Some(Verb::Restore { from, .. }) => Task::Restore { from },
-        Some(Verb::Recover { .. }) => Task::Recover,
+        Some(Verb::Recover { ignore_newer_backup, .. }) => Task::Recover { ignore_newer_backup },
     };
     let flags = matches.subcommand().map_or(&matches, |(_, flags)| flags);
     Ok((task, merge(flags)?))

@@ -46,6 +46,7 @@ impl Led {
         };
         let core = Core::new(Settings::new("test".to_owned(), 7), 0, State::new());
         let parts = core::Parts {
+            lease: Arc::new(crate::cluster::active_lease::ActiveLease::unlimited()),
             inbox: Arc::clone(&inbox),
             duty: Arc::clone(&duty),
             lives,
