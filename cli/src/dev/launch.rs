@@ -110,7 +110,8 @@ fn set_environment(command: &mut Command, state: &State, record: &Record) -> Res
         let text = name.to_string_lossy();
         let foreign =
             ["MILLGRID_COORDINATOR_", "MILLGRID_WORKER_", "AWS_"].iter().any(|prefix| text.starts_with(prefix));
-        if foreign {
+        // `millgrid dev` doesn't write this key, and a test of failures wants it short.
+        if foreign && text != "MILLGRID_WORKER_OUTAGE_TIMEOUT" {
             command.env_remove(&name);
         }
     }

@@ -44,6 +44,9 @@ const SILENCE: Duration = Duration::from_secs(60);
 /// Bytes a second below which, on average, a server is given up.
 const SLOWEST: u64 = 32 << 10;
 
+/// The messages of glibc and musl for a host name that doesn't exist; the standard library keeps no error code.
+const UNKNOWN_HOST: [&str; 2] = ["Name or service not known", "Name does not resolve"];
+
 /// The failure of a download.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
@@ -91,6 +94,12 @@ impl Failure {
             Self::Network(error) => error.kind() != io::ErrorKind::InvalidData,
             Self::Slow | Self::Http(_) => true,
         }
+    }
+
+    /// Whether the server is away for now, so that waiting may help. A host name that DNS denies is usually a typo.
+    pub fn is_outage(&self) -> bool {
+        let is_unknown = |error: &io::Error| UNKNOWN_HOST.iter().any(|text| error.to_string().contains(text));
+        self.may_pass() && !matches!(self, Self::Network(error) if is_unknown(error))
     }
 }
 

@@ -2,15 +2,13 @@
 
 pub mod check;
 pub(crate) mod keys;
-pub(crate) mod log;
 
-use std::{collections::BTreeMap, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use client::CertificateFiles;
+use millgrid_config::log::LogFormat;
 use millgrid_http::download::Origin;
 use proto::v1::Capacity;
-
-use self::log::LogFormat;
 
 pub use crate::{
     image::Settings as ImageSettings,
@@ -65,6 +63,8 @@ pub struct Config {
     pub task_log_group: Option<String>,
     /// Whether tasks get this worker's own credentials for `s3_endpoint`.
     pub s3_share_credentials: bool,
+    /// How long a request for an attempt is retried while its service is away.
+    pub outage_timeout: Duration,
     /// Format of the log.
     pub log: LogFormat,
 }

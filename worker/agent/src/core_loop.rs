@@ -190,7 +190,7 @@ pub async fn run(
         done: None,
         leaving: false,
         staging,
-        works: Works::default(),
+        works: Works::new(config.outage_timeout),
         lingering: HashMap::new(),
         publishing: HashMap::new(),
         copying: HashMap::new(),
@@ -246,6 +246,7 @@ pub async fn run(
             _ = disks.tick() => {
                 agent.look_at_disks();
                 agent.sweep_homes();
+                agent.works.give_up(|key| agent.core.is_cancelled(key));
                 agent.step(Input::Staging { staging: agent.works.lasting() });
             }
             _ = machine.tick() => {

@@ -11,6 +11,7 @@ mod isolation;
 mod keeper;
 mod logs;
 mod machine;
+mod outage;
 mod program;
 mod session;
 mod stage;

@@ -4,14 +4,11 @@ use std::{path::PathBuf, process::ExitCode};
 
 use anyhow::Context;
 use clap::{Parser, Subcommand};
+use millgrid_config::log::{self, EnvFilter};
 use tokio::signal::unix::{SignalKind, signal};
 
 use crate::{
-    config::{
-        Config, check,
-        keys::Keys,
-        log::{self, EnvFilter},
-    },
+    config::{Config, check, keys::Keys},
     core_loop,
     session::{
         certificate,

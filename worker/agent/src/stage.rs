@@ -72,10 +72,13 @@ const QUICK_BYTES: u64 = 128 << 10;
 const MAX_REQUESTS: usize = 32;
 /// Requests of all tasks of the worker that wait for their answers at once; each has a connection.
 const WORKER_REQUESTS: usize = 64;
-/// The SDK's total number of tries per request.
-const SDK_ATTEMPTS: u32 = 4;
+/// The SDK's tries per request: the second replaces a stale connection. Further retries belong to [`crate::outage`].
+const SDK_ATTEMPTS: u32 = 2;
 /// The timeout of each try, up to the response's headers.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A response body that is silent for this long has broken off.
+const SILENCE: Duration = Duration::from_secs(10);
 
 /// The S3 endpoint and the local folders of staging.
 #[derive(Debug, Clone)]

@@ -21,27 +21,26 @@ fn refused(file: &str, variable: Option<(&str, &str)>, flags: &[&str], expected:
 #[test]
 fn flags_win_over_the_environment_and_that_over_the_file() {
     let variable = Some(("CPUS", "-2"));
-    let expected = |cpus: &str| format!("the value of `cpus` can't be used: {cpus} is not between 0.001 and 1000000");
-    refused("cpus = -1.0", None, &[], &expected("-1"));
-    refused("cpus = -1.0", variable, &[], &expected("-2"));
-    refused("cpus = -1.0", variable, &["--cpus=-3"], &expected("-3"));
+    let expected =
+        |origin: &str, cpus: &str| format!("{origin}: invalid `cpus`: {cpus} is not between 0.001 and 1000000");
+    refused("cpus = -1.0", None, &[], &expected("w1.toml:4", "-1"));
+    refused("cpus = -1.0", variable, &[], &expected("environment variable MILLGRID_WORKER_CPUS", "-2"));
+    refused("cpus = -1.0", variable, &["--cpus=-3"], &expected("flag --cpus", "-3"));
 }
 
 #[test]
 fn a_mistake_is_told_with_its_key_and_its_source() {
-    let keys = "`one of `name`, `pool`, `endpoints`, `ca`, `cert`, `key`, `token`, `token_file`, `identity`, \
-                `state_dir`, `cpus`, `memory`, `gpus`, `scratch`, `scratch_size`, `task_users`, `sandbox`, `sandbox_network`, \
-                `sandbox_writable`, `sandbox_readable`, `task_processes`, `task_log_size`, `image_store_size`, `image_registries`, \
-                `task_log_group`, `input_servers`, `secrets_dir`, `labels`, `s3_endpoint`, `s3_region`, `s3_share_credentials`, `log``";
-    let unknown = format!("unknown field: found `gpu`, expected {keys} for key");
-    refused("gpu = 1", None, &[], &format!("{unknown} \"default.gpu\" in TOML source string"));
-    let variables = "in `MILLGRID_WORKER_` environment variable(s)";
-    refused("", Some(("GPU", "1")), &[], &format!("{unknown} \"GPU\" {variables}"));
-    let many = "invalid type: found string \"many\", expected u32 for key";
-    refused("gpus = 'many'", None, &[], &format!("{many} \"default.gpus\" in TOML source string"));
-    refused("", Some(("GPUS", "many")), &[], &format!("{many} \"GPUS\" {variables}"));
-    let list = "a list, or texts with commas in between for key \"default.input_servers\" in TOML source string";
+    let variable = "environment variable MILLGRID_WORKER_";
+    let unknown = "unknown key `gpu`; did you mean `gpus`?";
+    refused("gpu = 1", None, &[], &format!("w1.toml:4: {unknown}"));
+    refused("", Some(("GPU", "1")), &[], &format!("{variable}GPU: {unknown}"));
+    let many = "invalid `gpus`: expected a whole number from 0 to 4294967295, found a string";
+    refused("\ngpus = 'many'", None, &[], &format!("w1.toml:5: {many}"));
+    refused("", Some(("GPUS", "many")), &[], &format!("{variable}GPUS: {many}"));
+    let list = "w1.toml:4: invalid `input_servers`: expected a list of strings, or one string with commas";
     refused("input_servers = 1", None, &[], list);
-    let missing = "the key `cert` is missing; give it in the file, as --cert or as MILLGRID_WORKER_CERT";
+    let mode = "w1.toml:4: invalid `sandbox`: expected `auto`, `required` or `off`; did you mean `required`?";
+    refused("sandbox = 'require'", None, &[], mode);
+    let missing = "the key `cert` is missing; set it in the file, with --cert or as MILLGRID_WORKER_CERT";
     refused("", None, &[], missing);
 }

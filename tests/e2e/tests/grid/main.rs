@@ -42,6 +42,7 @@ mod manners;
 mod members;
 mod needs;
 mod operations;
+mod outages;
 mod partitions;
 mod pools;
 mod queues;

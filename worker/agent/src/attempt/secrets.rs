@@ -15,14 +15,16 @@ use proto::{
 use serde::Deserialize;
 use worker_core::{Failure, Key};
 
-use crate::{config::Config, files, session::connection::Coordinators};
+use crate::{config::Config, files, outage, session::connection::Coordinators};
 
 /// The most bytes of a value; the kernel limits the size of a process's environment.
 const MOST_BYTES: usize = 64 << 10;
-/// A transient error, although AWS sends it with status 400.
-const THROTTLED: &str = "ThrottlingException";
+/// Transient errors, although AWS sends them with a status of 4xx.
+const TRANSIENT: [&str; 4] = ["ThrottlingException", "ExpiredTokenException", "RequestExpired", "InternalServerError"];
 /// The timeout of a request to AWS.
 const PATIENCE: Duration = Duration::from_secs(10);
+/// The timeout for loading the worker's credentials.
+const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The sources of this worker's secrets.
 #[derive(Debug, Clone)]
@@ -89,8 +91,12 @@ impl Vault {
         };
         let value = match Source::parse(source) {
             Some(Source::File(name)) => self.read(name).map_err(|why| (why, false)),
-            Some(Source::Parameter(name)) => self.ask(name).await,
-            None => Err(("this worker knows no such source; upgrade it".to_owned(), false)),
+            Some(Source::Parameter(name)) => {
+                let is_outage =
+                    |(why, passes): &(String, bool)| passes.then(|| format!("the secret `{source}`: {why}"));
+                outage::retry(|| self.ask(name), is_outage).await
+            }
+            None => Err(("this worker doesn't support the source; upgrade the worker".to_owned(), false)),
         };
         value.and_then(|value| checked(value).map_err(|why| (why, false))).map_err(problem)
     }
@@ -105,24 +111,28 @@ impl Vault {
 
     /// Reads a parameter from AWS Systems Manager. The error is a message and whether a retry may help.
     async fn ask(&self, name: &str) -> Result<String, (String, bool)> {
-        let asked = millgrid_aws::ask_parameter(self.region.clone(), name).await;
+        let asked =
+            tokio::time::timeout(CREDENTIALS_TIMEOUT, millgrid_aws::ask_parameter(self.region.clone(), name)).await;
+        let asked = asked.map_err(|_| ("timed out loading the worker's AWS credentials".to_owned(), true))?;
         // Credentials may be late when the instance metadata is slow; an invalid region stays invalid.
         let asked = asked.map_err(|error| (error.to_string(), matches!(error, NotProven::Credentials { .. })))?;
         let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let answer = async {
-            let service = millgrid_http::Service::at(&asked.url)?;
-            let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await?;
-            let passes = answer.status.is_server_error() || answer.status == StatusCode::TOO_MANY_REQUESTS;
-            if passes { Err(answer.succeeded().expect_err("it isn't 200")) } else { answer.json::<Answer>() }
-        };
-        let answer = answer.await.map_err(|failure| (format!("AWS Systems Manager: {failure}"), true))?;
+        let failed = |failure: millgrid_http::Failure, passes| (format!("AWS Systems Manager: {failure}"), passes);
+        let service = millgrid_http::Service::at(&asked.url).map_err(|failure| failed(failure, false))?;
+        let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await;
+        let answer = answer.map_err(|failure| failed(failure, true))?;
+        let status = answer.status;
+        if status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) {
+            return Err((format!("AWS Systems Manager answers with status {status}"), true));
+        }
+        let answer = answer.json::<Answer>().map_err(|failure| failed(failure, !status.is_client_error()))?;
         match (answer.parameter, answer.refused) {
             (Some(parameter), _) => Ok(parameter.value),
             (None, refused) => {
                 let refused = refused.unwrap_or_default();
                 // Some services put a name space in front.
                 let word = refused.rsplit('#').next().unwrap_or_default();
-                Err((format!("AWS Systems Manager answers with {word}"), word == THROTTLED))
+                Err((format!("AWS Systems Manager answers with {word}"), TRANSIENT.contains(&word)))
             }
         }
     }
@@ -130,10 +140,10 @@ impl Vault {
 
 fn checked(value: String) -> Result<String, String> {
     if value.len() > MOST_BYTES {
-        return Err(format!("it has {} bytes, {MOST_BYTES} at most", value.len()));
+        return Err(format!("the value has {} bytes, and the limit is {MOST_BYTES}", value.len()));
     }
     if value.contains('\0') {
-        return Err("it has a zero byte, which no variable can hold".to_owned());
+        return Err("the value contains a zero byte, which an environment variable can't hold".to_owned());
     }
     Ok(value)
 }

@@ -3,6 +3,7 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use client::JoinToken;
@@ -23,9 +24,9 @@ use crate::{
 /// An error in a configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
-    /// A value doesn't parse, or a key is unknown.
+    /// An error that names the file and line, the variable or the flag.
     #[error("{0}")]
-    Unreadable(#[from] super::keys::Unreadable),
+    Located(#[from] millgrid_config::ConfigError),
     /// The file that was named can't be read.
     #[error("can't read the configuration `{path}`: {error}")]
     NoFile {
@@ -35,10 +36,10 @@ pub enum Problem {
         error: std::io::Error,
     },
     /// A required key is missing.
-    #[error("the key `{0}` is missing; give it in the file, as --{flag} or as MILLGRID_WORKER_{variable}", flag = .0.replace('_', "-"), variable = .0.to_uppercase())]
+    #[error("the key `{0}` is missing; set it in the file, with --{flag} or as MILLGRID_WORKER_{variable}", flag = .0.replace('_', "-"), variable = .0.to_uppercase())]
     Missing(&'static str),
     /// An invalid value.
-    #[error("the value of `{key}` can't be used: {problem}")]
+    #[error("invalid `{key}`: {problem}")]
     Value {
         /// The value's key.
         key: &'static str,
@@ -49,6 +50,11 @@ pub enum Problem {
 
 /// The default directory of the files of secrets.
 const SECRETS: &str = "/etc/millgrid/secrets";
+
+/// The default of `outage_timeout`.
+const OUTAGE_TIMEOUT: Duration = Duration::from_secs(600);
+/// The longest `outage_timeout`. A bucket's lifecycle rule may abort uploads that are older than a day.
+const MAX_OUTAGE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// A quarter of the process ids that the smallest machines have.
 const TASK_PROCESSES: u32 = 8_192;
@@ -89,7 +95,7 @@ fn come_in(keys: &mut Keys) -> Result<Option<joining::Grounds>, Problem> {
         (Some(token), None) => Some(token.clone()),
         (None, Some(path)) => Some(read_text(path)?),
         (Some(_), Some(_)) => {
-            let problem = "there is a `token_file`, too; give one of them".to_owned();
+            let problem = "`token_file` is set too; set only one of them".to_owned();
             return Err(Problem::Value { key: "token", problem });
         }
         (None, None) => None,
@@ -123,7 +129,7 @@ fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, P
     let origin = |text: &String| {
         Origin::parse(text).ok_or_else(|| Problem::Value {
             key,
-            problem: format!("`{text}` is no server; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
+            problem: format!("`{text}` is not a server's URL; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
         })
     };
     texts.into_iter().flatten().map(origin).collect()
@@ -133,17 +139,35 @@ fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, P
 /// was obtained; `None` if it was issued by hand.
 pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
     let file = flags.config.as_deref().map(read_text).transpose()?;
-    let mut written = flags.merged(file.as_deref())?;
+    let sources = flags.sources(file)?;
+    check_all(flags.merged(&sources)?).map_err(|problem| match problem {
+        Problem::Value { key, problem } => sources.invalid(key, problem).into(),
+        other => other,
+    })
+}
+
+fn check_all(mut written: Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
     let grounds = if written.cert.is_none() && written.key.is_none() { come_in(&mut written)? } else { None };
     Ok((check(written)?, grounds))
+}
+
+fn outage_timeout(text: Option<&str>) -> Result<Duration, Problem> {
+    let Some(text) = text else { return Ok(OUTAGE_TIMEOUT) };
+    humantime::parse_duration(text).ok().filter(|timeout| *timeout <= MAX_OUTAGE_TIMEOUT).ok_or_else(|| {
+        Problem::Value {
+            key: "outage_timeout",
+            problem: format!("`{text}` is not a duration from `0s` to `24h`; write e.g. `10m`"),
+        }
+    })
 }
 
 fn check(written: Keys) -> Result<Config, Problem> {
     let sandbox = check_sandbox(&written)?;
     let images = check_images(&written)?;
+    let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
     let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
     if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
-        let problem = format!("`{odd}` is no https URL; write e.g. `https://127.0.0.1:7070`");
+        let problem = format!("`{odd}` is not an HTTPS URL; write e.g. `https://127.0.0.1:7070`");
         return Err(Problem::Value { key: "endpoints", problem });
     }
     let state_dir = make("state_dir", written.state_dir.ok_or(Problem::Missing("state_dir"))?)?;
@@ -175,7 +199,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         .name;
     if let Some(name) = written.name.filter(|name| *name != certified) {
         let problem = format!(
-            "it is `{name}`, and the certificate is that of `{certified}`; leave `name` out, or make \
+            "it is `{name}`, but the certificate belongs to `{certified}`; remove `name`, or issue \
                                a certificate with `millgrid cluster issue-cert`"
         );
         return Err(Problem::Value { key: "name", problem });
@@ -209,6 +233,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         task_log_group: log_group(written.task_log_group)
             .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),
+        outage_timeout,
         log: written.log.unwrap_or_default(),
     })
 }
@@ -226,17 +251,17 @@ fn with_known(mut labels: BTreeMap<String, String>) -> BTreeMap<String, String> 
 fn make(key: &'static str, path: PathBuf) -> Result<PathBuf, Problem> {
     std::fs::create_dir_all(&path)
         .and_then(|()| std::fs::canonicalize(&path))
-        .map_err(|error| Problem::Value { key, problem: format!("can't make `{}`: {error}", path.display()) })
+        .map_err(|error| Problem::Value { key, problem: format!("can't create `{}`: {error}", path.display()) })
 }
 
 /// Paths of the machine that are mounted into sandboxes, by their own names.
 fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<PathBuf>, Problem> {
     let check = |path: &String| match std::fs::canonicalize(path) {
-        _ if !path.starts_with('/') => Err(format!("`{path}` is no absolute path")),
+        _ if !path.starts_with('/') => Err(format!("`{path}` is not an absolute path")),
         Ok(found) if found == Path::new("/") || found == Path::new("/dev") || found.starts_with("/proc") => {
-            Err(format!("a sandbox has its own `{path}`; name single folders or devices, or set `sandbox` to `off`"))
+            Err(format!("a sandbox has its own `{path}`; list individual directories or devices, or set `sandbox` to `off`"))
         }
-        found => found.map_err(|error| format!("can't find `{path}`: {error}; make or mount it first")),
+        found => found.map_err(|error| format!("can't find `{path}`: {error}; create or mount it first")),
     };
     written.iter().flatten().map(|path| check(path).map_err(|problem| Problem::Value { key, problem })).collect()
 }
@@ -248,7 +273,7 @@ fn check_ways(state_dir: &Path, scratch: &Path) -> Result<(), Problem> {
     for (key, place) in [("state_dir", state_dir.to_owned())].into_iter().chain(apart) {
         if let Some(closed) = closed_above(&place) {
             let problem = format!(
-                "tasks run as users of their own, and `{0}` is closed to them; choose another place, say `chmod o+x {0}`, or \
+                "tasks run as separate users, who can't enter `{0}`; choose another directory, run `chmod o+x {0}`, or \
                  set `task_users` to `none`",
                 closed.display()
             );
@@ -372,6 +397,8 @@ mod tests {
             ("task_processes = 0", "task_processes"),
             ("task_log_size = '1K'", "task_log_size"),
             ("gpus = 'many'", "gpus"),
+            ("outage_timeout = '10'", "outage_timeout"),
+            ("outage_timeout = '25h'", "outage_timeout"),
             ("cpus = -1.0", "cpus"),
         ] {
             let problem = read(folder.path(), extra, Keys::default()).unwrap_err();

@@ -18,7 +18,7 @@ use crate::{
 
 /// The time between two saves, unless the job says otherwise.
 const INTERVAL: Duration = Duration::from_secs(300);
-/// The timeout for the last save of a small checkpoint. It outlasts a minute of `SlowDown`.
+/// The timeout for the last save of a small checkpoint. The outage timeout is added to it.
 const LAST_SAVE: Duration = Duration::from_secs(90);
 
 impl Agent {

@@ -25,6 +25,7 @@ use crate::{
         task_user::{self, TaskUser},
     },
     keeper,
+    outage::Limit,
     stage::{Earlier, ResolvedOutput, UploadLabels},
 };
 
@@ -263,13 +264,7 @@ impl Agent {
         let working = self.staging.spawn(async move {
             // `publish` retries transient S3 errors itself, so a failure here is final.
             let published = async {
-                let stage = loop {
-                    match stage.for_owner(&grid, &grounds, key).await {
-                        // A minute of tries has passed.
-                        Err(failure) if failure.retryable => tracing::warn!(%failure, "cannot publish yet"),
-                        answer => break answer?,
-                    }
-                };
+                let stage = Limit::none().apply(stage.for_owner(&grid, &grounds, key)).await?;
                 stage.publish(&manifest, &labels, &grounds.grid_prefix).await
             };
             let result = works

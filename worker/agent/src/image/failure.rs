@@ -62,6 +62,15 @@ impl Failure {
         }
     }
 
+    /// The message of a failure that waiting may cure: the registry or S3 is away.
+    pub fn outage(&self) -> Option<String> {
+        match self {
+            Self::Registry(failure) if failure.is_outage() => Some(format!("the image's registry: {failure}")),
+            Self::S3(failure) if failure.retryable => Some(failure.detail.clone()),
+            _ => None,
+        }
+    }
+
     pub fn entry(path: &[u8], why: impl ToString) -> Self {
         Self::Entry { path: String::from_utf8_lossy(path).into_owned(), why: why.to_string() }
     }

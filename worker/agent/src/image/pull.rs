@@ -24,7 +24,7 @@ use super::{
 };
 use crate::{
     files,
-    stage::{connections::Allowance, progress},
+    stage::{connections::Allowance, progress::Transfer},
 };
 
 /// Layers of one image that are downloaded at a time.
@@ -159,10 +159,10 @@ impl<'a> Pull<'a> {
         self.images.store.admit(size)?;
         let mut body = self.source.content("blobs", digest).await?;
         let (mut file, mut hash, mut left) = (files::create(&draft.folder.join(ARCHIVE), 0o600)?, Sha256::new(), size);
-        progress::expect(size);
+        let mut transfer = Transfer::start(size);
         while let Some(bytes) = body.more().await? {
             left = left.checked_sub(bytes.len() as u64).ok_or(Failure::Corrupt(digest))?;
-            progress::arrived(bytes.len() as u64);
+            transfer.add(bytes.len() as u64);
             (draft, file, hash) = blocking(move || {
                 draft.reserve(bytes.len() as u64)?;
                 hash.update(&bytes);
@@ -171,6 +171,7 @@ impl<'a> Pull<'a> {
             })
             .await?;
         }
+        transfer.finish();
         if left == 0 && Digest(hash.finalize().into()) == digest { Ok(draft) } else { Err(Failure::Corrupt(digest)) }
     }
 }

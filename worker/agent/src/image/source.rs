@@ -19,7 +19,7 @@ use worker_keeper::protocol::Sandbox;
 use super::{Failure, blocking, registry::Registry};
 use crate::{
     isolation::{sandbox::shows, task_user::Rights},
-    stage::Stage,
+    stage::{Stage, StageFailure},
 };
 
 /// The size of a manifest that the distribution specification asks clients to accept.
@@ -102,7 +102,9 @@ impl Body {
         match self {
             Self::Http(download) => Ok(download.more().await?),
             Self::S3(stream) => {
-                Ok(timeout(SILENCE, stream.try_next()).await.map_err(io::Error::from)?.map_err(io::Error::other)?)
+                let more =
+                    timeout(SILENCE, stream.try_next()).await.map_err(|_| StageFailure::of_silence("its layout"))?;
+                Ok(more.map_err(|error| StageFailure::of_body("its layout", &error))?)
             }
             Self::File(file) => {
                 let mut bytes = BytesMut::with_capacity(READ_BYTES);

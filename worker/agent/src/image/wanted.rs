@@ -11,12 +11,13 @@ use worker_core::Task;
 use worker_keeper::protocol;
 
 use super::{
-    Failure, Images, Pulled, failure::brief, manifest::Resolved, process, pull::Pull, registry::Registry, root,
+    Entry, Failure, Images, Pulled, failure::brief, manifest::Resolved, process, pull::Pull, registry::Registry, root,
     source::Source,
 };
 use crate::{
     attempt::{cleanup::WORK, launch::Launch, prepare::AttemptPaths},
     isolation::task_user::TaskUser,
+    outage,
     session::connection::Coordinators,
     stage::Stage,
 };
@@ -59,7 +60,7 @@ impl Wanted {
         }
         let found = Box::pin(async {
             let reference = self.reference()?;
-            let (_, image) = self.resolve(&reference, credentials).await?;
+            let (_, image) = outage::retry(|| Box::pin(self.resolve(&reference, credentials)), Failure::outage).await?;
             Ok(Some(image.digest))
         });
         found.await.map_err(|failure: Failure| self.failed(&failure))
@@ -75,8 +76,8 @@ impl Wanted {
         let prepared = Box::pin(async {
             let mut sandbox = self.images.sandbox.clone().ok_or(Failure::Unable)?;
             let (reference, user) = (self.reference()?, self.user());
-            let (pull, image) = self.resolve(&reference, credentials).await?;
-            let root = pull.root(&image).await?;
+            // Layers that have arrived stay in the store, so a retry fetches only the others.
+            let (image, root) = outage::retry(|| Box::pin(self.pull(&reference, credentials)), Failure::outage).await?;
             let tree = root.folder.join(root::TREE);
             let account = process::account(
                 &tree,
@@ -91,6 +92,16 @@ impl Wanted {
             Ok(Box::new(Pulled { digest: image.digest, root, room }))
         });
         prepared.await.map_err(|failure: Failure| self.failed(&failure))
+    }
+
+    async fn pull(
+        &self,
+        reference: &Reference,
+        credentials: Option<&str>,
+    ) -> Result<(Arc<Resolved>, Arc<Entry>), Failure> {
+        let (pull, image) = self.resolve(reference, credentials).await?;
+        let root = pull.root(&image).await?;
+        Ok((image, root))
     }
 
     async fn resolve<'a>(

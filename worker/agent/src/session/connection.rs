@@ -12,7 +12,7 @@ use std::{
 
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
-use crate::{config::Config, files};
+use crate::{config::Config, files, outage};
 
 /// Time to connect, TLS included.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -21,10 +21,6 @@ const KEEP_ALIVE: Duration = Duration::from_secs(3);
 
 /// A call beside the session's stream is given up and made again after this long.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// The time between two tries of one call.
-const CALL_AGAIN: Duration = Duration::from_millis(200);
-/// A call that nobody could answer for so long fails: the task may do better on another worker.
-const CALL_PATIENCE: Duration = Duration::from_secs(60);
 
 /// A failure to connect.
 #[derive(Debug, thiserror::Error)]
@@ -212,28 +208,25 @@ impl Refused {
 }
 
 impl Coordinators {
-    /// Makes a call, again and elsewhere while nobody can answer it, for at most [`CALL_PATIENCE`].
+    /// Makes a call, again and elsewhere while nobody can answer it, until the outage timeout.
     pub async fn call<T, F>(&self, call: impl Fn(Channel) -> F) -> Result<T, Refused>
     where
         F: Future<Output = Result<tonic::Response<T>, tonic::Status>>,
     {
-        let start = tokio::time::Instant::now();
-        loop {
+        let once = || async {
             let answer = match self.channel().await {
                 Ok(channel) => tokio::time::timeout(CALL_TIMEOUT, call(channel))
                     .await
                     .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no coordinator answered in time"))),
                 Err(failure) => Err(tonic::Status::unavailable(failure.to_string())),
             };
-            match answer {
-                Ok(response) => return Ok(response.into_inner()),
-                Err(status) if passing(&status) && start.elapsed() < CALL_PATIENCE => {
-                    self.discard();
-                    tokio::time::sleep(CALL_AGAIN).await;
-                }
-                Err(status) => return Err(Refused(status)),
+            if answer.as_ref().is_err_and(passing) {
+                self.discard();
             }
-        }
+            answer
+        };
+        let is_outage = |status: &tonic::Status| passing(status).then(|| format!("coordinator: {}", status.message()));
+        outage::retry(once, is_outage).await.map(tonic::Response::into_inner).map_err(Refused)
     }
 }
 

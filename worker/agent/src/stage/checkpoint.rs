@@ -23,7 +23,7 @@ use super::{
     object::ObjectUrl,
     upload::{Part, Upload, part_len},
 };
-use crate::{files, isolation::task_user::Rights, session::session_record::Grounds};
+use crate::{files, isolation::task_user::Rights, outage, session::session_record::Grounds};
 
 const SUBJECT: &str = "checkpoint";
 /// The assumed upload rate, by which the timeout of a last save grows with its size.
@@ -77,9 +77,11 @@ impl Checkpoints {
         let spool = work.with_file_name("checkpoint.tar");
         let file = Arc::new(files::create(&spool, 0o600).map_err(disk)?);
         fs::remove_file(&spool).map_err(disk)?;
-        // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
-        let fetched = self.stage.fetch_into(&newest, &file).await;
-        fetched.map_err(|failure| StageFailure { retryable: true, ..failure })?;
+        if let Err(failure) = self.stage.fetch_into(&newest, &file).await {
+            // The object may be gone because a zombie has saved a newer one, which the next attempt finds.
+            let retryable = failure.retryable || !self.before(&name(self.attempt, 0)).await?.contains(&newest);
+            return Err(StageFailure { retryable, ..failure });
+        }
         let root = work.join(parts.join("/"));
         let unpacked = tokio::task::spawn_blocking(move || {
             fs::remove_dir_all(&root)?;
@@ -118,15 +120,20 @@ impl Checkpoints {
         Ok(fingerprint)
     }
 
-    /// Saves the folder of a task that has ended and still holds its slot. Gives up after `patience` and the time that the
-    /// folder's size needs on a slow network.
+    /// Saves the folder of a task that has ended and still holds its slot. Gives up after `patience`, the time that the
+    /// folder's size needs on a slow network, and the outage timeout.
     pub async fn save_last(&self, folder: &Folder, known: Option<u64>, patience: Duration) -> Result<(), StageFailure> {
         let Folder { path, user } = folder.clone();
         let bytes = as_task(user, move || Ok(Snapshot::take(&path)?.map_or(0, |snapshot| snapshot.most_bytes))).await?;
         let limit = LONGEST_SAVE.min(patience + Duration::from_secs(bytes / BYTES_A_SECOND));
-        let late =
-            |_| StageFailure::transient(SUBJECT, format!("its last save did not end within {} s", limit.as_secs()));
-        tokio::time::timeout(limit, self.save(folder, known)).await.map_err(late)?.map(drop)
+        let deadline = async {
+            tokio::time::sleep(limit).await;
+            outage::allowance().await;
+        };
+        tokio::select! {
+            saved = self.save(folder, known) => saved.map(drop),
+            () = deadline => Err(StageFailure::transient(SUBJECT, "the last save timed out")),
+        }
     }
 
     /// Reads the parts behind the first one after another, and sends them side by side.

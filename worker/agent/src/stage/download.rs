@@ -7,7 +7,6 @@ use std::{
     os::unix::fs::FileExt,
     path::PathBuf,
     sync::Arc,
-    time::Duration,
 };
 
 use aws_sdk_s3::{primitives::ByteStream, types::ChecksumMode};
@@ -19,20 +18,17 @@ use rustix::fs::{FallocateFlags, fallocate};
 use tokio::{sync::Mutex, time::timeout};
 
 use super::{
-    MAX_TRANSFERS, PART_LEN, Stage, StageFailure,
+    MAX_TRANSFERS, PART_LEN, SILENCE, Stage, StageFailure,
     cache::{Claim, check_room},
     checksum::Checksum,
     failure::{Trouble, trouble},
     object::ObjectUrl,
     on_disk,
 };
-use crate::stage::progress;
+use crate::{outage::Backoff, stage::progress};
 
-/// The most tries when a body breaks off, or an object is replaced while it is read.
+/// The most tries when an object is replaced while it is read.
 const TRIES: u32 = 4;
-const RETRY_DELAY: Duration = Duration::from_millis(200);
-/// A body that is silent so long has broken off.
-const SILENCE: Duration = Duration::from_secs(10);
 /// Bytes of a part that are gathered for one write.
 const BATCH_BYTES: u64 = 1 << 20;
 /// Bytes of one system call. Longer writes make the page cache ask for large blocks of memory, which virtual machines are slow
@@ -114,7 +110,7 @@ impl Stage {
                 }
                 Err(Broken::Changed) if tries < TRIES => {}
                 Err(Broken::Changed) => {
-                    return Err(StageFailure::transient(&url, "the object is replaced again and again"));
+                    return Err(StageFailure::transient(&url, "the object keeps changing during the download"));
                 }
             }
         }
@@ -149,11 +145,17 @@ impl Stage {
             .key(&object.key)
             .set_if_match(etag.map(str::to_owned))
             .checksum_mode(ChecksumMode::Enabled);
-        let output =
-            self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
+        let mut answer = self.ask(|| request.clone().send()).await;
+        if answer.as_ref().is_err_and(|error| error.raw_response().is_some_and(|raw| raw.status().as_u16() == 400)) {
+            // The answer to a HEAD has no body. Only a GET tells an expired token, which passes, from a bad request.
+            let probe = self.client().await.get_object().bucket(&object.bucket).key(&object.key).range("bytes=0-0");
+            drop(Box::pin(self.ask(|| probe.clone().send())).await);
+            answer = self.ask(|| request.clone().send()).await;
+        }
+        let output = answer.map_err(|error| StageFailure::of_request(&url, &error))?;
         let size = output.content_length().and_then(|size| u64::try_from(size).ok());
         let (Some(size), Some(etag)) = (size, output.e_tag()) else {
-            return Err(StageFailure::transient(&url, "S3 told neither size nor ETag"));
+            return Err(StageFailure::transient(&url, "S3 returned no size or no ETag"));
         };
         Ok(Head { size, etag: etag.to_owned(), checksum: Checksum::of_head(&output) })
     }
@@ -192,19 +194,22 @@ impl Stage {
         // A batch, and what the connection reads meanwhile.
         let _permit = self.transfer((missing.end - start).min(2 * BATCH_BYTES)).await;
         let mut part = Part { missing, checksum: head.checksum.clone(), crc: None, turn };
-        let mut tries = 0;
+        let mut backoff = None;
         loop {
-            tries += 1;
+            let before = part.missing.start;
             let body = self.get(object, head, &mut part).await?;
             if part.missing.start == start {
                 part.crc = part.checksum.as_ref().and_then(Checksum::crc);
             }
             let Some(what) = part.receive(&url, body, file).await.map_err(Broken::Failed)? else { return Ok(part) };
+            // The outage timeout counts from the last byte that arrived.
+            if part.missing.start > before {
+                backoff = None;
+            }
             // An error behind the last byte is a wrong checksum.
-            if tries == TRIES || part.missing.is_empty() {
+            if part.missing.is_empty() || !backoff.get_or_insert_with(Backoff::start).wait(what.clone()).await {
                 return Err(Broken::Failed(StageFailure::transient(&url, what)));
             }
-            tokio::time::sleep(RETRY_DELAY * tries).await;
         }
     }
 
@@ -246,7 +251,7 @@ impl Part {
             let more = match timeout(SILENCE, body.try_next()).await {
                 Ok(Ok(Some(more))) => more,
                 Ok(Ok(None)) if end == self.missing.end => break None,
-                Ok(Ok(None)) => break Some(format!("{} bytes too few came", self.missing.end - end)),
+                Ok(Ok(None)) => break Some(format!("the response ended {} bytes early", self.missing.end - end)),
                 // The error itself says no more than "streaming error".
                 Ok(Err(error)) => break Some(anyhow::Error::new(error).root_cause().to_string()),
                 Err(_) => break Some("S3 has stopped sending".to_owned()),

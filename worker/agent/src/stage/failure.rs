@@ -6,6 +6,7 @@ use aws_sdk_s3::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
+use millgrid_aws::root_cause;
 
 /// A failure of staging.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -47,12 +48,25 @@ impl StageFailure {
         StageFailure::transient(subject, error)
     }
 
+    /// A response body that has stopped arriving.
+    pub fn of_silence(url: &str) -> StageFailure {
+        StageFailure::transient(url, "S3 has stopped sending")
+    }
+
+    /// A response body that has broken off.
+    pub fn of_body(url: &str, error: &(dyn Error + 'static)) -> StageFailure {
+        StageFailure::transient(url, root_cause(error))
+    }
+
     pub(super) fn of_request<E>(url: &str, error: &SdkError<E, HttpResponse>) -> StageFailure
     where
         E: ProvideErrorMetadata + Error + 'static,
     {
         match trouble(error) {
             Trouble::Missing if error.code() == Some("NoSuchBucket") => StageFailure::permanent(url, "no such bucket"),
+            Trouble::Missing if error.code() == Some("NoSuchUpload") => {
+                StageFailure::permanent(url, "the upload was aborted on S3")
+            }
             Trouble::Missing => StageFailure::permanent(url, "no such key"),
             Trouble::Denied => StageFailure::permanent(url, "access denied"),
             Trouble::Changed => StageFailure::permanent(url, "the object was replaced since"),
@@ -65,8 +79,8 @@ impl StageFailure {
 /// Sorts an error by what can be done about it.
 pub(super) fn trouble<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> Trouble {
     let SdkError::ServiceError(answer) = error else {
-        let ours = matches!(error, SdkError::ConstructionFailure(_));
-        return if ours { Trouble::Refused } else { Trouble::Transient };
+        let is_final = matches!(error, SdkError::ConstructionFailure(_)) || lacks_permission(error);
+        return if is_final { Trouble::Refused } else { Trouble::Transient };
     };
     // S3's error codes: docs.aws.amazon.com/AmazonS3/latest/API/ErrorResponses.html
     match answer.err().code() {
@@ -83,25 +97,41 @@ pub(super) fn trouble<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>
         404 => Trouble::Missing,
         401 | 403 => Trouble::Denied,
         412 => Trouble::Changed,
-        429 | 500.. => Trouble::Transient,
+        501 | 505 => Trouble::Refused,
+        408 | 429 | 500.. => Trouble::Transient,
         // A completion may report its failure in the body of a success.
-        200..300 => Trouble::Transient,
+        200..300 => match answer.err().code() {
+            Some("NoSuchUpload" | "NoSuchBucket" | "NoSuchKey") => Trouble::Missing,
+            Some("AccessDenied") => Trouble::Denied,
+            Some(code) if code.starts_with("Invalid") || code.starts_with("EntityToo") || code == "BadDigest" => {
+                Trouble::Refused
+            }
+            _ => Trouble::Transient,
+        },
         _ => Trouble::Refused,
     }
 }
 
-/// S3's error code and message, or else the chain of transport errors.
-pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> String {
-    match (error.code(), error.message()) {
-        (Some(code), Some(message)) => format!("{code}: {message}"),
-        (Some(code), None) => code.to_owned(),
-        (None, _) => with_causes(error),
-    }
+/// Whether a coordinator has refused the owner's credentials for good, as opposed to being away.
+fn lacks_permission<E>(error: &SdkError<E, HttpResponse>) -> bool {
+    let SdkError::DispatchFailure(failure) = error else { return false };
+    let first = failure.as_connector_error().map(|error| error as &(dyn Error + 'static));
+    let mut causes = std::iter::successors(first, |error| (*error).source());
+    causes.any(|cause| cause.downcast_ref::<StageFailure>().is_some_and(|failure| !failure.retryable))
 }
 
-fn with_causes(error: &dyn Error) -> String {
-    let chain = std::iter::successors(Some(error), |error| (*error).source());
-    chain.map(ToString::to_string).collect::<Vec<_>>().join(": ")
+/// S3's error code and message, or else the reason why there is none.
+pub(super) fn describe<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> String {
+    match (error.code(), error.message(), error) {
+        (Some(code), Some(message), _) => format!("{code}: {message}"),
+        (Some(code), None, _) => code.to_owned(),
+        (None, _, SdkError::TimeoutError(_)) => "S3 doesn't answer".to_owned(),
+        (None, _, SdkError::DispatchFailure(_)) => format!("S3 can't be reached: {}", root_cause(error)),
+        (None, _, SdkError::ServiceError(answer)) if !answer.raw().status().is_success() => {
+            format!("S3 answers with {}", answer.raw().status().as_u16())
+        }
+        (None, _, _) => root_cause(error),
+    }
 }
 
 fn one_line(mut text: String) -> String {

@@ -28,7 +28,7 @@ use super::{
     log_journal::{Note, Notes},
 };
 
-use crate::{files, logs::spools::time_index};
+use crate::{files, logs::spools::time_index, outage::Backoff};
 
 pub use super::log_journal::{LeftLog, Leftover, leftovers};
 
@@ -42,8 +42,6 @@ const BUNDLE_AGE: Duration = Duration::from_secs(1);
 const HURRIED_AGE: Duration = Duration::from_millis(100);
 /// The most uploads under way at once.
 const MAX_UPLOADS: usize = 4;
-/// The first and the longest delay of the exponential backoff.
-const RETRY_DELAYS: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(30));
 /// The count of bundle numbers that are reserved on disk at once.
 const RESERVE: u32 = 1_000;
 
@@ -242,7 +240,7 @@ impl Inner {
         let _permit = self.uploads.acquire().await.expect("the semaphore is never closed");
         let url = self.url(&bundle_key(session, number));
         let spools = Arc::new(spools);
-        let mut delay = RETRY_DELAYS.0;
+        let mut backoff = Backoff::unlimited();
         loop {
             // The spools are reread for each try instead of being kept in memory: S3 may be down for hours.
             let read = spools.clone();
@@ -253,7 +251,7 @@ impl Inner {
             match stored {
                 Ok(()) => break,
                 // If access is denied an operator may grant it; the spools stay until then.
-                Err(failure) => pause(&mut delay, &failure).await,
+                Err(failure) => pause(&mut backoff, &failure).await,
             }
         }
         self.settle(note, &spools);
@@ -277,13 +275,13 @@ impl Inner {
                     self.store_times(&self.url(&times_key(session, key, *stream)), path.clone()).await;
                 }
                 let url = self.url(&stream_key(session, key, *stream));
-                let mut delay = RETRY_DELAYS.0;
+                let mut backoff = Backoff::unlimited();
                 while let Err(failure) = self.stage.put_file(&url, path, *length).await {
                     if !failure.retryable {
                         tracing::error!(%failure, "a log is lost");
                         break;
                     }
-                    pause(&mut delay, &failure).await;
+                    pause(&mut backoff, &failure).await;
                 }
             }
         }
@@ -310,17 +308,15 @@ impl Inner {
             Ok(hashes) => Bytes::from(hashes),
             Err(error) => return tracing::error!(url, %error, "a log can't be read"),
         };
-        let mut delay = RETRY_DELAYS.0;
+        let mut backoff = Backoff::unlimited();
         while let Err(failure) = self.stage.put_object(url, hashes.clone()).await {
-            pause(&mut delay, &failure).await;
+            pause(&mut backoff, &failure).await;
         }
     }
 }
 
-async fn pause(delay: &mut Duration, failure: &StageFailure) {
-    tracing::warn!(%failure, ?delay, "cannot upload logs");
-    tokio::time::sleep(*delay).await;
-    *delay = (*delay * 2).min(RETRY_DELAYS.1);
+async fn pause(backoff: &mut Backoff, failure: &StageFailure) {
+    backoff.wait(format!("cannot upload logs: {failure}")).await;
 }
 
 fn bundle(spools: &[Spools]) -> Vec<u8> {

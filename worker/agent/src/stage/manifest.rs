@@ -3,10 +3,12 @@
 use bytes::Bytes;
 use proto::v1;
 
-use super::{Stage, StageFailure, object::ObjectUrl};
+use super::{Stage, StageFailure};
 
 /// Longest manifest that travels inline, encoded bytes.
 const MAX_INLINE: usize = 4 << 10;
+/// Longest stored manifest that is read; 100,000 files with the longest names fit.
+const MAX_STORED: usize = 1 << 30;
 
 impl Stage {
     /// Returns a short manifest inline; stores a long one on S3 and returns a reference by hash.
@@ -66,12 +68,9 @@ impl Stage {
     }
 
     async fn get_by_hash(&self, url: &str, hash: &[u8]) -> Result<Bytes, StageFailure> {
-        let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let output = self.own_client().await.get_object().bucket(bucket).key(key).send().await;
-        let output = output.map_err(|error| StageFailure::of_request(url, &error))?;
-        let body = output.body.collect().await.map_err(|error| StageFailure::transient(url, error))?.into_bytes();
+        let body = self.get_object(url, MAX_STORED).await?;
         if blake3::hash(&body).as_bytes() != hash {
-            return Err(StageFailure::transient(url, "its content is not what its hash says"));
+            return Err(StageFailure::transient(url, "its content doesn't match its hash"));
         }
         Ok(body)
     }

@@ -1,6 +1,6 @@
 //! Uploads a task's outputs without making them visible yet.
 
-use std::path::Path;
+use std::{path::Path, time::Duration};
 
 use futures::{StreamExt, stream};
 use proto::{folders::Use, v1};
@@ -10,6 +10,9 @@ use super::{
     streaming::Streamed,
 };
 use crate::{isolation::task_user::Rights, stage::progress};
+
+/// The longest that a failure waits for its uploads to be aborted; the rest goes on in the background.
+const ABORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Uploads that exist before an attempt's outputs are staged.
 #[derive(Default)]
@@ -75,7 +78,11 @@ impl Stage {
             }
         };
         if stored.is_err() {
-            stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, |entry| self.take_back(entry)).await;
+            let stage = self.clone();
+            let aborts = tokio::spawn(async move {
+                stream::iter(entries).for_each_concurrent(MAX_TRANSFERS, |entry| stage.take_back(entry)).await;
+            });
+            let _ = tokio::time::timeout(ABORT_TIMEOUT, aborts).await;
         }
         stored
     }

@@ -11,10 +11,10 @@ use std::{
 use proto::v1;
 use worker_core::Key;
 
+use crate::outage::{LOG_INTERVAL, Limit};
+
 /// Work that is shorter than this is not reported.
 const PATIENCE: Duration = Duration::from_secs(1);
-/// The interval between two log lines about the same work.
-const REMINDER: Duration = Duration::from_secs(30);
 /// Attempts that the leader is told of at once, the oldest first.
 const TOLD: usize = 16;
 
@@ -23,8 +23,11 @@ tokio::task_local! {
 }
 
 /// All staging work that is under way; cheap to clone.
-#[derive(Debug, Clone, Default)]
-pub struct Works(Arc<Mutex<Vec<Weak<Work>>>>);
+#[derive(Debug, Clone)]
+pub struct Works {
+    all: Arc<Mutex<Vec<Weak<Work>>>>,
+    outage_timeout: Duration,
+}
 
 /// One piece of work for one attempt; it is over when it is dropped.
 #[derive(Debug)]
@@ -32,6 +35,7 @@ struct Work {
     key: Key,
     activity: &'static str,
     since: Instant,
+    limit: Arc<Limit>,
     trouble: Mutex<Trouble>,
     /// Bytes of the transfers that are known, and how many of them have arrived.
     expected: AtomicU64,
@@ -42,32 +46,55 @@ struct Work {
 struct Trouble {
     /// The reason why the last try of a request failed.
     why: Option<String>,
+    /// The wait of a request for its service; the success of another request doesn't clear it.
+    wait: Option<String>,
     logged: Option<Instant>,
 }
 
+impl Trouble {
+    fn message(&self) -> Option<&str> {
+        self.wait.as_deref().or(self.why.as_deref())
+    }
+}
+
 impl Works {
+    /// Each piece of work waits up to `outage_timeout` for a service that is away.
+    pub fn new(outage_timeout: Duration) -> Self {
+        Self { all: Arc::default(), outage_timeout }
+    }
+
     /// Does something for an attempt; `activity` is a part of a sentence about it, e.g. `fetches its inputs`.
     pub async fn follow<F: Future>(&self, key: Key, activity: &'static str, work: F) -> F::Output {
+        let limit = Limit::new(self.outage_timeout);
         let entry = Arc::new(Work {
             key,
             activity,
             since: Instant::now(),
+            limit: Arc::clone(&limit),
             trouble: Mutex::default(),
             expected: 0.into(),
             arrived: 0.into(),
         });
-        lock(&self.0).push(Arc::downgrade(&entry));
-        WORK.scope(entry, work).await
+        lock(&self.all).push(Arc::downgrade(&entry));
+        WORK.scope(entry, limit.apply(work)).await
+    }
+
+    /// Ends the waits of the attempts that `is_cancelled` selects.
+    pub fn give_up(&self, is_cancelled: impl Fn(&Key) -> bool) {
+        let works: Vec<Arc<Work>> = lock(&self.all).iter().filter_map(Weak::upgrade).collect();
+        works.iter().filter(|work| is_cancelled(&work.key)).for_each(|work| work.limit.give_up());
     }
 
     /// The work that has lasted at least [`PATIENCE`]. Call it every few seconds: it also logs failures and forgets
     /// finished work.
     pub fn lasting(&self) -> Vec<v1::Staging> {
-        let mut works = lock(&self.0);
+        let mut works = lock(&self.all);
         works.retain(|work| work.strong_count() > 0);
         let mut works: Vec<Arc<Work>> = works.iter().filter_map(Weak::upgrade).collect();
         // Of the attempts that share an input, the one that fetches it has the numbers.
-        works.sort_by_cached_key(|work| work.arrived.load(Ordering::Relaxed) == 0 && lock(&work.trouble).why.is_none());
+        works.sort_by_cached_key(|work| {
+            work.arrived.load(Ordering::Relaxed) == 0 && lock(&work.trouble).message().is_none()
+        });
         works.iter().filter(|work| work.since.elapsed() >= PATIENCE).take(TOLD).map(|work| work.tell()).collect()
     }
 }
@@ -76,10 +103,10 @@ impl Work {
     fn tell(&self) -> v1::Staging {
         let seconds = self.since.elapsed().as_secs();
         let mut trouble = lock(&self.trouble);
-        if let Some(why) = &trouble.why
-            && trouble.logged.is_none_or(|at| at.elapsed() >= REMINDER)
+        if let Some(why) = trouble.message()
+            && trouble.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
         {
-            tracing::warn!(attempt = %self.key, seconds, "{}, and still tries: {why}", self.activity);
+            tracing::warn!(attempt = %self.key, seconds, activity = self.activity, "staging is delayed: {why}");
             trouble.logged = Some(Instant::now());
         }
         let [arrived, expected] = [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
@@ -89,7 +116,7 @@ impl Work {
             attempt: Some(self.key.into()),
             activity: format!("{}{amount}", self.activity),
             seconds,
-            trouble: trouble.why.clone().unwrap_or_default(),
+            trouble: trouble.message().unwrap_or_default().to_owned(),
         }
     }
 }
@@ -97,6 +124,45 @@ impl Work {
 /// Records the last request's error, if any, for the current work. Does nothing outside [`Works::follow`].
 pub fn tried(trouble: Option<String>) {
     let _ = WORK.try_with(|work| lock(&work.trouble).why = trouble);
+}
+
+/// Records the wait of the current work for a service, or its end. Returns false outside [`Works::follow`].
+pub fn waiting(message: Option<&str>) -> bool {
+    WORK.try_with(|work| lock(&work.trouble).wait = message.map(str::to_owned)).is_ok()
+}
+
+/// A download that starts over when it is retried. Its bytes stop counting if it is dropped before [`Transfer::finish`].
+pub struct Transfer {
+    expected: u64,
+    arrived: u64,
+}
+
+impl Transfer {
+    /// Starts a download of `expected` bytes.
+    pub fn start(expected: u64) -> Self {
+        expect(expected);
+        Self { expected, arrived: 0 }
+    }
+
+    /// Counts bytes that have arrived.
+    pub fn add(&mut self, bytes: u64) {
+        arrived(bytes);
+        self.arrived += bytes;
+    }
+
+    /// Keeps the download's bytes in the progress.
+    pub fn finish(mut self) {
+        (self.expected, self.arrived) = (0, 0);
+    }
+}
+
+impl Drop for Transfer {
+    fn drop(&mut self) {
+        let _ = WORK.try_with(|work| {
+            work.expected.fetch_sub(self.expected, Ordering::Relaxed);
+            work.arrived.fetch_sub(self.arrived, Ordering::Relaxed);
+        });
+    }
 }
 
 /// Notes that so many bytes more are to be transferred.
@@ -119,7 +185,7 @@ mod tests {
 
     #[tokio::test]
     async fn what_is_over_is_forgotten_and_what_is_quick_not_told() {
-        let works = Works::default();
+        let works = Works::new(Duration::ZERO);
         let key = Key { job: 1, ordinal: 0, attempt: 1 };
         let work = works.follow(key, "fetches its inputs", async {
             tried(Some("S3 answers with 503".to_owned()));
@@ -131,11 +197,12 @@ mod tests {
             assert_eq!(entry.tell().trouble, "");
             expect(64 << 20);
             arrived(8 << 20);
+            Transfer::start(32 << 20).add(1 << 20);
             assert_eq!(entry.tell().activity, "fetches its inputs (8 of 64 MiB)");
         });
         work.await;
         works.lasting();
-        assert!(lock(&works.0).is_empty());
+        assert!(lock(&works.all).is_empty());
         tried(Some("nobody's".to_owned()));
     }
 }

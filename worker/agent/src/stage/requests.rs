@@ -1,20 +1,26 @@
-//! Requests to S3, with a worker-wide concurrency limit and backoff on throttling.
+//! Requests to S3, with a worker-wide concurrency limit and retries during an outage.
 
-use std::time::Duration;
+use std::{
+    error::Error,
+    sync::{Mutex, PoisonError},
+};
 
 use aws_sdk_s3::{
     config::http::HttpResponse,
     error::{ProvideErrorMetadata, SdkError},
 };
+use bytes::{Bytes, BytesMut};
 use futures::{StreamExt, TryStreamExt, stream};
-use tokio::sync::SemaphorePermit;
+use tokio::{sync::SemaphorePermit, time::timeout};
 
-use super::{MAX_REQUESTS, Stage, StageFailure, TRANSFER_MIB, download::Head, object::ObjectUrl};
+use super::{
+    MAX_REQUESTS, SILENCE, Stage, StageFailure, TRANSFER_MIB,
+    download::Head,
+    failure::{Trouble, describe, trouble},
+    object::ObjectUrl,
+};
+use crate::outage;
 
-/// The upper bound of the first pause after the SDK has given up on a `SlowDown`; it doubles each time.
-const FIRST_PAUSE: Duration = Duration::from_millis(250);
-/// The most pauses of one request; together they last about a minute.
-const PAUSES: u32 = 8;
 /// The most objects below one prefix; more are refused.
 const MAX_LISTED: usize = 100_000;
 
@@ -25,25 +31,50 @@ impl Stage {
         self.inner.transfers.acquire_many(mib).await.expect("the semaphore is never closed")
     }
 
-    /// Sends a request, again and again while S3 says `SlowDown`. The SDK's own tries last seconds, and end altogether when
-    /// many requests fail; to give up then would throw away all parts that have arrived. A request keeps its place while it
-    /// pauses, so that the whole worker slows down.
+    /// Waits for the right to send a request.
+    pub(super) async fn turn(&self) -> SemaphorePermit<'_> {
+        self.inner.requests.acquire().await.expect("the semaphore is never closed")
+    }
+
+    /// Sends a request, and retries it while S3 is away. A throttled request keeps its turn while it pauses, so that the
+    /// whole worker slows down.
     pub(super) async fn ask<T, E, F>(&self, request: impl Fn() -> F) -> F::Output
     where
-        E: ProvideErrorMetadata,
+        E: ProvideErrorMetadata + Error + 'static,
         F: Future<Output = Result<T, SdkError<E, HttpResponse>>>,
     {
-        let _permit = self.inner.requests.acquire().await.expect("the semaphore is never closed");
-        let mut pauses = 0;
-        loop {
-            match request().await {
-                Err(error) if pauses < PAUSES && is_throttled(&error) => {}
-                answer => return answer,
+        let paused = Mutex::new(None);
+        let keep = |turn| *paused.lock().unwrap_or_else(PoisonError::into_inner) = turn;
+        let send = || async {
+            keep(None);
+            let turn = self.turn().await;
+            let answer = request().await;
+            keep(answer.as_ref().is_err_and(is_throttled).then_some(turn));
+            answer
+        };
+        outage::retry(send, |error| (trouble(error) == Trouble::Transient).then(|| describe(error))).await
+    }
+
+    /// Reads an object of the grid's own that has at most `max_bytes`, and retries while S3 is away.
+    pub(super) async fn get_object(&self, url: &str, max_bytes: usize) -> Result<Bytes, StageFailure> {
+        let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
+        let request = self.own_client().await.get_object().bucket(bucket).key(key);
+        let read = || async {
+            let _turn = self.turn().await;
+            let mut body = request.clone().send().await.map_err(|error| StageFailure::of_request(url, &error))?.body;
+            let mut content = BytesMut::new();
+            loop {
+                let more = timeout(SILENCE, body.try_next()).await.map_err(|_| StageFailure::of_silence(url))?;
+                let Some(bytes) = more.map_err(|error| StageFailure::of_body(url, &error))? else {
+                    return Ok(content.freeze());
+                };
+                if content.len() + bytes.len() > max_bytes {
+                    return Err(StageFailure::permanent(url, format!("larger than {max_bytes} bytes")));
+                }
+                content.extend_from_slice(&bytes);
             }
-            let percent = 50 + getrandom::u32().unwrap_or_default() % 50;
-            tokio::time::sleep(FIRST_PAUSE * (1 << pauses) * percent / 100).await;
-            pauses += 1;
-        }
+        };
+        outage::retry(read, |failure: &StageFailure| failure.retryable.then(|| failure.detail.clone())).await
     }
 
     /// The objects below a prefix, in the order of their keys.

@@ -149,14 +149,7 @@ impl Stage {
     }
 
     async fn read_record(&self, url: &str) -> Result<Record, StageFailure> {
-        let ObjectUrl { bucket, key } = ObjectUrl::parse(url)?;
-        let request = self.own_client().await.get_object().bucket(bucket).key(key);
-        let found = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(url, &error))?;
-        if found.content_length.is_none_or(|length| length > RECORD_BYTES as i64) {
-            return Err(StageFailure::permanent(url, "too long for a record"));
-        }
-        let body = found.body.collect().await.map_err(|error| StageFailure::transient(url, error))?;
-        Record::decode(body.into_bytes()).map_err(|error| StageFailure::permanent(url, error))
+        Record::decode(self.get_object(url, RECORD_BYTES).await?).map_err(|error| StageFailure::permanent(url, error))
     }
 
     /// Records the outputs that a task has made and published with these `etags`. Voids a record whose outputs could not be

@@ -15,6 +15,8 @@ use super::{ResolvedOutput, StageFailure, object::ObjectUrl, place};
 
 /// The most files that one attempt may leave; more are refused.
 const MAX_FILES: usize = 100_000;
+/// S3's limit on a key, in bytes of UTF-8.
+const MAX_KEY_BYTES: usize = 1_024;
 
 /// A file that is to become an object.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,6 +135,14 @@ impl Pattern<'_> {
         let below = path.strip_prefix(self.glob.folder()).unwrap_or(path);
         let ObjectUrl { bucket, key } = &self.prefix;
         let object = ObjectUrl { bucket: bucket.clone(), key: format!("{key}{below}") };
+        if object.key.len() > MAX_KEY_BYTES {
+            // The reason comes before the path, because the grid keeps only the start of a message.
+            let what = format!(
+                "a key of {} bytes exceeds S3's limit of {MAX_KEY_BYTES}; shorten the prefix or the path `{path}`",
+                object.key.len()
+            );
+            return Err(StageFailure::permanent("outputs", what));
+        }
         Ok(Selected { path: path.to_owned(), object, size })
     }
 

@@ -163,8 +163,24 @@ async fn an_endpoint_that_is_away_is_retried() {
     let address = listener.local_addr().unwrap();
     drop(listener);
     let stage = stage(&format!("http://{address}"), directory.path().into());
-    let failure = stage.put_object("s3://dev/x", Bytes::new()).await.unwrap_err();
-    assert!(failure.retryable && failure.detail.starts_with("s3://dev/x: "), "{failure:?}");
+    let failure = fails_after_waiting(stage.put_object("s3://dev/x", Bytes::new())).await;
+    assert!(failure.detail.starts_with("s3://dev/x: S3 can't be reached: Connection refused"), "{failure:?}");
+    fails_after_waiting(stage.get_object("s3://dev/x", 1)).await;
+
+    let server = format!("http://{address}");
+    let servers = vec![Origin::parse(&server.replace("http", "https")).unwrap()];
+    let stage = Stage::open(access(), client(&server).into(), directory.path().into(), servers).unwrap();
+    let source = format!("https://{address}/x#sha256={}", "0".repeat(64));
+    let inputs = [ResolvedInput { source, path: "x".into(), etag: None }];
+    fails_after_waiting(stage.stage_in(directory.path(), &inputs, PREFIX, "ann")).await;
+}
+
+/// Checks that `work` lasts until the outage timeout, and that another attempt may then try.
+async fn fails_after_waiting<T>(work: impl Future<Output = Result<T, StageFailure>>) -> StageFailure {
+    let (timeout, began) = (Duration::from_millis(500), std::time::Instant::now());
+    let failure = crate::outage::Limit::new(timeout).apply(work).await.err().unwrap();
+    assert!(failure.retryable && began.elapsed() >= timeout, "{failure:?}");
+    failure
 }
 
 #[tokio::test]

@@ -12,7 +12,15 @@ use super::{
     connections::Allowance,
     download::digest,
 };
-use crate::stage::progress;
+use crate::{outage, stage::progress::Transfer};
+
+#[derive(Debug, thiserror::Error)]
+enum WebError {
+    #[error(transparent)]
+    Server(#[from] Failure),
+    #[error(transparent)]
+    Local(#[from] StageFailure),
+}
 
 impl Stage {
     /// The cached file of a source, fetched if need be; valid while the claim is held.
@@ -21,6 +29,20 @@ impl Stage {
         source: &str,
         downloads: &Allowance,
     ) -> Result<(Claim<'_>, PathBuf), StageFailure> {
+        let is_outage = |error: &WebError| match error {
+            WebError::Server(failure) if failure.is_outage() => Some(format!("{}: {failure}", name(source))),
+            WebError::Server(_) | WebError::Local(_) => None,
+        };
+        // Each try takes the claim and the connection again, so that a wait blocks no other task.
+        let fetched = outage::retry(|| Box::pin(self.download(source, downloads)), is_outage).await;
+        fetched.map_err(|error| match error {
+            WebError::Server(failure) if failure.may_pass() => StageFailure::transient(name(source), failure),
+            WebError::Server(failure) => StageFailure::permanent(name(source), failure),
+            WebError::Local(failure) => failure,
+        })
+    }
+
+    async fn download(&self, source: &str, downloads: &Allowance) -> Result<(Claim<'_>, PathBuf), WebError> {
         let name = name(source);
         let (url, expected) =
             proto::web::split(source).ok_or_else(|| StageFailure::permanent(name, proto::web::HINT))?;
@@ -44,20 +66,16 @@ impl Stage {
             connection
         };
         let disk = |error: io::Error| StageFailure::of_disk(name, &error);
-        let web = |failure: Failure| StageFailure {
-            retryable: failure.may_pass(),
-            ..StageFailure::permanent(name, &failure)
-        };
         let options = Options { private: self.inner.input_servers.clone(), ..Options::default() };
-        let mut download = Download::begin_with(url, self.inner.cache.limit, options).await.map_err(web)?;
-        progress::expect(download.length().unwrap_or_default());
+        let mut download = Download::begin_with(url, self.inner.cache.limit, options).await?;
+        let mut transfer = Transfer::start(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);
-        while let Some(bytes) = download.more().await.map_err(web)? {
+        while let Some(bytes) = download.more().await? {
             let (file, offset, length) = (Arc::clone(&file), size, bytes.len() as u64);
             size += length;
             claim.reserve(size);
-            progress::arrived(length);
+            transfer.add(length);
             let write = move || check_room(&file, length).and_then(|()| file.write_all_at(&bytes, offset));
             tokio::task::spawn_blocking(write).await.map_err(io::Error::other).and_then(|done| done).map_err(disk)?;
         }
@@ -66,12 +84,11 @@ impl Stage {
         let found = found.map_err(io::Error::other).and_then(|found| found).map_err(disk)?;
         let found: String = hex::encode(found);
         if found != expected {
-            return Err(StageFailure::permanent(
-                name,
-                format!("its sha256 is {found}, and the job asks for {expected}"),
-            ));
+            let mismatch = format!("its sha256 is {found}, but the job expects {expected}");
+            return Err(StageFailure::permanent(name, mismatch).into());
         }
         let path = claim.keep(&file, size).map_err(disk)?;
+        transfer.finish();
         Ok((claim, path))
     }
 }

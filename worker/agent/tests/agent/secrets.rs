@@ -10,11 +10,14 @@ use tokio::{
 
 use crate::grid::{Grid, WITHOUT_SECRETS, command, key, read, summary};
 
-/// AWS Systems Manager with one parameter, for requests as it wants them.
+/// AWS Systems Manager with one parameter, for requests as it wants them. It drops its first two connections.
 async fn start_parameters() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let url = format!("http://{}/", listener.local_addr().unwrap());
     tokio::spawn(async move {
+        for _ in 0..2 {
+            drop(listener.accept().await.unwrap());
+        }
         loop {
             let (stream, _) = listener.accept().await.unwrap();
             tokio::spawn(answer(stream));

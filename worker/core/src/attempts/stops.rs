@@ -6,6 +6,11 @@ use super::{Attempt, AttemptState, ends::unstarted, limits::Limit};
 use crate::{Core, Effect, Failure, Key};
 
 impl Core {
+    /// Whether the grid has stopped the attempt for good. Its last checkpoint is saved, but nobody should wait for S3 then.
+    pub fn is_cancelled(&self, key: &Key) -> bool {
+        self.attempts.all.get(key).and_then(|attempt| attempt.kill).is_some_and(|cause| !may_be_retried(cause))
+    }
+
     pub(super) fn kill(&mut self, kill: Kill) {
         let cause = match kill.cause() {
             Cause::Unspecified => Cause::Cancelled,

@@ -98,7 +98,7 @@ async fn a_last_save_gives_up_on_a_silent_endpoint() {
     grid.leave("ckpt/step", "1");
     let folder = Folder { path: grid.directory().join("ckpt"), user: 0 };
     let failure = grid.checkpoints(1).save_last(&folder, None, Duration::ZERO).await.unwrap_err();
-    assert!(failure.retryable && failure.detail.contains("did not end within"), "{failure}");
+    assert!(failure.retryable && failure.detail.contains("timed out"), "{failure}");
 }
 
 #[tokio::test]

@@ -1,0 +1,96 @@
+//! An outage of S3 costs time, not attempts; an error that can never pass costs one attempt.
+
+use std::fs;
+
+use e2e::{CommandLine, Grid, Options, Outage, Running, S3Relay, until};
+
+use crate::{
+    SOON,
+    images::making::{Layout, PROGRAMS},
+};
+
+fn relay(grid: &Grid) -> S3Relay {
+    let relay = S3Relay::start(grid);
+    grid.point_worker_at("worker-1", &relay.url());
+    relay
+}
+
+#[track_caller]
+fn waits(grid: &Grid, id: u64, activity: &str) {
+    until(&format!("`explain` shows that job {id} waits"), SOON, || {
+        let explained = grid.millgrid(["explain", &id.to_string()]).ok().stdout;
+        [activity, "retrying for up to", "Connection refused"].iter().all(|part| explained.contains(part))
+    });
+}
+
+#[test]
+fn tasks_wait_for_s3_and_run_once_unless_they_are_cancelled() {
+    let grid = Grid::start(Options { workers: 1, ..Options::default() });
+    let relay = relay(&grid);
+    let submit = |options: &[&str], script: &str| {
+        grid.submit_shell(&[&["--cpus", "0.25", "--mem", "16M"], options].concat(), script)
+    };
+    grid.put("in/x", "x");
+    let (started, gate) = (grid.file("started").display().to_string(), grid.file("gate").display().to_string());
+    let script = format!("echo > ckpt/a; echo >> {started}; until [ -e {gate} ]; do sleep 0.1; done; exit 85");
+    let script = format!("[ -e ckpt/a ] && exit 0; {script}");
+    let [saves, saves_in_vain] = [(); 2].map(|()| submit(&["--checkpoint", "ckpt", "--requeue-exit", "85"], &script));
+    grid.wait_for_lines("started", 2, SOON);
+
+    relay.set(Some(Outage::Refused));
+    fs::write(gate, "").unwrap();
+    let output = ["--at-most-once", "--out", "y=s3://dev/out/{job}/"];
+    let [uploads, uploads_in_vain] = [(); 2].map(|()| submit(&output, "echo done > y"));
+    let fetches = submit(&["--at-most-once", "--in", "s3://dev/in/x"], "grep x x");
+    for (id, activity) in [(saves, "checkpoint"), (uploads, "outputs"), (fetches, "inputs")] {
+        waits(&grid, id, activity);
+    }
+    for (id, activity) in [(saves_in_vain, "checkpoint"), (uploads_in_vain, "outputs")] {
+        waits(&grid, id, activity);
+        grid.millgrid(["cancel", &id.to_string()]).ok();
+        grid.wait_for_state(id, "cancelled", SOON);
+    }
+
+    relay.set(None);
+    for (id, attempts) in [(uploads, 1), (fetches, 1), (saves, 2)] {
+        grid.succeeds(id, SOON);
+        assert_eq!(grid.task(id)["attempt"], attempts);
+    }
+    assert_eq!(grid.lines("started").len(), 2, "the second attempt has found the checkpoint");
+    assert_eq!(grid.get(&format!("out/{uploads}/y")).as_deref(), Some("done\n"));
+
+    // The wait ends at `outage_timeout`.
+    grid.dev("kill", &["worker-1", "--agent-only"]).ok();
+    let mut restart = grid.bare_command();
+    restart.args(["dev", "restart", "worker-1", "--state"]).arg(grid.state());
+    Running::start(restart.env("MILLGRID_WORKER_OUTAGE_TIMEOUT", "1s")).output().ok();
+    relay.set(Some(Outage::Unavailable));
+    grid.fails(submit(&output, "echo done > y"), "stage_out", SOON);
+}
+
+#[test]
+fn the_pull_of_an_image_waits_for_its_source() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 1, ..Options::default() }) else { return };
+    let (relay, layout) = (relay(&grid), Layout::new(grid.object("tool")));
+    layout.image(&[&layout.layer(PROGRAMS)], serde_json::json!({}));
+    relay.set(Some(Outage::Refused));
+    let id = grid.submit_shell(&["--at-most-once", "--image", "s3://dev/tool:v1"], ":");
+    waits(&grid, id, "image");
+    relay.set(None);
+    grid.succeeds(id, SOON);
+}
+
+#[test]
+fn an_output_name_that_s3_rejects_fails_once() {
+    let grid = Grid::shared();
+    // The local endpoint can't store an object whose key is a prefix of others, and says so only at the completion.
+    grid.put("rejected/taken/below", "");
+    let long = "d=$(printf %0200d 0); mkdir -p $d/$d/$d/$d/$d; touch $d/$d/$d/$d/$d/$d fine";
+    for (script, why) in [(long, "S3's limit of 1024"), ("touch taken", "rejected/taken")] {
+        let id = grid.submit_shell(&["--out", "**=s3://dev/rejected/"], script);
+        grid.fails(id, "stage_out", SOON);
+        assert_eq!(grid.task(id)["attempt"], 1, "{script}");
+        grid.millgrid(["wait", &id.to_string()]).complains(&[why]);
+    }
+    assert_eq!(grid.get("rejected/fine"), None);
+}
