@@ -52,7 +52,7 @@ pub enum NotProven {
     /// No source in the AWS SDK's chain has credentials.
     #[error(
         "no AWS credentials: {problem}; on EC2, give the machine an instance profile; elsewhere, set AWS_PROFILE, or \
-         take over those of a login with `eval \"$(aws configure export-credentials --format env)\"`"
+         export those of a login with `eval \"$(aws configure export-credentials --format env)\"`"
     )]
     Credentials {
         /// The last source's error.

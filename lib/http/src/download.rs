@@ -51,7 +51,7 @@ const UNKNOWN_HOST: [&str; 2] = ["Name or service not known", "Name does not res
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The URL, or a redirect's target, is not a valid HTTPS URL.
-    #[error("it is, or redirects to, no address of the form https://HOST/PATH")]
+    #[error("the URL or a redirect is not of the form https://HOST/PATH")]
     Address,
     /// The host has no public address.
     #[error(

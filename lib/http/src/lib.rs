@@ -56,13 +56,13 @@ pub struct Answer {
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     /// The URL is malformed, or not allowed without TLS.
-    #[error("`{0}` can't be asked: it has to be a URL that begins with https://")]
+    #[error("`{0}` is not a valid URL: it must begin with https://")]
     Address(String),
     /// A distant service names an address of this machine or its link.
     #[error("`{0}` is an address of this machine or its link, and the service that names it is elsewhere")]
     Inward(String),
     /// The system's root certificates can't be loaded.
-    #[error("this machine knows no certificate authorities ({0}): install `ca-certificates`")]
+    #[error("this machine has no CA certificates ({0}): install `ca-certificates`")]
     Authorities(io::Error),
     /// No connection, or one that ended early.
     #[error("{host} can't be reached: {why}")]
@@ -92,7 +92,7 @@ pub enum Failure {
         status: StatusCode,
     },
     /// The body is not the expected JSON.
-    #[error("{host} answers with something else than was asked for: {why}")]
+    #[error("{host} sent an unexpected response: {why}")]
     Content {
         /// The request's host.
         host: String,

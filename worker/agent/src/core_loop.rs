@@ -151,19 +151,19 @@ pub async fn run(
     let directory = || format!("can't use the state directory `{}`", config.state_dir.display());
     let _lock = state_dir::lock(&config.state_dir).with_context(directory)?;
     fork_server::sweep(&config.state_dir).context("can't remove the files of former fork servers")?;
-    let mut users =
-        Users::open(&config).context("can't give tasks users of their own; `task_users = \"none\"` does without")?;
+    let mut users = Users::open(&config)
+        .context("can't run tasks as separate users; set `task_users = \"none\"` to run them as the worker")?;
     // Scripts and inputs may hold secrets of their submitters.
-    files::keep_private(&config.state_dir, users.is_some()).context("can't keep the state directory from others")?;
+    files::keep_private(&config.state_dir, users.is_some()).context("can't restrict access to the state directory")?;
     let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
         .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
-    let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the store of images")?;
+    let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the image store")?;
     users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
     let (events, mut incoming) = mpsc::unbounded_channel();
     let grid = Arc::new(Coordinators::new(&config, jitter)?);
     staging.spawn(renewal);
-    let secrets = task_proxy::Secrets::of(&config.state_dir).context("can't keep the key of the tasks' secrets")?;
+    let secrets = task_proxy::Secrets::of(&config.state_dir).context("can't store the key for task tokens")?;
     task_proxy::serve(&config, jitter, secrets, events.clone(), &staging).context("can't listen for tasks")?;
     let settings = stage::Settings {
         s3_endpoint: config.s3_endpoint.clone(),
@@ -199,7 +199,7 @@ pub async fn run(
             labels: config.labels.clone().into_iter().collect(),
             capacity: config.capacity,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            machine: state_dir::machine(&config.state_dir).context("can't tell this machine from others")?,
+            machine: state_dir::machine(&config.state_dir).context("can't determine this machine's identity")?,
             jitter,
         }),
         grid,
@@ -238,7 +238,7 @@ pub async fn run(
         let timer = agent.core.next_timer_ms();
         tokio::select! {
             count = incoming.recv_many(&mut batch, EVENTS) => {
-                anyhow::ensure!(count > 0, "the loop's own end of its channel was closed");
+                anyhow::ensure!(count > 0, "the agent's event channel was closed");
                 batch.drain(..).for_each(|event| agent.event(event));
             }
             ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
@@ -443,7 +443,7 @@ impl Agent {
     fn wait_for_name(&mut self, reason: String) {
         let said = |(before, at): &(String, Instant)| *before == reason && at.elapsed() < SAY_AGAIN;
         if !self.waits.as_ref().is_some_and(said) {
-            tracing::warn!("no session yet, asks again until there is one: {reason}");
+            tracing::warn!("no session yet, retrying: {reason}");
             self.waits = Some((reason, Instant::now()));
         }
     }
@@ -453,10 +453,10 @@ impl Agent {
             return;
         }
         let Ok(left_ms @ 1..) = u64::try_from(gone_ms - machine::wall_ms()) else {
-            tracing::info!("a notice of a spot reclaim is over: it was of a machine before this one");
+            tracing::info!("ignoring an expired Spot interruption notice");
             return spot::remove(&self.config.state_dir);
         };
-        tracing::warn!(left_ms, "this machine is taken back: nothing more is started");
+        tracing::warn!(left_ms, "Spot interruption notice: no more tasks will start");
         if let Some(uploads) = &self.uploads {
             uploads.hurry();
         }
@@ -486,10 +486,10 @@ impl Agent {
         self.tell_keeper(from_agent::Message::Shutdown(protocol::Shutdown {}));
         if let Some(keeper) = self.keeper.take() {
             let ended = tokio::time::timeout(KEEPER_END, keeper.end()).await;
-            ended.context("the keeper, told to end, is still there")?;
+            ended.context("the keeper didn't shut down in time")?;
         }
         spot::remove(&self.config.state_dir);
-        tracing::warn!("the notice is over: this worker is gone");
+        tracing::warn!("the Spot interruption is due: shutting down");
         Ok(())
     }
 }

@@ -141,7 +141,7 @@ fn regular(file: File) -> io::Result<File> {
 fn take(file: File) -> io::Result<Vec<u8>> {
     let mut content = Vec::new();
     if file.take(MAX_BYTES + 1).read_to_end(&mut content)? as u64 > MAX_BYTES {
-        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "it is too long to be what it should be"));
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the file is too large"));
     }
     Ok(content)
 }

@@ -104,7 +104,7 @@ fn serve(config: Config, renewal: impl Future<Output = ()> + Send + 'static) -> 
         // SIGHUP is caught and discarded: a closed terminal must not end the agent.
         let _hangup = signal(SignalKind::hangup())?;
         tokio::select! {
-            served = core_loop::run(config, renewal, staging.handle().clone()) => served.context("the agent can't go on"),
+            served = core_loop::run(config, renewal, staging.handle().clone()) => served.context("the agent stopped"),
             _ = terminate.recv() => Ok(()),
             _ = tokio::signal::ctrl_c() => Ok(()),
         }

@@ -48,7 +48,7 @@ pub fn lock(state_dir: &Path) -> io::Result<File> {
             Ok(()) => return Ok(file),
             Err(rustix::io::Errno::WOULDBLOCK) if since.elapsed() < PREDECESSOR => std::thread::sleep(LOOK),
             Err(rustix::io::Errno::WOULDBLOCK) => {
-                let problem = "another agent works there; each worker needs a state directory of its own";
+                let problem = "another agent is using it; each worker needs a state directory of its own";
                 return Err(io::Error::new(io::ErrorKind::ResourceBusy, problem));
             }
             Err(error) => return Err(error.into()),

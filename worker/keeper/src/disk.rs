@@ -116,7 +116,7 @@ fn blame<'a>(tasks: &[(&'a Watched, &Disk)]) -> Option<(Vec<&'a Watched>, String
             homes.entry(disk.shared_home.as_str()).or_default().push(task);
         }
         for (home, sharers) in homes {
-            holders.push((shortage.held(home, Walk::Whole), sharers, "the home that this task shares"));
+            holders.push((shortage.held(home, Walk::Whole), sharers, "this task's shared home directory"));
         }
         let (held, guilty, holder) = holders.into_iter().max_by_key(|(held, ..)| *held)?;
         (held > shortage.reserve).then(|| (guilty, format!("{OVER_LIMIT}{}", shortage.explain(holder))))

@@ -17,7 +17,7 @@ pub enum Malformed {
     #[error("a frame of {0} bytes; at most {MAX_LEN} are allowed")]
     TooLong(usize),
     /// Not a message of the expected type.
-    #[error("a frame that is no message: {0}")]
+    #[error("an invalid frame: {0}")]
     Undecodable(#[from] prost::DecodeError),
 }
 

@@ -26,7 +26,7 @@ pub fn missing(command: &str, directory: &str) -> Option<String> {
     file.take(LINE_BYTES).read_to_end(&mut start).ok()?;
     let Some(line) = start.strip_prefix(b"#!") else {
         return Some(format!(
-            "`{command}` is there, but not what loads it: it was made for another system or C library"
+            "`{command}` exists, but its loader doesn't: it was built for another system or C library"
         ));
     };
     let line = line.split(|byte| *byte == b'\n').next().unwrap_or_default();

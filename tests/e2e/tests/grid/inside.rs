@@ -60,10 +60,10 @@ fn the_secret_of_a_task_is_worth_nothing_once_it_is_over() {
     };
     assert!(ask(token).ok().stdout.contains(&id.to_string()));
     // A forged token for another attempt.
-    ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4).complains(&["no secret of a task"]);
+    ask(&token.replacen(&format!("{id}."), &format!("{}.", id + 1), 1)).exits(4).complains(&["no valid task token"]);
     fs::write(go, "").unwrap();
     grid.wait_for_end(id, SOON);
-    ask(token).exits(4).complains(&["the task that makes this call is over"]);
+    ask(token).exits(4).complains(&["the task that makes this call has ended"]);
 }
 
 #[test]

@@ -104,10 +104,10 @@ impl Execs {
         let own = self.commands.keys().filter(|(caller, _)| *caller == name.0).count();
         if own >= COMMANDS_OF_CALLER || self.commands.len() >= COMMANDS {
             return Err(io::Error::other(format!(
-                "a worker runs at most {COMMANDS} commands beside its tasks, {COMMANDS_OF_CALLER} for one caller; end one first"
+                "a worker runs at most {COMMANDS} `exec` commands, and {COMMANDS_OF_CALLER} per caller; end one first"
             )));
         }
-        tracing::info!(attempt = %key, caller = name.0, id = name.1, "starts a command beside a task");
+        tracing::info!(attempt = %key, caller = name.0, id = name.1, "starting an `exec` command in a task");
         let started = Process::start(self.state_dir.clone(), key, start);
         let started = started.map(|result| result.map(Arc::new).map_err(Arc::new)).boxed().shared();
         self.commands.insert(name, Command { key, started: started.clone(), heard: Instant::now() });

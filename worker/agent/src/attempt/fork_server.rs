@@ -108,7 +108,7 @@ impl ForkServer {
         // Two tasks may race here: each fills its own folder, and the first rename wins.
         static MADE: AtomicU64 = AtomicU64::new(0);
         let making = folder.with_extension(MADE.fetch_add(1, Ordering::Relaxed).to_string());
-        let failed = |error| crate::attempt::prepare::system("make a folder for a fork server", &error);
+        let failed = |error| crate::attempt::prepare::system("create a directory for a fork server", &error);
         fs::create_dir_all(&making).map_err(failed)?;
         for file in &self.files {
             blobs.place(&making, file).await?;

@@ -69,7 +69,7 @@ impl Lookup {
         let (key, versions) = match known {
             Ok(known) => known,
             Err(failure) => {
-                tracing::warn!(%attempt, why = failure.detail, "neither reused nor recorded");
+                tracing::warn!(%attempt, why = failure.detail, "the reuse lookup failed; the task runs and its outputs aren't recorded");
                 return preparation.await;
             }
         };

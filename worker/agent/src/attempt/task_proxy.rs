@@ -149,8 +149,13 @@ impl Inside {
         // The channel is closed only when this process is exiting.
         self.events.send(Event::TaskCalls(key, answer)).map_err(|_| task_is_over())?;
         let full = || {
-            let message = format!("this task has {CALLS} open calls, which is as many as it may have");
-            refused(Code::ResourceExhausted, "TOO_MANY_CALLS", &message, "end some watches or logs, or share them")
+            let message = format!("this task has reached its limit of {CALLS} open calls");
+            refused(
+                Code::ResourceExhausted,
+                "TOO_MANY_CALLS",
+                &message,
+                "close some watches or log streams, or share them",
+            )
         };
         admitted.await.map_err(|_| task_is_over())?.ok_or_else(full)
     }
@@ -158,12 +163,12 @@ impl Inside {
     async fn hand_on(&self, request: http::Request<Body>) -> Result<http::Response<Body>, Status> {
         let unreachable = |why: &dyn std::fmt::Display| {
             self.grid.discard();
-            let message = format!("this worker reaches no coordinator at present: {why}");
+            let message = format!("this worker can't reach a coordinator: {why}");
             refused(Code::Unavailable, "NO_COORDINATOR", &message, "call again")
         };
         let mut channel = match timeout(CONNECT_TIMEOUT, self.grid.channel()).await {
             Ok(connected) => connected.map_err(|failure| unreachable(&failure))?,
-            Err(_) => return Err(unreachable(&"no connection in time")),
+            Err(_) => return Err(unreachable(&"the connection timed out")),
         };
         let ready = poll_fn(|context| channel.poll_ready(context)).await;
         let answered = match ready {
@@ -182,18 +187,18 @@ impl Inside {
 }
 
 fn stranger() -> Status {
-    let message = "this call shows no secret of a task of this worker";
-    let hint = "tasks find it in MILLGRID_TASK_TOKEN; whoever is no task needs a certificate";
+    let message = "this call has no valid task token for this worker";
+    let hint = "a task's token is in MILLGRID_TASK_TOKEN; other callers need a certificate";
     refused(Code::Unauthenticated, "UNKNOWN_TASK", message, hint)
 }
 
 fn task_is_over() -> Status {
-    let message = "the task that makes this call is over";
+    let message = "the task that makes this call has ended";
     refused(
         Code::PermissionDenied,
         "TASK_IS_OVER",
         message,
-        "whatever outlives its task needs a certificate of its own",
+        "a process that outlives its task needs its own certificate",
     )
 }
 

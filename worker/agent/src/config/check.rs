@@ -259,7 +259,9 @@ fn shared_paths(key: &'static str, written: &Option<Vec<String>>) -> Result<Vec<
     let check = |path: &String| match std::fs::canonicalize(path) {
         _ if !path.starts_with('/') => Err(format!("`{path}` is not an absolute path")),
         Ok(found) if found == Path::new("/") || found == Path::new("/dev") || found.starts_with("/proc") => {
-            Err(format!("a sandbox has its own `{path}`; list individual directories or devices, or set `sandbox` to `off`"))
+            Err(format!(
+                "a sandbox has its own `{path}`; list individual directories or devices, or set `sandbox` to `off`"
+            ))
         }
         found => found.map_err(|error| format!("can't find `{path}`: {error}; create or mount it first")),
     };

@@ -33,7 +33,7 @@ impl Agent {
     pub(super) fn stand_on(&mut self, grounds: Grounds) {
         if self.grounds != grounds {
             if let Err(error) = grounds.write(&self.config.state_dir) {
-                tracing::warn!("can't write the session's facts for a later agent: {error}");
+                tracing::warn!("can't save the session for an agent restart: {error}");
             }
             self.grounds = grounds;
             self.uploads = None;

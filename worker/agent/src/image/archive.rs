@@ -86,7 +86,7 @@ fn change(entry: &tar::Entry<'_, impl Read>) -> Result<Option<Change>, Failure> 
         EntryType::Symlink if link.len() < MAX_PATH_BYTES => (Kind::SymbolicLink, link.into_owned()),
         EntryType::Link => (Kind::HardLink, normalized(&link)?),
         EntryType::Char | EntryType::Block => return Err(Failure::entry(&path, "it is a device node")),
-        _ => return Err(Failure::entry(&path, "it is no file, folder or valid link")),
+        _ => return Err(Failure::entry(&path, "it is not a file, a directory or a valid link")),
     };
     Ok(Some(Change { kind: kind.into(), path, target }))
 }

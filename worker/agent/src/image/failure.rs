@@ -31,18 +31,18 @@ pub enum Failure {
     /// An invalid document. The parser's message is left out: it could quote a file that the job's owner can't read.
     #[error("its {what} is malformed (line {line}, column {column})")]
     Document { what: &'static str, line: usize, column: usize },
-    #[error("it has nothing for {wanted}, only for: {found}")]
+    #[error("it has no manifest for {wanted}, only for: {found}")]
     NoMatch { wanted: String, found: String },
     #[error("the content of {0} doesn't match that digest or its size; push or copy the image again")]
     Corrupt(Digest),
-    #[error("a layer is no valid tar archive: {0}")]
+    #[error("a layer is not a valid tar archive: {0}")]
     Archive(io::Error),
     /// The message of a failure in the unpacker.
     #[error("{why:.1000}")]
     Refused { why: String },
     #[error("the entry `{path:.200}` of a layer is refused: {why}")]
     Entry { path: String, why: String },
-    #[error("its /{file} has no `{name}`; give numbers with --image-user")]
+    #[error("its /{file} has no `{name}`; pass numeric IDs to --image-user")]
     Account { file: &'static str, name: String },
     #[error("it needs more than the {mib} MiB that the worker has for images; raise the worker's `image_store_size`")]
     TooLarge { mib: u64 },

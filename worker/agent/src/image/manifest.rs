@@ -102,7 +102,7 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
             Manifest { .. } => break,
         }
     }
-    Err(Failure::Invalid { why: "it leads to no manifest of OCI or of Docker's schema 2; push it with a newer tool" })
+    Err(Failure::Invalid { why: "it has no OCI or Docker schema 2 manifest; push it with a newer tool" })
 }
 
 async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec<u8>, Failure> {

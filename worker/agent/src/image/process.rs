@@ -87,7 +87,7 @@ pub fn adapt(
     }
     launch.argv.splice(..0, words.into_iter().map(Bytes::from));
     if launch.argv.is_empty() {
-        return Err(Failure::Invalid { why: "neither it nor the job has a command; give one behind `--`" });
+        return Err(Failure::Invalid { why: "neither it nor the job has a command; pass one after `--`" });
     }
 
     let is_own = |name: &str| spec.env.contains_key(name) || spec.secrets.contains_key(name);

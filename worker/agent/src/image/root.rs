@@ -135,7 +135,7 @@ impl Root<'_> {
         for name in missing.into_iter().rev() {
             self.count(BLOCK)?;
             if below(&folder, name).is_symlink() {
-                return Err(io::Error::new(ErrorKind::NotFound, "it lies behind a link to nothing in the image").into());
+                return Err(io::Error::new(ErrorKind::NotFound, "its path leads through a dangling link").into());
             }
             make_folder(&below(&folder, name))?;
             folder = open(&folder, name, OFlags::DIRECTORY, ResolveFlags::NO_SYMLINKS)?;

@@ -102,8 +102,8 @@ fn a_layer_reaches_nothing_outside_its_root() {
         ("../../../../../..OUT/key=x", Err("`..`")),
         ("a~../../../../../..OUT/key", Err("`..`")),
         ("a~OUT/key", Err("refused")),
-        ("a>OUT a/key=x", Err("link to nothing")),
-        ("a>../../../../../..OUT | a/new/key=x", Err("link to nothing")),
+        ("a>OUT a/key=x", Err("dangling link")),
+        ("a>../../../../../..OUT | a/new/key=x", Err("dangling link")),
         ("a>OUT b~a/key", Err("refused")),
         ("a>OUT/key b~a", Ok("a> b>")),
         ("a>OUT/key a=x", Ok("a=x")),
@@ -153,7 +153,7 @@ fn bombs_and_broken_archives_are_refused() {
     check(&format!("a={}", "0".repeat(2 << 20)), Err("image_store_size"));
     check(&format!("{}=", "a".repeat(2 << 20)), Err("more than 1 MiB"));
     check(&"a/".repeat(1_000), Err("image_store_size"));
-    for (size, words) in [(1 << 40, "100 times"), (9, "no valid tar")] {
+    for (size, words) in [(1 << 40, "100 times"), (9, "not a valid tar")] {
         assert!(outcome(&[header(EntryType::Regular, size).as_bytes().into()]).unwrap_err().contains(words));
     }
 }

@@ -38,7 +38,7 @@ pub fn group(name: Option<String>) -> Result<Option<String>, String> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"._-/#".contains(&byte);
     match name.filter(|name| !name.is_empty()) {
         Some(name) if name.len() > 512 || !name.bytes().all(is_allowed) => {
-            Err(format!("`{name}` is no name of a log group; write at most 512 letters, digits and `._-/#`"))
+            Err(format!("`{name}` is not a valid log group name; write at most 512 letters, digits and `._-/#`"))
         }
         name => Ok(name),
     }
@@ -69,7 +69,7 @@ impl TaskLogs {
     /// Queues the new lines of running tasks. To be called every few seconds.
     pub fn forward_running(&mut self, records: &mut BTreeMap<Key, Record>) {
         if let bytes @ 1.. = std::mem::take(&mut self.dropped) {
-            tracing::warn!(bytes, "CloudWatch Logs doesn't keep up, and gets only a part of what tasks wrote");
+            tracing::warn!(bytes, "CloudWatch Logs can't keep up, so some task output is not sent");
         }
         let first = self.next.take();
         let running = records.iter_mut().filter(|(_, record)| !matches!(record.calls, Calls::Over));

@@ -70,7 +70,7 @@ fn read(path: &Path) -> Option<i64> {
         Ok(time) => Some(time),
         Err(problem) => {
             tracing::error!(
-                "{} is no notice ({problem}); write {{\"action\": \"terminate\", \"time\": \"2026-11-22T18:40:00Z\"}}",
+                "{} is not a valid Spot interruption notice ({problem}); write {{\"action\": \"terminate\", \"time\": \"2026-11-22T18:40:00Z\"}}",
                 path.display()
             );
             None

@@ -34,13 +34,13 @@ pub fn look_at(pem: &str) {
         return;
     }
     let left_s = Certificate::read(pem).map(|known| known.end_s.saturating_sub(machine::wall_ms() / 1000));
-    let hint = "issue one with `millgrid cluster issue-cert`, and put it in the place of this one";
+    let hint = "issue one with `millgrid cluster issue-cert`, and replace this one";
     match left_s {
         Ok(..=0) => {
             tracing::error!("this worker's certificate has expired: no coordinator accepts it; {hint}")
         }
         Ok(left_s @ 1..SOON_S) => {
-            tracing::warn!("this worker's certificate ends in {} days; {hint}", left_s / 86_400);
+            tracing::warn!("this worker's certificate expires in {} days; {hint}", left_s / 86_400);
         }
         Ok(_) | Err(_) => {}
     }

@@ -217,7 +217,7 @@ impl Coordinators {
             let answer = match self.channel().await {
                 Ok(channel) => tokio::time::timeout(CALL_TIMEOUT, call(channel))
                     .await
-                    .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("no coordinator answered in time"))),
+                    .unwrap_or_else(|_| Err(tonic::Status::deadline_exceeded("the call to the coordinator timed out"))),
                 Err(failure) => Err(tonic::Status::unavailable(failure.to_string())),
             };
             if answer.as_ref().is_err_and(passing) {

@@ -96,7 +96,7 @@ pub fn identity(state_dir: &Path, grounds: &Grounds) -> Result<Files, Problem> {
     let folder = state_dir.join(FOLDER);
     let unusable = |error: io::Error| Problem::Value {
         key: "state_dir",
-        problem: format!("can't keep a certificate in `{}`: {error}", folder.display()),
+        problem: format!("can't store a certificate in `{}`: {error}", folder.display()),
     };
     fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder).map_err(unusable)?;
     let file = |name: &str| folder.join(name);
@@ -129,7 +129,7 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
     let named = if matches!(grounds, Grounds::Token(_)) { "token" } else { "identity" };
     let refused = |problem: String| Problem::Value { key: named, problem };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(|error| refused(format!("can't ask for a certificate: {error}")))?;
+    let runtime = runtime.map_err(|error| refused(format!("can't request a certificate: {error}")))?;
     loop {
         match runtime.block_on(grounds.come_in(key)) {
             Ok(chain) => return Ok(chain),
@@ -138,7 +138,7 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
                 error @ (NoProof::Aws(_)
                 | NoProof::Grid(Error::Unreachable { .. } | Error::Unavailable { .. } | Error::TimedOut { .. })),
             ) => {
-                eprintln!("millgrid-worker: no certificate yet: {error}; it goes on asking");
+                eprintln!("millgrid-worker: no certificate yet: {error}; retrying");
                 std::thread::sleep(AGAIN);
             }
             Err(error) => return Err(refused(error.to_string())),
@@ -150,8 +150,8 @@ fn come_in(grounds: &Grounds, key: &str) -> Result<String, Problem> {
 pub fn warn_of_labels(config: &Config) {
     let ignored: Vec<&String> = config.labels.keys().filter(|name| !proto::labels::is_self_reported(name)).collect();
     if !ignored.is_empty() {
-        let hint = "give them by `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
-        tracing::warn!("the labels {ignored:?} count only as this worker's certificate has them; {hint}");
+        let hint = "set them with `millgrid token create --label`, or as `labels` of the coordinators' [[aws_role]]";
+        tracing::warn!("the labels {ignored:?} are ignored unless this worker's certificate has them; {hint}");
     }
 }
 
@@ -180,7 +180,7 @@ pub async fn keep_fresh(endpoints: Vec<String>, files: Files, grounds: Option<Gr
         match renewed {
             Ok(()) => told = false,
             Err(why) if !std::mem::replace(&mut told, true) => {
-                tracing::warn!("this worker's certificate isn't renewed: {why}; it goes on asking");
+                tracing::warn!("this worker's certificate isn't renewed: {why}; retrying");
             }
             Err(_) => {}
         }
@@ -197,12 +197,12 @@ async fn renew(endpoints: &[String], files: &Files, cert_pem: Vec<u8>) -> Result
     let read =
         |path: &Path| files::read_named(path).map_err(|error| format!("can't read `{}`: {error}", path.display()));
     let (ca_pem, key_pem) = (read(&files.ca)?, read(&files.key)?);
-    let key = String::from_utf8(key_pem.clone()).map_err(|_| "the key is no text".to_owned())?;
+    let key = String::from_utf8(key_pem.clone()).map_err(|_| "the key is not valid UTF-8".to_owned())?;
     let settings = Settings::new(endpoints.to_vec(), ca_pem, cert_pem, key_pem);
     let settings = Settings { timeout: PATIENCE, ..settings };
     let issued =
         obtain(settings, &key, Some(Proof::Renewal(RenewalProof {}))).await.map_err(|error| error.to_string())?;
     files::replace(&files.cert, issued.chain.as_bytes()).map_err(|error| format!("can't write it: {error}"))?;
-    tracing::debug!(name = issued.name, "another certificate is in use from now on");
+    tracing::debug!(name = issued.name, "switched to a new certificate");
     Ok(())
 }

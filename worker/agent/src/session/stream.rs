@@ -42,7 +42,7 @@ impl Stream {
             let elsewhere = match carry(number, elsewhere, &grid, outgoing, &events).await {
                 Ok(()) => true,
                 Err(End::Moved { endpoint }) => {
-                    tracing::debug!(stream = number, endpoint, "goes on at the leader itself");
+                    tracing::debug!(stream = number, endpoint, "reconnecting directly to the leader");
                     false
                 }
                 Err(End::NotConnected(failure)) => {

@@ -51,11 +51,11 @@ const SETTLED: Duration = Duration::from_millis(100);
 /// The reason why a folder can't be archived.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unfit {
-    #[error("the folder changed while it was read; write files elsewhere and rename them into it")]
+    #[error("the directory changed while it was read; write files elsewhere and rename them into it")]
     Changed,
-    #[error("the folder is too large: {MAX_ENTRIES} files, {} GiB and {} MiB of names at most", MAX_BYTES >> 30, MAX_NAME_BYTES >> 20)]
+    #[error("the directory is too large: {MAX_ENTRIES} files, {} GiB and {} MiB of names at most", MAX_BYTES >> 30, MAX_NAME_BYTES >> 20)]
     TooLarge,
-    #[error("a path in the folder is not UTF-8, or has more than {MAX_PATH_BYTES} bytes; rename it")]
+    #[error("a path in the directory is not UTF-8, or has more than {MAX_PATH_BYTES} bytes; rename it")]
     Name,
     #[error("{0}")]
     Unreadable(io::Error),
@@ -282,7 +282,8 @@ fn scan(root: &Path) -> Result<Vec<Entry>, Unfit> {
 /// Unpacks an archive into an empty folder. Whoever wrote the archive, nothing is made outside that folder, and nothing but
 /// files, folders and links, without set-id bits.
 pub(super) fn unpack(archive: impl Read, root: &Path) -> io::Result<()> {
-    let foreign = || io::Error::new(io::ErrorKind::InvalidData, "it holds something that no checkpoint does");
+    let foreign =
+        || io::Error::new(io::ErrorKind::InvalidData, "the archive has an entry that is not allowed in a checkpoint");
     let mut archive = tar::Archive::new(BufReader::with_capacity(256 << 10, archive));
     archive.set_overwrite(false);
     for (count, entry) in archive.entries()?.enumerate() {

@@ -107,7 +107,7 @@ impl Cache {
             let _ = fs::remove_file(list);
         }
         if !same_boot && let Err(error) = files::replace(&mark, &boot) {
-            tracing::warn!(%error, "the cache will not survive this agent");
+            tracing::warn!(%error, "the cache will be lost when this agent restarts");
         }
         let space = rustix::fs::statvfs(&directory)?;
         let limit = space.f_blocks.saturating_mul(space.f_frsize) / SHARE;
@@ -148,7 +148,7 @@ impl Cache {
             let Ok(synced) = tokio::task::spawn_blocking(move || file.sync_all().map(|()| file)).await else { return };
             let claim = self.claim_by_name(name).await;
             if let Err(error) = synced.and_then(|file| claim.mark_synced(&file)) {
-                tracing::warn!(%error, "cannot sync a cached object, and drops it");
+                tracing::warn!(%error, "cannot sync a cached object; dropping it");
                 claim.discard();
             }
         }

@@ -62,7 +62,8 @@ impl Checkpoints {
     /// Makes the folder `path` below `work`, before the task starts. The newest checkpoint of an earlier attempt, if there
     /// is one, replaces whatever inputs have put there.
     pub async fn restore(&self, work: &Path, path: &str) -> Result<(), StageFailure> {
-        let unusable = |why: &str| StageFailure::permanent(SUBJECT, format!("`{path}` {why}; name another folder"));
+        let unusable =
+            |why: &str| StageFailure::permanent(SUBJECT, format!("`{path}` {why}; choose another directory"));
         let parts = parts(path).ok_or_else(|| unusable("is not below the task's directory"))?;
         files::folders(work, &parts).map_err(|error| match error.kind() {
             io::ErrorKind::NotADirectory => unusable("is taken by an input"),
@@ -219,10 +220,10 @@ async fn as_task<T: Send + 'static>(
         Unfit::Changed => StageFailure::transient(SUBJECT, unfit),
         Unfit::Unreadable(error) => match error.raw_os_error() {
             Some(libc::ELOOP | libc::ENOTDIR) => {
-                StageFailure::permanent(SUBJECT, "a link or a file is in the place of its folder")
+                StageFailure::permanent(SUBJECT, "its path is a link or a file, not a directory")
             }
             Some(libc::EACCES) => {
-                StageFailure::permanent(SUBJECT, "the folder has something that the task may not read")
+                StageFailure::permanent(SUBJECT, "the directory contains a file that the task may not read")
             }
             _ => StageFailure::of_disk(SUBJECT, error),
         },

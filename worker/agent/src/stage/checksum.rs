@@ -72,6 +72,6 @@ impl Checksum {
             return Ok(());
         }
         let name = algorithm.as_str();
-        Err(StageFailure::transient(url, format!("its {name} is {expected}, that of what arrived {found}")))
+        Err(StageFailure::transient(url, format!("its {name} is {expected}, but the download's is {found}")))
     }
 }

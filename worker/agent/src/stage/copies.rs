@@ -31,7 +31,7 @@ impl Stage {
                 if let Err(failure) = self.copy_stream(&directory.join(name), &folder, *stream, copied).await
                     && !std::mem::replace(&mut complained, true)
                 {
-                    tracing::warn!(%failure, "cannot copy the log of a running task, and goes on trying");
+                    tracing::warn!(%failure, "cannot copy the log of a running task; retrying");
                 }
             }
             tokio::time::sleep(PERIOD).await;

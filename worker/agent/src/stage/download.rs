@@ -106,7 +106,7 @@ impl Stage {
                 Err(Broken::Failed(failure)) => return Err(failure),
                 // The object was replaced between two requests; unless it was pinned, the newer one will do.
                 Err(Broken::Changed) if etag.is_some() => {
-                    return Err(StageFailure::permanent(&url, "the object was replaced since"));
+                    return Err(StageFailure::permanent(&url, "the object has been replaced"));
                 }
                 Err(Broken::Changed) if tries < TRIES => {}
                 Err(Broken::Changed) => {
@@ -124,7 +124,7 @@ impl Stage {
         progress::expect(head.size);
         match self.fill(object, &head, file).await {
             Ok(()) => Ok(()),
-            Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object was replaced since")),
+            Err(Broken::Changed) => Err(StageFailure::transient(&url, "the object has been replaced")),
             Err(Broken::Failed(failure)) => Err(failure),
         }
     }

@@ -69,7 +69,7 @@ impl StageFailure {
             }
             Trouble::Missing => StageFailure::permanent(url, "no such key"),
             Trouble::Denied => StageFailure::permanent(url, "access denied"),
-            Trouble::Changed => StageFailure::permanent(url, "the object was replaced since"),
+            Trouble::Changed => StageFailure::permanent(url, "the object has been replaced"),
             Trouble::Transient => StageFailure::transient(url, describe(error)),
             Trouble::Refused => StageFailure::permanent(url, describe(error)),
         }

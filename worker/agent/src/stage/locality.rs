@@ -39,7 +39,7 @@ impl Stage {
         let pairs: Vec<(u64, u32)> = inputs.iter().map(|input| (input.fingerprint, input.size_mib)).collect();
         let text = serde_json::to_vec(&pairs).expect("numbers can be encoded");
         if let Err(error) = files::replace(&self.inner.cache_dir.join(LARGE_INPUTS), &text) {
-            tracing::warn!(%error, "cannot note the cached inputs for a later agent");
+            tracing::warn!(%error, "cannot save the list of cached inputs");
         }
     }
 

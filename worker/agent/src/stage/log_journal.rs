@@ -66,7 +66,7 @@ impl Notes {
         }
         let directory = all.join(session.to_string());
         if let Err(error) = fs::create_dir_all(&directory) {
-            tracing::warn!(%error, path = %directory.display(), "cannot note which logs are to be uploaded");
+            tracing::warn!(%error, path = %directory.display(), "cannot open the journal of log uploads");
         }
         Notes { directory }
     }
@@ -96,7 +96,7 @@ impl Note {
         let line = format!("{job_id} {ordinal} {attempt} {stdout} {stderr}\n");
         let written = self.file().and_then(|mut file| file.write_all(line.as_bytes()));
         if let Err(error) = written {
-            tracing::warn!(%error, path = %self.path.display(), "cannot note that a log is to be uploaded");
+            tracing::warn!(%error, path = %self.path.display(), "cannot write to the journal of log uploads");
         }
     }
 
@@ -111,7 +111,7 @@ impl Note {
     pub fn settle(self) {
         match fs::remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::warn!(%error, path = %self.path.display(), "cannot delete the note of a stored log");
+                tracing::warn!(%error, path = %self.path.display(), "cannot delete the journal entry of an uploaded log");
             }
             _ => {}
         }

@@ -362,7 +362,7 @@ impl Numbers {
             self.reserved = self.next + RESERVE;
             let written = files::replace(&self.file, format!("{}\n", self.reserved).as_bytes());
             if let Err(error) = written {
-                tracing::warn!(%error, path = %self.file.display(), "cannot set numbers aside");
+                tracing::warn!(%error, path = %self.file.display(), "cannot reserve log bundle numbers");
             }
         }
         self.next += 1;

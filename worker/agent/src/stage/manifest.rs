@@ -41,7 +41,7 @@ impl Stage {
             return Ok(manifest.entries.clone());
         }
         let hash = blake3::Hash::from_slice(&manifest.hash)
-            .map_err(|_| StageFailure::permanent("manifest", "its hash is not one of BLAKE3"))?;
+            .map_err(|_| StageFailure::permanent("manifest", "its hash is not a BLAKE3 hash"))?;
         let url = format!("{grid_prefix}manifests/{}", hash.to_hex());
         let body = self.get_by_hash(&url, &manifest.hash).await?;
         let stored = v1::Manifest::decode(body).map_err(|error| StageFailure::permanent(&url, error))?;

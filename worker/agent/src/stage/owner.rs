@@ -110,7 +110,7 @@ impl Source {
             async move { IdentityServiceClient::new(channel).get_folders(request).await }
         });
         let folders = Arc::new(answer.await.map_err(|refused| {
-            let failure = refused.failure("its folders on S3");
+            let failure = refused.failure("its S3 prefixes and credentials");
             StageFailure { detail: failure.detail, retryable: failure.retryable }
         })?);
         let mut answers = answers();

@@ -95,9 +95,9 @@ impl Stage {
         let url = object.to_string();
         let request = self.client().await.head_object().bucket(&object.bucket).key(&object.key);
         let head = self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
-        let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag"))?;
+        let etag = head.e_tag.clone().ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag"))?;
         if expected.is_some_and(|expected| expected.trim_matches('"') != etag.trim_matches('"')) {
-            return Err(StageFailure::permanent(&url, "the object was replaced since"));
+            return Err(StageFailure::permanent(&url, "the object has been replaced"));
         }
         Ok((etag, head))
     }

@@ -171,7 +171,7 @@ impl Pattern<'_> {
         }
         Err(StageFailure::permanent(
             &name.to_string_lossy(),
-            "is a link that leads nowhere; remove it, or what it names",
+            "is a link that leads nowhere; remove it, or create its target",
         ))
     }
 }

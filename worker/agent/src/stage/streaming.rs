@@ -216,7 +216,7 @@ impl Begun {
         }
         let sends = stream::iter(0..part_count(size)).map(|number| self.part(file, size, number));
         let parts = sends.buffered(MAX_TRANSFERS).map_ok(|(part, _)| part).try_collect().await;
-        let parts = parts.inspect_err(|failure| tracing::warn!(%failure, "a streamed output is uploaded anew"));
+        let parts = parts.inspect_err(|failure| tracing::warn!(%failure, "uploading a streamed output again"));
         Some((self.upload, parts.ok()?))
     }
 

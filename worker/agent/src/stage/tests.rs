@@ -220,7 +220,7 @@ async fn a_pinned_input_that_was_replaced_is_refused() {
     grid.stage.stage_in(&grid.directory(), std::slice::from_ref(&input), PREFIX, "ann").await.unwrap();
     grid.put("x", "two, and longer");
     let failure = grid.stage.stage_in(&grid.directory(), &[input], PREFIX, "ann").await.unwrap_err();
-    assert_eq!(failure, StageFailure { detail: "s3://dev/x: the object was replaced since".into(), retryable: false });
+    assert_eq!(failure, StageFailure { detail: "s3://dev/x: the object has been replaced".into(), retryable: false });
 }
 
 #[tokio::test]

@@ -82,7 +82,7 @@ impl Stage {
             .checksum_type(ChecksumType::FullObject);
         let created =
             self.ask(|| request.clone().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
-        let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 named no upload"))?;
+        let id = created.upload_id.ok_or_else(|| StageFailure::transient(&url, "S3 returned no upload ID"))?;
         Ok(Upload { stage: self.clone(), object: object.clone(), id })
     }
 
@@ -130,7 +130,7 @@ impl Upload {
         };
         let output =
             self.stage.ask(|| request().send()).await.map_err(|error| StageFailure::of_request(&url, &error))?;
-        output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))
+        output.e_tag.ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
     }
 
     async fn send_of(&self, file: &Arc<File>, size: u64, number: u64) -> Result<Part, StageFailure> {

@@ -191,6 +191,6 @@ async fn a_shared_home_that_fills_the_disk_ends_its_task_and_is_deleted() {
     let spec = JobSpec { fork_server: Some(ForkServer::default()), ..command(&["sh", "-c", script]) };
     session.grant(1, spec, &[key(1, 0)]);
     let (_, ended) = session.ended().await;
-    assert!(ended.cause() == Cause::Signal && ended.detail.contains("the home that this task shares"), "{ended:?}");
+    assert!(ended.cause() == Cause::Signal && ended.detail.contains("this task's shared home directory"), "{ended:?}");
     await_true(|| fs::read_dir(grid.state_dir().join("homes")).unwrap().next().is_none());
 }

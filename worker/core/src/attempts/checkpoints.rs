@@ -54,7 +54,7 @@ impl Core {
     /// Gives up the last save of an attempt, because its machine goes.
     pub(super) fn break_off_saving(&mut self, key: Key) {
         self.effects.push(Effect::BreakOff { key });
-        let detail = "the last checkpoint was not saved before the machine was taken back".to_owned();
+        let detail = "the last checkpoint was not saved before the Spot interruption".to_owned();
         self.checkpoint_saved(key, Err(Failure { cause: Cause::SpotReclaimed, detail, retryable: true }));
     }
 

@@ -205,7 +205,7 @@ impl Lent {
             Ok((length, _)) => length,
             // The process closed its stream with the request unread.
             Err(Errno::CONNRESET) => {
-                return Word::Unable(End::NotStarted, "its process ended before it had read what to do".into());
+                return Word::Unable(End::NotStarted, "its process ended before it had read its command".into());
             }
             Err(_) => 0,
         };

@@ -20,7 +20,7 @@ const SHARE: u32 = 1_000_000;
 /// free one. The range of a worker whose state directory is gone is free.
 pub fn claim(folder: &Path, state_dir: &Path, wanted: Option<Range>) -> io::Result<Range> {
     let named = |error: io::Error| {
-        let problem = format!("can't note in `{}` which users this worker's tasks have: {error}", folder.display());
+        let problem = format!("can't record this worker's task users in `{}`: {error}", folder.display());
         io::Error::new(error.kind(), problem)
     };
     // The folder is private, since any user who could open it could lock it and block all workers.

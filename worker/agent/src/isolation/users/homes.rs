@@ -41,7 +41,7 @@ impl Users {
     /// Takes a user from its owner. Tasks that have the user already keep it, and its home.
     pub fn retire(&mut self, user: u32) {
         for (owner, _) in self.owners.users.iter().filter(|(_, known)| **known == user) {
-            tracing::warn!("the disk is nearly full: the home of `{owner}` is given up");
+            tracing::warn!("the disk is nearly full: deleting the home directory of `{owner}`");
             self.is_saved = false;
         }
         self.owners.users.retain(|_, known| *known != user);

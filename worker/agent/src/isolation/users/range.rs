@@ -42,7 +42,7 @@ impl TaskUsers {
                 let range = Range::parse(text).filter(|range| range.first > 0 && range.last <= HIGHEST);
                 let range = range.filter(|range| range.first <= range.last && range.count() >= LEAST);
                 let range = range.ok_or_else(|| {
-                    format!("`{text}` is no range of at least {LEAST} users; write e.g. `200000-265535`, or `none`")
+                    format!("`{text}` is not a range of at least {LEAST} users; write e.g. `200000-265535`, or `none`")
                 })?;
                 range.check().map(|()| Self::Own(Some(range)))
             }
@@ -98,7 +98,7 @@ impl Range {
                 ));
             }
             if let Some(name) = self.account(&read(accounts)) {
-                return Err(format!("`{name}` of {accounts} is one of {self}; name others, which nobody has"));
+                return Err(format!("`{name}` of {accounts} is one of {self}; choose IDs that no account uses"));
             }
         }
         Ok(())

@@ -42,7 +42,7 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
         for number in 0..TRIES {
             let Err(trouble) = stream.put(&batch).await else { break };
             if number == 0 {
-                tracing::warn!(group, "CloudWatch Logs takes no output, which is tried for two minutes: {trouble:#}");
+                tracing::warn!(group, "can't send to CloudWatch Logs, retrying for two minutes: {trouble:#}");
             }
             sleep(PAUSE * (1 << number)).await;
         }

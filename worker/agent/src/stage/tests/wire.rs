@@ -113,7 +113,7 @@ async fn a_flipped_byte_is_found_and_never_cached() {
         file.set_modified(before.modified().unwrap()).unwrap();
         for source in ["s3://dev/in/x", "s3://dev/in/"] {
             let failure = grid.bring(source, "x").await.unwrap_err();
-            assert!(failure.retryable && failure.detail.contains("that of what arrived"), "{failure}");
+            assert!(failure.retryable && failure.detail.contains("but the download's is"), "{failure}");
         }
     }
     assert_eq!(grid.cached(), 0);

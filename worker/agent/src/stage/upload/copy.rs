@@ -50,6 +50,6 @@ impl Upload {
             .set_copy_source_range((source.size > length).then(|| format!("bytes={}-{last}", number * length)));
         let copied = self.stage.ask(|| request.clone().send()).await;
         let part = copied.map_err(|error| StageFailure::of_request(&url, &error))?.copy_part_result;
-        part.and_then(|part| part.e_tag).ok_or_else(|| StageFailure::transient(&url, "S3 told no ETag of a part"))
+        part.and_then(|part| part.e_tag).ok_or_else(|| StageFailure::transient(&url, "S3 returned no ETag for a part"))
     }
 }

@@ -229,7 +229,7 @@ async fn a_provider_that_cannot_be_trusted_has_no_keys() {
     let provider = Provider::new(settings(&stand)).unwrap();
     let table = [
         (json!({ "issuer": "https://example.org", "jwks_uri": "https://example.org" }), "it calls itself"),
-        (json!({ "issuer": &stand.issuer, "jwks_uri": "http://example.org/keys" }), "begins with https://"),
+        (json!({ "issuer": &stand.issuer, "jwks_uri": "http://example.org/keys" }), "must begin with https://"),
         (json!({ "issuer": &stand.issuer }), "jwks_uri"),
     ];
     for (metadata, problem) in table {
