@@ -90,6 +90,8 @@ pub const LICENSES: usize = 1_000;
 pub const LICENSE_TOTAL: u64 = 1_000_000_000;
 /// Tokens that have not expired.
 pub const TOKENS: usize = 10_000;
+/// Bytes of a token's name.
+pub const TOKEN_NAME_BYTES: usize = 64;
 /// The longest lifetime of a token, in milliseconds of log time: 365 days.
 pub const LONGEST_TOKEN_MS: u64 = 365 * 24 * 3_600_000;
 /// Roles that are bound to names and groups.
@@ -137,6 +139,20 @@ pub const QUARANTINE_ROW: u32 = 8;
 pub const QUARANTINE_SAMPLE: u32 = 1_024;
 /// A worker is quarantined when its run of failures would occur by chance at most once in this many cases.
 pub const QUARANTINE_ODDS: u128 = 1_000_000;
+/// Distinct owners that the [`QUARANTINE_JOBS`] failed jobs must have, from rules version 8 on.
+pub const QUARANTINE_OWNERS: usize = 3;
+/// Tasks that must fail to stage on a worker and then succeed on another before the first worker is suspected.
+pub const QUARANTINE_STAGINGS: u32 = 5;
+/// Failures of other owners on a suspected worker that confirm one owner's evidence.
+pub const QUARANTINE_CONFIRMATIONS: u32 = 3;
+/// At most one in this many workers is quarantined; in a smaller grid, one worker.
+pub const QUARANTINE_ONE_IN: usize = 3;
+/// The length of a worker's first quarantine, in log time: 10 minutes. It doubles until a task succeeds there.
+pub const FIRST_QUARANTINE_MS: u64 = 600_000;
+/// The longest quarantine, in log time: 4 hours.
+pub const LONGEST_QUARANTINE_MS: u64 = 4 * 3_600_000;
+/// The interval at which an unconfirmed quarantine is checked for holding up another owner: 5 seconds.
+pub const QUARANTINE_REVIEW_MS: u64 = 5_000;
 /// Shortest wait before a retry when none is asked for.
 pub const MIN_BACKOFF_MS: u64 = 1_000;
 /// Longest wait before a retry when none is asked for.

@@ -12,22 +12,28 @@ use crate::{context::Context, failure::Failure, grammar::role::Role, view::acces
   millgrid role revoke bob submitter
   millgrid role ls")]
 pub enum Verb {
-    /// List who has which role
+    /// List the granted roles
     Ls,
-    /// Give a role to somebody, or to a group
+    /// Grant a role to a user or a group
     Grant(Named),
-    /// Take a role away
-    Revoke(Named),
+    /// Revoke a role
+    Revoke {
+        #[command(flatten)]
+        named: Named,
+        /// Revoke it even if you are the last admin and lose access
+        #[arg(long)]
+        force: bool,
+    },
 }
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Named {
     /// A name as `whoami` shows it, or group:NAME
     name: String,
-    /// What they may do
+    /// The role
     #[arg(value_enum)]
     role: Role,
-    /// In this queue alone; in all by default
+    /// Limit the role to this queue; all queues by default
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
 }
@@ -35,18 +41,19 @@ pub struct Named {
 /// Lists, gives and takes roles.
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
-    let (named, revoked) = match verb {
+    let (named, revoked, force) = match verb {
         Verb::Ls => {
             let answer = grid.identities().roles(ListRolesRequest {}).await?;
             return context.output.rows(&answer.roles.iter().map(Binding::from).collect::<Vec<_>>());
         }
-        Verb::Grant(named) => (named, false),
-        Verb::Revoke(named) => (named, true),
+        Verb::Grant(named) => (named, false, false),
+        Verb::Revoke { named, force } => (named, true, force),
     };
     let Named { name, role, queue } = named;
     let role = UserRole::from(role).into();
     let binding = Some(RoleBinding { subject: name.clone(), role, queue: queue.unwrap_or_default() });
-    let set = grid.identities().set_role(SetRoleRequest { binding, revoked, ..SetRoleRequest::default() }).await?;
+    let set =
+        grid.identities().set_role(SetRoleRequest { binding, revoked, force, ..SetRoleRequest::default() }).await?;
     let verb = if revoked { "isn't" } else { "is" };
     context.note(&format!("{name} {verb} {}", Binding::from(&set).phrase()));
     Ok(())

@@ -20,43 +20,51 @@ use crate::{
   millgrid token create --role worker --pool cpu          # as `token` in the configuration of any number of workers
   millgrid token create --role worker --pool cpu --label data=clinical
   millgrid token create --role submitter --queue gpu --uses 1 --expires 1h
-  millgrid login --token mg1.CgtodHRwczov...              # who has one comes in by it
-  millgrid token revoke 3f2a9c0b1d4e                      # and is put out again")]
+  millgrid token create --role submitter --name bob       # every token with this name logs in as token:bob
+  millgrid login --token mg1.CgtodHRwczov...              # log in with a token
+  millgrid token revoke 3f2a9c0b1d4e                      # revoke the token and its certificates")]
 pub enum Verb {
-    /// Make a token, and print it; it is shown this once
+    /// Create a token and print it; it is shown only once
     Create {
-        /// What comes in by it: worker, or viewer, submitter, operator, admin
+        /// The role of the token's holders
         #[arg(long, value_enum)]
         role: TokenRole,
+        /// Log in as token:NAME, an identity that outlasts this token; an earlier token's ID adopts its jobs, roles and
+        /// S3 prefix
+        #[arg(long, value_name = "NAME", value_parser = identity_name)]
+        name: Option<String>,
         /// The pool that its workers belong to [default: local]
         #[arg(long, value_name = "NAME")]
         pool: Option<String>,
-        /// The queue in which people have that role, or that alone workers serve; all by default
+        /// Limit the role, or the workers, to this queue; all queues by default
         #[arg(long, value_name = "QUEUE")]
         queue: Option<String>,
-        /// A label of its workers, who can't give themselves any but facts of their machines; may be repeated
+        /// A label of its workers, which can add only machine facts themselves; may be repeated
         #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
         label: Vec<(String, String)>,
-        /// How many machines or people come in by it; any number by default
+        /// Allow at most N logins by machines or users; unlimited by default
         #[arg(long, value_name = "N", value_parser = numbers::limit::<u32>, allow_hyphen_values = true)]
         uses: Option<u32>,
-        /// How long it lets anybody in [default: 30d]; whoever is in stays
+        /// Allow logins for this long [default: 30d]; issued certificates stay valid
         #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
         expires: Option<Duration>,
-        /// What it is for, to know it by in `token ls`
+        /// A description, shown by `token ls`
         #[arg(long, value_name = "TEXT", default_value = "")]
         description: String,
     },
-    /// List tokens that still let somebody in
+    /// List the tokens that have not expired
     Ls,
-    /// Let nobody in by a token any more, and put out whoever came by it
+    /// Revoke one token and the certificates issued for it; `cluster revoke token:NAME` revokes all of an identity
     Revoke {
-        /// As `token ls` shows it
+        /// The token's ID, as shown by `token ls`
         id: String,
+        /// Revoke it even if you are the last admin and lose access
+        #[arg(long)]
+        force: bool,
     },
 }
 
-/// Who comes in by a token.
+/// The role of a token's holders.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum TokenRole {
     /// Machines that run tasks
@@ -67,8 +75,16 @@ pub enum TokenRole {
     Submitter,
     /// Changes any job, workers and queues
     Operator,
-    /// Does everything
+    /// Has all permissions
     Admin,
+}
+
+/// Accepts a name with or without the prefix that `whoami` prints.
+fn identity_name(text: &str) -> Result<String, &'static str> {
+    match text.strip_prefix("token:").unwrap_or(text) {
+        "" => Err("the name is empty"),
+        name => Ok(name.to_owned()),
+    }
 }
 
 impl TokenRole {
@@ -94,19 +110,20 @@ struct Created {
 pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let grid = context.grid()?;
     match verb {
-        Verb::Create { role, pool, queue, label, uses, expires, description } => {
+        Verb::Create { role, name, pool, queue, label, uses, expires, description } => {
             let is_worker = role == TokenRole::Worker;
             if !is_worker && pool.is_some() {
                 return Err(
-                    Failure::usage("pool", "only workers have a pool").hint("give `--queue`, or `--role worker`")
+                    Failure::usage("pool", "only workers have a pool").hint("pass `--queue` or `--role worker`")
                 );
             }
             let settings = context.config.settings()?;
             let token = JoinToken::draw(settings.endpoints, &settings.ca_pem).ok_or_else(|| {
-                Failure::usage("ca", "there is no certificate in the authority's file").hint("name the grid's `ca.pem`")
+                Failure::usage("ca", "the CA file contains no certificate").hint("pass the grid's `ca.pem`")
             })?;
             let request = CreateTokenRequest {
                 secret_hash: token.secret_hash(),
+                name: name.clone().unwrap_or_default(),
                 description,
                 pool: if is_worker { pool.unwrap_or_else(|| "local".to_owned()) } else { String::new() },
                 role: role.of_people().into(),
@@ -117,17 +134,24 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 ..CreateTokenRequest::default()
             };
             let made = grid.identities().create_token(request).await?;
+            if name.is_some() && made.name.is_empty() {
+                // An older coordinator drops the field, and has made a token for a new identity.
+                grid.identities().revoke_token(RevokeTokenRequest { id: made.id, ..Default::default() }).await?;
+                return Err(Failure::usage("name", "this grid doesn't support named tokens yet")
+                    .hint("upgrade all coordinators, or omit `--name`"));
+            }
             let created = Created { token: Token::from(&made), secret: token.text() };
             context.output.one(&created, &created.secret, || created.secret.clone())?;
-            context.note(&format!("token {}; whoever has this text comes in by it, and it isn't shown again", made.id));
+            let identity = name.map(|name| format!(" for token:{name}")).unwrap_or_default();
+            context.note(&format!("token {}{identity}; keep it secret, and save it: it isn't shown again", made.id));
         }
         Verb::Ls => {
             let answer = grid.identities().tokens(ListTokensRequest {}).await?;
             context.output.rows(&answer.tokens.iter().map(Token::from).collect::<Vec<_>>())?;
         }
-        Verb::Revoke { id } => {
-            grid.identities().revoke_token(RevokeTokenRequest { id: id.clone(), ..Default::default() }).await?;
-            context.note(&format!("token {id} lets nobody in any more, and whoever came by it is out"));
+        Verb::Revoke { id, force } => {
+            grid.identities().revoke_token(RevokeTokenRequest { id: id.clone(), force, ..Default::default() }).await?;
+            context.note(&format!("revoked token {id} and the certificates issued for it"));
         }
     }
     Ok(())

@@ -85,6 +85,7 @@ impl Row for Secret {
 #[derive(Debug, Serialize)]
 pub struct Token {
     id: String,
+    name: Option<String>,
     description: Option<String>,
     role: String,
     pool: Option<String>,
@@ -100,6 +101,7 @@ impl From<&v1::Token> for Token {
     fn from(token: &v1::Token) -> Self {
         Self {
             id: token.id.clone(),
+            name: text(&token.name),
             description: text(&token.description),
             role: if token.pool.is_empty() { word(token.role()) } else { "worker".to_owned() },
             pool: text(&token.pool),
@@ -116,6 +118,7 @@ impl From<&v1::Token> for Token {
 impl Row for Token {
     const TABLE: &'static [Column<Self>] = &[
         ("ID", |token| token.id.clone()),
+        ("NAME", |token| or_dash(token.name.as_ref())),
         ("ROLE", |token| token.role.clone()),
         ("POOL/QUEUE", |token| match (&token.pool, &token.queue) {
             (Some(pool), Some(queue)) => format!("{pool}, queue {queue}"),
@@ -130,7 +133,7 @@ impl Row for Token {
         ("BY", |token| or_dash(token.creator.as_ref())),
         ("LABELS", |token| or_dash(text(&pairs(&token.labels)))),
     ];
-    const CSV: &'static str = "id role pool queue uses_left create_time expire_time creator description";
+    const CSV: &'static str = "id role pool queue uses_left create_time expire_time creator description name";
 }
 
 /// A subject that has been revoked.

@@ -40,6 +40,7 @@ impl Identity {
             name: self.name.clone(),
             grant: self.grant.clone(),
             address: self.address.clone(),
+            serials: self.serials.clone(),
         }
     }
 
@@ -63,9 +64,8 @@ impl Identity {
 
     /// Whether the certificate's name, serial number or source was revoked.
     pub fn is_revoked(&self, revoked: &Revocations) -> bool {
-        revoked.has(&self.name)
+        revoked.covers(&self.name, self.grant.as_ref().map_or("", |grant| &grant.source))
             || self.serials.iter().any(|serial| revoked.has(&format!("{SERIAL}{serial}")))
-            || self.grant.as_ref().is_some_and(|grant| !grant.source.is_empty() && revoked.has(&grant.source))
     }
 }
 

@@ -6,3 +6,4 @@ pub(crate) mod audit_budget;
 pub(crate) mod authorization;
 pub(crate) mod certified;
 pub mod folders;
+pub(crate) mod last_admin;

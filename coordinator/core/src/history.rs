@@ -177,7 +177,7 @@ impl History {
     fn upkeep(&mut self, context: &Context) -> Option<Command> {
         let version = context.state().rules_version() + 1;
         if version <= scheduler::NEWEST_RULES && self.all_follow(context, version) {
-            return Some(Command::RaiseRules(RaiseRules { version }));
+            return Some(Command::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
         }
         let settled = context.state().settled_segments();
         let through = self.held_by_majority(context).min(context.state().segments().len() as u32);

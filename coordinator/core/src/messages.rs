@@ -5,7 +5,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use proto::{
     internal::{Caller, MemberReport, Refusal, call_request, call_response},
-    v1::{StreamJobsRequest, WorkerMessage},
+    v1::{Cause, StreamJobsRequest, WorkerMessage},
 };
 use scheduler::{Archive, Backlog, Segment, Segments, State};
 
@@ -154,4 +154,41 @@ pub struct Metrics {
     pub clock_jumps: u64,
     /// At a leader: the longest time for which a pool has been unable to grow or to shrink.
     pub pool_stuck_ms: u64,
+    /// Failed attempts among the entries that this process has applied, whether or not they were retried.
+    pub failed_attempts: FailedAttempts,
+    /// The time since the submit of the oldest job with a task that is ready to start; 0 if there is none. It is
+    /// measured once a second.
+    pub oldest_wait_ms: u64,
+}
+
+/// Counts of failed attempts, by cause.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct FailedAttempts([u64; Self::CAUSES.len()]);
+
+impl FailedAttempts {
+    /// The causes with which an attempt can fail.
+    const CAUSES: [Cause; 11] = [
+        Cause::ExitCode,
+        Cause::Signal,
+        Cause::OutOfMemory,
+        Cause::TimeLimit,
+        Cause::SpotReclaimed,
+        Cause::WorkerLost,
+        Cause::StageIn,
+        Cause::StageOut,
+        Cause::CommandNotFound,
+        Cause::CommandNotExecutable,
+        Cause::Infeasible,
+    ];
+
+    /// Each cause with its count, including zeros.
+    pub fn by_cause(self) -> impl Iterator<Item = (Cause, u64)> {
+        Self::CAUSES.into_iter().zip(self.0)
+    }
+
+    pub(crate) fn count(&mut self, cause: Cause) {
+        if let Some(position) = Self::CAUSES.iter().position(|known| *known == cause) {
+            self.0[position] += 1;
+        }
+    }
 }

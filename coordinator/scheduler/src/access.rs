@@ -33,6 +33,8 @@ pub(crate) struct Access {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Token {
     pub secret_hash: [u8; 32],
+    /// The holders are `token:NAME`; with an empty name, `token:ID`.
+    pub name: String,
     pub description: String,
     /// The pool of a token for workers. Empty in a token for users, who get `role`.
     pub pool: String,
@@ -48,12 +50,16 @@ pub(crate) struct Token {
     pub creator: String,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Revocation {
     /// Wall-clock time, for display only.
     pub created_ms: i64,
-    /// The log time at which the revocation may be forgotten; 0 means never.
+    /// The log time at which the revocation may be forgotten; 0 means never. Only a token's revocation has one.
     pub until_ms: u64,
+    /// The name of the revoked token, if it had one.
+    pub token_name: String,
+    /// `until_ms` of a token's revocation that is hidden behind one without an end, and outlasts its lifting; 0: none.
+    pub token_until_ms: u64,
 }
 
 /// Revoked certificates, by name, serial number or token. Cloning is cheap.
@@ -64,6 +70,14 @@ impl Revocations {
     /// Whether a subject is revoked: a name, `serial:` and a number, or `token:` and an id.
     pub fn has(&self, subject: &str) -> bool {
         self.0.contains_key(subject)
+    }
+
+    /// Whether the caller of this name is revoked. `source` is the token that its certificate was issued for, or empty.
+    ///
+    /// `token:ID` may be both a token and an identity that later tokens have adopted. The token's revocation, which is
+    /// the kind that has an end, leaves the holders of those later tokens alone.
+    pub fn covers(&self, name: &str, source: &str) -> bool {
+        self.has(source) || self.0.get(name).is_some_and(|known| known.until_ms == 0 || source.is_empty())
     }
 
     /// Whether both sets share their storage, which proves them equal without comparing elements.
@@ -93,10 +107,16 @@ pub fn token_id(secret_hash: &[u8]) -> String {
     hex::encode(&secret_hash[..6])
 }
 
+/// The name of those who log in with a user's token.
+pub fn token_identity(token: &v1::Token) -> String {
+    format!("{TOKEN}{}", if token.name.is_empty() { &token.id } else { &token.name })
+}
+
 impl Token {
     fn view(&self, id: &str) -> v1::Token {
         v1::Token {
             id: id.to_owned(),
+            name: self.name.clone(),
             description: self.description.clone(),
             pool: self.pool.clone(),
             role: self.role as i32,
@@ -196,6 +216,7 @@ impl Access {
     pub fn header(&self) -> state_header::Access {
         let token = |token: &Arc<Token>| state_header::Token {
             secret_hash: Bytes::copy_from_slice(&token.secret_hash),
+            name: token.name.clone(),
             description: token.description.clone(),
             pool: token.pool.clone(),
             role: token.role as i32,
@@ -211,6 +232,8 @@ impl Access {
             subject: subject.to_string(),
             created_ms: known.created_ms,
             until_ms: known.until_ms,
+            token_name: known.token_name.clone(),
+            token_until_ms: known.token_until_ms,
         };
         state_header::Access {
             tokens: self.tokens.values().map(token).collect(),
@@ -228,6 +251,7 @@ impl Access {
             let role = token.role();
             let read = Token {
                 secret_hash,
+                name: token.name,
                 description: token.description,
                 pool: token.pool,
                 role,
@@ -244,8 +268,8 @@ impl Access {
         access.roles =
             header.roles.into_iter().map(|bound| (bound.subject.into(), bound.queue.into(), bound.role)).collect();
         let revoked = |one: state_header::Revocation| {
-            let subject: Arc<str> = one.subject.into();
-            (subject, Revocation { created_ms: one.created_ms, until_ms: one.until_ms })
+            let state_header::Revocation { subject, created_ms, until_ms, token_name, token_until_ms } = one;
+            (Arc::<str>::from(subject), Revocation { created_ms, until_ms, token_name, token_until_ms })
         };
         access.revocations = header.revocations.into_iter().map(revoked).collect();
         let granted = |one: SecretGrant| (one.source.into(), one.owner.into(), one.queue.into());

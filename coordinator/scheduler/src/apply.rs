@@ -75,6 +75,7 @@ macro_rules! commands {
             /// Refuses a command that a member of an older release could not read: it must not even be proposed.
             pub fn admit_kind(&self, command: &Command) -> Result<(), Rejection> {
                 self.admit_since(match command {
+                    Command::CreateToken(create) if !create.name.is_empty() => Feature::NamedTokens.since(),
                     Command::CreateToken(create) if !create.labels.is_empty() => Feature::TokenLabels.since(),
                     Command::SetPool(set) if set.auto_idle => Feature::AutoIdle.since(),
                     Command::SetPool(set) if pools::has_newer_fields(set) => Feature::PoolLabels.since(),

@@ -236,6 +236,9 @@ impl State {
             indexes.open.iter().flat_map(|(owner, jobs)| jobs.iter().map(|(_, job)| (owner.clone(), job))).collect();
         equal("unended jobs are listed by owner", &owned, &census.open_by_owner)?;
         equal("timers agree with back-offs", &indexes.timers.iter().copied().collect(), &census.timers)?;
+        let reviews = self.sessions.iter().map(|(id, session)| (session.health.evidence.review_ms, *id));
+        let reviews: BTreeSet<_> = reviews.filter(|(due, _)| *due > 0).collect();
+        equal("reviews agree with quarantines", &indexes.quarantines.iter().copied().collect(), &reviews)?;
         equal("deadlines agree with time limits", &indexes.deadlines.iter().copied().collect(), &census.deadlines)?;
         let grown: BTreeMap<_, BTreeSet<_>> =
             indexes.grown.iter().map(|(bucket, line)| (bucket.clone(), line.iter().copied().collect())).collect();

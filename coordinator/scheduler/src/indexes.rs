@@ -25,6 +25,8 @@ pub(crate) struct Indexes {
     pub timers: OrdSet<(u64, u64, u32)>,
     /// Log time at which a time limit is over: time, job, which of its deadlines.
     pub deadlines: OrdSet<(u64, u64, u8)>,
+    /// Log time at which a quarantine is reviewed or expires: time, session.
+    pub quarantines: OrdSet<(u64, u64)>,
     /// Job, and a job that waits for it.
     pub dependents: OrdSet<(u64, u64)>,
     /// The pairs of `dependents` whose second job has not ended.

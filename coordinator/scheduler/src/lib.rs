@@ -39,7 +39,7 @@ mod streams;
 mod usage;
 mod view;
 
-pub use access::{Revocations, TOKEN, Visibility, token_id};
+pub use access::{Revocations, TOKEN, Visibility, token_id, token_identity};
 pub use apply::{Given, Interrupted, NAME_TAKEN, name_of, request_of};
 pub use check::Violation;
 pub use explain::Pool;

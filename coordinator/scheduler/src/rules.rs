@@ -16,6 +16,7 @@
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
+//! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires.
 
 use proto::internal::RaiseRules;
 
@@ -24,7 +25,7 @@ use crate::{Outcome, Rejection, State, apply::Step, limits};
 /// The oldest version that this release follows.
 pub const OLDEST_RULES: u32 = 1;
 /// The newest version that this release follows.
-pub const NEWEST_RULES: u32 = 7;
+pub const NEWEST_RULES: u32 = 8;
 const _: () = assert!(proto::skew::NEWEST_FIELD_RULES <= NEWEST_RULES, "a field of spec.proto needs newer rules");
 
 /// A behaviour that a version of the rules introduced. Older versions keep the behaviour that they had.
@@ -84,6 +85,10 @@ pub enum Feature {
     UnpublishedShares,
     /// The entries of an inline manifest and the ETags of a publication are bounded.
     BoundedOutputs,
+    /// A token may name an identity that outlasts it.
+    NamedTokens,
+    /// A quarantine needs evidence against the worker, is limited to a share of the workers, and expires.
+    QuarantineEvidence,
 }
 
 impl Feature {
@@ -113,6 +118,7 @@ impl Feature {
             | Self::PriceChanges
             | Self::UnpublishedShares
             | Self::BoundedOutputs => 7,
+            Self::NamedTokens | Self::QuarantineEvidence => 8,
         }
     }
 }
@@ -157,6 +163,9 @@ impl Step<'_> {
         self.state.requests.by_owner = self.state.has(Feature::OwnerShares);
         if raise.version == Feature::LogTime.since() {
             self.state.date_ends_by_log_time();
+        }
+        if raise.version == Feature::QuarantineEvidence.since() {
+            self.state.limit_open_quarantines();
         }
         Outcome::Nothing
     }

@@ -45,8 +45,35 @@ pub(crate) struct Health {
     pub succeeded_ms: Option<u64>,
     /// The streak of failures since the last success, for the first job that keeps failing.
     pub failed_row: Row,
-    /// The reason why the worker is quarantined, if it is. It gets no tasks until an operator uncordons it.
+    /// The reason why the worker is quarantined, if it is. It gets no tasks until that expires or an operator uncordons it.
     pub quarantined: Option<Arc<str>>,
+    /// Empty before [`crate::Feature::QuarantineEvidence`].
+    pub evidence: Evidence,
+}
+
+/// The evidence against a worker since its last success, and the times of its quarantine.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub(crate) struct Evidence {
+    /// Distinct owners whose tasks failed on the worker.
+    pub failed_owners: Vec<Arc<str>>,
+    /// Tasks that failed to stage on the worker and then succeeded on another.
+    pub staged_elsewhere: u32,
+    pub suspicion: Option<Suspicion>,
+    /// Quarantines that have expired; each doubles the length of the next.
+    pub quarantines: u32,
+    /// Log time at which the quarantine expires; 0 without one.
+    pub until_ms: u64,
+    /// Log time at which a tick looks at the quarantine next; 0 without one.
+    pub review_ms: u64,
+}
+
+/// Evidence that comes from the tasks of one owner, who could have staged it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Suspicion {
+    pub owner: Arc<str>,
+    pub reason: Arc<str>,
+    /// Failures of other owners on the worker since then.
+    pub confirmations: u32,
 }
 
 /// Tasks of one job that failed on one worker, none having succeeded there meanwhile.

@@ -5,6 +5,7 @@
 mod decode;
 mod digest;
 mod encode;
+mod evidence;
 mod history;
 mod records;
 

@@ -152,10 +152,18 @@ impl State {
     pub fn next_timer_ms(&self) -> Option<u64> {
         let backoff = self.indexes.timers.get_min().map(|(due, _, _)| *due);
         let deadline = self.indexes.deadlines.get_min().map(|(due, _, _)| *due);
-        [backoff, deadline, self.requests.next_timer_ms(), self.streams.next_timer_ms(), self.blobs.next_timer_ms()]
-            .into_iter()
-            .flatten()
-            .min()
+        let review = self.indexes.quarantines.get_min().map(|(due, _)| *due);
+        [
+            backoff,
+            deadline,
+            review,
+            self.requests.next_timer_ms(),
+            self.streams.next_timer_ms(),
+            self.blobs.next_timer_ms(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Refuses what `apply` would refuse if this were the next command. A repeat of an accepted request is not refused.

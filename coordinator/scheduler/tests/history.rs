@@ -28,7 +28,7 @@ struct Grid {
 impl Grid {
     fn new() -> Self {
         let mut grid = Self { state: State::new(), archives: Vec::new(), sequence: 0 };
-        grid.apply(C::RaiseRules(RaiseRules { version: 2 }));
+        grid.apply(C::RaiseRules(RaiseRules { version: 2, keeps_job_syntax: false }));
         grid.apply(C::SetHistory(SetHistory { keep_jobs: Some(0), ..SetHistory::default() }));
         grid.apply(join("w", "", 1_000));
         grid

@@ -241,7 +241,7 @@ fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
 fn pooled() -> Grid {
     let mut grid = Grid::new(0, 0);
     for version in 2..=7 {
-        grid.apply(C::RaiseRules(RaiseRules { version }));
+        grid.apply(C::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
     }
     let machine = Some(Capacity { cpu_milli: 2_000, ..Capacity::default() });
     grid.apply(C::SetPool(SetPool { name: "cpu".into(), create: true, max: Some(3), machine, ..SetPool::default() }));

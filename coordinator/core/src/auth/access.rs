@@ -39,7 +39,7 @@ pub(crate) fn get_caller(context: &Context, asker: &Asker) -> Response {
 pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> Result<Command, Refusal> {
     let request = stamp(asker, &mut asked, |asked| &mut asked.request_id);
     let lifetime_ms = duration_ms(asked.lifetime.as_ref(), "lifetime")?.unwrap_or(TOKEN_MS);
-    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, .. } = asked;
+    let v1::CreateTokenRequest { secret_hash, description, pool, role, queue, uses, labels, name, .. } = asked;
     Ok(Command::CreateToken(CreateToken {
         request,
         secret_hash,
@@ -50,6 +50,7 @@ pub(crate) fn create_token(asker: &Asker, mut asked: v1::CreateTokenRequest) -> 
         uses,
         lifetime_ms,
         labels,
+        name,
     }))
 }
 
@@ -107,7 +108,7 @@ fn check_welcome(state: &State, caller: &Caller) -> Result<(), Refusal> {
 pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refusal> {
     let revoked = state.revocations();
     let source = caller.grant.as_ref().map_or("", |grant| &grant.source);
-    if !revoked.has(&caller.name) && !revoked.has(source) {
+    if !revoked.covers(&caller.name, source) {
         return Ok(());
     }
     let message = format!("`{}` was put out of this grid", caller.name);

@@ -8,7 +8,7 @@ use proto::{
     },
     v1::Role,
 };
-use scheduler::{Outcome, Rejection, name_of, request_of};
+use scheduler::{Outcome, Rejection, TOKEN, name_of, request_of};
 
 use crate::{core::context::Context, messages::Audited, raft::proposals::Waiter, refusal::Code};
 
@@ -61,6 +61,9 @@ fn target(command: &Kind, outcome: Option<&Outcome>) -> String {
         (Some(Outcome::Queue(name)), _) => format!("queue {name}"),
         (Some(Outcome::Pool(name)), _) => format!("pool {name}"),
         (Some(Outcome::License(name)), _) => format!("license {name}"),
+        (Some(Outcome::Token(id)), Kind::CreateToken(create)) if !create.name.is_empty() => {
+            format!("token {id} for {TOKEN}{}", create.name)
+        }
         (Some(Outcome::Token(id)), _) => format!("token {id}"),
         (Some(Outcome::Revocation(subject)), _) => subject.clone(),
         (Some(Outcome::Secret(grant)), _) => {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use prost::Message;
 use proto::{
     internal::{Caller, Grant, Refusal},
-    v1::{JobSpec, RoleBinding, UserRole},
+    v1::{JobSpec, QueueSettings, RoleBinding, SetQueueRequest, UserRole},
 };
 use scheduler::{Feature, State, Visibility};
 
@@ -45,6 +45,8 @@ pub(crate) enum Permission {
     Submit { queues: Vec<String>, awaited: Vec<u64>, read: Vec<u64> },
     /// The operator role for this queue; with an empty name, for the whole grid.
     Operate(String),
+    /// The operator role for the whole grid, to change this queue's share of it.
+    Share(String),
     /// The admin role.
     Admin,
 }
@@ -71,6 +73,28 @@ impl Permission {
         Self::Jobs(Action::Change, vec![job])
     }
 
+    /// The rights needed to change a queue. Its own operators may not change how much of the grid it gets.
+    pub fn set_queue(asked: &SetQueueRequest) -> Self {
+        // Every field is named, so that a new setting has to be put on one side.
+        let QueueSettings {
+            weight,
+            guaranteed_running,
+            guaranteed_cpu_milli,
+            guaranteed_memory_mib,
+            max_running,
+            max_cpu_milli,
+            max_memory_mib,
+            paused: _,
+            draining: _,
+            max_queued: _,
+            placement: _,
+        } = asked.settings.unwrap_or_default();
+        let guarantees = [guaranteed_running, guaranteed_cpu_milli, guaranteed_memory_mib];
+        let caps = [max_running, max_cpu_milli, max_memory_mib];
+        let moves_shares = weight.is_some() || guarantees.iter().chain(&caps).any(Option::is_some);
+        if moves_shares { Self::Share(asked.name.clone()) } else { Self::Operate(asked.name.clone()) }
+    }
+
     /// The rights needed to submit these specs.
     pub fn submit<'s>(specs: impl IntoIterator<Item = &'s JobSpec>) -> Self {
         let (mut queues, mut awaited, mut read) = (Vec::new(), Vec::new(), Vec::new());
@@ -90,7 +114,9 @@ impl Permission {
         match self {
             Self::Jobs(_, jobs) => jobs.clone(),
             Self::Submit { awaited, read, .. } => awaited.iter().chain(read).copied().collect(),
-            Self::Nothing | Self::AnyRole | Self::SubmitSomewhere | Self::Operate(_) | Self::Admin => Vec::new(),
+            Self::Nothing | Self::AnyRole | Self::SubmitSomewhere | Self::Operate(_) | Self::Share(_) | Self::Admin => {
+                Vec::new()
+            }
         }
     }
 }
@@ -198,6 +224,11 @@ impl<'c> Rights<'c> {
             Permission::Operate(queue) if self.has(UserRole::Operator, queue) => Ok(()),
             Permission::Operate(queue) if queue.is_empty() => Err(self.refused("operate the grid", "operator", "")),
             Permission::Operate(queue) => Err(self.refused(&format!("operate queue `{queue}`"), "operator", queue)),
+            Permission::Share(_) if self.has(UserRole::Operator, "") => Ok(()),
+            Permission::Share(queue) => {
+                let what = format!("change the weight, guarantees or resource limits of queue `{queue}`");
+                Err(self.refused(&what, "operator", ""))
+            }
             Permission::Admin if self.has(UserRole::Admin, "") => Ok(()),
             Permission::Admin => Err(self.refused("do this", "admin", "")),
         }

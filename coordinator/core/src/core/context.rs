@@ -12,7 +12,7 @@ use proto::{
     },
     v1::{CoordinatorMessage, coordinator_message::Message},
 };
-use scheduler::{Applied, Code, Pool, State};
+use scheduler::{Applied, Code, End, Event, Pool, State};
 
 use crate::{
     auth::audit_budget::NoteBudget,
@@ -68,6 +68,8 @@ pub(crate) struct Context {
     disk_is_low: bool,
     notes: NoteBudget,
     figures: Metrics,
+    /// Local time at which the oldest wait was last measured.
+    wait_measured_ms: u64,
 }
 
 impl Context {
@@ -89,6 +91,7 @@ impl Context {
             disk_is_low: false,
             notes: NoteBudget::default(),
             figures: Metrics::default(),
+            wait_measured_ms: 0,
         }
     }
 
@@ -244,6 +247,11 @@ impl Context {
     pub(super) fn set_time(&mut self, now_ms: u64, wall_ms: i64) {
         self.now_ms = self.now_ms.max(now_ms);
         self.wall.read(self.now_ms, wall_ms);
+        if self.now_ms - self.wait_measured_ms >= 1_000 {
+            let waited_ms =
+                self.state.oldest_waiting_ms().map_or(0, |since_ms| self.wall_ms().saturating_sub(since_ms));
+            (self.figures.oldest_wait_ms, self.wait_measured_ms) = (waited_ms.max(0) as u64, self.now_ms);
+        }
     }
 
     pub(super) fn set_members(&mut self, voters: Vec<u64>, leaving: Vec<u64>) {
@@ -288,6 +296,11 @@ impl Context {
         self.figures.applied_entries += 1;
         self.figures.applied_commands += entry.commands.len() as u64;
         self.figures.rejected_commands += applied.outcomes.iter().filter(|outcome| outcome.is_err()).count() as u64;
+        for event in &applied.events {
+            if let Event::AttemptEnded { cause, end: End::Failed | End::Retried { .. }, .. } = event {
+                self.figures.failed_attempts.count(*cause);
+            }
+        }
         applied
     }
 

@@ -12,7 +12,7 @@ use crate::{
     auth::{
         access, audit,
         authorization::{Action, Permission, Rights},
-        folders,
+        folders, last_admin,
     },
     calls::Asker,
     history::{self, History, Purpose},
@@ -219,7 +219,7 @@ calls! {
     GetQueue(asked)       Clients Read Permission::AnyRole => queries::get_queue(context, &asker, &asked);
     ListQueues(_)         Clients Read Permission::AnyRole => queries::list_queues(context);
     CreateQueue(asked)    Operators Write Permission::all() => operations::create_queue(&asker, asked);
-    SetQueue(asked)       QueueOperators Write Permission::Operate(asked.name.clone()) => operations::set_queue(&asker, asked);
+    SetQueue(asked)       QueueOperators Write Permission::set_queue(asked) => operations::set_queue(&asker, asked);
     DeleteQueue(asked)    Operators Write Permission::all() => operations::delete_queue(&asker, asked);
     SetQuota(asked)       QueueOperators Write Permission::Operate(asked.queue.clone()) => operations::set_quota(&asker, asked);
     GetFairShare(_)       Clients Read Permission::AnyRole => operations::fair_share(context.state().half_life_ms());
@@ -388,7 +388,7 @@ impl Parts<'_> {
     /// Refuses what the caller may not do, and notes the refusal in the log.
     fn check_rights(&mut self, asker: &Asker, request: &Request) -> Result<(), Refusal> {
         let Err(refused) = self.check_roles(asker, request).and_then(|()| self.check_jobs(asker, request)) else {
-            return Ok(());
+            return last_admin::check(self.context.state(), &asker.caller, request);
         };
         if refused.code == refusal::Code::PermissionDenied as i32 {
             if !self.context.leads() {

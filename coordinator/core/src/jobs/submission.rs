@@ -101,6 +101,11 @@ pub(crate) fn read(
     spec.checkpoint.iter().try_for_each(check_checkpoint)?;
     for file in &spec.files {
         check_path("files", &file.path)?;
+        // A spec that was copied from a job that the caller may not read has sizes, but no hashes.
+        if file.blob.as_ref().is_some_and(|blob| blob.size > 0 && blob.chunk_hashes.is_empty()) {
+            let message = format!("file `{}` has a size but no content", file.path);
+            return Err(invalid("files", message, "upload the file, or take it from a job that you may read"));
+        }
     }
     if spec.reuse {
         reuse::check(&spec)?;

@@ -63,6 +63,7 @@ pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> 
         name: owner.to_owned(),
         grant: Some(grant),
         address: worker.address.clone(),
+        serials: Vec::new(),
     };
     access::check_believed(state, &caller)?;
     Ok(caller)

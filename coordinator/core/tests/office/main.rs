@@ -15,6 +15,7 @@ mod pools;
 mod sample;
 mod streams;
 mod task_calls;
+mod users;
 mod watches;
 mod workers;
 mod write_gate;

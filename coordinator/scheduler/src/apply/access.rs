@@ -1,5 +1,7 @@
 //! Commands that manage and use tokens, roles, grants of secrets and revocations.
 
+mod names;
+
 use std::sync::Arc;
 
 use proto::{
@@ -46,6 +48,7 @@ impl State {
                 Rejection::new(Code::AlreadyExists, "TOKEN_EXISTS", "secret_hash", message).hint("draw another secret")
             );
         }
+        self.admit_token_name(create)?;
         let living = self.access.tokens.values().filter(|token| token.until_ms > self.time_ms).count();
         if living >= limits::TOKENS {
             let message = format!("there are {living} tokens, the most there may be");
@@ -74,6 +77,7 @@ impl State {
             token.secret_hash[..] == asked.secret_hash[..]
                 && token.until_ms > self.time_ms
                 && token.uses_left != Some(0)
+                && !self.is_name_revoked(&token.name)
         });
         if good {
             return Ok(());
@@ -201,6 +205,7 @@ impl Step<'_> {
         }
         let token = Token {
             secret_hash: create.secret_hash[..].try_into().expect("its length was looked at"),
+            name: create.name.clone(),
             description: create.description.clone(),
             pool: create.pool.clone(),
             role: create.role(),
@@ -219,9 +224,10 @@ impl Step<'_> {
     /// Deletes a token, and revokes the certificates issued for it for as long as any of them can be valid, or
     /// any of its jobs is in the state.
     pub fn revoke_token(&mut self, revoke: &RevokeToken) -> Outcome {
-        self.state.access.tokens.remove(revoke.id.as_str());
+        let token = self.state.access.tokens.remove(revoke.id.as_str());
+        let name = token.map(|token| token.name.clone()).unwrap_or_default();
         let until_ms = self.state.time_ms + limits::LONGEST_CERTIFICATE_MS;
-        self.revoke(&format!("{TOKEN}{}", revoke.id), until_ms);
+        self.revoke(&format!("{TOKEN}{}", revoke.id), until_ms, name);
         Outcome::Token(revoke.id.clone())
     }
 
@@ -259,32 +265,50 @@ impl Step<'_> {
 
     pub fn set_revocation(&mut self, set: &SetRevocation) -> Outcome {
         if set.lifted {
-            self.state.access.revocations.remove(set.subject.as_str());
+            let revocations = &mut self.state.access.revocations;
+            // A token that was revoked by itself stays revoked when its identity is admitted again.
+            if let Some(known) = revocations.remove(set.subject.as_str()).filter(|known| known.token_until_ms > 0) {
+                let of_token = Revocation { until_ms: known.token_until_ms, token_until_ms: 0, ..known };
+                revocations.insert(set.subject.as_str().into(), of_token);
+            }
         } else {
-            self.revoke(&set.subject, 0);
+            self.revoke(&set.subject, 0, String::new());
         }
         Outcome::Revocation(set.subject.clone())
     }
 
-    fn revoke(&mut self, subject: &str, until_ms: u64) {
-        let lasts = self.state.has(Feature::LastingRevocations);
+    /// Revokes a token until `until_ms`, or any subject for good if that is 0.
+    fn revoke(&mut self, subject: &str, until_ms: u64, token_name: String) {
+        let (lasts, has_names) = (self.state.has(Feature::LastingRevocations), self.state.has(Feature::NamedTokens));
         let State { access, indexes, time_ms, wall_ms, .. } = &mut *self.state;
-        if lasts && access.revocations.get(subject).is_some_and(|known| known.until_ms == 0) {
-            return;
+        let mut revocation = Revocation { created_ms: *wall_ms, until_ms, token_name, token_until_ms: 0 };
+        if let Some(known) = access.revocations.get_mut(subject).filter(|_| lasts) {
+            if known.until_ms == 0 {
+                if has_names && until_ms > 0 {
+                    (known.token_until_ms, known.token_name) = (until_ms, revocation.token_name);
+                }
+                return;
+            }
+            if has_names && until_ms == 0 {
+                (revocation.token_until_ms, revocation.token_name) = (known.until_ms, known.token_name.clone());
+            }
         }
         // A job carries its token's role, which its tasks would get back.
-        let is_needed = |subject: &str| lasts && indexes.owners.of(subject).jobs > 0;
+        let has_jobs = |owner: &str| indexes.owners.of(owner).jobs > 0;
+        let is_needed = |subject: &str, name: &str| {
+            lasts && (has_jobs(subject) || (!name.is_empty() && has_jobs(&format!("{TOKEN}{name}"))))
+        };
         let over = |known: &Revocation| known.until_ms > 0 && known.until_ms <= *time_ms;
         let over: Vec<Arc<str>> = access
             .revocations
             .iter()
-            .filter(|(subject, known)| over(known) && !is_needed(subject))
+            .filter(|(subject, known)| over(known) && !is_needed(subject, &known.token_name))
             .map(|(subject, _)| subject.clone())
             .collect();
         for subject in over {
             access.revocations.remove(&subject);
         }
-        access.revocations.insert(subject.into(), Revocation { created_ms: *wall_ms, until_ms });
+        access.revocations.insert(subject.into(), revocation);
     }
 }
 
@@ -307,7 +331,7 @@ mod tests {
     fn a_token_stays_revoked_while_it_has_jobs_or_was_revoked_for_good() {
         let mut state = State::new();
         for version in 2..=Feature::LastingRevocations.since() {
-            apply(&mut state, 1, Kind::RaiseRules(RaiseRules { version }));
+            apply(&mut state, 1, Kind::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
         }
         let hashes = [[1_u8; 32], [2; 32], [3; 32]];
         let names = hashes.map(|hash| format!("{TOKEN}{}", token_id(&hash)));
@@ -327,5 +351,28 @@ mod tests {
         }
         apply(&mut state, 2 * limits::LONGEST_CERTIFICATE_MS, revoke("eve"));
         assert_eq!(names.map(|name| state.revocations().has(&name)), [true, true, false]);
+    }
+
+    #[test]
+    fn a_named_token_stays_revoked_while_its_identity_has_jobs() {
+        let mut state = State::new();
+        for version in 2..=Feature::NamedTokens.since() {
+            apply(&mut state, 1, Kind::RaiseRules(RaiseRules { version, ..RaiseRules::default() }));
+        }
+        let resources = Some(Resources { cpu_milli: 1, ..Resources::default() });
+        let ranges = vec![IndexRange { first: 0, last: 1, step: 1 }];
+        let jobs = vec![JobSubmission { resources, ranges, is_array: true, ..JobSubmission::default() }];
+        let request = Some(Request { owner: "token:bob".to_owned(), ..Request::default() });
+        apply(&mut state, 1, Kind::SubmitJobs(SubmitJobs { request, jobs, ..SubmitJobs::default() }));
+        let sources = [("bob", [1_u8; 32]), ("eve", [2; 32])].map(|(name, hash)| {
+            let (secret_hash, role, name) = (hash.to_vec().into(), UserRole::Submitter.into(), name.to_owned());
+            let create = CreateToken { secret_hash, role, name, lifetime_ms: 1_000, ..CreateToken::default() };
+            apply(&mut state, 1, Kind::CreateToken(create));
+            apply(&mut state, 1, Kind::RevokeToken(RevokeToken { request: None, id: token_id(&hash) }));
+            format!("{TOKEN}{}", token_id(&hash))
+        });
+        let later = SetRevocation { subject: "mallory".to_owned(), ..SetRevocation::default() };
+        apply(&mut state, 2 * limits::LONGEST_CERTIFICATE_MS, Kind::SetRevocation(later));
+        assert_eq!(sources.map(|source| state.revocations().has(&source)), [true, false]);
     }
 }

@@ -3,6 +3,9 @@
 //! A worker is quarantined when many different jobs fail on it in a row within a short time, but only while tasks
 //! succeed on other workers: if everything fails everywhere, the jobs are at fault. From rules 3 on one job is enough,
 //! if its tasks fail on the worker and neighbouring tasks succeed elsewhere, to a degree that chance can't explain.
+//! From rules 8 on these observations are only evidence, which `evidence.rs` weighs.
+
+mod evidence;
 
 use proto::v1::{AttemptKey, Cause};
 
@@ -47,13 +50,16 @@ fn wants_another_worker(fact: &Fact) -> bool {
 impl Step<'_> {
     /// Updates a worker's health from the end of an attempt that wasn't asked to stop, and may quarantine the worker.
     pub(super) fn note_health(&mut self, session_id: u64, key: &AttemptKey, fact: &Fact, succeeded: bool) {
-        let now_ms = self.state.time_ms;
+        let (now_ms, needs_evidence) = (self.state.time_ms, self.state.has(Feature::QuarantineEvidence));
         let Some(session) = self.state.sessions.get_mut(&session_id) else { return };
         let health = &mut session.health;
         if succeeded {
             health.failed_jobs.clear();
             health.failed_row = Row::default();
             health.succeeded_ms = Some(now_ms);
+            if needs_evidence {
+                self.state.weigh_success(session_id, key);
+            }
             return;
         }
         if !speaks_against_the_worker(fact.cause) {
@@ -62,9 +68,13 @@ impl Step<'_> {
         if health.failed_jobs.is_empty() || now_ms - health.failing_since_ms > limits::QUARANTINE_MS {
             health.failed_jobs.clear();
             health.failing_since_ms = now_ms;
+            health.evidence.failed_owners.clear();
         }
         if !health.failed_jobs.contains(&key.job_id) && health.failed_jobs.len() < limits::QUARANTINE_JOBS {
             health.failed_jobs.push(key.job_id);
+        }
+        if needs_evidence {
+            return self.weigh_failure(session_id, key, fact);
         }
         if health.quarantined.is_some() {
             return;

@@ -189,6 +189,7 @@ impl Step<'_> {
         let Some(session) = self.state.sessions.remove(&id) else { return };
         let worker = session.about.worker.clone();
         self.state.indexes.workers.remove(&worker);
+        self.state.indexes.quarantines.remove(&(session.health.evidence.review_ms, id));
         let detail: Box<str> = cut(&format!("worker `{worker}`: {reason}"), limits::DETAIL_BYTES).into();
         self.events.push(Event::SessionEnded { session: id, worker: worker.to_string(), reason });
         for (job_id, ordinal) in session.holds.leases {
@@ -250,6 +251,7 @@ impl Step<'_> {
         if set.cordoned {
             session.cordoned.get_or_insert_with(|| cut(&set.reason, limits::REASON_BYTES).into());
         } else {
+            self.state.indexes.quarantines.remove(&(session.health.evidence.review_ms, id));
             (session.cordoned, session.health) = (None, Health::default());
         }
         let (silent, draining) = (session.silent_since_ms.is_some(), !session.accepts());

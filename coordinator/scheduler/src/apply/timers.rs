@@ -26,6 +26,7 @@ impl Step<'_> {
             count += 1;
         }
         count += self.end_limits(most);
+        count += self.review_quarantines(most);
         let time_ms = self.state.time_ms;
         count += self.state.requests.expire(time_ms);
         let State { streams, blobs, indexes, .. } = &mut *self.state;

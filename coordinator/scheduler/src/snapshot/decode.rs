@@ -29,7 +29,7 @@ use crate::{
     quotas::Quotas,
     requests::{Answer, Note, Stored},
     requirements::Requirements,
-    session::{Health, Holds, Row, Session, WorkerDescriptor},
+    session::{Evidence, Health, Holds, Row, Session, WorkerDescriptor},
     shape::Shape,
     streams::{self, Run, Stream},
     usage::Usage,
@@ -217,9 +217,13 @@ impl Reader {
                         highest: row.highest_ordinal,
                     }),
                     quarantined: session.quarantined.as_deref().map(Into::into),
+                    evidence: session.evidence.as_ref().map(Evidence::decode).unwrap_or_default(),
                 },
                 holds: Holds::default(),
             };
+            if read.health.evidence.review_ms > 0 {
+                self.state.indexes.quarantines.insert((read.health.evidence.review_ms, *id));
+            }
             self.state.indexes.workers.insert(worker, *id);
             self.state.sessions.insert(*id, read);
         }

@@ -90,6 +90,7 @@ impl State {
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
             machines: self.next_machine - 1,
+            last_legacy_job: 0,
         }
     }
 
@@ -119,6 +120,7 @@ impl State {
                 full_disk: session.full_disk.as_deref().map(str::to_owned),
                 rival: session.rival.as_deref().map(str::to_owned),
                 failed_row: row_of(&session.health.failed_row),
+                evidence: session.health.evidence.encode(),
             })
             .collect();
         let workers = pages(workers, RECORDS_IN_A_PIECE).map(|workers| StateSessions { workers, sessions: Vec::new() });

@@ -94,13 +94,21 @@ impl State {
     }
 
     /// The wall clock at the submit of the oldest job that has tasks ready to start. Jobs that are held, wait for other jobs
-    /// or are in a paused queue don't count. Takes time for each waiting job, so it is for a clone of the state.
+    /// or are in a paused queue don't count. Takes time for each bucket and priority, not for each job.
     pub fn oldest_waiting_ms(&self) -> Option<i64> {
         let is_served = |queue: &str| self.queues.get(queue).is_some_and(|queue| !queue.paused);
         let ready = self.indexes.ready.iter().filter(|(bucket, _)| is_served(&bucket.queue));
         let grown = self.indexes.grown.iter().filter(|(bucket, _)| is_served(&bucket.queue));
-        let grown = grown.flat_map(|(_, tasks)| tasks.iter().map(|(turn, _)| *turn));
-        let oldest = ready.flat_map(|(_, line)| line.iter()).chain(grown).map(|(_, job)| job).min()?;
+        // Within one priority the oldest job comes first.
+        let next_priority = |(priority, _): &(i32, u64)| Some((priority.checked_add(1)?, 0_u64));
+        let ready = ready.flat_map(|(_, line)| {
+            std::iter::successors(line.get_min(), move |turn| line.get_next(next_priority(turn)?))
+        });
+        let grown = grown.flat_map(|(_, tasks)| {
+            let next = move |turn: &(i32, u64)| Some(tasks.get_next(&(next_priority(turn)?, 0))?.0);
+            std::iter::successors(tasks.get_min().map(|(turn, _)| *turn), next)
+        });
+        let oldest = ready.chain(grown).map(|(_, job)| job).min()?;
         self.jobs.get(oldest).map(|job| job.created_ms)
     }
 

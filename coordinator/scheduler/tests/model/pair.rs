@@ -43,7 +43,7 @@ impl Pair {
             archives: Vec::new(),
         };
         for version in 2..=NEWEST_RULES {
-            pair.apply(C::RaiseRules(RaiseRules { version }));
+            pair.apply(C::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
         }
         pair.apply(C::SetHistory(SetHistory { keep_jobs: Some(0), ..SetHistory::default() }));
         let name = "aside".to_owned();

@@ -11,7 +11,7 @@ use super::*;
 fn roomy(rules: u32) -> Grid {
     let mut grid = Grid::new(1, 100_000);
     for version in 2..=rules {
-        grid.apply(C::RaiseRules(RaiseRules { version }));
+        grid.apply(C::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
     }
     grid
 }

@@ -238,10 +238,11 @@ impl Identities {
             let name = format!("{wished}-{}", &key_hash.to_hex()[..KEY_DIGITS]);
             return Ok(Caller { role: Role::Worker.into(), name, grant: Some(grant), ..Caller::default() });
         }
+        let name = scheduler::token_identity(&token);
         let roles = vec![RoleBinding { subject: String::new(), role: token.role, queue: token.queue }];
         let until_s = clock::wall_ms() / 1_000 + PEOPLES_TIME_S;
-        let grant = Grant { source: source.clone(), roles, until_s, ..Grant::default() };
-        Ok(Caller { role: Role::Client.into(), name: source, grant: Some(grant), ..Caller::default() })
+        let grant = Grant { source, roles, until_s, ..Grant::default() };
+        Ok(Caller { role: Role::Client.into(), name, grant: Some(grant), ..Caller::default() })
     }
 
     /// Admits a caller whom AWS or the OIDC provider has identified, if the leader agrees.
@@ -249,7 +250,8 @@ impl Identities {
         let Proven { role, name, groups, pool, labels } = proven;
         let until_s = if role == Role::Worker { 0 } else { clock::wall_ms() / 1_000 + PEOPLES_TIME_S };
         let grant = Grant { groups, pool, labels, until_s, ..Grant::default() };
-        let caller = Caller { role: role.into(), name, grant: Some(grant), address: address.to_owned() };
+        let caller =
+            Caller { role: role.into(), name, grant: Some(grant), address: address.to_owned(), serials: Vec::new() };
         self.admit(address, Proof::Proven(caller.clone()), &[]).await?;
         Ok(caller)
     }

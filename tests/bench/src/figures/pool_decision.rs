@@ -62,7 +62,7 @@ fn longest_batch(mut index: u64, state: State) -> anyhow::Result<f64> {
 
 /// A state with an empty pool and the tasks in so many jobs, and the index of its last entry.
 fn queued(jobs: u64) -> (u64, State) {
-    let raises = (2..=NEWEST_RULES).map(|version| C::RaiseRules(RaiseRules { version }));
+    let raises = (2..=NEWEST_RULES).map(|version| C::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
     let machine = Some(Capacity { cpu_milli: 16_000, ..Capacity::default() });
     let pool = SetPool { name: "cpu".to_owned(), max: Some(MACHINES), machine, create: true, ..SetPool::default() };
     let job = |number: u64| JobSubmission {

@@ -199,3 +199,35 @@ fn somebody_logs_in_by_a_token_and_is_put_out_within_a_second() {
     let left: Vec<Value> = grid.json(&["cluster", "revoke"]).as_array().unwrap().clone();
     assert!(left.is_empty());
 }
+
+#[test]
+fn an_adopted_identity_outlasts_its_tokens_and_the_last_admin_is_asked() {
+    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let run = |home: &str, arguments: &[&str]| {
+        Running::start(grid.bare_command().env("HOME", grid.file(home)).args(arguments)).output()
+    };
+    let log_in = |home: &str, options: &[&str]| {
+        let token = grid.json(&[&["token", "create"][..], options].concat());
+        fs::create_dir_all(grid.file(home)).unwrap();
+        run(home, &["login", "--token", text(&token, "secret")]).ok();
+        text(&token, "id").to_owned()
+    };
+    let is_out = |home: &str| until("it is refused", SOON, || run(home, &["ls", "--timeout", "2s"]).code == 4);
+    let old = log_in("old", &["--role", "submitter"]);
+    let job = run("old", &["submit", "--hold", "--", "true"]).ok().id().to_string();
+    log_in("new", &["--role", "submitter", "--name", &old]);
+    grid.millgrid(["token", "revoke", &old]).ok();
+    is_out("old");
+    run("new", &["cancel", &job]).ok();
+    grid.millgrid(["cluster", "revoke", &format!("token:{old}")]).ok();
+    is_out("new");
+
+    let ada = log_in("ada", &["--role", "admin", "--name", "ada"]);
+    assert_eq!(text(&run("ada", &["whoami", "-o", "json"]).ok().json(), "name"), "token:ada");
+    let refused = run("ada", &["token", "revoke", &ada]);
+    assert_ne!(refused.code, 0);
+    refused.complains(&["last known admin", "--force", "issue-cert"]);
+    // The revocation may close her connection before its answer arrives.
+    run("ada", &["token", "revoke", &ada, "--force"]);
+    is_out("ada");
+}

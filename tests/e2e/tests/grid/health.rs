@@ -52,3 +52,16 @@ fn a_worker_on_which_everything_fails_is_quarantined_and_says_so() {
     until("it is ready", SOON, || text(&grid.worker("worker-1"), "state") == "ready");
     assert_eq!(whole(&grid.task(waiting), "attempt"), 1);
 }
+
+#[test]
+fn failing_jobs_aimed_at_a_worker_leave_it_in_service() {
+    let grid = Grid::start(Options { workers: 2, cpus: 1, ..Options::default() });
+    for round in 0..12 {
+        let aimed = grid.submit(&["--constraint", "zone=dev-a", "--", "false"]);
+        grid.millgrid(["wait", &aimed.to_string(), "--timeout", "30s"]).exits(1);
+        if round == 0 {
+            grid.succeeds(grid.submit(&["--constraint", "zone!=dev-a", "--", "true"]), SOON);
+        }
+    }
+    assert_eq!(text(&grid.worker("worker-1"), "state"), "ready");
+}

@@ -9,7 +9,7 @@ use scheduler::Feature;
 pub(super) fn state(bindings: &[(&str, UserRole, &str)]) -> State {
     let mut state = State::new();
     let raise = (2..=Feature::AccessControl.since())
-        .map(|version| command::Command::RaiseRules(proto::internal::RaiseRules { version }));
+        .map(|version| command::Command::RaiseRules(proto::internal::RaiseRules { version, keeps_job_syntax: false }));
     let create = ["gpu", "cpu"].map(|name| {
         command::Command::CreateQueue(proto::internal::CreateQueue { name: name.to_owned(), ..Default::default() })
     });
