@@ -179,16 +179,16 @@ impl Failure {
                 request_id: some(self.request_id()),
             };
             match serde_json::to_string(&Report { error: body }) {
-                Ok(text) => tell!("{text}"),
+                Ok(text) => tell!("{}", terminal::escape_json(text)),
                 Err(error) => tell!("error: {self} ({error})"),
             }
             return;
         }
-        tell!("error: {}", terminal::one_line(&self.to_string()));
+        tell!("error: {self}");
         if let Self::Said(said) = self {
-            said.excerpt.iter().for_each(|line| tell!("{}", terminal::one_line(line)));
+            said.excerpt.iter().for_each(|line| tell!("{line}"));
         }
-        tell!("hint: {}", terminal::one_line(&hint));
+        tell!("hint: {hint}");
     }
 
     /// The failure's own hint, or else the one for its kind: no error is reported without a next step.

@@ -46,7 +46,7 @@ mod tests;
 mod user_state;
 mod view;
 
-use std::{io::IsTerminal, process::ExitCode};
+use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, error::ErrorKind, parser::ValueSource};
 use tracing_subscriber::EnvFilter;
@@ -310,13 +310,10 @@ fn log(globals: &Globals) {
         _ => "debug",
     };
     let filter = EnvFilter::try_from_env("MILLGRID_LOG").unwrap_or_else(|_| EnvFilter::new(level));
-    let colour = std::io::stderr().is_terminal() && colour::is_wanted();
     tracing_subscriber::fmt()
         .with_env_filter(filter)
-        .with_writer(std::io::stderr)
-        // A failure to write to stderr would be reported there, with a panic.
-        .log_internal_errors(false)
-        .with_ansi(colour)
+        .with_writer(|| terminal::LogLines)
+        .with_ansi(false)
         .with_level(globals.verbose > 0)
         .with_target(false)
         .without_time()

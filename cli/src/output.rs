@@ -1,11 +1,23 @@
 //! Results on stdout, in the format that was asked for.
+//!
+//! Names, reasons and messages are chosen by other users. Each writer here neutralises such text for its own format, so
+//! callers pass it as it is.
+
+mod cells;
 
 use std::io::{self, IsTerminal, Write};
 
 use serde::Serialize;
 use serde_json::Value;
 
-use crate::{colour, failure::Failure, globals::Format, table::Table, terminal, view::Row};
+use crate::{
+    colour,
+    failure::Failure,
+    globals::Format,
+    table::Table,
+    terminal::{self, Sink},
+    view::Row,
+};
 
 /// The writer of results in the chosen format.
 #[derive(Debug, Clone, Copy)]
@@ -42,17 +54,22 @@ impl Formatter {
     }
 
     /// Writes one object: `screen` for the table formats, serialized for programs.
-    pub fn one<T: Serialize>(self, thing: &T, id: &str, screen: impl FnOnce() -> String) -> Result<(), Failure> {
+    pub fn one<T: Serialize, S: Into<Screen>>(
+        self,
+        thing: &T,
+        id: &str,
+        screen: impl FnOnce() -> S,
+    ) -> Result<(), Failure> {
         match self.format() {
-            Format::Table | Format::Wide => line(&printable(&screen())),
-            Format::Json | Format::Jsonl => line(&json(thing)?),
-            Format::Csv => csv_of(&serde_json::to_value(thing).map_err(|error| Failure::local(error.to_string()))?),
-            Format::Id => line(&terminal::one_line(id)),
+            Format::Table | Format::Wide => Screen::write(screen().into()),
+            Format::Json | Format::Jsonl => json_line(thing),
+            Format::Csv => csv_of(&value(thing)?),
+            Format::Id => line(id),
         }
     }
 
     /// Writes one row: an object in JSON, a list of one in other formats.
-    pub fn row<T: Row>(self, row: &T, screen: impl FnOnce() -> String) -> Result<(), Failure> {
+    pub fn row<T: Row, S: Into<Screen>>(self, row: &T, screen: impl FnOnce() -> S) -> Result<(), Failure> {
         match self.format() {
             Format::Csv => self.rows(std::slice::from_ref(row)),
             _ => self.one(row, &row.id(), screen),
@@ -62,7 +79,7 @@ impl Formatter {
     /// Writes objects that the command line named: in JSON a single one is an object, not a list of one.
     pub fn named<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match (self.format(), rows) {
-            (Format::Json, [only]) => line(&json(only)?),
+            (Format::Json, [only]) => json_line(only),
             _ => self.rows(rows),
         }
     }
@@ -75,10 +92,15 @@ impl Formatter {
     /// Writes a list.
     pub fn rows<T: Row>(self, rows: &[T]) -> Result<(), Failure> {
         match self.format() {
-            Format::Json => line(&json(&rows)?),
-            Format::Table | Format::Wide => line(&self.table(rows).text(self.width(), colour::on_stdout())),
+            Format::Json => json_line(&rows),
+            Format::Table | Format::Wide => self.write_table(self.table(rows)),
             Format::Jsonl | Format::Csv | Format::Id => Part::new(self).add(rows),
         }
+    }
+
+    /// Writes a table, fitted to the terminal.
+    pub fn write_table(self, table: Table) -> Result<(), Failure> {
+        unchecked(&table.text(self.width(), colour::on_stdout()))
     }
 
     /// The rows with the columns that were asked for.
@@ -117,15 +139,9 @@ impl Part {
         let mut out = io::BufWriter::with_capacity(64 << 10, io::stdout().lock());
         match self.output.format() {
             Format::Csv => {
-                let mut writer = csv::Writer::from_writer(&mut out);
-                if !self.begun {
-                    writer.write_record(T::CSV.split(' ')).map_err(csv_failure)?;
-                }
-                for row in rows {
-                    let value = serde_json::to_value(row).map_err(|error| Failure::local(error.to_string()))?;
-                    writer.write_record(T::CSV.split(' ').map(|column| cell(&value, column))).map_err(csv_failure)?;
-                }
-                writer.flush()?;
+                let columns: Vec<&str> = T::CSV.split(' ').collect();
+                let values = rows.iter().map(value).collect::<Result<Vec<_>, _>>()?;
+                cells::write(&mut out, &columns, !self.begun, &values)?;
             }
             Format::Id => {
                 for row in rows {
@@ -163,57 +179,84 @@ impl Part {
     /// A list for `--watch`, which must be readable before its end.
     pub fn endless(output: Formatter) -> Result<Self, Failure> {
         if output.format() == Format::Json {
-            return Err(Failure::usage("watch", "`-o json` is one document, and can't be read while it grows")
+            return Err(Failure::usage("watch", "`-o json` prints a single document, so it can't be streamed")
                 .hint("use `-o jsonl`"));
         }
         Ok(Self::new(output))
     }
 }
 
-/// Writes a line to stdout.
+/// The lines that show one object to people. A string is always one line, so text inside it can't add another.
+pub struct Screen(Vec<String>);
+
+impl From<String> for Screen {
+    fn from(line: String) -> Self {
+        Self(vec![line])
+    }
+}
+
+impl From<Vec<String>> for Screen {
+    fn from(lines: Vec<String>) -> Self {
+        Self(lines)
+    }
+}
+
+impl Screen {
+    fn write(self) -> Result<(), Failure> {
+        let mut lines: Vec<_> = self.0.iter().map(|line| terminal::one_line(line)).collect();
+        if let Some(title) = lines.first_mut().filter(|_| colour::on_stdout()) {
+            *title = colour::title(title).into();
+        }
+        unchecked(&lines.join("\n"))
+    }
+}
+
+/// Writes exactly one line to stdout: newlines and other control characters in the text are replaced.
 pub fn line(text: &str) -> Result<(), Failure> {
+    unchecked(&terminal::one_line(text))
+}
+
+/// Writes each text as one [`line`](fn@line).
+pub fn lines(texts: impl IntoIterator<Item = impl AsRef<str>>) -> Result<(), Failure> {
+    texts.into_iter().try_for_each(|text| line(text.as_ref()))
+}
+
+/// Writes two fields with a tab between them, as one line.
+pub fn tab_separated(first: &str, second: &str) -> Result<(), Failure> {
+    unchecked(&format!("{}\t{}", terminal::one_line(first), terminal::one_line(second)))
+}
+
+/// Writes a document whose format does its own quoting (TOML, HTML, indented JSON): exactly to a file or a pipe, and
+/// without control characters to a terminal.
+pub fn document(text: &str) -> Result<(), Failure> {
+    Ok(Sink::Stdout.write(format!("{text}\n").as_bytes(), &mut Vec::new())?)
+}
+
+/// Writes a value as one line of JSON, whatever format was asked for.
+pub fn json_line<T: Serialize>(thing: &T) -> Result<(), Failure> {
+    unchecked(&json(thing)?)
+}
+
+/// Writes text whose control characters are all our own.
+fn unchecked(text: &str) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     writeln!(out, "{text}")?;
     out.flush().map_err(Failure::from)
 }
 
-fn printable(screen: &str) -> String {
-    let mut lines: Vec<_> = screen.lines().map(terminal::one_line).collect();
-    if let Some(title) = lines.first_mut().filter(|_| colour::on_stdout()) {
-        *title = colour::title(title).into();
-    }
-    lines.join("\n")
+fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
+    let text = serde_json::to_string(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))?;
+    Ok(terminal::escape_json(text))
 }
 
-fn json<T: Serialize>(thing: &T) -> Result<String, Failure> {
-    serde_json::to_string(thing).map_err(|error| Failure::local(format!("can't write JSON: {error}")))
+fn value<T: Serialize>(thing: &T) -> Result<Value, Failure> {
+    serde_json::to_value(thing).map_err(|error| Failure::local(error.to_string()))
 }
 
 /// Writes an object, or a list of objects, with a column for each field of the first.
 fn csv_of(value: &Value) -> Result<(), Failure> {
     let rows = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
-    let Some(first) = rows.first().and_then(Value::as_object) else { return line(&value.to_string()) };
-    let mut writer = csv::Writer::from_writer(io::stdout().lock());
-    writer.write_record(first.keys()).map_err(csv_failure)?;
-    for row in rows {
-        writer.write_record(first.keys().map(|column| cell(row, column))).map_err(csv_failure)?;
-    }
-    Ok(writer.flush()?)
-}
-
-fn csv_failure(error: csv::Error) -> Failure {
-    match error.into_kind() {
-        csv::ErrorKind::Io(error) => error.into(),
-        other => Failure::local(format!("can't write CSV: {other:?}")),
-    }
-}
-
-/// The value at a path such as `tasks.running`; empty for null.
-fn cell(value: &Value, path: &str) -> String {
-    let found = path.split('.').try_fold(value, |value, key| value.get(key));
-    match found {
-        None | Some(Value::Null) => String::new(),
-        Some(Value::String(text)) => text.clone(),
-        Some(other) => other.to_string(),
-    }
+    let Some(first) = rows.first().and_then(Value::as_object) else { return json_line(value) };
+    let columns: Vec<&str> = first.keys().map(String::as_str).collect();
+    cells::write(io::stdout().lock(), &columns, true, rows)
 }

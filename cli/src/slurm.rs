@@ -25,12 +25,7 @@ use std::{ffi::OsString, path::Path, process::ExitCode};
 
 use clap::{Args, FromArgMatches};
 
-use crate::{
-    context::Context,
-    failure::Failure,
-    globals::Globals,
-    terminal::{self, tell},
-};
+use crate::{context::Context, failure::Failure, globals::Globals, terminal::tell};
 
 /// The commands, by name.
 pub const NAMES: [&str; 7] = ["sbatch", "srun", "squeue", "sacct", "scancel", "sinfo", "scontrol"];
@@ -61,10 +56,10 @@ pub fn called(arguments: &[OsString]) -> Option<ExitCode> {
 
 /// Writes an error in Slurm's manner.
 fn report(name: &str, failure: &Failure) {
-    tell!("{name}: error: {}", terminal::one_line(&failure.to_string()));
+    tell!("{name}: error: {failure}");
     match failure.hint_text() {
         "" => tell!("Try \"{name} --help\" for more information"),
-        hint => tell!("{name}: {}", terminal::one_line(hint)),
+        hint => tell!("{name}: {hint}"),
     }
 }
 
@@ -82,7 +77,7 @@ fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     let wants_help =
         words == ["--help"] || words == ["--usage"] || (words == ["-h"] && !["squeue", "sinfo"].contains(&name));
     if let Some(syntax) = all.iter().find(|syntax| wants_help && syntax.program == name) {
-        return crate::output::line(&syntax.help()).map(|()| 0);
+        return crate::output::lines(syntax.help().lines()).map(|()| 0);
     }
     // A step may replace this process by its program, so it runs before any thread is started.
     let words = match name {

@@ -39,17 +39,33 @@ pub fn cut(text: &str, columns: usize) -> String {
     columns.checked_sub(1).map(|room| format!("{}…", text.unicode_truncate(room).0)).unwrap_or_default()
 }
 
-/// Writes a line to stderr. Unlike `eprintln!` it doesn't panic when the reader has closed the pipe.
+/// Writes exactly one line to stderr, with control characters replaced. Unlike `eprintln!` it doesn't panic when the
+/// reader has closed the pipe.
 macro_rules! tell {
-    ($($format:tt)*) => {{
-        let _ = std::io::Write::write_all(&mut std::io::stderr(), (format!($($format)*) + "\n").as_bytes());
-    }};
+    ($($format:tt)*) => {
+        $crate::terminal::note(false, &format!($($format)*))
+    };
 }
 pub(crate) use tell;
 
-/// Whether a character moves the cursor, rings, hides or reorders text.
+/// Stderr for `tracing`, which writes each event in one call; an event becomes one line.
+pub struct LogLines;
+
+impl Write for LogLines {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        note(false, String::from_utf8_lossy(event).trim_end());
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Whether a character moves the cursor, rings, breaks a line, hides or reorders text.
 fn is_control(letter: char) -> bool {
-    letter.is_control() || matches!(letter, '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
+    letter.is_control()
+        || matches!(letter, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
 }
 
 /// A name in one line: every control character is shown as a question mark in a box.
@@ -59,6 +75,30 @@ pub fn one_line(text: &str) -> Cow<'_, str> {
     } else {
         Cow::Borrowed(text)
     }
+}
+
+/// As [`one_line`], but newlines and tabs stay.
+pub fn many_lines(text: &str) -> Cow<'_, str> {
+    let is_replaced = |letter| is_control(letter) && letter != '\n' && letter != '\t';
+    if text.contains(is_replaced) { Cow::Owned(text.replace(is_replaced, "\u{fffd}")) } else { Cow::Borrowed(text) }
+}
+
+/// The same JSON value, with `\u` escapes for the control characters that JSON lets through: DEL, C1, line separators and
+/// bidirectional overrides. These can only occur inside strings.
+pub fn escape_json(json: String) -> String {
+    let is_escaped = |letter: char| letter >= '\x7f' && is_control(letter);
+    if !json.contains(is_escaped) {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for letter in json.chars() {
+        if is_escaped(letter) {
+            escaped += &format!("\\u{:04x}", u32::from(letter));
+        } else {
+            escaped.push(letter);
+        }
+    }
+    escaped
 }
 
 /// Log bytes for a terminal: newlines and tabs stay, a carriage return begins a new line, the rest of the
@@ -88,9 +128,7 @@ pub fn printable(bytes: &[u8], rest: &mut Vec<u8>) -> String {
         }
     }
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    text.chars()
-        .map(|letter| if is_control(letter) && letter != '\n' && letter != '\t' { '\u{fffd}' } else { letter })
-        .collect()
+    many_lines(&text).into_owned()
 }
 
 /// The stream of this process that a log is written to.
@@ -125,7 +163,7 @@ impl Sink {
 /// A remark for people on stderr, unless they asked for quiet.
 pub fn note(quiet: bool, text: &str) {
     if !quiet {
-        tell!("{}", one_line(text));
+        let _ = io::stderr().write_all(format!("{}\n", one_line(text)).as_bytes());
     }
 }
 
@@ -147,6 +185,14 @@ mod tests {
             assert_eq!(printable(bytes, &mut Vec::new()), expected, "{bytes:?}");
         }
         assert_eq!(one_line("a\nb\x1b"), "a\u{fffd}b\u{fffd}");
+    }
+
+    #[test]
+    fn escaped_json_is_the_same_value() {
+        let text = "é\x1b\x7f\u{9b}\\\u{202e}\u{2028}";
+        let json = escape_json(serde_json::to_string(text).unwrap());
+        assert_eq!(json, r#""é\u001b\u007f\u009b\\\u202e\u2028""#);
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), text);
     }
 
     #[test]

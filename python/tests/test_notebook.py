@@ -186,3 +186,11 @@ def test_a_real_notebook_shows_progress_without_widgets(client: millgrid.DevClie
     assert not [one for one in shown[1] if one.output_type == "stream"], "tqdm says nothing"
     assert "<b>millgrid</b>" in shown[2][0].data["text/html"]
     assert "<svg" in shown[3][0].data["text/html"]
+
+
+def test_text_of_other_users_is_printed_without_control_characters():
+    hostile = "a\nFORGED\x1b[2J\x9b\u202e"
+    explanation = millgrid.Explanation(1, None, "cancelled", hostile, (), None, None, None, ())
+    assert str(explanation) == "a\ufffdFORGED\ufffd[2J\ufffd\ufffd"
+    error = millgrid.MillgridError("a\x1b", request_id="b\nc")
+    assert (str(error), error.message) == ("a\ufffd\nrequest: b\ufffdc", "a\x1b")

@@ -227,7 +227,7 @@ fn written(files: Result<identity::Files, identity::Problem>, context: &Context)
     }
     let files = files?;
     let written = Written { cert: files.cert.display().to_string(), key: files.key.display().to_string() };
-    context.output.one(&written, &written.cert, || format!("{}\n{}", written.cert, written.key))
+    context.output.one(&written, &written.cert, || vec![written.cert.clone(), written.key.clone()])
 }
 
 async fn status(context: &Context) -> Result<(), Failure> {

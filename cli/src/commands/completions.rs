@@ -14,7 +14,6 @@ use crate::{
     grammar::words::Word,
     output,
     targets::{ENDED, UNENDED},
-    terminal,
 };
 
 /// The longest that a press of Tab waits for the grid, unless a timeout is given.
@@ -83,12 +82,12 @@ async fn print_jobs(args: &Args) -> Result<(), Failure> {
     )?;
     let states = UNENDED.iter().chain(ENDED).copied().map(i32::from).collect();
     for job in context.grid()?.jobs().list(ListJobsRequest { states, ..ListJobsRequest::default() }).await?.jobs {
-        let about = format!("{} {}", job.state().word().unwrap_or_default(), terminal::one_line(&job.name));
-        output::line(&match args.shell {
-            Shell::Zsh => format!("{}:{about}", job.id),
-            Shell::Fish => format!("{}\t{about}", job.id),
-            _ => job.id.to_string(),
-        })?;
+        let about = format!("{} {}", job.state().word().unwrap_or_default(), job.name);
+        match args.shell {
+            Shell::Zsh => output::line(&format!("{}:{about}", job.id))?,
+            Shell::Fish => output::tab_separated(&job.id.to_string(), &about)?,
+            _ => output::line(&job.id.to_string())?,
+        }
     }
     Ok(())
 }

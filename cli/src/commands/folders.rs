@@ -41,7 +41,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             "SessionToken": given.session_token,
             "Expiration": given.expire_time.map(|time| time.to_string()),
         });
-        return output::line(&document.to_string());
+        return output::json_line(&document);
     }
     let write = folders.write.into_iter().map(|url| Folder { url, access: "write" });
     let read = folders.read.into_iter().map(|url| Folder { url, access: "read" });

@@ -13,7 +13,7 @@ use super::doctor;
 use crate::{
     context::Context,
     failure::Failure,
-    output,
+    output, terminal,
     view::{cluster::Status, job::Job, pool::Pool, queue::Queue, worker::Worker},
 };
 
@@ -41,7 +41,7 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
         "grid": part(grid),
     });
     redact(&mut bundle, &secrets(&context.config.endpoints));
-    output::line(&format!("{bundle:#}"))?;
+    output::document(&terminal::escape_json(format!("{bundle:#}")))?;
     context.note("the bundle names you, your files, hosts, workers and queues: read it before you pass it on");
     Ok(())
 }

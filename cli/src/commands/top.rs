@@ -77,8 +77,8 @@ async fn once(grid: &client::Grid, model: Model, context: &Context) -> Result<u8
     board.apply(grid.jobs().list_up_to(filter.clone(), Some(feeds::JOBS + 1)).await?, &filter, feeds::JOBS);
     output::line(&model.summary)?;
     for tab in Tab::ALL {
-        let table = model.table_of(tab, &board).text(context.output.width(), colour::on_stdout());
-        output::line(&format!("\n{}\n{table}", model.title_of(tab, &board)))?;
+        output::lines(["", &model.title_of(tab, &board)])?;
+        context.output.write_table(model.table_of(tab, &board))?;
     }
     Ok(0)
 }

@@ -1,6 +1,9 @@
 use std::{io, path::PathBuf};
 
-use crate::{identity, terminal::tell};
+use crate::{
+    identity,
+    terminal::{self, tell},
+};
 
 /// The failure of a `dev` command.
 #[derive(Debug, thiserror::Error)]
@@ -112,9 +115,12 @@ impl Failure {
             let error = serde_json::json!({
                 "code": self.code(), "reason": "DEV", "message": message, "hint": null, "request_id": null,
             });
-            tell!("{}", serde_json::json!({ "error": error }));
+            tell!("{}", terminal::escape_json(serde_json::json!({ "error": error }).to_string()));
         } else {
-            tell!("error: {message}");
+            // The end of a log may follow the first line.
+            let mut lines = message.lines();
+            tell!("error: {}", lines.next().unwrap_or_default());
+            lines.for_each(|line| tell!("  {line}"));
         }
     }
 }

@@ -9,7 +9,7 @@ use super::{
     state::State,
     tree,
 };
-use crate::identity::Files;
+use crate::{identity::Files, terminal};
 
 /// `dev status -o json`.
 #[derive(Debug, Serialize)]
@@ -42,7 +42,7 @@ pub fn print(state: &State, json: bool) -> Result<(), Failure> {
     if json {
         let status = Status { state: state.path(), processes };
         let text = serde_json::to_string_pretty(&status).map_err(|error| Failure::Other(error.to_string()))?;
-        return say(&format!("{text}\n"));
+        return say(&(terminal::escape_json(text) + "\n"));
     }
     let mut text = String::new();
     let _ = writeln!(text, "{:<18} {:<12} {:>8}  LISTENERS", "NAME", "ROLE", "PID");

@@ -118,6 +118,12 @@ fn step(line: &Line, column: Column) -> String {
 
 type Field = (&'static str, Column);
 
+impl layout::Field for Field {
+    fn is_free_text(self) -> bool {
+        layout::Field::is_free_text(self.1)
+    }
+}
+
 fn field(name: &str) -> Option<(Field, usize, bool)> {
     let found = columns::ACCOUNTING.iter().find(|(one, ..)| one.eq_ignore_ascii_case(name));
     // Only job ids are left-aligned.
@@ -127,10 +133,7 @@ fn field(name: &str) -> Option<(Field, usize, bool)> {
 fn write(cells: &[Cell<Field>], join: &Join, value: impl Fn(Field) -> String) -> Result<(), Failure> {
     output::line(&match join {
         Join::Aligned => cells.iter().map(|cell| cell.write(&value(cell.column), true) + " ").collect::<String>(),
-        Join::By(delimiter, last) => {
-            let values: Vec<String> = cells.iter().map(|cell| value(cell.column)).collect();
-            values.join(delimiter) + if *last { delimiter } else { "" }
-        }
+        Join::By(delimiter, last) => layout::delimited(cells, delimiter, value) + if *last { delimiter } else { "" },
     })
 }
 

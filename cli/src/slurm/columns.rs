@@ -6,6 +6,7 @@ use jiff::{Timestamp, tz::TimeZone};
 use proto::v1::{Cause, Resources};
 
 use super::{
+    layout::Field,
     listing::{Line, Part},
     state,
 };
@@ -50,6 +51,12 @@ pub enum Column {
     Cluster,
     User,
     WorkDir,
+}
+
+impl Field for Column {
+    fn is_free_text(self) -> bool {
+        matches!(self, Self::Account | Self::Comment | Self::Name | Self::Partition | Self::User | Self::WorkDir)
+    }
 }
 
 /// The letters and the long names of `squeue`, with their headers.

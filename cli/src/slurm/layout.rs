@@ -4,6 +4,33 @@ use std::iter::repeat_n;
 
 use crate::{failure::Failure, output};
 
+/// A column of a listing.
+pub trait Field: Copy {
+    /// Whether users choose its text, which may then contain a delimiter. Times and ids keep theirs, as in Slurm.
+    fn is_free_text(self) -> bool;
+}
+
+/// The text with `_` in place of anything that a parser could take for this delimiter or for a part of it.
+pub fn without_delimiter(text: &str, delimiter: &str) -> String {
+    let mark = if delimiter.contains('_') { "\u{fffd}" } else { "_" };
+    if !delimiter.is_empty() && delimiter.chars().all(char::is_alphanumeric) {
+        return text.replace(delimiter, mark);
+    }
+    // Parsers that split at blanks split at any white space.
+    let blank = delimiter.contains(char::is_whitespace);
+    let splits = |letter: char| !letter.is_alphanumeric() && delimiter.contains(letter);
+    text.replace(|letter: char| splits(letter) || (blank && letter.is_whitespace()), mark)
+}
+
+/// The fields of `sacct --parsable2`, joined by the delimiter.
+pub fn delimited<T: Field>(cells: &[Cell<T>], delimiter: &str, value: impl Fn(T) -> String) -> String {
+    let field = |cell: &Cell<T>| match value(cell.column) {
+        text if cell.column.is_free_text() => without_delimiter(&text, delimiter),
+        text => text,
+    };
+    cells.iter().map(field).collect::<Vec<_>>().join(delimiter)
+}
+
 /// A cell of a line: its column, width and alignment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Cell<T> {
@@ -40,7 +67,7 @@ pub struct Letters<T>(Vec<(Cell<T>, String)>, String);
 /// The largest width of a cell.
 const MAX_WIDTH: usize = 4096;
 
-impl<T: Copy> Letters<T> {
+impl<T: Field> Letters<T> {
     /// Reads `text %.WIDTHLETTER text`.
     pub fn parse(format: &str, column: impl Fn(char) -> Option<T>) -> Result<Self, Failure> {
         let mut parts = format.split('%');
@@ -69,9 +96,19 @@ impl<T: Copy> Letters<T> {
         output::line(&self.write(value))
     }
 
-    /// Formats one line.
+    /// Formats one line. The text between two cells is a delimiter, which no free text may contain.
     pub fn write(&self, value: impl Fn(T) -> String) -> String {
-        let cells = self.0.iter().map(|(cell, text)| cell.write(&value(cell.column), false) + text);
+        let last = self.0.len().saturating_sub(1);
+        let cells = self.0.iter().enumerate().map(|(at, (cell, after))| {
+            let mut text = value(cell.column);
+            if cell.column.is_free_text() {
+                for (_, delimiter) in &self.0[..last] {
+                    // A blank in the last field shifts nothing.
+                    text = without_delimiter(&text, if at == last { delimiter.trim() } else { delimiter });
+                }
+            }
+            cell.write(&text, false) + after
+        });
         self.1.clone() + &cells.collect::<String>()
     }
 }
@@ -102,6 +139,23 @@ mod tests {
         assert_eq!(write("%.8i|%8j|%3T|%.3T|%x"), "  i23456|j23456  |T23|T23|x23456");
         assert_eq!(write("job %i, %t"), "job i23456, t23456");
         assert!(Letters::parse("%5", Some).is_err() && Letters::parse("%i", |_| None::<char>).is_err());
+    }
+
+    #[test]
+    fn free_text_never_contains_a_delimiter() {
+        let value = |letter| if letter == 'N' { "a|b c:d_\n".to_owned() } else { "0:05".to_owned() };
+        for (format, expected) in [
+            ("%N", "a|b c:d_\u{fffd}"),
+            ("%M|%N", "0:05|a_b c:d_\u{fffd}"),
+            ("%N:%M", "a|b c_d_\u{fffd}:0:05"),
+            ("%N %M", "a|b_c:d__ 0:05"),
+            ("%M %N", "0:05 a|b c:d_\u{fffd}"),
+            ("%N_%M", "a|b c:d\u{fffd}\u{fffd}_0:05"),
+        ] {
+            assert_eq!(Letters::parse(format, Some).unwrap().write(value), expected, "{format}");
+        }
+        assert_eq!(without_delimiter("a|", "||"), "a_");
+        assert_eq!(without_delimiter("SaSEPb", "SEP"), "Sa_b");
     }
 
     #[test]

@@ -4,7 +4,10 @@ use std::collections::BTreeMap;
 
 use proto::v1::{Queue, Worker, WorkerState};
 
-use super::{layout::Letters, words::Syntax};
+use super::{
+    layout::{Field, Letters},
+    words::Syntax,
+};
 use crate::{context::Context, failure::Failure};
 
 pub(super) const SYNTAX: Syntax = Syntax {
@@ -88,6 +91,12 @@ pub fn state(worker: &Worker) -> &'static str {
         WorkerState::Unspecified | WorkerState::Silent => "down",
         _ if worker.running > 0 => "drng",
         _ => "drain",
+    }
+}
+
+impl Field for char {
+    fn is_free_text(self) -> bool {
+        matches!(self, 'N' | 'n')
     }
 }
 

@@ -33,6 +33,12 @@ enum Table {
     Names(Vec<layout::Cell<(Column, &'static str)>>),
 }
 
+impl layout::Field for (Column, &'static str) {
+    fn is_free_text(self) -> bool {
+        layout::Field::is_free_text(self.0)
+    }
+}
+
 /// Runs `squeue`.
 pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let mut given = SYNTAX.parse(words)?;

@@ -178,11 +178,16 @@ impl From<&v1::CallerInfo> for Caller {
 
 impl Caller {
     /// The human-readable form.
-    pub fn screen(&self) -> String {
+    pub fn screen(&self) -> Vec<String> {
         let list = |items: Vec<String>| if items.is_empty() { "none".to_owned() } else { items.join(", ") };
         let roles = list(self.roles.iter().map(Binding::phrase).collect());
         let until = local(self.expire_time);
         let groups = list(self.groups.clone());
-        format!("name    {}\ngroups  {groups}\nroles   {roles}\nuntil   {until}", self.name)
+        vec![
+            format!("name    {}", self.name),
+            format!("groups  {groups}"),
+            format!("roles   {roles}"),
+            format!("until   {until}"),
+        ]
     }
 }

@@ -86,7 +86,7 @@ impl Explanation {
     }
 
     /// The explanation for people.
-    pub fn screen(&self) -> String {
+    pub fn screen(&self) -> Vec<String> {
         let what = if self.index.is_some() { "task" } else { "job" };
         let mut lines = vec![format!("{what} {}  {}", self.id(), self.state.as_deref().unwrap_or("-"))];
         if !self.summary.is_empty() {
@@ -106,6 +106,6 @@ impl Explanation {
             lines.push("  its last lines:".to_owned());
             lines.extend(tail.lines().map(|line| format!("    {line}")));
         }
-        lines.join("\n")
+        lines
     }
 }

@@ -38,7 +38,7 @@ impl From<&v1::History> for History {
 
 impl History {
     /// The human-readable form.
-    pub fn screen(&self) -> String {
+    pub fn screen(&self) -> Vec<String> {
         let Self { keep_jobs, settled_segments, rules_version, .. } = self;
         let span = duration::exact(Duration::from_secs_f64(self.keep_seconds));
         let kept = match (self.keep_seconds > 0.0, keep_jobs) {
@@ -54,6 +54,6 @@ impl History {
         if *rules_version <= WITHOUT_HISTORY {
             rules += "; nothing moves before version 2, which each coordinator has to know";
         }
-        format!("{kept}\n{moved}\n{rules}")
+        vec![kept, moved, rules]
     }
 }

@@ -58,7 +58,7 @@ impl Plan {
     }
 
     /// The plan for people; `named` where there are several.
-    pub fn screen(&self, named: bool) -> String {
+    pub fn screen(&self, named: bool) -> Vec<String> {
         let tasks = super::counted(self.task_count, "task");
         let name = if named { format!("{}: ", self.name) } else { String::new() };
         let when = if self.waits { "once what it waits for has ended" } else { "now" };
@@ -79,6 +79,6 @@ impl Plan {
             lines.push(format!("  cost: about {} if each task runs {span}", super::money(cost)));
         }
         lines.extend(self.first_tasks.iter().flat_map(|task| task.lines(self.script)));
-        lines.join("\n")
+        lines
     }
 }

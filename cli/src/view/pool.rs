@@ -1,6 +1,6 @@
 //! A pool.
 
-use std::{collections::BTreeMap, fmt::Write};
+use std::collections::BTreeMap;
 
 use proto::v1;
 use serde::Serialize;
@@ -109,30 +109,31 @@ impl Pool {
     }
 
     /// The human-readable form.
-    pub fn screen(&self) -> String {
+    pub fn screen(&self) -> Vec<String> {
         let Self { name, min, max, needed, present, starting, draining, .. } = self;
-        let mut text = format!(
-            "pool {name}: {present} machines of {min} to {max}, {starting} starting, {draining} going; the work could use \
-             {needed}\n  each has {}; one starts in {:.0} s and goes {}when it was idle for {} s",
-            self.machine(),
-            self.boot_seconds,
-            if self.auto_idle { "when it is empty, the last one " } else { "" },
-            self.idle_seconds
-        );
+        let removed = if self.auto_idle { "when it is empty, the last one " } else { "" };
+        let mut lines = vec![
+            format!(
+                "pool {name}: {present} machines (min {min}, max {max}), {starting} starting, {draining} draining, \
+                 {needed} needed"
+            ),
+            format!("  each machine: {}", self.machine()),
+            format!(
+                "  a machine boots in {:.0} s and is removed {removed}after {} s idle",
+                self.boot_seconds, self.idle_seconds
+            ),
+        ];
         if self.backlog_seconds > 0.0 {
-            let _ =
-                write!(text, "\n  it grows when more than {} s of work wait for each machine", self.backlog_seconds);
+            lines.push(format!("  the pool grows when the backlog exceeds {} s per machine", self.backlog_seconds));
         }
         if self.mode == METRICS {
-            text += "\n  metrics mode: the scaling policy of its group starts the machines";
+            lines.push("  metrics mode: the scaling policy of its group starts the machines".to_owned());
         }
-        for (name, value) in &self.labels {
-            let _ = write!(text, "\n  label {name}={value}");
-        }
+        lines.extend(self.labels.iter().map(|(name, value)| format!("  label {name}={value}")));
         for Decision { time, from, to, reason } in self.decisions.iter().rev() {
-            let _ = write!(text, "\n  {:>8} ago  {from} -> {to}  {reason}", age(*time));
+            lines.push(format!("  {:>8} ago  {from} -> {to}  {reason}", age(*time)));
         }
-        text
+        lines
     }
 }
 

@@ -22,7 +22,7 @@ pub struct Review {
 
 impl Review {
     /// The screen, with no line wider than `columns`.
-    pub fn screen(&self, job: &Job, columns: Option<usize>) -> String {
+    pub fn screen(&self, job: &Job, columns: Option<usize>) -> Vec<String> {
         let mut facts = job::facts(job);
         if job.task_count > 1 {
             let tasks = facts.iter().position(|(name, _)| *name == "tasks").unwrap_or_default();
@@ -31,7 +31,10 @@ impl Review {
         facts.extend(self.usage.facts(job));
         let mut lines = vec![title(job, columns)];
         for (name, value) in facts {
-            lines.extend(hanging(&format!("  {name:<9} "), &value, columns));
+            // Only a command has lines of its own. They are marked as a shell marks them, so none can pass for a fact.
+            let mut parts = value.splitn(if name == "command" { usize::MAX } else { 1 }, '\n');
+            lines.extend(hanging(&format!("  {name:<9} "), parts.next().unwrap_or_default(), columns));
+            lines.extend(parts.flat_map(|part| hanging("          > ", part, columns)));
         }
         if !job.failures.is_empty() {
             lines.push("  failures".to_owned());
@@ -48,7 +51,7 @@ impl Review {
                 columns,
             ));
         }
-        lines.join("\n")
+        lines
     }
 
     /// The last lines of the first task of a group, each behind the name of that task.
@@ -116,17 +119,16 @@ pub fn cause(cause: Cause, exit_code: Option<i32>, signal: i32) -> String {
 fn hanging(label: &str, text: &str, columns: Option<usize>) -> Vec<String> {
     let room = columns.unwrap_or(usize::MAX).saturating_sub(label.len());
     let mut lines = Vec::new();
-    for line in text.lines().map(terminal::one_line) {
-        let mut rest = &*line;
-        while !rest.is_empty() {
-            let end = match rest.unicode_truncate(room).0 {
-                fits if fits.is_empty() || fits.len() == rest.len() => rest.len(),
-                fits => fits.rfind(' ').map_or(fits.len(), |blank| blank + 1),
-            };
-            let before = if lines.is_empty() { label } else { "" };
-            lines.push(format!("{before:width$}{}", rest[..end].trim_end(), width = label.len()));
-            rest = &rest[end..];
-        }
+    let line = terminal::one_line(text);
+    let mut rest = &*line;
+    while !rest.is_empty() {
+        let end = match rest.unicode_truncate(room).0 {
+            fits if fits.is_empty() || fits.len() == rest.len() => rest.len(),
+            fits => fits.rfind(' ').map_or(fits.len(), |blank| blank + 1),
+        };
+        let before = if lines.is_empty() { label } else { "" };
+        lines.push(format!("{before:width$}{}", rest[..end].trim_end(), width = label.len()));
+        rest = &rest[end..];
     }
     lines
 }
@@ -143,7 +145,7 @@ mod tests {
         for columns in [80, 200] {
             let screens = [examples::failed_array(), examples::retried_array()].map(|job| {
                 // Local time depends on the machine.
-                examples::review().screen(&Job { create_time: None, ..job }, Some(columns))
+                examples::review().screen(&Job { create_time: None, ..job }, Some(columns)).join("\n")
             });
             examples::check_golden("show", columns, &screens);
         }

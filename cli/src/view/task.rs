@@ -131,7 +131,7 @@ impl Row for Task {
 }
 
 /// A task on one screen.
-pub fn screen(task: &v1::Task) -> String {
+pub fn screen(task: &v1::Task) -> Vec<String> {
     let view = Task::new(task, false);
     let mut lines = vec![format!("task {}  {}", view.id(), or_dash(view.state.as_ref()))];
     let mut line = |name: &str, value: Option<String>| {
@@ -152,5 +152,5 @@ pub fn screen(task: &v1::Task) -> String {
     for (name, moment) in [("created", view.create_time), ("started", view.start_time), ("ended", view.end_time)] {
         line(name, moment.map(|_| format!("{} ago   {}", age(moment), local(moment))));
     }
-    lines.join("\n")
+    lines
 }

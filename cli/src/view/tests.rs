@@ -84,7 +84,7 @@ fn the_history_has_every_field_and_says_why_nothing_moves() {
         r#""rules_version":2}"#
     );
     check(&History::from(&message), expected);
-    let screen = |message: &proto::v1::History| History::from(message).screen();
+    let screen = |message: &proto::v1::History| History::from(message).screen().join("\n");
     let text = screen(&message);
     assert!(text.contains("for 7d, 1000000 of them at most") && text.contains("5 jobs in 3 segments"), "{text}");
     assert!(!text.contains("nothing moves"), "{text}");
@@ -148,7 +148,7 @@ fn an_explanation_of_a_failure_has_its_attempts() {
     assert_eq!((&value["attempts"][0]["index"], &value["log_tail"]), (&7.into(), &"no such\nfile".into()));
     let expected = "job 42  failed\n  failed\n  attempt 1 of 42.7   failed   exit_code 3   worker-1\n  \
                     attempt 2 of 42.7   failed   exit_code 3   worker-1\n  its last lines:\n    no such\n    file";
-    assert_eq!(view.screen(), expected);
+    assert_eq!(view.screen().join("\n"), expected);
 }
 
 #[test]

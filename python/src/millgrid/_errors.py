@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from concurrent.futures import BrokenExecutor
 
+from ._text import one_line, printable
+
 __all__ = [
     "AlreadyExists",
     "CallFailed",
@@ -60,8 +62,8 @@ class MillgridError(Exception):
         if self.hint:
             text += f"\nhint: {self.hint}"
         if self.request_id:
-            text += f"\nrequest: {self.request_id}"
-        return text
+            text += f"\nrequest: {one_line(self.request_id)}"
+        return printable(text)
 
     def __reduce__(self) -> tuple[object, ...]:
         return (_again, (type(self), self.message, self.__dict__))
@@ -157,7 +159,7 @@ class JobFailed(MillgridError):
 
     def __str__(self) -> str:
         text = super().__str__()
-        return f"{text}\nits last lines:\n{self.log_tail.rstrip()}" if self.log_tail else text
+        return f"{text}\nits last lines:\n{printable(self.log_tail.rstrip())}" if self.log_tail else text
 
 
 class CallFailed(MillgridError):

@@ -14,6 +14,7 @@ from ._errors import JobFailed, WaitTimeout
 from ._notebook import in_notebook, job_html, live
 from ._plot import Plot
 from ._spec import Time
+from ._text import one_line
 from ._views import Event, Explanation, JobInfo, OutputObject, Progress, Task, TaskCounts, Tasks
 from ._wire import (
     CANCEL_JOB,
@@ -142,7 +143,7 @@ class Job:
         info = JobInfo.of(job)
         if not info.ended or info.state == "succeeded":
             return self
-        why = info.cause or info.reason or info.state
+        why = one_line(info.cause or info.reason or info.state)
         if info.cause == "exit_code":
             why = f"exit code {info.exit_code}"
         elif job.signal:

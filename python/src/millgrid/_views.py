@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, overload
 
 from google.protobuf.timestamp_pb2 import Timestamp
 
+from ._text import one_line
 from ._wire import Message, jobs, queues, workers
 
 if TYPE_CHECKING:
@@ -304,7 +305,7 @@ class Explanation(_Html):
         lines = [self.summary]
         lines += [f"  {one.reason} ({one.workers} workers): {one.detail}" + (f"; {one.advice}" if one.advice else "")
                   for one in self.reasons]
-        return "\n".join(lines)
+        return "\n".join(map(one_line, lines))
 
     @classmethod
     def of(cls, one: jobs.Explanation) -> Explanation:

@@ -31,7 +31,7 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
     let (review, tasks) = tokio::try_join!(review::gather(grid, &job), show::tasks(grid, request, report::MAX_BARS))?;
     let page = report::page(&job, &review, &tasks, jiff::Timestamp::now());
     if args.html.as_os_str() == "-" {
-        output::line(&page)?;
+        output::document(&page)?;
     } else {
         std::fs::write(&args.html, page + "\n").map_err(|error| Failure::file("write", &args.html, &error))?;
         context.note(&format!("the report on job {} is in {}", job.id, args.html.display()));

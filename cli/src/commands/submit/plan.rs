@@ -8,7 +8,6 @@ use crate::{
     globals::Format,
     output,
     submission::{build::Built, preview, send},
-    terminal,
     view::plan::Plan,
 };
 
@@ -43,10 +42,8 @@ pub async fn show(
         [plan] => context.output.one(plan, "", || plan.screen(false))?,
         plans => match context.output.format() {
             Format::Table | Format::Wide => {
-                let screens: Vec<String> = plans.iter().map(|plan| plan.screen(true)).collect();
-                let text = screens.join("\n") + "\nnothing was submitted";
-                let lines: Vec<_> = text.lines().map(terminal::one_line).collect();
-                output::line(&lines.join("\n"))?;
+                output::lines(plans.iter().flat_map(|plan| plan.screen(true)))?;
+                output::line("nothing was submitted")?;
             }
             Format::Jsonl => plans.iter().try_for_each(|plan| context.output.one(plan, "", String::new))?,
             _ => context.output.one(&plans, "", String::new)?,

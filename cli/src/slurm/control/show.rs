@@ -4,6 +4,7 @@ use jiff::Timestamp;
 
 use super::super::{
     columns::{self, Column, Manner, value},
+    layout::{self, Field},
     listing::{self, Filter, Line, Part},
     nodes, queue,
     state::{self, States},
@@ -59,15 +60,22 @@ async fn jobs(name: Option<&str>, one_line: bool, context: &Context) -> Result<u
     }
     for line in &lines {
         let text = job(line);
-        output::line(&if one_line { text.replace("\n   ", " ") } else { text + "\n" })?;
+        record(&if one_line { text.replace("\n   ", " ") } else { text + "\n" })?;
     }
     Ok(0)
+}
+
+/// Writes a record of several lines. The names of queues and workers hold no newline, and [`job`] replaces those of jobs.
+fn record(text: &str) -> Result<(), Failure> {
+    output::lines(text.split('\n'))
 }
 
 /// A job as Slurm shows it, without the fields that have no counterpart in Millgrid.
 fn job(line: &Line) -> String {
     let tell = |column| match value(line, column, Manner::Accounting) {
         empty if empty.is_empty() => "(null)".to_owned(),
+        // Without `=` no text can pass for another key.
+        text if column.is_free_text() => layout::without_delimiter(&crate::terminal::one_line(&text), "="),
         text => crate::terminal::one_line(&text).into_owned(),
     };
     let job = &*line.job;
@@ -123,7 +131,7 @@ async fn partitions(name: Option<&str>, context: &Context) -> Result<u8, Failure
         } else {
             "UP"
         };
-        output::line(&format!(
+        record(&format!(
             "PartitionName={}\n   Default={default}\n   DefaultTime=NONE\n   MaxNodes=1 MaxTime=UNLIMITED MinNodes=1\n   Nodes={}\n   \
              State={state} TotalCPUs={cpus} TotalNodes={}\n   DefMemPerNode=UNLIMITED MaxMemPerNode=UNLIMITED\n",
             queue.name,
@@ -143,7 +151,7 @@ async fn all_nodes(name: Option<&str>, context: &Context) -> Result<u8, Failure>
     for worker in workers.iter().filter(|worker| name.is_none_or(|name| name == worker.name)) {
         found = true;
         let (all, free) = (worker.capacity.unwrap_or_default(), worker.free.unwrap_or_default());
-        output::line(&format!(
+        record(&format!(
             "NodeName={}\n   CPUAlloc={} CPUTot={}\n   RealMemory={} AllocMem={}\n   State={}\n",
             worker.name,
             all.cpu_milli.saturating_sub(free.cpu_milli).div_ceil(1000),

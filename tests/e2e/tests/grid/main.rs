@@ -62,6 +62,7 @@ mod stored;
 mod submitting;
 mod sweeps;
 mod tenants;
+mod text;
 mod transfers;
 mod workers;
 

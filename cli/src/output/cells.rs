@@ -1,0 +1,87 @@
+//! The one writer of CSV. A spreadsheet that opens its output runs no formula, and a terminal gets no control character.
+
+use std::io::{self, IsTerminal, Write};
+
+use serde_json::Value;
+
+use crate::{failure::Failure, terminal};
+
+/// Characters that begin a formula, with their full-width forms (<https://owasp.org/www-community/attacks/CSV_Injection>).
+const FORMULA_SIGNS: [char; 8] = ['=', '+', '-', '@', '＝', '＋', '－', '＠'];
+
+/// Writes a record for each row, after the header if one is wanted. Columns are paths such as `tasks.running`.
+pub fn write(out: impl Write, columns: &[&str], header: bool, rows: &[Value]) -> Result<(), Failure> {
+    let on_terminal = io::stdout().is_terminal();
+    let mut writer = csv::Writer::from_writer(out);
+    if header {
+        writer.write_record(columns.iter().map(|column| text(column, on_terminal))).map_err(failure)?;
+    }
+    for row in rows {
+        writer.write_record(columns.iter().map(|column| cell(row, column, on_terminal))).map_err(failure)?;
+    }
+    Ok(writer.flush()?)
+}
+
+/// The value at a path: empty for null, JSON for anything but a string.
+fn cell(row: &Value, path: &str, on_terminal: bool) -> String {
+    match path.split('.').try_fold(row, |value, key| value.get(key)) {
+        None | Some(Value::Null) => String::new(),
+        Some(Value::String(value)) => text(value, on_terminal),
+        Some(other) => terminal::escape_json(other.to_string()),
+    }
+}
+
+/// Newlines and tabs are data inside a quoted cell, but would forge a record on a terminal.
+fn text(value: &str, on_terminal: bool) -> String {
+    let mark = if is_formula(value) { "'" } else { "" };
+    let value = if on_terminal { terminal::one_line(value) } else { terminal::many_lines(value) };
+    format!("{mark}{value}")
+}
+
+fn is_formula(value: &str) -> bool {
+    // Spreadsheets may trim a cell before they read it.
+    let signed = value.trim_start().starts_with(FORMULA_SIGNS) && !is_number(value);
+    signed || value.starts_with(['\t', '\r', '\n'])
+}
+
+fn is_number(value: &str) -> bool {
+    // `-inf` and `-nan` parse too, but are formulas to a spreadsheet.
+    value.parse::<f64>().is_ok_and(f64::is_finite)
+}
+
+fn failure(error: csv::Error) -> Failure {
+    match error.into_kind() {
+        csv::ErrorKind::Io(error) => error.into(),
+        other => Failure::local(format!("can't write CSV: {other:?}")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn formulas_become_text_and_numbers_stay_numbers() {
+        for (value, expected) in [
+            (json!("=1+1"), "'=1+1"),
+            (json!("+A1"), "'+A1"),
+            (json!("-1+1"), "'-1+1"),
+            (json!("@SUM(A1)"), "'@SUM(A1)"),
+            (json!(" =1"), "' =1"),
+            (json!("＝1"), "'＝1"),
+            (json!("\tx"), "'\tx"),
+            (json!("\rx"), "'\u{fffd}x"),
+            (json!("-inf"), "'-inf"),
+            (json!("-1.5e3"), "-1.5e3"),
+            (json!(-3), "-3"),
+            (json!("a=b\nc\x1b"), "a=b\nc\u{fffd}"),
+            (json!({"k": "\u{202e}"}), r#"{"k":"\u202e"}"#),
+            (json!(null), ""),
+        ] {
+            assert_eq!(cell(&json!({"a": {"b": value}}), "a.b", false), expected);
+        }
+        assert_eq!(text("a\nb", true), "a\u{fffd}b");
+    }
+}
