@@ -112,7 +112,7 @@ pub fn is_outage(error: &client::Error) -> bool {
 pub fn ended_by_timeout(failure: Failure, grid: &client::Grid) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) if grid.deadline().is_some() => {
-            Failure::timed_out("`--timeout` has ended the watch").hint("without it, the watch goes on")
+            Failure::timed_out("the watch reached its `--timeout`").hint("omit `--timeout` to keep watching")
         }
         other => other,
     }

@@ -11,8 +11,8 @@ use crate::failure::Failure;
 /// place of the file itself is harmless: a download replaces it.
 pub fn below(folder: &Path, name: &str) -> Result<PathBuf, Failure> {
     let refused = || {
-        Failure::local(format!("`{name}` would leave the folder `{}`", folder.display()))
-            .hint("choose an empty folder, or copy that object alone with `millgrid cp`")
+        Failure::local(format!("`{name}` would be written outside the directory `{}`", folder.display()))
+            .hint("choose an empty directory, or copy that object separately with `millgrid cp`")
     };
     let mut file = folder.to_owned();
     for component in Path::new(name).components() {

@@ -23,7 +23,9 @@ pub fn of(error: &clap::Error) -> (String, String) {
         .into_iter()
         .find_map(|kind| error.get(kind).and_then(harmless));
     let valid = match error.get(ContextKind::ValidValue) {
-        Some(ContextValue::Strings(values)) if !values.is_empty() => Some(format!("there are: {}", values.join(", "))),
+        Some(ContextValue::Strings(values)) if !values.is_empty() => {
+            Some(format!("expected one of: {}", values.join(", ")))
+        }
         _ => None,
     };
     let hint = suggestion.map(|word| format!("did you mean `{word}`?")).or(valid).unwrap_or_default();
@@ -35,7 +37,7 @@ pub fn with_help(error: &clap::Error, command: &Command, arguments: &[String]) -
     let (path, at) = verb_of(command, arguments);
     if matches!(error.kind(), ErrorKind::MissingSubcommand | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand) {
         let known: Vec<&str> = at.get_subcommands().filter(|verb| !verb.is_hide_set()).map(Command::get_name).collect();
-        return (format!("`{path}` needs a verb"), format!("there are: {}", known.join(", ")));
+        return (format!("`{path}` needs a subcommand"), format!("expected one of: {}", known.join(", ")));
     }
     let (message, hint) = of(error);
     let hint = if hint.is_empty() { format!("see `{path} --help`") } else { hint };

@@ -96,14 +96,14 @@ impl Failure {
     pub fn file(what: &str, path: &Path, error: &io::Error) -> Self {
         let (why, hint) = match error.kind() {
             io::ErrorKind::NotFound => {
-                ("there is no such file".to_owned(), "check the path, and that its folder exists")
+                ("there is no such file".to_owned(), "check the path, and that its directory exists")
             }
             io::ErrorKind::PermissionDenied => {
                 ("permission denied".to_owned(), "check its owner and mode with `ls -ld`")
             }
-            io::ErrorKind::IsADirectory => ("it is a directory".to_owned(), "name a file"),
-            io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "make room, or name a place on another disk"),
-            _ => (error.to_string(), "check the path, or name another"),
+            io::ErrorKind::IsADirectory => ("it is a directory".to_owned(), "pass the path of a file"),
+            io::ErrorKind::StorageFull => ("the disk is full".to_owned(), "free some space, or use another disk"),
+            _ => (error.to_string(), "check the path"),
         };
         Self::said(Code::InvalidArgument, "FILE", format!("can't {what} `{}`: {why}", path.display())).hint(hint)
     }
@@ -194,20 +194,20 @@ impl Failure {
     /// The failure's own hint, or else the one for its kind: no error is reported without a next step.
     fn way_out(&self, verb: &str) -> String {
         let specific = some(self.hint_text()).unwrap_or(match self.reason() {
-            "JOB_ENDED" => "`millgrid retry JOB` gives an ended job new attempts",
+            "JOB_ENDED" => "`millgrid retry JOB` runs a finished job again",
             "NOTHING_TO_RETRY" | "TASK_NOT_FOUND" => "`millgrid show JOB --tasks` lists its tasks and their states",
-            "PUBLISHING" => "`millgrid wait JOB` returns when its outputs are there",
+            "PUBLISHING" => "`millgrid wait JOB` returns once its outputs are published",
             "QUEUE_NOT_FOUND" => "list them with `millgrid queue ls`",
             _ => "",
         });
         match self.exit_code() {
             _ if !specific.is_empty() => specific.to_owned(),
             2 | 3 => format!("see `{verb} --help`"),
-            4 => "`millgrid whoami` shows what you may do".to_owned(),
-            5 | 124 => "try again, or with a longer `--timeout`; `millgrid doctor` looks for the cause".to_owned(),
-            6 => "`millgrid show`, or the `show` of a queue, pool or worker, says how it stands now".to_owned(),
-            7 => "ask for less; `millgrid worker ls` and `millgrid pool ls` show what there is".to_owned(),
-            _ => "`-v` says more, and `millgrid support-bundle` collects what a report needs".to_owned(),
+            4 => "`millgrid whoami` shows your roles".to_owned(),
+            5 | 124 => "try again or raise `--timeout`; run `millgrid doctor` to find the cause".to_owned(),
+            6 => "check the current state with `millgrid show`, or with `show` on the queue, pool or worker".to_owned(),
+            7 => "request fewer resources; `millgrid worker ls` and `millgrid pool ls` show the capacity".to_owned(),
+            _ => "add `-v` for details; `millgrid support-bundle` collects diagnostics for a bug report".to_owned(),
         }
     }
 
@@ -304,7 +304,7 @@ impl fmt::Display for Failure {
             },
             Self::Grid(error) => error.fmt(f),
             Self::Interrupted { .. } => f.write_str("interrupted"),
-            Self::BrokenPipe => f.write_str("nobody reads the output"),
+            Self::BrokenPipe => f.write_str("the output pipe is closed"),
         }
     }
 }
@@ -326,8 +326,10 @@ impl From<crate::identity::Problem> for Failure {
     fn from(problem: crate::identity::Problem) -> Self {
         use crate::identity::Problem;
         let hint = match problem {
-            Problem::File { .. } | Problem::Exists(_) => "`--out DIR` names the folder that is written to",
-            Problem::Authority { .. } | Problem::NoAuthority(_) => "`--ca DIR` names the folder that `init-ca` wrote",
+            Problem::File { .. } | Problem::Exists(_) => "`--out DIR` sets the output directory",
+            Problem::Authority { .. } | Problem::NoAuthority(_) => {
+                "`--ca DIR` must be the directory that `init-ca` wrote"
+            }
             Problem::Role(_) | Problem::Name(_) | Problem::Host(_) | Problem::Certificate(_) => "",
         };
         Self::said(problem.code(), "IDENTITY", problem.to_string()).hint(hint)
@@ -341,7 +343,7 @@ impl From<io::Error> for Failure {
             Self::BrokenPipe
         } else {
             Self::local(format!("can't write the output: {error}"))
-                .hint("send it to another file, or make room on its disk")
+                .hint("redirect it to another file, or free some disk space")
         }
     }
 }

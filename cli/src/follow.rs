@@ -86,7 +86,7 @@ impl Printer {
         if lost_bytes > 0 {
             let name = if stream == LogStream::Stdout { "stdout" } else { "stderr" };
             let task = self.prefix.as_deref().unwrap_or_default();
-            let note = format!("{task}{lost_bytes} bytes of {name} died with their worker");
+            let note = format!("{task}{lost_bytes} bytes of {name} were lost with their worker");
             terminal::note(self.selection.quiet, &note);
         }
         Ok(())
@@ -104,7 +104,7 @@ impl Printer {
         let prefix = self.prefix.as_deref().unwrap_or_default();
         if part.line.len() + data.len() > MAX_LINE_BYTES && !data.contains(&b'\n') {
             part.line.push(b'\n');
-            let note = format!("{prefix}a line of more than {} MiB was broken here", MAX_LINE_BYTES >> 20);
+            let note = format!("{prefix}a line of more than {} MiB was split here", MAX_LINE_BYTES >> 20);
             terminal::note(self.selection.quiet, &note);
         }
         let text = prefixed(prefix, self.selection.grep.as_ref(), &mut part.line, data);
@@ -322,7 +322,7 @@ impl Followers {
                 Err(_) => timeout(ROUND, context::job(&self.grid, self.job)).await.map_or(0, |_| quiet + 1),
             };
         }
-        terminal::note(self.selection.quiet, "the end of the logs is not known; what there is was written");
+        terminal::note(self.selection.quiet, "can't tell whether the logs are complete; printed everything available");
         Ok(())
     }
 }

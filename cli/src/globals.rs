@@ -8,17 +8,17 @@ use crate::grammar::duration;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum, serde::Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Format {
-    /// For people.
+    /// A table that fits the terminal.
     Table,
-    /// For people with wide windows.
+    /// A table with more columns and no truncation.
     Wide,
-    /// One document.
+    /// One JSON document.
     Json,
-    /// One document a line.
+    /// One JSON document per line.
     Jsonl,
-    /// With a header.
+    /// CSV with a header row.
     Csv,
-    /// Identifiers alone, one a line.
+    /// Only IDs, one per line.
     Id,
 }
 
@@ -26,31 +26,31 @@ pub enum Format {
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Globals {
-    /// How to write results
+    /// Output format
     #[arg(short, long, global = true, value_enum, env = "MILLGRID_OUTPUT", hide_env = true, value_name = "FORMAT")]
     pub output: Option<Format>,
-    /// How long to try in all; 30s, and no limit for wait, run and logs -f
+    /// Total timeout, including retries [default: 30s; none for wait, run and logs -f]
     #[arg(long, global = true, env = "MILLGRID_TIMEOUT", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
     pub timeout: Option<Duration>,
-    /// Which grid of the configuration to use
+    /// Use this context instead of the current one
     #[arg(long, global = true, env = "MILLGRID_CONTEXT", hide_env = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// Coordinators, comma-separated https URLs
+    /// Coordinator endpoints, as comma-separated https URLs
     #[arg(long, global = true, env = "MILLGRID_ENDPOINT", hide_env = true, value_name = "URL,...")]
     pub endpoint: Option<String>,
-    /// The grid's certificate authority, PEM
+    /// The grid's CA certificate (PEM)
     #[arg(long, global = true, env = "MILLGRID_CA", hide_env = true, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// Your certificate, PEM
+    /// Your client certificate (PEM)
     #[arg(long, global = true, env = "MILLGRID_CERT", hide_env = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// The key to it, PEM
+    /// The private key of your client certificate (PEM)
     #[arg(long, global = true, env = "MILLGRID_KEY", hide_env = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Say more on stderr; twice: everything
+    /// Print more detail on stderr; repeat for debug logs
     #[arg(short, long, global = true, action = clap::ArgAction::Count, env = "MILLGRID_VERBOSE", hide_env = true)]
     pub verbose: u8,
-    /// Say nothing on stderr but errors
+    /// Print only errors on stderr
     #[arg(short, long, global = true, env = "MILLGRID_QUIET", hide_env = true, value_parser = clap::builder::FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
     pub quiet: bool,
     /// Names of the options that stood on the command line; the others that are set came from the environment.

@@ -34,11 +34,11 @@ pub enum Role {
     Coordinator,
     /// Runs tasks.
     Worker,
-    /// Submits jobs; the common name is the jobs' owner. Its holder may do everything.
+    /// Submits jobs, with full admin rights; the common name is the jobs' owner.
     Client,
-    /// No holder, but an authority below the grid's own, by which a coordinator issues certificates: NAME-issuer.pem and .key
+    /// An intermediate CA that a coordinator uses to issue certificates: NAME-issuer.pem and .key
     Issuer,
-    /// In place of a coordinator's certificate: an authority by which it signs and renews its own, for ten years
+    /// An intermediate CA, valid for ten years, that a coordinator uses to sign and renew its own certificate
     Renewer,
 }
 
@@ -46,21 +46,19 @@ pub enum Role {
 #[derive(Debug, thiserror::Error)]
 pub enum Problem {
     /// The text is none of the roles.
-    #[error("`{0}` is no role; there are coordinator, worker, client, issuer and renewer")]
+    #[error("invalid role `{0}`; expected coordinator, worker, client, issuer or renewer")]
     Role(String),
     /// The name can't be a common name and a file name.
-    #[error(
-        "the name `{0}` can't be used; write 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit"
-    )]
+    #[error("invalid name `{0}`; use 1 to 64 letters, digits, `-`, `_` or `.`, beginning with a letter or digit")]
     Name(String),
     /// The host is neither an address nor a DNS name.
     #[error("the host `{0}` is neither an IP address nor a DNS name")]
     Host(String),
     /// The file exists, and is never overwritten: a lost key can't be recovered.
-    #[error("`{0}` exists already; remove it or choose another folder")]
+    #[error("`{0}` already exists; remove it or choose another directory")]
     Exists(PathBuf),
     /// There is no authority in that folder.
-    #[error("there is no certificate authority in `{0}`; make one with `millgrid cluster init-ca`")]
+    #[error("there is no certificate authority in `{0}`; create one with `millgrid cluster init-ca`")]
     NoAuthority(PathBuf),
     /// The authority's files are not what this program wrote.
     #[error("the certificate authority in `{path}` can't be read: {source}")]
@@ -71,7 +69,7 @@ pub enum Problem {
         source: rcgen::Error,
     },
     /// No certificate could be made.
-    #[error("the certificate can't be made: {0}")]
+    #[error("can't create the certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     /// A file can't be read or written.
     #[error("can't {what} `{path}`: {source}")]

@@ -61,7 +61,7 @@ use crate::{
     globals::{Format, Globals},
 };
 
-/// A batch-job grid that says why
+/// Run batch jobs on a grid of EC2 instances or your own machines
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "millgrid",
@@ -71,9 +71,9 @@ use crate::{
     disable_help_subcommand = true,
     max_term_width = 120,
     before_help = "Examples:
-  millgrid dev                                         # a grid on this machine
-  millgrid run -- echo hello                           # run, mirror output and exit code
-  millgrid submit --array 0-99 -- ./sim {index}        # prints the job's number
+  millgrid dev                                         # start a local grid
+  millgrid run -- echo hello                           # run a command and stream its output
+  millgrid submit --array 0-99 -- ./sim {index}        # submit an array job and print its ID
   millgrid ls   millgrid explain 42   millgrid logs -f 42"
 )]
 struct Cli {
@@ -85,96 +85,96 @@ struct Cli {
 
 #[derive(Debug, Clone, clap::Subcommand)]
 enum Verb {
-    /// Submit a job, and print its number
+    /// Submit a job and print its ID
     Submit(Box<submit::Args>),
-    /// Submit, show what it writes, and exit as it does
+    /// Submit a job, stream its output and exit with its exit code
     Run(Box<run::Args>),
     /// List jobs
     Ls(ls::Args),
     /// Show jobs and tasks
     Show(show::Args),
-    /// Say why a job waits, why it failed, why there
+    /// Explain why a job is waiting or why it failed
     Explain(explain::Args),
-    /// Show what tasks wrote
+    /// Print the output of tasks
     Logs(logs::Args),
     /// Watch jobs, queues, workers, pools and logs on one screen
     Top(commands::top::Args),
-    /// Wait for the end of jobs
+    /// Wait for jobs to finish
     Wait(wait::Args),
     /// Cancel jobs or tasks
     Cancel(cancel::Args),
-    /// Give ended tasks new attempts
+    /// Run finished tasks again
     Retry(retry::Args),
-    /// Hold, release, change, remove; outputs, fetch, export
+    /// Hold, release, change, remove or export jobs, and fetch their outputs
     #[command(subcommand)]
     Job(job::Verb),
-    /// Run a command or a shell beside a running task
+    /// Run a command or a shell inside a running task
     #[command(subcommand)]
     Task(commands::task::Verb),
-    /// Inside a task: say how much of it is done
+    /// Report progress from inside a task
     Progress(commands::notify::Progress),
-    /// Inside a task: say what it is doing
+    /// Report a status message from inside a task
     Notify(commands::notify::Notify),
-    /// Queues
+    /// Manage queues, quotas and fair share
     #[command(subcommand)]
     Queue(queue::Verb),
-    /// Licenses that tasks share
+    /// Manage counted licenses that tasks share
     #[command(subcommand)]
     License(license::Verb),
-    /// Workers
+    /// List, drain and cordon workers
     #[command(subcommand)]
     Worker(worker::Verb),
-    /// Machines that come and go with the work
+    /// Manage and simulate autoscaling pools
     #[command(subcommand)]
     Pool(pool::Verb),
-    /// Coordinators
+    /// Manage coordinators, backups and certificates
     #[command(subcommand)]
     Cluster(cluster::Verb),
-    /// Come into a grid by a token
+    /// Log in to a grid
     Login(login::Args),
-    /// Forget the certificate that login got
+    /// Delete the certificate that `login` saved
     #[command(before_help = "Examples:\n  millgrid logout")]
     Logout,
-    /// Say who you are to the grid, and what you may do
+    /// Show your identity and roles
     #[command(before_help = "Examples:\n  millgrid whoami")]
     Whoami,
-    /// Tokens that let machines and people in
+    /// Manage the tokens that authenticate users and workers
     #[command(subcommand)]
     Token(token::Verb),
-    /// Who may do what
+    /// Grant and revoke roles
     #[command(subcommand)]
     Role(role::Verb),
-    /// Who may have which secret in their jobs
+    /// Grant and revoke access to secrets
     #[command(subcommand)]
     Secret(secret::Verb),
-    /// Which folders of S3 your jobs may use
+    /// List the S3 prefixes that your jobs may use
     Folders(commands::folders::Args),
-    /// Which grid is meant
+    /// Manage contexts, which select a grid and your credentials
     #[command(subcommand)]
     Context(commands::context::Verb),
-    /// Where each setting comes from
+    /// Show where each setting comes from
     #[command(subcommand)]
     Config(commands::config::Verb),
-    /// A whole grid on this machine
+    /// Run a complete grid on this machine
     Dev(Box<dev::Args>),
-    /// The commands of Slurm, for tools that know them
+    /// Install Slurm-compatible commands such as sbatch and squeue
     #[command(subcommand)]
     Slurm(slurm::install::Verb),
     /// Copy files to and from S3
     Cp(cp::Args),
-    /// Look at all that lies between this machine and a working grid
+    /// Check your configuration, the connection and the grid's health
     Doctor(doctor::Args),
-    /// Print what a report of a problem needs, as JSON, without secrets or the contents of jobs
+    /// Print diagnostics for a bug report as JSON, without secrets or job contents
     #[command(before_help = "Examples:\n  millgrid support-bundle > bundle.json")]
     SupportBundle,
-    /// Write the manual pages into a folder
+    /// Write man pages to a directory
     Man(man::Args),
-    /// Print what has a shell complete commands and options
+    /// Print a shell completion script
     Completions(completions::Args),
-    /// Print what a job file may say, as a JSON Schema
+    /// Print the JSON Schema of job files
     #[command(subcommand)]
     Schema(schema::Verb),
-    /// Say which release this is
+    /// Print the version
     #[command(before_help = "Examples:\n  millgrid version")]
     Version,
 }

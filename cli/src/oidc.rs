@@ -70,9 +70,7 @@ async fn sign_in(
             return Ok(token);
         }
         // RFC 8628 knows no nonce, and many providers drop it. Without it the token would be good for any key.
-        tell(
-            "The provider doesn't say what this code was for, so the grid wouldn't believe it. Once more, another way:",
-        );
+        tell("The provider's ID token has no nonce, so the grid would reject it. Sign in again with another method:");
     }
     code::token(&login, &browser).await
 }
@@ -123,11 +121,12 @@ impl<'a> Login<'a> {
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
         let provider: Provider = service.get(&url).await?.succeeded()?.json()?;
         if provider.issuer != issuer {
-            let message =
-                format!("`{issuer}` calls itself `{}`: it isn't the provider that the grid trusts", provider.issuer);
-            return Err(
-                Failure::denied(message).hint("the coordinators' configuration has to name it as it does itself")
+            let message = format!(
+                "`{issuer}` reports its issuer as `{}`: it isn't the provider that the grid trusts",
+                provider.issuer
             );
+            return Err(Failure::denied(message)
+                .hint("the issuer in the coordinator configuration must match the provider's exactly"));
         }
         Ok(Self { service, provider, client_id, nonce, tell })
     }
@@ -161,7 +160,7 @@ fn has_nonce(token: &str, nonce: &str) -> bool {
 
 impl From<millgrid_http::Failure> for Failure {
     fn from(error: millgrid_http::Failure) -> Self {
-        Self::unavailable(format!("the provider of identities doesn't help: {error}"))
+        Self::unavailable(format!("the request to the identity provider failed: {error}"))
     }
 }
 
@@ -169,7 +168,7 @@ impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
         let Problem { error, error_description } = problem;
         let more = if error_description.is_empty() { String::new() } else { format!(" ({error_description})") };
-        Self::denied(format!("the provider of identities refuses: {error}{more}"))
+        Self::denied(format!("the identity provider refused the login: {error}{more}"))
     }
 }
 

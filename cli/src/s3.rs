@@ -185,12 +185,12 @@ fn unreadable(file: &Path, error: &dyn Error) -> Failure {
 }
 
 fn broken_off(from: &Location, error: &dyn Error) -> Failure {
-    Failure::local(format!("can't read {from}: {error}")).hint("the download broke off; run the command again")
+    Failure::local(format!("can't read {from}: {error}")).hint("the download was interrupted; run the command again")
 }
 
 fn failure<E: ProvideErrorMetadata + Error + 'static>(error: &E, what: &str, at: &Location) -> Failure {
     match error.code() {
-        Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a `/` at its end"),
+        Some("NoSuchKey" | "NotFound") => Failure::not_found(format!("there is no object {at}")).hint("check the key; a prefix needs a trailing `/`"),
         Some("NoSuchBucket") => Failure::not_found(format!("there is no bucket `{}`", at.bucket)).hint("check its name, and that AWS_ENDPOINT_URL_S3 and AWS_REGION are those of this grid"),
         Some(code @ ("AccessDenied" | "InvalidAccessKeyId" | "SignatureDoesNotMatch")) => {
             Failure::denied(format!("can't {what} {at}: {code}")).hint("S3 is called with your own credentials: check AWS_PROFILE or AWS_ACCESS_KEY_ID, and the bucket's policy")

@@ -31,19 +31,19 @@ pub struct Targets {
     /// Jobs: 42, last; for cancel and retry also tasks: 42.7, 42.0-9
     #[arg(value_name = "JOB", required_unless_present_any = ["state", "label", "queue"], conflicts_with_all = ["state", "label", "queue", "all"])]
     pub selectors: Vec<Selector>,
-    /// In place of numbers: your jobs in these states
+    /// Instead of IDs, select your jobs in these states
     #[arg(short, long, value_name = "STATE,...", value_delimiter = ',', value_parser = words::job_state)]
     state: Vec<JobState>,
-    /// In place of numbers: your jobs with this label; may be repeated
+    /// Instead of IDs, select your jobs with this label; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
     label: Vec<(String, String)>,
-    /// In place of numbers: your jobs in this queue
+    /// Instead of IDs, select your jobs in this queue
     #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
     queue: Option<String>,
-    /// Have these filters match everyone's jobs
+    /// Apply the filters to everyone's jobs
     #[arg(long)]
     all: bool,
-    /// Don't ask about what the filters match; needed off a terminal
+    /// Don't ask for confirmation; required with filters when there is no terminal
     #[arg(short, long)]
     yes: bool,
 }
@@ -104,7 +104,7 @@ impl Targets {
             None => Ok(request),
             Some((key, _)) => {
                 Err(Failure::usage("label", format!("`{key}` has two values, and all labels must match"))
-                    .hint("call once for each value"))
+                    .hint("run the command once for each value"))
             }
         }
     }
@@ -113,8 +113,8 @@ impl Targets {
 fn confirm(verb: &str, listed: &[Job], count: usize) -> Result<(), Failure> {
     let jobs = view::counted(count as u64, "job");
     if !(io::stdin().is_terminal() && io::stderr().is_terminal()) {
-        return Err(Failure::usage("", format!("this would {verb} {jobs}, and there is no terminal to ask at"))
-            .hint("look at them with `millgrid ls` and the same filters, then add `--yes`"));
+        return Err(Failure::usage("", format!("this would {verb} {jobs}, and there is no terminal to confirm on"))
+            .hint("review them with `millgrid ls` and the same filters, then add `--yes`"));
     }
     for job in listed {
         let state = job.state().word().unwrap_or_default();

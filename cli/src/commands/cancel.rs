@@ -13,16 +13,16 @@ use crate::{
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid cancel 42
-  millgrid cancel 42 --cascade        # and all that waits for it
+  millgrid cancel 42 --cascade        # also cancel the jobs that depend on it
   millgrid cancel 42.0-9 43 --reason 'wrong reference'
   millgrid cancel -l team=ml -s queued --yes")]
 pub struct Args {
     #[command(flatten)]
     targets: Targets,
-    /// Why; shown with the job
+    /// The reason, shown with the job
     #[arg(long, value_name = "TEXT")]
     reason: Option<String>,
-    /// Also all jobs that wait for these, whatever for, and those that wait for them
+    /// Also cancel every job that depends on these, directly or indirectly
     #[arg(long)]
     cascade: bool,
 }
@@ -30,8 +30,11 @@ pub struct Args {
 /// Cancels jobs and tasks; what had ended stays as it is.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     if let Some(part) = args.targets.selectors.iter().find(|selector| args.cascade && !selector.tasks.is_empty()) {
-        return Err(Failure::usage("cascade", format!("`{part}` names tasks, and jobs wait for whole jobs"))
-            .hint("cancel the job, or leave `--cascade` out"));
+        return Err(Failure::usage(
+            "cascade",
+            format!("`{part}` selects tasks, but dependencies are between whole jobs"),
+        )
+        .hint("cancel the whole job, or omit `--cascade`"));
     }
     let grid = context.grid()?;
     let reason = args.reason.unwrap_or_default();

@@ -29,9 +29,9 @@ const FUNCTION: &str = "_millgrid() {\n";
   millgrid completions zsh > ~/.zfunc/_millgrid
   millgrid completions fish > ~/.config/fish/completions/millgrid.fish")]
 pub struct Args {
-    /// The shell that is to read it
+    /// The shell to print a script for
     shell: Shell,
-    /// For the scripts: the words before the cursor; prints the jobs that may follow them
+    /// Used by the scripts: the words before the cursor
     #[arg(last = true, hide = true)]
     words: Vec<String>,
 }

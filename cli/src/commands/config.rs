@@ -7,7 +7,7 @@ use crate::{context::Context, failure::Failure};
 #[command(before_help = "Examples:
   millgrid config explain")]
 pub enum Verb {
-    /// Show each setting and its source: flag, variable, ./.millgrid.toml, your own file or the default, in this order
+    /// Show each setting and its source. Precedence: flag, variable, ./.millgrid.toml, your config file, default
     Explain,
 }
 

@@ -25,27 +25,27 @@ use crate::{
   millgrid context ls
   millgrid context rm lab")]
 pub enum Verb {
-    /// List the grids of your configuration
+    /// List your contexts
     Ls,
-    /// Use one of them from now on
+    /// Set the current context
     Use {
         /// Name of the context
         name: String,
     },
-    /// Write down the grid that --endpoint, --ca, --cert and --key name, or their variables
+    /// Save --endpoint, --ca, --cert and --key (or their variables) as a new context
     Add {
         /// Name of the new context
         name: String,
-        /// The queue to submit to there
+        /// The default queue in this context
         #[arg(long)]
         queue: Option<String>,
     },
-    /// Take a context out of your configuration; its certificates stay
+    /// Remove a context, but keep its certificate files
     Rm {
         /// Name of the context
         name: String,
     },
-    /// Follow the .millgrid.toml of the current directory, as it is now, though it names a grid or is another user's
+    /// Trust the current ./.millgrid.toml, even if it selects a grid or belongs to another user
     Trust,
 }
 
@@ -57,15 +57,15 @@ pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
             let listed = origins::contexts(globals)?;
             Formatter::new(globals.output).rows(&listed)?;
             if listed.is_empty() {
-                note("no contexts; `millgrid login`, `millgrid context add` and `millgrid dev` make one");
+                note("no contexts; create one with `millgrid login`, `millgrid context add` or `millgrid dev`");
             }
         }
         Verb::Use { name } => {
             contexts::set_current(&file_with(&name)?, &name)?;
-            note(&format!("the context `{name}` is used from now on"));
+            note(&format!("switched to context `{name}`"));
             let holds = origins::contexts(globals)?.iter().any(|one| one.current && one.name == name);
             if !holds || given(&globals.endpoint).is_some() {
-                note("a variable or the project's file overrides it here: see `millgrid config explain`");
+                note("an environment variable or `.millgrid.toml` overrides it here: see `millgrid config explain`");
             }
         }
         Verb::Add { name, queue } => {
@@ -78,14 +78,15 @@ pub fn run(verb: Verb, globals: &Globals) -> Result<(), Failure> {
         }
         Verb::Trust => {
             config::trust(Path::new(config::project::FILE))?;
-            note("`.millgrid.toml` of this folder is followed, until it names another grid");
+            note("`.millgrid.toml` in this directory is trusted until its grid settings change");
         }
     }
     Ok(())
 }
 
 fn own_file() -> Result<PathBuf, Failure> {
-    config::user_file().ok_or_else(|| Failure::usage("", "there is no home to keep contexts in").hint("set HOME"))
+    config::user_file()
+        .ok_or_else(|| Failure::usage("", "can't find a home directory to store contexts in").hint("set HOME"))
 }
 
 /// The user's own file, if it has this context. One of a project would be missing in every other folder.
@@ -104,20 +105,22 @@ fn add(name: &str, queue: Option<String>, globals: &Globals) -> Result<(), Failu
     let is_plain =
         name.starts_with(char::is_alphanumeric) && name.chars().all(|it| it.is_alphanumeric() || "-_.@".contains(it));
     if !is_plain || name == config::DEV_CONTEXT {
-        return Err(Failure::usage("", format!("`{name}` can't be a context's name"))
+        return Err(Failure::usage("", format!("`{name}` is not a valid context name"))
             .hint("use letters, digits, `-`, `_`, `.` and `@`; `dev` belongs to `millgrid dev`"));
     }
     let file = own_file()?;
     if contexts::names(&file)?.iter().any(|known| known == name) {
-        return Err(Failure::conflict(format!("there is a context `{name}` already"))
+        return Err(Failure::conflict(format!("context `{name}` already exists"))
             .hint(format!("choose another name, or remove it with `millgrid context rm {name}`")));
     }
     let wrong = |message: String| Failure::usage("endpoint", message).hint("write `--endpoint https://HOST:7070`");
-    let urls =
-        given(&globals.endpoint).ok_or_else(|| wrong("a context needs one".to_owned()))?.split(',').map(str::trim);
+    let urls = given(&globals.endpoint)
+        .ok_or_else(|| wrong("a context needs an endpoint".to_owned()))?
+        .split(',')
+        .map(str::trim);
     let is_https = |url: &&str| url.parse::<Uri>().is_ok_and(|url| url.scheme_str() == Some("https"));
     if let Some(url) = urls.clone().find(|url| !is_https(url)) {
-        return Err(wrong(format!("`{url}` is no https URL")));
+        return Err(wrong(format!("`{url}` is not an https URL")));
     }
     let mut keys = Table::new();
     keys["endpoints"] = value(urls.collect::<Array>());

@@ -12,13 +12,13 @@ use crate::{context::Context, destination, failure::Failure, s3::Location};
   millgrid cp s3://lab/out/42/ results/     # everything below a prefix
   millgrid cp -r inputs/ s3://lab/in/")]
 pub struct Args {
-    /// A file, a folder with -r, s3://bucket/key or s3://bucket/prefix/
+    /// A file, a directory (with -r), s3://bucket/key or s3://bucket/prefix/
     #[arg(value_name = "FROM")]
     from: String,
-    /// Where to; with a `/` at its end, or a folder: under the same name
+    /// The destination; a directory or a trailing `/` keeps the source's name
     #[arg(value_name = "TO")]
     to: String,
-    /// Folders and prefixes with all that is below
+    /// Copy directories and prefixes recursively
     #[arg(short, long)]
     recursive: bool,
 }
@@ -29,9 +29,9 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         (None, Some(to)) => upload(Path::new(&args.from), to, args.recursive, context).await,
         (Some(from), None) => download(from, Path::new(&args.to), args.recursive, context).await,
         (Some(_), Some(_)) => {
-            Err(Failure::usage("", "both sides are on S3").hint("one side is a file or a folder here"))
+            Err(Failure::usage("", "both sides are on S3").hint("one side must be a local file or directory"))
         }
-        (None, None) => Err(Failure::usage("", "neither side is on S3").hint("one side is `s3://bucket/key`")),
+        (None, None) => Err(Failure::usage("", "neither side is on S3").hint("one side must be `s3://bucket/key`")),
     }
 }
 
@@ -47,7 +47,7 @@ async fn upload(from: &Path, to: Location, recursive: bool, context: &Context) -
     }
     if !recursive {
         return Err(
-            Failure::usage("", format!("`{}` is a folder", from.display())).hint("give `-r` for all that is below")
+            Failure::usage("", format!("`{}` is a directory", from.display())).hint("pass `-r` to copy it recursively")
         );
     }
     let mut files = Vec::new();
@@ -74,8 +74,8 @@ async fn download(from: Location, to: &Path, recursive: bool, context: &Context)
     let from = if from.is_prefix() { from } else { Location { key: format!("{}/", from.key), ..from } };
     let objects = store.list(&from).await?;
     if objects.is_empty() {
-        return Err(Failure::not_found(format!("there is nothing below {from}"))
-            .hint("check the prefix; a single object has no `/` at its end"));
+        return Err(Failure::not_found(format!("there are no objects under {from}"))
+            .hint("check the prefix; to copy a single object, omit the trailing `/`"));
     }
     for object in &objects {
         let below = object.key.strip_prefix(&from.key).unwrap_or(&object.key);

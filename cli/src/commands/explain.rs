@@ -15,7 +15,7 @@ use crate::{
 /// Arguments of explain.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid explain 42                 # why it waits, why it failed
+  millgrid explain 42                 # why it is waiting, or why it failed
   millgrid explain 42.7 -o json")]
 pub struct Args {
     /// Jobs or tasks: 42, 42.7, last
@@ -28,7 +28,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     for selector in &args.selectors {
         if !selector.tasks.is_empty() && selector.single().is_none() {
             return Err(Failure::usage("", format!("`{selector}` names several tasks"))
-                .hint("ask for one, e.g. `42.7`, or for the job"));
+                .hint("select one task, e.g. `42.7`, or the whole job"));
         }
     }
     let grid = context.grid()?;

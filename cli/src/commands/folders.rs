@@ -17,10 +17,10 @@ use crate::{
   millgrid folders
   millgrid folders --queue default")]
 pub struct Args {
-    /// With the folders of this queue; a task always has those of its own
+    /// Include this queue's prefixes; inside a task, its own queue's are always included
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
-    /// Print AWS credentials that reach these folders, as `credential_process` in ~/.aws/config expects them
+    /// Print AWS credentials for these prefixes, in the format of `credential_process` in ~/.aws/config
     #[arg(long)]
     credentials: bool,
 }
@@ -31,8 +31,8 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let folders = context.grid()?.identities().folders(request).await?;
     if args.credentials {
         let given = folders.credentials.ok_or_else(|| {
-            Failure::usage("credentials", "this grid hands out no credentials")
-                .hint("use your own, or have `data_role` set in the configuration of the coordinators")
+            Failure::usage("credentials", "this grid doesn't issue AWS credentials")
+                .hint("use your own, or ask an admin to set `data_role` in the coordinator configuration")
         })?;
         let document = json!({
             "Version": 1,
@@ -47,7 +47,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let read = folders.read.into_iter().map(|url| Folder { url, access: "read" });
     context.output.rows(&write.chain(read).collect::<Vec<_>>())?;
     if !folders.limited {
-        context.note("this grid sets no limits: jobs use whatever their worker can reach");
+        context.note("this grid sets no limits: jobs can use any prefix that their worker can access");
     }
     Ok(())
 }

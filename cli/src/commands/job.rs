@@ -29,26 +29,26 @@ use crate::{
   millgrid job release 42
   millgrid job rm -s failed,cancelled -l team=old --yes
   millgrid job fetch 42 --to results
-  millgrid job events 42              # what happened when
+  millgrid job events 42              # the job's timeline
   millgrid job report 42 --html report.html
-  millgrid job set 42 --time 2h       # from now on, for what runs too
+  millgrid job set 42 --time 2h       # applies to running tasks too
   millgrid job reprioritize 42 --priority 10
   millgrid job outputs 42 -o jsonl
-  millgrid job export 42 > job.toml   # submits the same job again: millgrid submit -f job.toml")]
+  millgrid job export 42 > job.toml   # resubmit it with: millgrid submit -f job.toml")]
 pub enum Verb {
-    /// Start nothing more of a job
+    /// Stop starting a job's tasks; running tasks continue
     Hold(Targets),
-    /// Undo a hold
+    /// Release held jobs
     Release(Targets),
-    /// Remove jobs that have ended, for good; their objects on S3 stay
+    /// Permanently remove finished jobs; their objects on S3 are kept
     Rm(Targets),
-    /// Download the outputs of a job; those of an array into a folder for each index
+    /// Download a job's outputs; an array gets one directory per index
     Fetch(fetch::Args),
-    /// List what happened to a job and its tasks, oldest first
+    /// List the events of a job and its tasks, oldest first
     Events(events::Args),
-    /// Write a page about a job: time line by worker, failures, use, cost
+    /// Write an HTML report on a job: timeline by worker, failures, resource usage and cost
     Report(report::Args),
-    /// Change limits and priority of jobs, also while they run
+    /// Change the limits and priority of jobs, even while they run
     Set(set::Set),
     /// Change the priority of jobs
     Reprioritize(set::Reprioritize),
@@ -130,7 +130,7 @@ fn whole_jobs(selectors: &[Selector], what: &str) -> Result<(), Failure> {
     match selectors.iter().find(|selector| !selector.tasks.is_empty()) {
         None => Ok(()),
         Some(part) => {
-            let hint = format!("only whole jobs are {what}");
+            let hint = format!("only whole jobs can be {what}");
             Err(Failure::usage("", format!("`{part}` names tasks")).hint(hint))
         }
     }
@@ -214,8 +214,8 @@ async fn read_manifest(store: &Store, stored: &StoredManifest) -> Result<Vec<Out
         false => Some(read_by_hash(store, &stored.etags_url, &stored.etags_hash).await?),
     };
     proto::outputs::objects(stored, &manifest, etags.as_deref()).map_err(|error| {
-        Failure::local(format!("{} is no manifest: {error}", stored.url))
-            .hint("`millgrid retry JOB` writes the outputs anew")
+        Failure::local(format!("{} is not a valid manifest: {error}", stored.url))
+            .hint("`millgrid retry JOB` writes the outputs again")
     })
 }
 
@@ -225,8 +225,8 @@ async fn read_by_hash(store: &Store, url: &str, hash: &[u8]) -> Result<Vec<u8>, 
     };
     let content = store.read(&location).await?;
     if blake3::hash(&content).as_bytes() != hash {
-        return Err(Failure::local(format!("{url} is damaged: its content is not what its hash says"))
-            .hint("`millgrid retry JOB` writes the outputs anew"));
+        return Err(Failure::local(format!("{url} is damaged: its content doesn't match its hash"))
+            .hint("`millgrid retry JOB` writes the outputs again"));
     }
     Ok(content)
 }

@@ -7,18 +7,18 @@ use crate::{context::Context, failure::Failure, grammar::numbers, view::license:
 /// The verbs of license.
 #[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:
-  millgrid license set matlab --total 10      # tasks of `submit --license matlab` use 10 at most
+  millgrid license set matlab --total 10      # tasks submitted with `--license matlab` share these 10
   millgrid license ls
-  millgrid license set matlab --total 0       # there are none any more")]
+  millgrid license set matlab --total 0       # remove the license")]
 pub enum Verb {
     /// List all licenses, and how many are in use
     Ls,
-    /// Say how many of a license there are in the whole grid; what runs keeps what it has
+    /// Set the grid-wide count of a license; running tasks keep theirs
     Set {
-        /// Its name: letters, digits, `_`, `-` and `.`
+        /// The license name: letters, digits, `_`, `-` and `.`
         #[arg(value_name = "NAME")]
         name: String,
-        /// How many; 0 removes it
+        /// The total count; 0 removes the license
         #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
         total: u64,
     },
@@ -36,7 +36,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Set { name, total } => {
             let request = SetLicenseRequest { request_id: String::new(), name: name.clone(), total };
             let row = License::from(&grid.queues().set_license(request).await?);
-            context.done(&format!("there are {total} of the license {name}"));
+            context.done(&format!("the total of license {name} is {total}"));
             context.output.changed(&[row])?;
         }
     }

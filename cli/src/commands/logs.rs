@@ -19,7 +19,7 @@ const MAX_LISTED: usize = 100_000;
 /// Arguments of logs.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid logs 42                    # both streams, each to its own
+  millgrid logs 42                    # stdout to stdout, stderr to stderr
   millgrid logs -f 42.7
   millgrid logs 42 --since 5m --grep '(?i)error|warning'
   millgrid logs 42 --stderr --tail 20 --attempt 1")]
@@ -27,13 +27,13 @@ pub struct Args {
     /// Jobs or tasks: 42, 42.7, 42.0-9, last
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
-    /// Go on until the tasks have ended, through retries
+    /// Keep streaming until the tasks finish, across retries
     #[arg(short, long)]
     follow: bool,
-    /// Standard output alone
+    /// Only standard output
     #[arg(long, conflicts_with = "stderr")]
     stdout: bool,
-    /// Standard error alone
+    /// Only standard error
     #[arg(long)]
     stderr: bool,
     /// Only the last lines of each task and stream
@@ -45,7 +45,7 @@ pub struct Args {
     /// Only lines that match this regular expression; applied after --tail
     #[arg(long, value_name = "PATTERN")]
     grep: Option<Pattern>,
-    /// Of this attempt [default: the latest]
+    /// Show this attempt [default: the latest]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     attempt: Option<u32>,
 }
@@ -121,7 +121,9 @@ async fn in_order(
         list.page_token = page.next_page_token;
     }
     if latest == 0 && !args.follow {
-        context.note(&format!("{selector} has written nothing yet; `millgrid explain {selector}` says why it waits"));
+        context.note(&format!(
+            "{selector} has written nothing yet; `millgrid explain {selector}` shows why it is waiting"
+        ));
     } else if latest < selection.attempt {
         return Err(Failure::not_found(format!("{selector} has no attempt {}", selection.attempt))
             .hint(format!("see its attempts with `millgrid show {selector} --attempts`")));

@@ -27,39 +27,39 @@ const PAGE: usize = 1000;
 /// Arguments of ls.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid ls                         # mine that have not ended
-  millgrid ls --all --since 2d        # everyone's, ended ones too
-  millgrid ls --all --cost            # what they cost, by the prices of pools
+  millgrid ls                         # your unfinished jobs
+  millgrid ls --all --since 2d        # everyone's jobs, including finished ones
+  millgrid ls --all --cost            # estimated cost, from pool prices
   millgrid ls -s running,failed -q gpu -l team=ml -o json")]
 pub struct Args {
     /// Only jobs in these states
     #[arg(short, long, value_name = "STATE,...", value_delimiter = ',', value_parser = words::job_state)]
     state: Vec<JobState>,
-    /// Only jobs of this queue
+    /// Only jobs in this queue
     #[arg(short, long)]
     queue: Option<String>,
     /// Only jobs with this label; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
     label: Vec<(String, String)>,
-    /// Only jobs submitted since, e.g. 2d
+    /// Only jobs submitted within this time, e.g. 2d
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     since: Option<Duration>,
-    /// At most so many [default: 50 in a table, all elsewhere]
+    /// List at most N jobs [default: 50 in a table, otherwise all]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     limit: Option<u32>,
-    /// Everyone's jobs, ended ones too
+    /// Include finished jobs and other users' jobs
     #[arg(long)]
     all: bool,
-    /// With --cost: sums by `owner`, `queue` or `label:KEY` instead of jobs
+    /// With --cost, show totals by `owner`, `queue` or `label:KEY` instead of jobs
     #[arg(long, value_name = "WHAT", value_parser = sums::By::parse, requires = "cost", conflicts_with_all = ["limit", "watch"])]
     by: Option<sums::By>,
-    /// Show what each costs so far, and all together: an estimate by the prices of pools
+    /// Show each job's cost so far and the total, estimated from pool prices
     #[arg(long)]
     cost: bool,
-    /// Go on until Ctrl-C: a table that stays current on a terminal, else a line for each change
+    /// Keep updating until Ctrl-C: a live table on a terminal, otherwise one line per change
     #[arg(short, long)]
     watch: bool,
-    /// Say nothing on stderr but errors
+    /// Print only errors on stderr
     // The global `-q` gives way to the queue here.
     #[arg(long)]
     pub quiet: bool,
@@ -98,7 +98,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         reported::fill(&grid, &mut jobs).await;
         let rows: Vec<view::job::Job> = jobs.iter().map(view::job::Job::from).collect();
         if rows.is_empty() {
-            let all = if args.all { "" } else { "; `millgrid ls --all` shows ended ones and everyone's" };
+            let all = if args.all { "" } else { "; `millgrid ls --all` includes finished jobs and other users' jobs" };
             context.note(&format!("no jobs{all}"));
             return Ok(());
         }
@@ -108,13 +108,14 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
             let priced = rows.iter().filter(|job| job.cost.is_some()).count();
             let all = rows.len();
             context.note(&match priced {
-                0 => "no prices are known: `millgrid pool set NAME --price TYPE=0.71` says what a machine costs"
-                    .to_owned(),
+                0 => {
+                    "no prices are known: set hourly prices with `millgrid pool set NAME --price TYPE=0.71`".to_owned()
+                }
                 _ => format!("about {sum:.2} for the {priced} of {all} jobs that ran on machines with a price"),
             });
         }
         if more {
-            context.note(&format!("the newest {shown}; `--limit N` shows more"));
+            context.note(&format!("showing the newest {shown}; `--limit N` shows more"));
         }
         return Ok(());
     }

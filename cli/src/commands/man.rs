@@ -18,7 +18,7 @@ use crate::failure::Failure;
 #[command(before_help = "Examples:
   millgrid man ~/.local/share/man/man1      # then: man millgrid-submit")]
 pub struct Args {
-    /// The folder; it is made if it isn't there
+    /// The output directory; created if it is missing
     #[arg(value_name = "DIR")]
     directory: PathBuf,
 }

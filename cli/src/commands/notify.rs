@@ -13,22 +13,22 @@ const PATIENCE: Duration = Duration::from_secs(5);
 /// Arguments of progress.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples, inside a task:
-  millgrid progress 40/100            # seen in ls, show and wait while the task runs
+  millgrid progress 40/100            # shown by ls, show and wait while the task runs
   millgrid progress 75% 'loss 0.31'")]
 pub struct Progress {
     /// How much is done: 40/100 or 40%
     #[arg(value_name = "DONE/TOTAL", value_parser = fraction)]
     fraction: (u64, u64),
-    /// A line for people; it stays until the next one
+    /// A status message, shown until the next one
     message: Vec<String>,
 }
 
 /// Arguments of notify.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples, inside a task:
-  millgrid notify 'phase 2: aligning'  # seen in show and wait while the task runs")]
+  millgrid notify 'phase 2: aligning'  # shown by show and wait while the task runs")]
 pub struct Notify {
-    /// A line for people; it stays until the next one
+    /// A status message, shown until the next one
     #[arg(required = true)]
     message: Vec<String>,
 }
@@ -46,7 +46,7 @@ pub async fn notify(args: Notify, context: &Context) -> Result<(), Failure> {
 
 async fn report(request: ReportProgressRequest, context: &Context) -> Result<(), Failure> {
     if !context.config.is_inside() {
-        return Err(Failure::usage("", "only a task has progress to report")
+        return Err(Failure::usage("", "only a task can report progress")
             .hint("call this in a job's command or script; `millgrid show JOB` shows what it has reported"));
     }
     let grid = context.grid()?.until(Instant::now() + context.globals.timeout.unwrap_or(PATIENCE));
@@ -61,7 +61,7 @@ fn fraction(text: &str) -> Result<(u64, u64), Malformed> {
     let words = text.split_once('/').or_else(|| Some((text.strip_suffix('%')?, "100")));
     let numbers = words.and_then(|(done, total)| Some((done.parse().ok()?, total.parse().ok()?)));
     let malformed =
-        || Malformed::new("write whole numbers, `40/100` or `40%`: a total above 0, and no more done than that");
+        || Malformed::new("write whole numbers, `40/100` or `40%`; TOTAL must be above 0, and DONE at most TOTAL");
     numbers.filter(|(done, total)| *total > 0 && done <= total).ok_or_else(malformed)
 }
 

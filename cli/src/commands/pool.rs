@@ -23,28 +23,28 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid pool create cpu --max 50 --cpus 16 --mem 64G --idle 5m --boot 90s
   millgrid pool create cpu --max 50 --group lab-spot --group lab-on-demand --price m7i.4xlarge=0.81
-  millgrid pool show cpu                # which machines there are, and why
+  millgrid pool show cpu                # its machines and recent scaling decisions
   millgrid pool set cpu --max 80
-  millgrid pool simulate --history 30d --pool cpu --max 80      # what that would have meant
-  millgrid pool set cpu --max 0         # all go once they are idle; then `pool delete cpu`")]
+  millgrid pool simulate --history 30d --pool cpu --max 80      # replay past jobs with another maximum
+  millgrid pool set cpu --max 0         # stop machines as they become idle, before `pool delete cpu`")]
 pub enum Verb {
     /// List all pools
     Ls,
-    /// Show a pool, and what was decided of late
+    /// Show a pool and its recent scaling decisions
     Show {
-        /// Its name
+        /// The pool's name
         #[arg(value_name = "NAME")]
         name: String,
     },
-    /// Make a pool; the coordinators' `fleet_command` starts and stops its machines
+    /// Create a pool; the coordinators' `fleet_command` starts and stops its machines
     Create(Change),
     /// Change a pool
     Set(Change),
-    /// Play jobs on a pool that needn't be there: how long they would have waited, and what it would have cost
+    /// Replay jobs on a simulated pool to estimate waiting time and cost
     Simulate(Box<simulate::Args>),
     /// Delete a pool that has no machines left
     Delete {
-        /// Its name
+        /// The pool's name
         #[arg(value_name = "NAME")]
         name: String,
     },
@@ -54,55 +54,55 @@ pub enum Verb {
 #[command(after_help = "A pool's sandbox is set on its machines: start `millgrid-worker` with
 `--sandbox required` or `--no-sandbox`, or set the pool's `sandbox` in Terraform.")]
 pub struct Change {
-    /// Its name: letters, digits, `_`, `-` and `.`
+    /// The pool's name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
     name: String,
-    /// Machines that there are at least [new pools: 0]
+    /// Minimum number of machines [new pools: 0]
     #[arg(long, value_name = "N")]
     min: Option<u32>,
-    /// Machines that there are at most
+    /// Maximum number of machines
     #[arg(long, value_name = "N")]
     max: Option<u32>,
-    /// A machine that has had nothing to do for so long goes; `auto`: at once, but the last after 1m [new pools: auto]
+    /// Stop a machine after it is idle this long; `auto` stops it at once, but the last one after 1m [new pools: auto]
     #[arg(long, value_name = "TIME", value_parser = Idle::parse, allow_hyphen_values = true)]
     idle: Option<Idle>,
     /// How long a machine takes to start [new pools: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
     boot: Option<Duration>,
-    /// Work that may be queued for each machine before another is started: longer waits, fuller machines [new pools: 8m]
+    /// Queued work allowed per machine before another starts; more means longer waits and fuller machines [new pools: 8m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero, allow_hyphen_values = true)]
     backlog: Option<Duration>,
-    /// A label that its workers get, so that it grows for jobs that ask for it; `KEY=` removes one; may be repeated
+    /// A label of the pool's workers, so that the pool grows for jobs that require it; `KEY=` removes one; may be repeated
     #[arg(short, long, value_name = "KEY=VALUE", value_parser = pairs::label)]
     label: Vec<(String, String)>,
-    /// Who starts machines [new pools: direct]
+    /// How machines are started [new pools: direct]
     #[arg(long)]
     mode: Option<Mode>,
-    /// An Auto Scaling group that its machines come from; named several times, they are tried in this order, or by price
+    /// An Auto Scaling group that supplies machines; several are tried in the order given, or by price
     #[arg(long, value_name = "NAME")]
     group: Vec<String>,
-    /// What a machine of a type costs in an hour, for `ls --cost`; may be repeated
+    /// Hourly price of an instance type, for `ls --cost`; may be repeated
     #[arg(long, value_name = "TYPE=PRICE", value_parser = numbers::price)]
     price: Vec<(String, u64)>,
-    /// Cpus of each machine; with groups its workers say it themselves
+    /// CPUs per machine; with --group, the workers report this
     #[arg(long, value_name = "N", value_parser = resources::cpu_milli, allow_hyphen_values = true)]
     cpus: Option<u64>,
-    /// Memory of each, e.g. 64G
+    /// Memory per machine, e.g. 64G
     #[arg(long, value_name = "SIZE", value_parser = resources::mib, allow_hyphen_values = true, requires = "cpus")]
     mem: Option<u64>,
-    /// Gpus of each
+    /// GPUs per machine
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u32>, allow_hyphen_values = true, requires = "cpus")]
     gpus: Option<u32>,
-    /// Scratch space of each, e.g. 100G
+    /// Scratch space per machine, e.g. 100G
     #[arg(long, value_name = "SIZE", value_parser = resources::gib, allow_hyphen_values = true, requires = "cpus")]
     scratch: Option<u64>,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Mode {
-    /// The grid
+    /// The grid starts them directly
     Direct,
-    /// A scaling policy of the pool's group, by metrics that the grid sends to CloudWatch
+    /// The group's scaling policy starts them, from metrics that the grid sends to CloudWatch
     Metrics,
 }
 
@@ -180,10 +180,10 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     };
     let settings = change.settings();
     if settings == PoolSettings::default() {
-        return Err(Failure::usage("", format!("nothing of pool `{}` is said", change.name))
-            .hint("name what, e.g. `--max 10`; see `millgrid pool set --help`"));
+        return Err(Failure::usage("", format!("no change was given for pool `{}`", change.name))
+            .hint("pass an option, e.g. `--max 10`; see `millgrid pool set --help`"));
     }
-    let verb = if create { "made" } else { "changed" };
+    let verb = if create { "created" } else { "changed" };
     let note = format!("pool {} was {verb}", change.name);
     let request = SetPoolRequest { request_id: String::new(), name: change.name, settings: Some(settings), create };
     let pool = Pool::from(&context.grid()?.workers().set_pool(request).await?);

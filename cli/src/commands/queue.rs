@@ -22,7 +22,7 @@ use crate::{
   millgrid queue ls
   millgrid queue create gpu --weight 3 --max-running 100 --guarantee-cpus 16
   millgrid queue set gpu --max-running none
-  millgrid queue quota gpu --max-cpus 64      # each owner; for one: `queue quota gpu ann --max-cpus 128`
+  millgrid queue quota gpu --max-cpus 64      # for every owner; for one: `queue quota gpu ann --max-cpus 128`
   millgrid queue pause gpu   millgrid queue resume gpu   millgrid queue drain gpu
   millgrid queue fair-share --half-life 10m")]
 pub enum Verb {
@@ -30,35 +30,35 @@ pub enum Verb {
     Ls,
     /// Show queues
     Show(Names),
-    /// Make a queue
+    /// Create a queue
     Create(Change),
-    /// Change a queue, at once, also for the jobs in it
+    /// Change a queue; this applies at once to the jobs in it
     Set(Change),
-    /// Set what one owner may have in a queue at once
+    /// Set per-owner limits in a queue
     Quota {
         /// The queue's name
         #[arg(value_name = "QUEUE")]
         queue: String,
-        /// A name as `whoami` shows it; without it: each owner who has no quota of their own
+        /// A name as `whoami` shows it; omit it to set the default quota for all owners
         #[arg(value_name = "OWNER")]
         owner: Option<String>,
         #[command(flatten)]
         quota: Quota,
-        /// There is none any more
+        /// Delete the quota
         #[arg(long)]
         delete: bool,
     },
-    /// Start nothing of queues; submits are taken
+    /// Stop starting tasks from queues, but keep accepting jobs
     Pause(Names),
     /// Undo a pause or a drain
     Resume(Names),
-    /// Take no submits; what is queued goes on
+    /// Reject new jobs, but keep running the queued ones
     Drain(Names),
     /// Delete queues that have no jobs left
     Delete(Names),
-    /// Show, or set, how long the use of the grid counts against a queue
+    /// Show or set how long past usage counts against a queue's fair share
     FairShare {
-        /// Use counts half after so long; none: only what is in use now counts
+        /// Half-life of past usage; `none` counts only current usage
         #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
         half_life: Option<std::time::Duration>,
     },
@@ -66,14 +66,14 @@ pub enum Verb {
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Names {
-    /// Names
+    /// Queue names
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Change {
-    /// Its name: letters, digits, `_`, `-` and `.`
+    /// The queue's name: letters, digits, `_`, `-` and `.`
     #[arg(value_name = "NAME")]
     name: String,
     #[command(flatten)]
@@ -104,8 +104,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::Quota { queue, owner, quota, delete } => {
             let (settings, owner) = (quota.message(), owner.unwrap_or_default());
             if delete != (settings == QuotaSettings::default()) {
-                return Err(Failure::usage("", "say what the quota is to be, or `--delete`")
-                    .hint("e.g. `--max-cpus 64`; what there is shows `millgrid queue show`"));
+                return Err(Failure::usage("", "pass at least one limit, or `--delete`")
+                    .hint("e.g. `--max-cpus 64`; `millgrid queue show` lists the current quotas"));
             }
             let of = if owner.is_empty() { "each owner".to_owned() } else { owner.clone() };
             let verb = if delete { "deleted" } else { "set" };
@@ -119,19 +119,19 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let settings = Some(settings.message());
             let request = CreateQueueRequest { request_id: String::new(), name: name.clone(), settings };
             context.output.changed(&[Queue::from(&grid.queues().create(request).await?)])?;
-            context.done(&format!("queue {name} was made"));
+            context.done(&format!("queue {name} was created"));
         }
         Verb::Set(Change { name, settings }) => {
             let settings = settings.message();
             if settings == QueueSettings::default() {
-                return Err(Failure::usage("", format!("nothing of queue `{name}` is to be changed"))
-                    .hint("name what, e.g. `--weight 3`; see `millgrid queue set --help`"));
+                return Err(Failure::usage("", format!("no change was given for queue `{name}`"))
+                    .hint("pass an option, e.g. `--weight 3`; see `millgrid queue set --help`"));
             }
             set_all(vec![name], settings, "was changed", &grid, context).await?;
         }
         Verb::Pause(Names { names }) => {
             let paused = QueueSettings { paused: Some(true), ..QueueSettings::default() };
-            set_all(names, paused, "is paused: nothing of it is started", &grid, context).await?;
+            set_all(names, paused, "is paused: none of its tasks will start", &grid, context).await?;
         }
         Verb::Resume(Names { names }) => {
             let open = QueueSettings { paused: Some(false), draining: Some(false), ..QueueSettings::default() };
@@ -139,7 +139,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         }
         Verb::Drain(Names { names }) => {
             let draining = QueueSettings { draining: Some(true), ..QueueSettings::default() };
-            set_all(names, draining, "takes no further jobs", &grid, context).await?;
+            set_all(names, draining, "is draining: it accepts no new jobs", &grid, context).await?;
         }
         Verb::Delete(Names { names }) => {
             for name in &names {

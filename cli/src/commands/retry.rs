@@ -15,7 +15,7 @@ use crate::{
 /// Arguments of retry.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid retry 42 --failed          # new attempts of what failed
+  millgrid retry 42 --failed          # run the failed tasks again
   millgrid retry 42.7 --mem 16G
   millgrid retry -l team=ml --failed --yes")]
 pub struct Args {
@@ -27,16 +27,16 @@ pub struct Args {
     /// Only tasks that were skipped; they wait for their dependencies again
     #[arg(long, conflicts_with = "failed")]
     skipped: bool,
-    /// Cpus of one task from now on
+    /// New number of CPUs per task
     #[arg(long, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true)]
     cpus: Option<u64>,
-    /// Memory of one task from now on
+    /// New amount of memory per task
     #[arg(long, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true)]
     mem: Option<u64>,
-    /// Gpus of one task from now on
+    /// New number of GPUs per task
     #[arg(long, value_name = "N", allow_hyphen_values = true)]
     gpus: Option<u32>,
-    /// Scratch space of one task from now on
+    /// New amount of scratch space per task
     #[arg(long, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true)]
     scratch: Option<u64>,
 }
@@ -104,7 +104,7 @@ async fn retry_skipped(request: RetryJobRequest, grid: &client::Grid) -> Result<
         if page.next_page_token.is_empty() {
             let hint = format!("see its tasks with `millgrid show {job_id} --tasks`");
             return retried
-                .ok_or_else(|| Failure::conflict(format!("no such task of job {job_id} was skipped")).hint(hint));
+                .ok_or_else(|| Failure::conflict(format!("job {job_id} has no skipped task to retry")).hint(hint));
         }
         list.page_token = page.next_page_token;
     }

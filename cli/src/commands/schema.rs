@@ -7,7 +7,7 @@ use crate::{failure::Failure, output, submission::job_file};
 #[command(before_help = "Examples:
   millgrid schema job > job.schema.json     # for editors: `#:schema ./job.schema.json` on a job file's first line")]
 pub enum Verb {
-    /// Of job files, for `submit -f`
+    /// The schema of the job files that `submit -f` reads
     Job,
 }
 

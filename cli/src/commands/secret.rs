@@ -12,22 +12,22 @@ use crate::{context::Context, failure::Failure, view::access::Secret};
   millgrid secret revoke ssm:/lab/db ann
   millgrid secret ls")]
 pub enum Verb {
-    /// List who may have which secret
+    /// List secret grants
     Ls,
-    /// Let jobs have a secret
+    /// Allow jobs to use a secret
     Grant(Named),
-    /// Take that back; tasks that start from then on don't get it
+    /// Revoke a grant; tasks that start afterwards don't get the secret
     Revoke(Named),
 }
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Named {
-    /// Where its value is: ssm:/PATH (AWS Systems Manager), or file:NAME in the `secrets_dir` of workers
+    /// The secret's source: ssm:/PATH (AWS Systems Manager), or file:NAME in the workers' `secrets_dir`
     source: String,
-    /// Whose jobs: a name as `whoami` shows it; without it, all in the queue
+    /// The job owner, as `whoami` shows it; omit it for all jobs in the queue
     #[arg(required_unless_present = "queue")]
     owner: Option<String>,
-    /// In this queue alone; in all by default
+    /// Only in this queue [default: all queues]
     #[arg(long, value_name = "QUEUE")]
     queue: Option<String>,
 }
@@ -46,7 +46,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
     let Named { source, owner, queue } = named;
     let grant = Some(SecretGrant { source, owner: owner.unwrap_or_default(), queue: queue.unwrap_or_default() });
     let set = grid.identities().set_secret(SetSecretRequest { grant, revoked, ..SetSecretRequest::default() }).await?;
-    let verb = if revoked { "no longer have" } else { "have" };
+    let verb = if revoked { "no longer use" } else { "use" };
     context.note(&format!("{} may {verb} {}", Secret::from(&set).whose(), set.source));
     Ok(())
 }

@@ -18,17 +18,17 @@ const TABLE_ROWS: usize = 1000;
 /// Arguments of show.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid show 42                    # an array: progress, and its failures grouped by cause
+  millgrid show 42                    # progress, and failures grouped by cause
   millgrid show 42.7 --attempts
-  millgrid show 42 --tasks -o jsonl   # a task a line")]
+  millgrid show 42 --tasks -o jsonl   # one task per line")]
 pub struct Args {
     /// Jobs or tasks: 42, 42.7, 42.0-9, last
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
-    /// The job's tasks too
+    /// Also list the job's tasks
     #[arg(long)]
     tasks: bool,
-    /// The tasks' attempts too
+    /// Also list each task's attempts
     #[arg(long)]
     attempts: bool,
 }
@@ -141,7 +141,11 @@ async fn screens(args: &Args, found: &[Found], grid: &client::Grid, context: &Co
                     table(tasks, args.attempts, context)?;
                 }
                 if (tasks.len() as u64) < job.task_count && !tasks.is_empty() {
-                    context.note(&format!("the first {} of {} tasks; `-o jsonl` has all", tasks.len(), job.task_count));
+                    context.note(&format!(
+                        "showing the first {} of {} tasks; `-o jsonl` lists all",
+                        tasks.len(),
+                        job.task_count
+                    ));
                 }
             }
             Found::Tasks(tasks) => match tasks.as_slice() {

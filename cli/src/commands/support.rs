@@ -42,7 +42,7 @@ pub async fn run(context: &Context) -> Result<(), Failure> {
     });
     redact(&mut bundle, &secrets(&context.config.endpoints));
     output::document(&terminal::escape_json(format!("{bundle:#}")))?;
-    context.note("the bundle names you, your files, hosts, workers and queues: read it before you pass it on");
+    context.note("the bundle contains your name and the names of files, hosts, workers and queues; review it before you share it");
     Ok(())
 }
 

@@ -42,21 +42,21 @@ const SHELL: [&str; 3] = ["sh", "-c", "command -v bash > /dev/null && exec bash;
 #[derive(Debug, Clone, clap::Subcommand)]
 #[command(before_help = "Examples:\n  millgrid task exec 42.7 -- bash")]
 pub enum Verb {
-    /// Run a command with a running task's user, sandbox, limits, environment and directory; exit as it does
+    /// Run a command with a running task's user, sandbox, limits, environment and directory, and exit with its exit code
     Exec(Exec),
 }
 
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid task exec 42.7 -- bash      # a shell; it ends with the task at the latest
+  millgrid task exec 42.7 -- bash      # a shell, which is closed when the task ends
   millgrid task exec 42.7 -- ls -l     # what the task has written so far")]
 pub struct Exec {
-    /// One task: 42.7, or 42 if the job has no other
+    /// One task: 42.7, or 42 if the job has a single task
     task: Selector,
-    /// Give the command a terminal [default: if standard input and output are terminals]
+    /// Allocate a terminal [default: if standard input and output are terminals]
     #[arg(short, long)]
     tty: bool,
-    /// Give the command pipes, not a terminal
+    /// Use pipes instead of a terminal
     #[arg(short = 'T', long, conflicts_with = "tty")]
     no_tty: bool,
     /// Program and arguments [default: bash, or sh]
@@ -68,7 +68,7 @@ pub struct Exec {
 pub async fn run(Verb::Exec(args): Verb, context: &Context) -> Result<u8, Failure> {
     let index = args.task.single();
     if index.is_none() && !args.task.tasks.is_empty() {
-        return Err(Failure::usage("", format!("`{}` names several tasks", args.task)).hint("name one, e.g. `42.7`"));
+        return Err(Failure::usage("", format!("`{}` names several tasks", args.task)).hint("select one, e.g. `42.7`"));
     }
     let grid = context.grid()?;
     let job_id = context::job_id(&grid, args.task.job).await?;
@@ -203,6 +203,6 @@ fn size() -> TerminalSize {
 fn local(error: io::Error) -> Failure {
     match error.kind() {
         io::ErrorKind::BrokenPipe => Failure::BrokenPipe,
-        _ => Failure::local(format!("can't pass input and output on: {error}")),
+        _ => Failure::local(format!("can't forward input and output: {error}")),
     }
 }

@@ -43,10 +43,10 @@ const FRAME: Duration = Duration::from_millis(250);
 /// Arguments of top.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
-  millgrid top                        # 1 to 4: jobs, queues, workers, pools; Enter: tasks, then a log; q ends
+  millgrid top                        # 1-4: jobs, queues, workers, pools; Enter: tasks, then a log; q: quit
   millgrid top --once                 # the four tables as text")]
 pub struct Args {
-    /// Print the tables once; the default off a terminal
+    /// Print the tables once (the default without a terminal)
     #[arg(long)]
     once: bool,
 }
@@ -54,8 +54,8 @@ pub struct Args {
 /// Shows the grid until the user leaves.
 pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     if !matches!(context.globals.output, None | Some(Format::Table | Format::Wide)) {
-        return Err(Failure::usage("output", "`top` shows tables alone")
-            .hint("for programs there is `millgrid ls --watch -o jsonl`"));
+        return Err(Failure::usage("output", "`top` can only print tables")
+            .hint("in scripts, use `millgrid ls --watch -o jsonl`"));
     }
     let grid = context.grid()?;
     let model = RefCell::new(Model::default());
@@ -93,7 +93,7 @@ async fn interact(terminal: &mut DefaultTerminal, grid: &client::Grid, model: &R
         tokio::select! {
             biased;
             event = events.recv() => match event {
-                None => return Err(Failure::local("the terminal can't be read any more").hint("`millgrid top --once` needs no terminal")),
+                None => return Err(Failure::local("can't read from the terminal").hint("`millgrid top --once` needs no terminal")),
                 Some(Event::Key(key)) => {
                     match (key.code, key.modifiers) {
                         (KeyCode::Char('c'), KeyModifiers::CONTROL) => return Ok(130),

@@ -28,16 +28,16 @@ pub const MAX_JOBS: usize = proto::limits::WATCHED_JOBS;
 #[command(before_help = "Examples:
   millgrid wait 42 43
   millgrid wait --timeout 1h last
-  millgrid wait --any 42 43           # the first that ends
-  millgrid wait --any-outcome 42      # 0 once it has ended, however")]
+  millgrid wait --any 42 43           # return when the first one finishes
+  millgrid wait --any-outcome 42      # exit with 0 even if the job fails")]
 pub struct Args {
     /// Jobs or tasks: 42, 42.7, 42.0-9, last
     #[arg(required = true, value_name = "JOB")]
     selectors: Vec<Selector>,
-    /// End with the first that ends
+    /// Return as soon as one finishes
     #[arg(long)]
     any: bool,
-    /// Exit with 0 once all have ended, however
+    /// Exit with 0 once all have finished, even if some failed
     #[arg(long)]
     any_outcome: bool,
 }
@@ -69,14 +69,14 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     ids.sort_unstable();
     ids.dedup();
     if ids.len() > MAX_JOBS {
-        return Err(Failure::usage("", format!("{} jobs, {MAX_JOBS} at most at once", ids.len()))
-            .hint("wait for them in parts, e.g. with `xargs -n 500 millgrid wait`"));
+        return Err(Failure::usage("", format!("can't wait for {} jobs at once; the limit is {MAX_JOBS}", ids.len()))
+            .hint("wait for them in batches, e.g. with `xargs -n 500 millgrid wait`"));
     }
     let mut newest = BTreeMap::new();
     for id in &ids {
         let job = context::job(&grid, *id).await?;
         if job.held && !outcome::job_ended(&job) {
-            context.note(&format!("job {id} is held; let it go with `millgrid job release {id}`"));
+            context.note(&format!("job {id} is held; release it with `millgrid job release {id}`"));
         }
         newest.insert(*id, job);
     }
@@ -231,9 +231,10 @@ pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
     match failure {
         Failure::Grid(client::Error::TimedOut { .. }) => {
             let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-            let (what, have, go) = if ids.len() == 1 { ("job", "has", "it goes") } else { ("jobs", "have", "they go") };
+            let (what, have, go) =
+                if ids.len() == 1 { ("job", "has", "it continues") } else { ("jobs", "have", "they continue") };
             let message = format!("{what} {} {have} not ended within `--timeout`", list.join(", "));
-            Failure::timed_out(message).hint(format!("{go} on; see `millgrid explain {}`", list[0]))
+            Failure::timed_out(message).hint(format!("{go}; see `millgrid explain {}`", list[0]))
         }
         other => other,
     }
@@ -242,7 +243,7 @@ pub fn still_going(failure: Failure, ids: &[u64]) -> Failure {
 /// The failure after Ctrl-C, which says that the jobs go on and how to stop them.
 pub fn interrupted(ids: &[u64]) -> Failure {
     let list: Vec<String> = ids.iter().map(u64::to_string).collect();
-    let (what, go) = if ids.len() == 1 { ("job", "goes") } else { ("jobs", "go") };
-    let hint = format!("{what} {} {go} on; cancel with `millgrid cancel {}`", list.join(", "), list.join(" "));
+    let (what, go) = if ids.len() == 1 { ("job", "continues") } else { ("jobs", "continue") };
+    let hint = format!("{what} {} {go}; cancel with `millgrid cancel {}`", list.join(", "), list.join(" "));
     Failure::Interrupted { hint }
 }

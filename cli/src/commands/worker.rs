@@ -10,36 +10,36 @@ use crate::{context::Context, failure::Failure, view::worker::Worker};
   millgrid worker ls
   millgrid worker show worker-1 -o json
   millgrid worker cordon worker-1 --reason 'odd disk'     # until it is uncordoned
-  millgrid worker uncordon worker-1                       # ends a quarantine, too
-  millgrid worker drain worker-1 --reason 'kernel update' # until it joins anew")]
+  millgrid worker uncordon worker-1                       # also ends a quarantine
+  millgrid worker drain worker-1 --reason 'kernel update' # until it rejoins")]
 pub enum Verb {
     /// List all workers
     Ls,
     /// Show workers
     Show(Names),
-    /// Give workers no further tasks; what they run goes on
+    /// Stop assigning tasks to workers until they rejoin; running tasks continue
     Drain {
         #[command(flatten)]
         names: Names,
-        /// Why; shown with the worker
+        /// The reason, shown with the worker
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// Give workers no further tasks until they are uncordoned
+    /// Stop assigning tasks to workers until they are uncordoned
     Cordon {
         #[command(flatten)]
         names: Names,
-        /// Why; shown with the worker
+        /// The reason, shown with the worker
         #[arg(long, value_name = "TEXT")]
         reason: Option<String>,
     },
-    /// End a cordon, or a quarantine
+    /// End a cordon or a quarantine
     Uncordon(Names),
 }
 
 #[derive(Debug, Clone, clap::Args)]
 pub struct Names {
-    /// Names
+    /// Worker names
     #[arg(required = true, value_name = "NAME")]
     names: Vec<String>,
 }
@@ -65,7 +65,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 let reason = reason.clone().unwrap_or_default();
                 let request = DrainWorkerRequest { request_id: String::new(), name: name.clone(), reason };
                 rows.push(Worker::from(&grid.workers().drain(request).await?));
-                context.done(&format!("worker {name} gets no further tasks"));
+                context.done(&format!("worker {name} gets no new tasks"));
             }
         }
         Verb::Cordon { names: Names { names }, reason } => {
@@ -73,7 +73,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
                 let reason = reason.clone().unwrap_or_default();
                 let request = CordonWorkerRequest { request_id: String::new(), name: name.clone(), reason };
                 rows.push(Worker::from(&grid.workers().cordon(request).await?));
-                context.done(&format!("worker {name} gets no further tasks until it is uncordoned"));
+                context.done(&format!("worker {name} gets no new tasks until it is uncordoned"));
             }
         }
         Verb::Uncordon(Names { names }) => {

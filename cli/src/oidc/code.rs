@@ -57,14 +57,14 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
     let expected = Arc::new(Expected { state, issuer: login.provider.issuer.clone() });
     match browser {
         Browser::Here(program) => {
-            (login.tell)(&format!("Sign in in your browser. If none opens, go to {url}"));
+            (login.tell)(&format!("Sign in with your browser. If it doesn't open, go to {url}"));
             // If the browser doesn't start, the user can still open the address by hand.
             let quiet = || Stdio::null();
             let _ = Command::new(program).arg(&url).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
         }
         Browser::Elsewhere => {
-            (login.tell)(&format!("Sign in, in a browser anywhere: {url}"));
-            (login.tell)("It ends at an address of 127.0.0.1 that may not open. Paste that address here:");
+            (login.tell)(&format!("Sign in with a browser on any device: {url}"));
+            (login.tell)("You will be redirected to a 127.0.0.1 address that may not load. Paste that address here:");
         }
     }
     let pastes = *browser == Browser::Elsewhere && io::stdin().is_terminal();
@@ -74,7 +74,7 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
             answer = pasted(&expected, login), if pastes => Ok(answer),
         }
     };
-    let late = |_| Failure::timed_out("nobody has signed in within 5 minutes").hint("run the command again");
+    let late = |_| Failure::timed_out("the login was not completed within 5 minutes").hint("run the command again");
     let code = tokio::time::timeout(PATIENCE, answer).await.map_err(late)???;
     let fields = [
         ("grant_type", "authorization_code"),
@@ -157,12 +157,13 @@ async fn serve(stream: TcpStream, expected: Arc<Expected>) -> Option<Answer> {
     let service = service_fn(|request: Request<Incoming>| {
         let asked = request.method() == Method::GET && request.uri().path() == "/callback";
         let answer = if asked { expected.read(request.uri().query().unwrap_or_default()) } else { None };
-        let mut page = Response::new(Full::new("This isn't the answer that millgrid waits for.\n".as_bytes()));
+        let mut page =
+            Response::new(Full::new("This request doesn't belong to the current Millgrid login.\n".as_bytes()));
         let plain = header::HeaderValue::from_static("text/plain; charset=utf-8");
         page.headers_mut().insert(header::CONTENT_TYPE, plain);
         if let Some(answer) = answer {
             *page.body_mut() = Full::new(
-                "Millgrid has the provider's answer: close this window, and go back to the terminal.\n".as_bytes(),
+                "Millgrid received the provider's response. Close this window and return to the terminal.\n".as_bytes(),
             );
             let _ = heard.set(answer);
         } else {
@@ -190,9 +191,7 @@ async fn pasted(expected: &Expected, login: &Login<'_>) -> Answer {
         let query = line.trim().split_once('?').map_or("", |(_, query)| query);
         match expected.read(query) {
             Some(answer) => return answer,
-            None => (login.tell)(
-                "That isn't the address at which signing in ends: it has to have `code=` in it. Once more:",
-            ),
+            None => (login.tell)("That isn't the redirect address, which must contain `code=`. Try again:"),
         }
     }
     std::future::pending().await

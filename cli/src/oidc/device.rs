@@ -34,13 +34,13 @@ pub async fn token(login: &Login<'_>, endpoint: &str) -> Result<Option<String>, 
     let fields = [("client_id", login.client_id), ("scope", login.scope()), ("nonce", login.nonce)];
     let Ok(answer) = login.service.post(endpoint, &fields).await?.succeeded() else { return Ok(None) };
     let code: Code = answer.json()?;
-    (login.tell)(&format!("Sign in, in a browser anywhere: {}", code.verification_uri));
+    (login.tell)(&format!("Sign in with a browser on any device: {}", code.verification_uri));
     (login.tell)(&format!("Your code: {}", code.user_code));
     if let Some(url) = &code.verification_uri_complete {
-        (login.tell)(&format!("Or with the code in it: {url}"));
+        (login.tell)(&format!("Or open this link, which includes the code: {url}"));
     }
     let patience = Duration::from_secs(code.expires_in).min(PATIENCE);
-    let late = |_| Failure::timed_out("nobody has signed in while the code was good").hint("run the command again");
+    let late = |_| Failure::timed_out("the code expired before the login was completed").hint("run the command again");
     tokio::time::timeout(patience, ask(login, &code)).await.map_err(late)?.map(Some)
 }
 

@@ -96,7 +96,7 @@ async fn people_sign_in_at_a_certified_provider() {
 
     let other = format!("{issuer}/");
     let refused = sign_in(&other, "millgrid", "5f2d", browser, quiet).await.unwrap_err();
-    assert!(refused.to_string().contains("calls itself"), "{refused}");
+    assert!(refused.to_string().contains("reports its issuer as"), "{refused}");
 }
 
 const BROWSER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/e2e/oidc/browser.mjs");

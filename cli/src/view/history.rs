@@ -42,17 +42,17 @@ impl History {
         let Self { keep_jobs, settled_segments, rules_version, .. } = self;
         let span = duration::exact(Duration::from_secs_f64(self.keep_seconds));
         let kept = match (self.keep_seconds > 0.0, keep_jobs) {
-            (true, 1..) => format!("ended jobs stay at hand for {span}, {keep_jobs} of them at most"),
-            _ => "ended jobs don't stay at hand".to_owned(),
+            (true, 1..) => format!("finished jobs stay in memory for {span}, at most {keep_jobs} of them"),
+            _ => "finished jobs don't stay in memory".to_owned(),
         };
         let moved = format!(
-            "in the history: {} in {}, {settled_segments} of them on the disks of most coordinators",
+            "in the history: {} in {}, {settled_segments} of them stored on a quorum of coordinators",
             counted(self.moved_jobs, "job"),
             counted(self.segments, "segment"),
         );
-        let mut rules = format!("rules of the log: version {rules_version}");
+        let mut rules = format!("log rules: version {rules_version}");
         if *rules_version <= WITHOUT_HISTORY {
-            rules += "; nothing moves before version 2, which each coordinator has to know";
+            rules += "; nothing moves before version 2, which every coordinator must support";
         }
         vec![kept, moved, rules]
     }

@@ -153,13 +153,13 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
     let mut lines = Vec::new();
     let mut line = |name, value: String| lines.push((name, value));
     if view.held {
-        line("held", format!("yes; let it go with `millgrid job release {}`", view.id));
+        line("held", format!("yes; release it with `millgrid job release {}`", view.id));
     }
     let labels = pairs(&view.labels);
     let labels = if labels.is_empty() { labels } else { format!("   labels {labels}") };
     line("queue", format!("{}   owner {}   priority {}{labels}", view.queue, view.owner, view.priority));
     if let Some(Parent { job_id, index, attempt }) = &view.parent {
-        line("parent", format!("task {job_id}.{index}, attempt {attempt}, has submitted it"));
+        line("parent", format!("submitted by task {job_id}.{index}, attempt {attempt}"));
     }
     let counts = &view.tasks;
     let named = [
@@ -195,7 +195,7 @@ pub fn facts(job: &v1::Job) -> Vec<(&'static str, String)> {
         }
     }
     if let Some(cost) = view.cost {
-        line("cost", format!("about {}, by its share of machines and their prices", money(cost)));
+        line("cost", format!("about {}, estimated from its share of machines and their prices", money(cost)));
     }
     for (name, words) in view.spec.iter().flat_map(Spec::lines) {
         line(name, words);

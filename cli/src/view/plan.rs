@@ -61,7 +61,7 @@ impl Plan {
     pub fn screen(&self, named: bool) -> Vec<String> {
         let tasks = super::counted(self.task_count, "task");
         let name = if named { format!("{}: ", self.name) } else { String::new() };
-        let when = if self.waits { "once what it waits for has ended" } else { "now" };
+        let when = if self.waits { "once its dependencies have finished" } else { "now" };
         let end = if named { "" } else { "; nothing was submitted" };
         let mut lines = vec![
             format!("{name}{tasks}, {} could start {when}{end}", self.tasks_startable_now),

@@ -145,7 +145,7 @@ impl Row for Pool {
         ("NEEDED", |pool| pool.needed.to_string()),
         ("PRESENT", |pool| pool.present.to_string()),
         ("STARTING", |pool| pool.starting.to_string()),
-        ("GOING", |pool| pool.draining.to_string()),
+        ("DRAIN", |pool| pool.draining.to_string()),
         ("MACHINE", Self::machine),
     ];
     const CSV: &'static str = "name min max needed desired present starting draining idle_seconds boot_seconds";

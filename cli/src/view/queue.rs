@@ -200,10 +200,10 @@ impl FairShare {
     /// The human-readable form.
     pub fn screen(&self) -> String {
         if self.half_life == 0.0 {
-            return "only what is in use now counts".to_owned();
+            return "only current usage counts".to_owned();
         }
         let span = duration::exact(std::time::Duration::from_secs_f64(self.half_life));
-        format!("half-life {span}: use of the grid counts half after so long")
+        format!("half-life {span}: past usage counts half after this time")
     }
 }
 

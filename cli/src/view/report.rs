@@ -21,9 +21,7 @@ pub fn page(job: &Job, review: &Review, tasks: &[Task], now: Timestamp) -> Strin
     let title = escaped(&review::title(job, None).replace("  ", " · "));
     let mut used = review.usage.facts(job);
     let (cost, facts): (Vec<_>, Vec<_>) = job::facts(job).into_iter().partition(|(name, _)| *name == "cost");
-    used.push(
-        cost.into_iter().next().unwrap_or(("cost", "not known: nothing ran on a machine with a price".to_owned())),
-    );
+    used.push(cost.into_iter().next().unwrap_or(("cost", "unknown: nothing ran on a machine with a price".to_owned())));
     format!(
         r#"<!doctype html>
 <html lang="en">
@@ -36,11 +34,11 @@ pub fn page(job: &Job, review: &Review, tasks: &[Task], now: Timestamp) -> Strin
 {facts}
 <h2>Failures</h2>
 {failures}
-<h2>Use and cost</h2>
+<h2>Resource usage and cost</h2>
 {used}
-<h2>Time line by worker</h2>
+<h2>Timeline by worker</h2>
 {timeline}
-<footer>Written by Millgrid at {written}; ages count from then.</footer>
+<footer>Written by Millgrid at {written}; ages are relative to that time.</footer>
 </html>"#,
         style = include_str!("report/style.css"),
         facts = table(&facts),
@@ -66,7 +64,7 @@ fn failures(job: &Job, review: &Review) -> String {
             parts.push(format!("<pre>{}</pre>", escaped(&sample.join("\n"))));
         }
     }
-    if parts.is_empty() { "<p>No task has ended in failure.</p>".to_owned() } else { parts.join("\n") }
+    if parts.is_empty() { "<p>No task has failed.</p>".to_owned() } else { parts.join("\n") }
 }
 
 /// Text as the content of an element. No text of a job goes into an attribute.

@@ -86,12 +86,12 @@ fn the_history_has_every_field_and_says_why_nothing_moves() {
     check(&History::from(&message), expected);
     let screen = |message: &proto::v1::History| History::from(message).screen().join("\n");
     let text = screen(&message);
-    assert!(text.contains("for 7d, 1000000 of them at most") && text.contains("5 jobs in 3 segments"), "{text}");
+    assert!(text.contains("for 7d, at most 1000000 of them") && text.contains("5 jobs in 3 segments"), "{text}");
     assert!(!text.contains("nothing moves"), "{text}");
     message.rules_version = 1;
     assert!(screen(&message).contains("nothing moves before version 2"));
     message.keep_jobs = 0;
-    assert!(screen(&message).contains("don't stay at hand"));
+    assert!(screen(&message).contains("don't stay in memory"));
 }
 
 fn v1_history() -> proto::v1::History {

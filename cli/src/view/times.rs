@@ -43,7 +43,7 @@ pub fn certificate_remark(end: Moment) -> Option<String> {
     let end = end?;
     match between(Timestamp::now(), end) {
         Duration::ZERO => Some("its certificate has expired".to_owned()),
-        left if left < SOON => Some(format!("its certificate ends in {}", duration::short(left))),
+        left if left < SOON => Some(format!("its certificate expires in {}", duration::short(left))),
         _ => None,
     }
 }
@@ -74,7 +74,7 @@ mod tests {
     fn a_certificate_is_spoken_of_for_two_weeks() {
         let ends = |seconds: i64| certificate_remark(Timestamp::new(Timestamp::now().as_second() + seconds, 0).ok());
         assert_eq!(ends(15 * 86_400), None);
-        assert!(ends(5 * 86_400 + 60).unwrap().ends_with("ends in 5d0h"));
+        assert!(ends(5 * 86_400 + 60).unwrap().ends_with("expires in 5d0h"));
         assert!(ends(-1).unwrap().contains("expired"));
         assert_eq!(certificate_remark(None), None);
     }

@@ -206,8 +206,8 @@ impl Slot {
             failed(format!("`{url}` can't be reached: {error}; only tasks of that worker can, on its own machine"))
         })?;
         let token = settings.task_token.parse().ok().filter(|_| !settings.task_token.is_empty());
-        let token =
-            token.ok_or_else(|| failed(format!("`{url}` is for tasks, which show the secret of their attempt")))?;
+        let token = token
+            .ok_or_else(|| failed(format!("`{url}` is only for tasks, which authenticate with their task token")))?;
         let endpoint = Endpoint::from_shared(format!("{SOCKET}/proc/self/fd/{}/{name}", folder.as_raw_fd()))
             .and_then(|endpoint| endpoint.user_agent(USER_AGENT))
             .map_err(|error| failed(format!("`{url}` can't be used: {error}")))?;
@@ -223,7 +223,7 @@ impl Slot {
         match tokio::time::timeout(CONNECT_TIMEOUT, endpoint.connect()).await {
             Ok(Ok(channel)) => Ok(InterceptedService::new(channel, self.token.clone())),
             Ok(Err(error)) => Err(Trouble::from_transport(&error)),
-            Err(_) => Err(Trouble::Transport("no answer to a connection".to_owned())),
+            Err(_) => Err(Trouble::Transport("the connection attempt timed out".to_owned())),
         }
     }
 }

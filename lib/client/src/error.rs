@@ -47,7 +47,7 @@ pub enum Error {
         problem: String,
     },
     /// A coordinator is of another cluster than the one that this client talked to before.
-    #[error("{endpoint} belongs to another grid: to cluster {found}, and it was cluster {expected} before")]
+    #[error("{endpoint} belongs to another grid: found cluster {found}, expected cluster {expected}")]
     OtherCluster {
         /// The coordinator's URL.
         endpoint: String,
@@ -137,11 +137,11 @@ impl Error {
         match self {
             Self::Refused(answer) | Self::Unavailable { answer, .. } => &answer.hint,
             Self::Unreachable { .. } => "check the endpoint, and that a coordinator runs there",
-            Self::TimedOut { .. } => "raise `--timeout`; a write may be repeated safely under the same request id",
-            Self::Identity { .. } => "use a certificate of this grid's own authority that has not expired",
+            Self::TimedOut { .. } => "raise `--timeout`; a write is safe to repeat with the same request id",
+            Self::Identity { .. } => "use an unexpired certificate issued by this grid's CA",
             Self::OtherCluster { .. } => {
-                "ask its operator: this coordinator may have lost its disk. If the whole grid was made anew on purpose, \
-                 say so with `millgrid cluster accept`"
+                "ask the grid's operator: this coordinator may have lost its disk. If the grid was recreated or restored on purpose, \
+                 run `millgrid cluster accept`"
             }
             Self::Settings { .. } => "",
         }
@@ -255,10 +255,10 @@ fn alert_in(text: &str) -> Option<Alert> {
 fn identity_problem(error: &Tls) -> Option<String> {
     match error {
         Tls::InvalidCertificate(CertificateError::Expired | CertificateError::ExpiredContext { .. }) => {
-            Some("the coordinator's certificate has expired: its operator has to issue a new one".to_owned())
+            Some("the coordinator's certificate has expired: the grid's operator must issue a new one".to_owned())
         }
         Tls::InvalidCertificate(CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. }) => {
-            Some("the coordinator's certificate isn't valid yet: look at the clocks of both machines".to_owned())
+            Some("the coordinator's certificate isn't valid yet: check the clocks of both machines".to_owned())
         }
         Tls::InvalidCertificate(
             CertificateError::NotValidForName | CertificateError::NotValidForNameContext { .. },
@@ -273,7 +273,7 @@ fn identity_problem(error: &Tls) -> Option<String> {
             Some("the client certificate was not signed by this grid's CA".to_owned())
         }
         Tls::AlertReceived(Alert::CertificateRequired | Alert::NoCertificate) => {
-            Some("the coordinator asks for a client certificate".to_owned())
+            Some("the coordinator requires a client certificate".to_owned())
         }
         Tls::AlertReceived(
             alert @ (Alert::BadCertificate

@@ -58,7 +58,7 @@ impl std::fmt::Display for Best {
             Self::Nobody(why) => f.write_str(why),
             Self::Stranger { endpoint, problem } => write!(f, "{endpoint}: {problem}"),
             Self::Elsewhere(error) => error.fmt(f),
-            Self::Silence => f.write_str("connected, but without an answer"),
+            Self::Silence => f.write_str("connected, but got no response"),
             Self::Said(answer) => f.write_str(&answer.message),
         }
     }
@@ -227,14 +227,17 @@ impl Grid {
                         return Err(error);
                     }
                     if !std::mem::replace(&mut left_out, true) {
-                        tracing::warn!("{error}; it is left out");
+                        tracing::warn!("{error}; skipping this endpoint");
                     }
                     best.learn(Best::Elsewhere(error));
                 }
             }
             if !told && started.elapsed() > SILENCE_TO_TELL {
                 told = true;
-                self.notice(&format!("no coordinator answers; still trying ({best})"));
+                self.notice(&match &best {
+                    Best::Said(_) => format!("{best}; still trying"),
+                    _ => format!("no coordinator answers; still trying ({best})"),
+                });
             }
             pauses.wait(deadline).await;
         }

@@ -25,7 +25,7 @@ pub struct JoinToken(v1::JoinToken);
 
 /// The error for a text that is not a join token.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("it is no token, or not all of one; a token begins with `{PREFIX}`")]
+#[error("the token is invalid or incomplete; a token begins with `{PREFIX}`")]
 pub struct NoToken;
 
 impl JoinToken {

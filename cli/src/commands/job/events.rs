@@ -22,7 +22,7 @@ pub struct Args {
     /// A job or some of its tasks: 42, 42.7, 42.0-9, last
     #[arg(value_name = "JOB")]
     selector: Selector,
-    /// Go on until the job has ended
+    /// Keep streaming until the job finishes
     #[arg(short, long)]
     watch: bool,
 }

@@ -24,7 +24,7 @@ pub struct Args {
     /// A job or some of its tasks: 42, 42.7, 42.0-9, last
     #[arg(value_name = "JOB")]
     selector: Selector,
-    /// The folder; it is made if it isn't there, and files of the same names in it are replaced
+    /// The output directory; created if it is missing. Existing files with the same names are overwritten
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
 }
@@ -58,7 +58,7 @@ pub async fn run(args: Args, grid: &client::Grid, context: &Context) -> Result<u
         // Dropping the downloads removes their partial files.
         () = wait::interrupt() => return Err(Failure::Interrupted { hint: "files are missing; fetch again".to_owned() }),
     }
-    let unended = if job.end_time.is_none() { "; the job has not ended, and more may come" } else { "" };
+    let unended = if job.end_time.is_none() { "; the job has not finished and may publish more" } else { "" };
     context.note(&format!("{} -> {}{unended}", counted(objects.len() as u64, "file"), args.to.display()));
     if context.output.asked().is_some() {
         context.output.rows(&objects.into_iter().map(|object| Object::new(job.id, object)).collect::<Vec<_>>())?;

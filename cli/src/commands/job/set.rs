@@ -17,22 +17,22 @@ use crate::{
 pub struct Set {
     #[command(flatten)]
     targets: Targets,
-    /// Time limit of each attempt from its start, those that run too; none: without
+    /// Time limit of each attempt, including running ones; `none` removes it
     #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
     time: Option<Duration>,
-    /// How long a task may wait for its first start; none: for ever
+    /// How long a task may wait for its first start; `none` removes the limit
     #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
     queue_time: Option<Duration>,
-    /// How long the job may take in all; none: for ever
+    /// Time limit of the whole job; `none` removes it
     #[arg(long, value_parser = numbers::time_limit, value_name = "TIME", allow_hyphen_values = true)]
     total_time: Option<Duration>,
-    /// Tasks that may run at once; none: no limit
+    /// Maximum number of tasks running at once; `none` removes the limit
     #[arg(long, value_parser = numbers::limit::<u32>, value_name = "N", allow_hyphen_values = true)]
     max_running: Option<u32>,
-    /// End the job when so many of its tasks have failed; none: never
+    /// Stop the job after N of its tasks have failed; `none` removes the limit
     #[arg(long, value_parser = numbers::limit::<u32>, value_name = "N", allow_hyphen_values = true)]
     max_failures: Option<u32>,
-    /// Higher goes first, -1000 to 1000
+    /// Priority from -1000 to 1000; higher runs first
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
     priority: Option<i32>,
 }
@@ -42,7 +42,7 @@ pub struct Set {
 pub struct Reprioritize {
     #[command(flatten)]
     targets: Targets,
-    /// Higher goes first, -1000 to 1000
+    /// Priority from -1000 to 1000; higher runs first
     #[arg(long, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
     priority: i32,
 }
@@ -66,8 +66,8 @@ impl Set {
 pub async fn set(set: Set, grid: &client::Grid, context: &Context) -> Result<u8, Failure> {
     let request = set.request();
     if request == SetJobRequest::default() {
-        return Err(Failure::usage("", "nothing of the job is to be changed")
-            .hint("name what, e.g. `--time 2h`; see `millgrid job set --help`"));
+        return Err(Failure::usage("", "no change was given for the job")
+            .hint("pass an option, e.g. `--time 2h`; see `millgrid job set --help`"));
     }
     change(&set.targets, request, grid, context).await
 }

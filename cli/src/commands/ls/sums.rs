@@ -47,7 +47,7 @@ pub async fn run(request: ListJobsRequest, by: &By, context: &Context) -> Result
     let mut sums: Vec<Sum> = sums.into_values().collect();
     sums.sort_by_key(|sum| Reverse(sum.nanos));
     context.output.rows(&sums)?;
-    let more = if request.all { "" } else { "; `--all` adds ended jobs and everyone's" };
-    context.note(&format!("an estimate, by the prices of pools{more}"));
+    let more = if request.all { "" } else { "; `--all` includes finished jobs and other users' jobs" };
+    context.note(&format!("estimated from pool prices{more}"));
     Ok(())
 }

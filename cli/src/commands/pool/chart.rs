@@ -29,7 +29,7 @@ pub fn draw(outcomes: &[Outcome], names: &[&str]) -> String {
         let _ = writeln!(svg, "<text x=\"{x}\" y=\"16\" fill=\"{colour}\" font-weight=\"bold\">{name}</text>");
     }
     let parts: [(&str, Value); 2] =
-        [("machines", |moment| u64::from(moment.machines)), ("tasks that wait", |moment| moment.waiting)];
+        [("machines", |moment| u64::from(moment.machines)), ("waiting tasks", |moment| moment.waiting)];
     for (place, (title, value)) in parts.into_iter().enumerate() {
         let top = TOP + place as f64 * (HEIGHT + GAP);
         let lines: Vec<Vec<u64>> = outcomes.iter().map(|outcome| columns(&outcome.moments, end_ms, value)).collect();

@@ -33,7 +33,8 @@ pub async fn trace(grid: &Grid, since: Duration) -> Result<Trace, Failure> {
     let jobs: Vec<Option<Job>> = stream::iter(read).buffered(AT_ONCE).try_collect().await?;
     let jobs: Vec<Job> = jobs.into_iter().flatten().collect();
     if jobs.is_empty() {
-        return Err(Failure::not_found("no job that was submitted since has run and ended").hint("look further back"));
+        return Err(Failure::not_found("no job submitted in that period has run and finished")
+            .hint("pass a longer `--history`"));
     }
     Trace::new(jobs).map_err(|malformed| Failure::usage("history", malformed))
 }

@@ -31,7 +31,7 @@ const BOOT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:
   millgrid pool simulate --trace jobs.csv --max 20 --cpus 4 --mem 16G --boot 90s --price 0.2
-  millgrid pool simulate --trace jobs.csv --pool cpu                   # as pool `cpu` is now
+  millgrid pool simulate --trace jobs.csv --pool cpu                   # with the current settings of pool `cpu`
   millgrid pool simulate --history 30d --pool cpu --max 80 --chart cpu.svg
   millgrid pool simulate --trace log.swf --max 100 --cpus 8 --spot-loss 5%
 
@@ -39,43 +39,43 @@ A trace is CSV with the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,q
 Format. It is played three times: with the pool, with AWS's target tracking on the backlog per instance, and as if all
 machines were always there. The last has the bounds: nobody waits less, and the work alone costs as much.")]
 pub struct Args {
-    /// The jobs: a file, or `-` for stdin
+    /// The trace of jobs: a file, or `-` for stdin
     #[arg(long, value_name = "FILE", required_unless_present = "history")]
     trace: Option<PathBuf>,
-    /// Instead the grid's own jobs that ended and were submitted since, e.g. 30d; the newest 10,000
+    /// Use the grid's finished jobs from this period instead, e.g. 30d (the newest 10,000)
     #[arg(long, value_name = "TIME", value_parser = duration::parse, conflicts_with = "trace")]
     history: Option<Duration>,
-    /// A pool of the grid, whose settings count where nothing else is said
+    /// Take default settings from this pool
     #[arg(long, value_name = "NAME")]
     pool: Option<String>,
-    /// Machines that there are at least [default: 0]
+    /// Minimum number of machines [default: 0]
     #[arg(long, value_name = "N")]
     min: Option<u32>,
-    /// Machines that there are at most [default: 50]
+    /// Maximum number of machines [default: 50]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000))]
     max: Option<u32>,
-    /// A machine that has had nothing to do for so long goes; `auto`: at once, but the last after 1m [default: auto]
+    /// Stop a machine after it is idle this long; `auto` stops it at once, but the last one after 1m [default: auto]
     #[arg(long, value_name = "TIME", value_parser = Idle::parse)]
     idle: Option<Idle>,
     /// How long a machine takes to start [default: 1m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
     boot: Option<Duration>,
-    /// Work that may be queued for each machine before another is started [default: 8m]
+    /// Queued work allowed per machine before another starts [default: 8m]
     #[arg(long, value_name = "TIME", value_parser = duration::or_zero)]
     backlog: Option<Duration>,
-    /// Cpus of each machine [default: 4, or those of the largest task]
+    /// CPUs per machine [default: 4, or as many as the largest task needs]
     #[arg(long, value_name = "N", value_parser = resources::cpu_milli)]
     cpus: Option<u64>,
-    /// Memory of each, e.g. 16G; left out: always enough
+    /// Memory per machine, e.g. 16G [default: unlimited]
     #[arg(long, value_name = "SIZE", value_parser = resources::mib)]
     mem: Option<u64>,
-    /// What a machine costs in an hour
+    /// Hourly price of a machine
     #[arg(long, value_name = "PRICE", value_parser = numbers::amount)]
     price: Option<f64>,
-    /// Machines that are taken back within an hour, of a hundred, e.g. 5%
+    /// Share of machines lost to Spot interruptions per hour, e.g. 5%
     #[arg(long, value_name = "PERCENT", value_parser = numbers::percent)]
     spot_loss: Option<f64>,
-    /// Draw machines and waiting tasks into this file
+    /// Write a chart of machines and waiting tasks to this file
     #[arg(long, value_name = "FILE.svg")]
     chart: Option<PathBuf>,
 }
@@ -93,13 +93,13 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         (None, Some(since)) => past::trace(&context.grid()?, since).await?,
         (None, None) => {
             return Err(Failure::usage("trace", "a trace is needed")
-                .hint("give `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));
+                .hint("pass `--trace jobs.csv`, or `--history 30d` for the jobs of this grid"));
         }
     };
     let (terms, price) = (terms(&args, pool.as_ref(), &trace)?, args.price.or_else(|| price(pool.as_ref()?)));
     if args.max.is_none() || args.cpus.is_none() {
         let (max, cpus) = (terms.max, cpus(terms.machine.cpu_milli));
-        context.note(&format!("played on up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
+        context.note(&format!("simulated up to {max} machines of {cpus} cpus; `--max` and `--cpus` change that"));
     }
     let trace = std::sync::Arc::new(trace);
     let play = |policy| {
@@ -109,7 +109,7 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
     let playing = [Policy::Pool, Policy::Tracking, Policy::Always].map(play);
     let mut outcomes = Vec::new();
     for played in playing {
-        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation broke: {error}")))?;
+        let outcome = played.await.map_err(|error| Failure::local(format!("the simulation failed: {error}")))?;
         outcomes.push(outcome.map_err(|stuck| {
             Failure::infeasible(stuck.to_string()).hint("simulate larger machines with `--cpus` and `--mem`")
         })?);
@@ -132,10 +132,10 @@ fn show(context: &Context, outcomes: &[Outcome], price: Option<f64>) -> Result<(
     context.output.rows(&rows)?;
     let too_large = outcomes.first().map_or(0, |outcome| outcome.too_large);
     if too_large > 0 {
-        context.note(&format!("{too_large} tasks ask for more than a machine has, and were left out"));
+        context.note(&format!("{too_large} tasks need more than a machine has and were left out"));
     }
     if price.is_none() && matches!(context.output.format(), Format::Table | Format::Wide) {
-        context.note("`--price` says what a machine costs in an hour");
+        context.note("pass a machine's hourly `--price` to estimate the cost");
     }
     Ok(())
 }
@@ -148,7 +148,7 @@ fn terms(args: &Args, pool: Option<&v1::Pool>, trace: &Trace) -> Result<Terms, F
     let max = args.max.or(pool.map(|pool| pool.max).filter(|max| *max > 0)).unwrap_or(MAX);
     let min = args.min.or(pool.map(|pool| pool.min)).unwrap_or_default();
     if min > max {
-        return Err(Failure::usage("min", format!("{min} machines are more than the {max} that there are at most"))
+        return Err(Failure::usage("min", format!("the minimum of {min} machines exceeds the maximum of {max}"))
             .hint("lower `--min`, or raise `--max`"));
     }
     let span = |of: fn(&v1::Pool) -> Option<prost_types::Duration>| Duration::try_from(of(pool?)?).ok();
@@ -177,10 +177,10 @@ fn read(path: &Path) -> Result<Trace, Failure> {
     let text = files::read_bounded(file, TRACE_BYTES).map_err(|error| Failure::file("read", path, &error))?;
     if text.len() > TRACE_BYTES {
         let message = format!("`{}` has more than {} MiB", path.display(), TRACE_BYTES >> 20);
-        return Err(Failure::usage("trace", message).hint("cut it, e.g. to one month"));
+        return Err(Failure::usage("trace", message).hint("shorten it, e.g. to one month"));
     }
     Trace::read(&text).map_err(|malformed| {
         Failure::usage("trace", format!("`{}`: {malformed}", path.display()))
-            .hint("a trace in CSV has `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`")
+            .hint("a CSV trace has the columns `submit_seconds,tasks,cpus,memory_mib,seconds[,queue]`")
     })
 }

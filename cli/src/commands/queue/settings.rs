@@ -7,31 +7,31 @@ use crate::grammar::numbers;
 /// Options of create and set; what isn't named stays as it is.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Settings {
-    /// Its part where queues compete, 1 to 10000 [new queues: 1]
+    /// Fair-share weight, 1 to 10000 [new queues: 1]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=10_000), allow_hyphen_values = true)]
     weight: Option<u32>,
-    /// Tasks that may run at once; none: no limit
+    /// Maximum number of running tasks; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
     max_running: Option<u64>,
-    /// Cpus that its tasks may use at once; none: no limit
+    /// Maximum CPUs in use; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::cpu_limit, allow_hyphen_values = true)]
     max_cpus: Option<u64>,
-    /// Memory that its tasks may use at once, e.g. 64G; none: no limit
+    /// Maximum memory in use, e.g. 64G; `none` removes the limit
     #[arg(long, value_name = "SIZE", value_parser = numbers::memory_limit, allow_hyphen_values = true)]
     max_mem: Option<u64>,
-    /// Tasks that may wait; further submits are refused; none: no limit
+    /// Maximum number of waiting tasks, beyond which jobs are rejected; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
     max_queued: Option<u64>,
-    /// Below so many running tasks it comes before queues that have theirs; none: nothing is guaranteed
+    /// Guaranteed running tasks: below N, this queue goes before queues that have their guarantee; `none` removes it
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
     guarantee_running: Option<u64>,
-    /// The same in cpus
+    /// Guaranteed CPUs; `none` removes the guarantee
     #[arg(long, value_name = "N", value_parser = numbers::cpu_limit, allow_hyphen_values = true)]
     guarantee_cpus: Option<u64>,
-    /// The same in memory
+    /// Guaranteed memory; `none` removes the guarantee
     #[arg(long, value_name = "SIZE", value_parser = numbers::memory_limit, allow_hyphen_values = true)]
     guarantee_mem: Option<u64>,
-    /// Which worker gets the next task: spread, the one with the most left, or pack, the one with the least [new queues: spread]
+    /// How tasks are placed on workers [new queues: spread]
     #[arg(long, value_enum, value_name = "WHERE")]
     placement: Option<Where>,
 }
@@ -39,19 +39,19 @@ pub struct Settings {
 /// What one owner may have in a queue; what isn't named stays as it is.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Quota {
-    /// Tasks of theirs that may run at once; none: no limit
+    /// Maximum number of running tasks per owner; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
     max_running: Option<u64>,
-    /// Cpus that these may use; none: no limit
+    /// Maximum CPUs in use per owner; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::cpu_limit, allow_hyphen_values = true)]
     max_cpus: Option<u64>,
-    /// Memory that these may use, e.g. 64G; none: no limit
+    /// Maximum memory in use per owner, e.g. 64G; `none` removes the limit
     #[arg(long, value_name = "SIZE", value_parser = numbers::memory_limit, allow_hyphen_values = true)]
     max_mem: Option<u64>,
-    /// Tasks of theirs that may wait; further submits are refused; none: no limit
+    /// Maximum number of waiting tasks per owner, beyond which jobs are rejected; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
     max_queued: Option<u64>,
-    /// Submits in a second; the client waits with further ones; none: no limit
+    /// Rate limit in submissions per second, beyond which the client waits; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u32>, allow_hyphen_values = true)]
     max_submits: Option<u32>,
 }
@@ -72,9 +72,9 @@ impl Quota {
 /// The placements, as words.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 enum Where {
-    /// Load is even.
+    /// Use the worker with the most free capacity, to balance load.
     Spread,
-    /// Whole workers come free.
+    /// Use the worker with the least free capacity, to free whole workers.
     Pack,
 }
 

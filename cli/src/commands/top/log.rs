@@ -43,7 +43,7 @@ impl Log {
         }
         self.open[stream] = (line, rest);
         if piece.lost_bytes > 0 {
-            self.remark(&format!("{} bytes died with their worker", piece.lost_bytes));
+            self.remark(&format!("{} bytes were lost with their worker", piece.lost_bytes));
         }
     }
 

@@ -38,7 +38,7 @@ pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<
         "partition" | "partitions" => partitions(name, context).await,
         "node" | "nodes" => all_nodes(name, context).await,
         other => Err(Failure::usage("", format!("invalid entity:{other} for keyword:show"))
-            .hint("there are: job, hostnames, config, partition, node")),
+            .hint("expected one of: job, hostnames, config, partition, node")),
     }
 }
 

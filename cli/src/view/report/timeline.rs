@@ -73,7 +73,7 @@ pub fn figure(job: &Job, tasks: &[Task], now: Timestamp) -> String {
     }
     let (first, axis, shapes) = (local(Some(first)), legend_and_axis(seconds, y), shapes.join("\n"));
     format!(
-        r#"<p>A bar is an attempt; point at it for its name. Time counts from {first}. {notes}</p>
+        r#"<p>Each bar is an attempt; hover over it for details. Times are relative to {first}. {notes}</p>
 <svg viewBox="0 0 1000 {y:.0}" role="img" aria-label="attempts by worker over time">
 {axis}
 {shapes}

@@ -44,7 +44,7 @@ fn a_queue_is_made_changed_and_deleted() {
     grid.millgrid(["queue", "create", "-odd"]).exits(2);
     grid.millgrid(["queue", "create", "a b"]).exits(2).complains(&["name"]);
     grid.millgrid(["queue", "pause", "nosuch"]).exits(3);
-    grid.millgrid(["queue", "set", "default"]).exits(2).complains(&["nothing"]);
+    grid.millgrid(["queue", "set", "default"]).exits(2).complains(&["no change"]);
     grid.millgrid(["queue", "set", "default", "--weight", "0"]).exits(2).complains(&["--weight"]);
 }
 
