@@ -436,7 +436,7 @@ def _wait_all(client: Client, waited: Sequence[Job], timeout: float | None, *, a
 
             if not changed.wait_for(done, None if deadline is None else max(0.0, deadline - time.monotonic())):
                 left = ", ".join(str(job.id) for job in waited if job.id not in ended)
-                hint = "it goes on; wait again, or cancel it"
+                hint = "the job is still running; wait again, or cancel it"
                 raise WaitTimeout(f"job {left} has not ended within {timeout:g} s", hint=hint, reason="TIMEOUT")
             if failures:
                 raise failures[0]
