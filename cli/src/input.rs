@@ -73,7 +73,8 @@ async fn copy(grid: &client::Grid, job_id: u64) -> Result<(), Failure> {
     let writer = u64::from_ne_bytes(random);
     let mut offset = 0;
     for number in 1.. {
-        let request = |data, end| WriteInputRequest { job_id, offset, data, end, writer, number };
+        let request =
+            |data, end| WriteInputRequest { job_id, offset, data, end, writer, number, wait_until_read: false };
         let answer = match source.at(offset)? {
             Some((data, end)) => match grid.jobs().write_input(request(data, end)).await {
                 Err(error) if error.code() == Code::ResourceExhausted => {

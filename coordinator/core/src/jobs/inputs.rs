@@ -113,7 +113,7 @@ impl Inputs {
     /// Answers a writer's call, and ends it.
     fn answer(&mut self, context: &mut Context, call: CallId, offset: u64, over: bool) {
         self.remove(call);
-        context.reply(call, Response::WriteInput(WriteInputResponse { offset, over }));
+        context.reply(call, Response::WriteInput(WriteInputResponse { offset, over, ..Default::default() }));
     }
 
     /// A submitter sends a piece, or asks how far its task has got.
@@ -125,7 +125,7 @@ impl Inputs {
         Asker { call, caller, .. }: &Asker,
         request: WriteInputRequest,
     ) -> Result<(), Refusal> {
-        let WriteInputRequest { job_id, offset, data, end, writer, number } = request;
+        let WriteInputRequest { job_id, offset, data, end, writer, number, .. } = request;
         if data.len() > limits::INPUT_PIECE_BYTES {
             let message = format!("{} bytes in one piece, {} at most", data.len(), limits::INPUT_PIECE_BYTES);
             return Err(invalid("data", message, "send smaller pieces"));
