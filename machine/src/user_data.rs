@@ -100,8 +100,8 @@ pub enum Wrong {
     #[error("the user data has {0} bytes, {MOST_BYTES} at most")]
     Long(usize),
     /// No TOML, an unknown key, or a value of another kind.
-    #[error("the user data can't be read: {0}")]
-    Unreadable(#[from] toml::de::Error),
+    #[error(transparent)]
+    Unreadable(#[from] millgrid_config::ConfigError),
     /// An invalid value.
     #[error("the user data: {key} is `{value}`; {way_out}")]
     Value {
@@ -124,7 +124,7 @@ impl UserData {
         if text.len() > MOST_BYTES {
             return Err(Wrong::Long(text.len()));
         }
-        let told: Self = toml::from_str(text)?;
+        let told: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
         let wrong = |key: String, value: &str, way_out| Err(Wrong::Value { key, value: value.to_owned(), way_out });
         let mut mounts: Vec<(String, &Path)> = Vec::new();
         if let Some(volume) = &told.volume {
@@ -162,7 +162,7 @@ impl UserData {
                 return wrong("a file's name".to_owned(), name, "give a path below /etc/millgrid");
             }
             if Role::ALL.iter().any(|role| role.config_file() == name) {
-                return wrong("a file's name".to_owned(), name, "write what is in it below [config]");
+                return wrong("a file's name".to_owned(), name, "put its settings under [config]");
             }
         }
         if let Some(name) = told.files.keys().find(|name| told.secrets.contains_key(*name)) {
@@ -249,11 +249,11 @@ name = "c1"
     #[test]
     fn what_cannot_be_followed_is_named() {
         for (from, to, named) in [
-            ("role = \"coordinator\"", "role = \"king\"", "king"),
+            ("role = \"coordinator\"", "role = \"king\"", "invalid `role`: expected `worker` or `coordinator`"),
             ("role = \"coordinator\"", "", "role"),
             ("slot = \"lab/c1\"", "slot = \"lab c1\"", "volume.slot"),
             ("size_gib = 50", "size_gib = 0", "volume.size_gib"),
-            ("size_gib = 50", "size_gib = 50\nsize = 1", "size"),
+            ("size_gib = 50", "size_gib = 50\nsize = 1", "unknown key `volume.size`"),
             ("\"/var/lib/millgrid\"", "\"var/lib\"", "volume.mount"),
             ("\"/var/lib/millgrid\"", "\"/\"", "volume.mount"),
             ("\"/var/lib/millgrid\"", "\"/var/../etc\"", "volume.mount"),

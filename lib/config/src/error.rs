@@ -7,6 +7,8 @@ use figment::error::{Actual, Kind};
 /// The Jaro-Winkler similarity above which a known word is suggested.
 const SIMILAR: f64 = 0.8;
 
+const LISTED_WORD: &str = "one of the words that --help lists";
+
 /// An invalid configuration. The message is one line: the origin, if there is one, then the key and the problem.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
@@ -47,7 +49,8 @@ impl fmt::Display for Origin {
     }
 }
 
-pub(crate) fn describe(error: &figment::Error) -> String {
+/// `has_flags` tells whether the top-level keys are also flags, which `--help` lists.
+pub(crate) fn describe(error: &figment::Error, has_flags: bool) -> String {
     // The line tells the items of an array apart, so their indexes are left out.
     let keys: Vec<&str> = error.path.iter().map(String::as_str).filter(|step| step.parse::<usize>().is_err()).collect();
     let key = keys.join(".");
@@ -55,7 +58,7 @@ pub(crate) fn describe(error: &figment::Error) -> String {
         Kind::UnknownField(name, known) => {
             let hint = match nearest(name, known) {
                 Some(near) => format!("did you mean `{near}`?"),
-                None if keys.len() > 1 => format!("expected {}", one_of(known)),
+                None if keys.len() > 1 || !has_flags => format!("expected {}", one_of(known)),
                 None => "--help lists the keys".to_owned(),
             };
             return format!("unknown key `{}`; {hint}", if key.is_empty() { name } else { &key });
@@ -66,6 +69,9 @@ pub(crate) fn describe(error: &figment::Error) -> String {
             Some(near) => format!("expected {}; did you mean `{near}`?", one_of(known)),
             None => format!("expected {}", one_of(known)),
         },
+        Kind::InvalidType(actual, wanted) if !has_flags && expected(wanted) == LISTED_WORD => {
+            format!("expected a string, found {}", found(actual))
+        }
         Kind::InvalidType(actual, wanted) | Kind::InvalidValue(actual, wanted) => {
             let needs_quotes = expected(wanted) == "a string" && !matches!(actual, Actual::Seq | Actual::Map);
             let hint = if needs_quotes { "; put the value in double quotes" } else { "" };
@@ -87,7 +93,7 @@ fn expected(wanted: &str) -> &str {
         "a map" => "a table",
         "path string" => "a string",
         _ if wanted.starts_with("struct ") => "a table",
-        _ if wanted.contains("variant") || wanted.starts_with("enum ") => "one of the words that --help lists",
+        _ if wanted.contains("variant") || wanted.starts_with("enum ") => LISTED_WORD,
         _ => wanted,
     }
 }

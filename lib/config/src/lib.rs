@@ -11,7 +11,7 @@ pub mod log;
 mod sources;
 
 pub use error::{ConfigError, Origin};
-pub use sources::Sources;
+pub use sources::{Sources, from_toml};
 
 #[cfg(test)]
 mod tests;

@@ -40,7 +40,7 @@ impl Sources {
 
     /// Adds the parsed command line. A value for whose key `is_given` is false counts as a default.
     pub fn with_flags(mut self, flags: &impl Serialize, is_given: impl Fn(&str) -> bool) -> Result<Self, ConfigError> {
-        let values = Value::serialize(flags).map_err(|error| ConfigError::new(None, describe(&error)))?;
+        let values = Value::serialize(flags).map_err(|error| ConfigError::new(None, describe(&error, true)))?;
         let values = values.into_dict().unwrap_or_default().into_iter().filter(|(_, value)| value.to_empty().is_none());
         (self.flags, self.defaults) = values.partition(|(key, _)| is_given(key));
         Ok(self)
@@ -48,11 +48,7 @@ impl Sources {
 
     /// Adds the file at `path`, whose content is `text`. Fails if that is not TOML.
     pub fn with_file(mut self, path: &Path, text: String) -> Result<Self, ConfigError> {
-        let table = toml::from_str(&text).map_err(|error: toml::de::Error| {
-            let line = line_at(&text, error.span().map_or(0, |span| span.start));
-            let origin = Origin::File { path: path.to_owned(), line };
-            ConfigError::new(Some(origin), format!("invalid TOML: {}", error.message().trim_end()))
-        })?;
+        let table = table_of(path, &text)?;
         self.file = Some(File { path: path.to_owned(), text, table });
         Ok(self)
     }
@@ -77,7 +73,7 @@ impl Sources {
             merged = merged.merge(Serialized::defaults(&file.table));
         }
         let merged = merged.merge(self.variables.clone()).merge(Serialized::defaults(&self.flags));
-        merged.extract().map_err(|error| ConfigError::new(self.origin_of(&error.path), describe(&error)))
+        merged.extract().map_err(|error| ConfigError::new(self.origin_of(&error.path), describe(&error, true)))
     }
 
     /// The place that sets a top-level key; `None` if the key has its default.
@@ -103,6 +99,22 @@ impl Sources {
         let file = self.file.as_ref()?;
         Some(Origin::File { path: file.path.clone(), line: line_at(&file.text, offset_of(&file.text, path)?) })
     }
+}
+
+/// Parses a TOML file whose keys have no variables or flags. `path` names the file in errors.
+pub fn from_toml<T: DeserializeOwned>(path: &Path, text: &str) -> Result<T, ConfigError> {
+    Figment::from(Serialized::defaults(table_of(path, text)?)).extract().map_err(|error| {
+        let line = offset_of(text, &error.path).map_or(1, |offset| line_at(text, offset));
+        ConfigError::new(Some(Origin::File { path: path.to_owned(), line }), describe(&error, false))
+    })
+}
+
+fn table_of(path: &Path, text: &str) -> Result<toml::Table, ConfigError> {
+    toml::from_str(text).map_err(|error: toml::de::Error| {
+        let line = line_at(text, error.span().map_or(0, |span| span.start));
+        let origin = Origin::File { path: path.to_owned(), line };
+        ConfigError::new(Some(origin), format!("invalid TOML: {}", error.message().trim_end()))
+    })
 }
 
 /// The offset in `text` of the innermost part of `path` that is written there.

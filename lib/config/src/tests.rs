@@ -62,3 +62,14 @@ fn flags_override_the_file_and_the_file_overrides_defaults() {
     assert_eq!(sources.invalid("slots", "too few").to_string(), "flag --slots: invalid `slots`: too few");
     assert_eq!(sources.invalid("join", "no URL").to_string(), "etc/a.toml:4: invalid `join`: no URL");
 }
+
+#[test]
+fn a_file_without_flags_does_not_refer_to_the_help() {
+    let error = |text| crate::from_toml::<Keys>(Path::new("a.toml"), text).unwrap_err().to_string();
+    assert_eq!(
+        error("\nzone = 1"),
+        "a.toml:2: unknown key `zone`; expected `data_dir`, `slots`, `log`, `join` or `pool`"
+    );
+    assert_eq!(error("log = 1"), "a.toml:1: invalid `log`: expected a string, found 1");
+    assert_eq!(crate::from_toml::<Keys>(Path::new("a.toml"), "slots = 2").unwrap().slots, Some(2));
+}
