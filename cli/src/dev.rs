@@ -57,26 +57,26 @@ pub struct Args {
 struct StartArgs {
     #[command(flatten)]
     state: StateArgs,
-    /// Remove the state at the end; without --state it is a temporary folder
+    /// Delete the state on exit; without --state, use a temporary directory
     #[arg(long)]
     ephemeral: bool,
-    /// How many workers stay [default: 2, or 0 with --pool]
+    /// Number of permanent workers [default: 2, or 0 with --pool]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(0..=64))]
     workers: Option<u32>,
-    /// Workers that come and go with the work, e.g. cpu=0..4; may be repeated
+    /// Add an autoscaled pool of workers, e.g. cpu=0..4; may be repeated
     #[arg(long, value_name = "NAME=MIN..MAX", value_parser = machines::parse)]
     pool: Vec<machines::Pool>,
-    /// How long one of these takes to start, as machines do
+    /// Simulated boot time of a pool's workers
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = crate::grammar::duration::or_zero, requires = "pool")]
     boot: Duration,
-    /// Cpus of each worker; all workers together have the machine's by default
+    /// CPUs of each worker; by default the workers share this machine's CPUs
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=4096))]
     worker_cpus: Option<u32>,
-    /// First of the ports: gRPC here, peers at +100, HTTP at +1000, S3 at +2000, health at +3000; all shift together when
+    /// First port: gRPC at this port, peers at +100, HTTP at +1000, S3 at +2000, health at +3000; all shift together when
     /// busy
     #[arg(long, value_name = "P", value_parser = clap::value_parser!(u16).range(1024..=62000))]
     port_base: Option<u16>,
-    /// Run each task in a sandbox, as workers that root starts do: a user of its own, a read-only root, a private /tmp,
+    /// Run each task in a sandbox, as production workers do, with its own user, a read-only root, a private /tmp and
     /// limits. Needs root
     #[arg(long)]
     sandbox: bool,
@@ -88,7 +88,7 @@ struct StartArgs {
 /// Which grid.
 #[derive(Debug, Clone, Default, ClapArgs)]
 struct StateArgs {
-    /// The grid's folder [default: ~/.local/state/millgrid/dev]
+    /// The grid's state directory [default: ~/.local/state/millgrid/dev]
     #[arg(long, value_name = "DIR")]
     state: Option<PathBuf>,
 }
@@ -106,16 +106,16 @@ struct ProcessArgs {
 enum Command {
     /// Show the processes
     Status(StateArgs),
-    /// Stop everything, tasks too
+    /// Stop the grid and its tasks, and keep the state
     Down(StateArgs),
-    /// Print what a shell needs: eval "$(millgrid dev env)"
+    /// Print the grid's environment variables: eval "$(millgrid dev env)"
     Env {
         #[command(flatten)]
         state: StateArgs,
-        /// As another user than you, who may do no more than their role allows; made at the first call
+        /// Act as this user, who is created on first use and limited to their role
         #[arg(long, value_name = "NAME")]
         user: Option<String>,
-        /// What that user may do, in all queues
+        /// The user's role in all queues
         #[arg(long, value_enum, requires = "user", default_value = "submitter")]
         role: Role,
     },
@@ -125,45 +125,45 @@ enum Command {
     Kill {
         #[command(flatten)]
         process: ProcessArgs,
-        /// The worker's agent alone: keeper and tasks go on
+        /// Kill only the worker's agent; its keeper and tasks keep running
         #[arg(long)]
         agent_only: bool,
     },
-    /// Kill a coordinator or a worker and delete its disk; `dev restart` then starts it anew, with an empty one
+    /// Kill a coordinator or a worker and delete its disk; `dev restart` then starts it with an empty one
     Lose(ProcessArgs),
-    /// Stop what is alive of a process, and start it again on the same ports and disk
+    /// Restart a process with the same ports and disk, stopping it first if it is running
     Restart(ProcessArgs),
-    /// Stop a process from running (SIGSTOP); a worker with its keeper and tasks
+    /// Freeze a process (SIGSTOP); a worker with its keeper and tasks
     Pause(ProcessArgs),
     /// Undo a pause (SIGCONT)
     Resume(ProcessArgs),
-    /// Give a worker the notice that its machine is taken back, as EC2 does with a spot instance
+    /// Simulate a Spot interruption of a worker
     ///
-    /// The worker gets no further tasks and returns those it hasn't started. What runs goes on, gets SIGTERM 30 s and
-    /// a margin before the end, then SIGKILL, and runs again on another worker at no cost to its retries. At the end
-    /// of the notice the worker is gone, with its keeper; `dev restart NAME` brings another.
+    /// The worker gets no new tasks and returns those it hasn't started. Running tasks get SIGTERM a little over 30 s
+    /// before the deadline, then SIGKILL, and run again on another worker without using a retry. At the deadline
+    /// the worker and its keeper are killed; `dev restart NAME` starts a new one.
     Spot {
         /// worker-1, ...
         name: String,
-        /// How long the machine still lives; a short notice cuts the grace
+        /// Time until the interruption; a short notice shortens the tasks' grace period
         #[arg(long, value_name = "TIME", default_value = "120s", value_parser = spot::parse_notice)]
         notice: Duration,
         #[command(flatten)]
         state: StateArgs,
     },
-    /// Start or stop a machine of a pool: what coordinators call
+    /// Start or stop a machine of a pool; called by the coordinators
     #[command(hide = true)]
     Machine {
         #[command(flatten)]
         state: StateArgs,
         /// start or stop
         verb: machines::Verb,
-        /// Of which pool
+        /// The pool's name
         pool: String,
         /// The worker's name
         name: String,
     },
-    /// Serve a folder as S3
+    /// Serve a directory as S3
     #[command(hide = true)]
     S3Server(s3_server::ServerArgs),
 }

@@ -59,13 +59,13 @@ impl fmt::Display for Content {
 #[derive(Debug, thiserror::Error)]
 pub enum Trouble {
     /// EC2 reports the volume as attached, but the kernel has no device for it.
-    #[error("{volume} is attached, and no device has it as its serial after {} s; use an instance type of the Nitro system", APPEARS.as_secs())]
+    #[error("{volume} is attached, but no device has its serial number after {} s; use an instance type of the Nitro system", APPEARS.as_secs())]
     Absent {
         /// The volume.
         volume: String,
     },
     /// The RAID array of the instance stores has not appeared.
-    #[error("`mdadm` has joined the instance stores, and the system shows no array of them; its kernel needs `raid0`")]
+    #[error("`mdadm` joined the instance stores, but no RAID array appeared; the kernel needs `raid0`")]
     NotJoined,
     /// A device or its sysfs folder can't be read.
     #[error("can't read {path}: {error}")]
@@ -160,7 +160,7 @@ fn read(output: &str) -> Content {
         (Some(kind), ..) if kind == "linux_raid_member" => Content::ArrayMember,
         (Some(kind), ..) => Content::Other(kind),
         (None, _, Some(table)) => Content::Other(format!("a partition table ({table})")),
-        (None, _, None) => Content::Other("something that `blkid` can't tell".to_owned()),
+        (None, _, None) => Content::Other("content that `blkid` can't identify".to_owned()),
     }
 }
 
@@ -234,7 +234,7 @@ mod tests {
             ("TYPE=linux_raid_member\nUSAGE=raid\n", Content::ArrayMember),
             ("TYPE=LVM2_member\nUSAGE=raid\n", Content::Other("LVM2_member".to_owned())),
             ("PTUUID=1\nPTTYPE=gpt\n", Content::Other("a partition table (gpt)".to_owned())),
-            ("", Content::Other("something that `blkid` can't tell".to_owned())),
+            ("", Content::Other("content that `blkid` can't identify".to_owned())),
         ] {
             assert_eq!(read(output), expected, "{output}");
         }

@@ -113,10 +113,10 @@ pub enum Failure {
     #[error(transparent)]
     NotProven(#[from] NotProven),
     /// No answer.
-    #[error("AWS EC2 can't be asked: {0}; the machine needs a way to it, over NAT or a VPC endpoint")]
+    #[error("can't reach AWS EC2: {0}; the machine needs a route to it, through NAT or a VPC endpoint")]
     Unreachable(#[from] millgrid_http::Failure),
     /// The response doesn't have the documented form.
-    #[error("AWS EC2 answers {call} with something else than was asked for: {why}")]
+    #[error("unexpected response from AWS EC2 to {call}: {why}")]
     Unreadable {
         /// The call.
         call: &'static str,
@@ -254,7 +254,7 @@ impl Ec2 {
         match answers::refusal(&answer.body) {
             Ok((code, message)) if !answer.status.is_server_error() => Err(Failure::Refused { call, code, message }),
             // A server error, or a gateway's response that isn't EC2's XML, counts as unreachable.
-            Ok(_) | Err(_) => Err(answer.succeeded().expect_err("it isn't 200").into()),
+            Ok(_) | Err(_) => Err(answer.succeeded().expect_err("the status is not 200").into()),
         }
     }
 }

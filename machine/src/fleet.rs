@@ -29,11 +29,11 @@ const TOKEN: usize = 40;
 /// Arguments of fleet.
 #[derive(Debug, clap::Args)]
 pub struct Options {
-    /// What is to be done
+    /// The action
     verb: Verb,
-    /// Of which pool
+    /// The pool's name
     pool: String,
-    /// To which machine; not for `list` and `publish`
+    /// The machine's name; not used by `list` and `publish`
     machine: Option<String>,
 }
 

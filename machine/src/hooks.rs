@@ -93,7 +93,7 @@ impl Hooks {
                 let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
                 let done = call.lifecycle_action_result(GO_ON).send().await;
                 done.map_err(|error| failure("CompleteLifecycleAction", &error))?;
-                tracing::info!("the hook {} of {group} lets this machine go on", hook.name);
+                tracing::info!("completed the lifecycle hook {} of {group}", hook.name);
             }
         }
         Ok(place)

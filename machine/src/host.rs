@@ -29,7 +29,7 @@ pub struct Call {
 #[derive(Debug, thiserror::Error)]
 pub enum Failed {
     /// The program can't be started; most likely it isn't installed.
-    #[error("can't start `{program}`: {error}; the machine's image has to have it")]
+    #[error("can't start `{program}`: {error}; install it in the machine's image")]
     NotStarted {
         /// The program's name.
         program: &'static str,
@@ -45,7 +45,7 @@ pub enum Failed {
         message: String,
     },
     /// The program timed out and was killed.
-    #[error("`{}` wasn't through after {} s", .0, PATIENCE.as_secs())]
+    #[error("`{}` timed out after {} s", .0, PATIENCE.as_secs())]
     Slow(Call),
 }
 

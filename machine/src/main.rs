@@ -42,7 +42,11 @@ const WRONG: u8 = 2;
 const LOG: &str = "MILLGRID_MACHINE_LOG";
 
 #[derive(Parser)]
-#[command(name = "millgrid-machine", version, about = "What is EC2 about a machine of a Millgrid grid")]
+#[command(
+    name = "millgrid-machine",
+    version,
+    about = "Prepares, watches, starts and stops the EC2 instances of a Millgrid grid"
+)]
 struct Options {
     #[command(subcommand)]
     command: Command,
@@ -50,9 +54,9 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Mount volumes and write the configuration, as the instance's user data says; run once at boot
+    /// Mount volumes and write the configuration from the instance's user data; run once at boot
     Prepare(prepare::Options),
-    /// Hear when EC2 takes this machine back, and have its worker or coordinator out of it before
+    /// Watch for Spot interruptions and termination, and stop the worker or coordinator in time
     Watch(watch::Options),
     /// Start and stop machines of Auto Scaling groups: the coordinators' `fleet_command`
     Fleet(fleet::Options),

@@ -41,7 +41,7 @@ pub struct Facts {
 pub enum NoMetadata {
     /// No answer, or a refusal.
     #[error(
-        "the instance metadata service doesn't say `{path}`: {why}; it has to be enabled for this instance, and this \
+        "the instance metadata service didn't return `{path}`: {why}; it must be enabled for this instance, and this \
          program has to run on it, not in a container"
     )]
     Failed {
@@ -51,7 +51,7 @@ pub enum NoMetadata {
         why: String,
     },
     /// An item that every instance has is missing.
-    #[error("the instance metadata service has no `{path}`; it has to be that of EC2")]
+    #[error("the instance metadata service has no `{path}`; this program runs only on EC2")]
     Missing {
         /// The requested metadata path.
         path: String,

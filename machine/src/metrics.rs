@@ -33,13 +33,13 @@ pub async fn publish(config: SdkConfig, group: &str) -> anyhow::Result<()> {
             .add(&key("Dimensions.member.1.Value"), group);
     }
     let service = millgrid_aws::Service::new(config, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH")?;
-    let answer = query::send::<anyhow::Error>(&service, form, PATIENCE).await.context("CloudWatch can't be asked")?;
+    let answer = query::send::<anyhow::Error>(&service, form, PATIENCE).await.context("can't reach CloudWatch")?;
     if answer.status == millgrid_http::StatusCode::FORBIDDEN {
         bail!(
             "CloudWatch refuses the call; allow cloudwatch:PutMetricData for `{NAMESPACE}` to the coordinators' roles"
         );
     }
-    answer.succeeded().map(drop).context("CloudWatch doesn't take the metrics")
+    answer.succeeded().map(drop).context("CloudWatch rejected the metrics")
 }
 
 fn figure(name: &str) -> anyhow::Result<u64> {

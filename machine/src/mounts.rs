@@ -34,9 +34,7 @@ pub enum NotMounted {
     #[error("something else is mounted at {0}; unmount it, or give another path")]
     Taken(PathBuf),
     /// The device holds data that formatting would destroy.
-    #[error(
-        "{device} isn't blank and has no file system: {content}; it is left alone. If nobody needs that, wipe the device"
-    )]
+    #[error("{device} isn't blank and has no file system: {content}; wipe it if you do not need the data")]
     Occupied {
         /// The device.
         device: PathBuf,

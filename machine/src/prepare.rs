@@ -29,16 +29,16 @@ const SCRATCH_KIND: &str = "gp3";
 /// How it is called.
 #[derive(Debug, Args)]
 pub struct Options {
-    /// A file in place of the instance's user data
+    /// Read this file instead of the instance's user data
     #[arg(long)]
     user_data: Option<PathBuf>,
-    /// Every path below this folder
+    /// Resolve all paths under this directory
     #[arg(long, default_value = "/")]
     root: PathBuf,
-    /// Wait so many seconds for a volume that a former machine still has
+    /// Seconds to wait for a volume that is still attached to a previous machine
     #[arg(long, default_value_t = 900)]
     patience: u64,
-    /// Look for it so often, in milliseconds
+    /// Milliseconds between checks for the volume
     #[arg(long, default_value_t = PERIOD_MS)]
     period: u64,
 }

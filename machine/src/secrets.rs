@@ -67,7 +67,11 @@ async fn ask(region: &str, name: &str) -> Result<String, Problem> {
     let answer = async {
         let service = millgrid_http::Service::at(&asked.url)?;
         let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await?;
-        if answer.status.is_server_error() { Err(answer.succeeded().expect_err("it isn't 200")) } else { answer.json() }
+        if answer.status.is_server_error() {
+            Err(answer.succeeded().expect_err("the status is not 200"))
+        } else {
+            answer.json()
+        }
     };
     let answer: Answer = answer.await.map_err(|failure| Problem { text: failure.to_string(), passes: true })?;
     if let Some(parameter) = answer.parameter {

@@ -56,7 +56,7 @@ pub enum NoVolume {
     Failed(#[from] Failure),
     /// Several volumes may hold the data; an operator has to choose.
     #[error(
-        "the volumes {} are both tagged {tag}={value} and both were in use; look which one has the newest files, and \
+        "the volumes {} are both tagged {tag}={value} and both were in use; check which one has the newest files, and \
          delete the tag {tag} of the other", .volumes.join(" and ")
     )]
     Ambiguous {
@@ -85,7 +85,7 @@ pub enum NoVolume {
     )]
     Failing(String),
     /// All device names are taken.
-    #[error("this machine has no place for another volume: /dev/sdf to /dev/sdp are taken; detach one")]
+    #[error("this machine has no free device name for another volume: /dev/sdf to /dev/sdp are taken; detach one")]
     Full,
 }
 
@@ -173,7 +173,7 @@ impl Search<'_> {
             }
             Step::Detach { volume, instance } => {
                 ec2.detach_volume(&volume, &instance).await?;
-                format!("takes {volume} from {instance}, which is stopped")
+                format!("detaching {volume} from {instance}, which is stopped")
             }
             Step::Attach(volume) => {
                 let taken = instances.get(me).map(|instance| instance.devices.as_slice()).unwrap_or_default();
@@ -182,11 +182,11 @@ impl Search<'_> {
                 let device = free.get(self.devices_tried % free.len().max(1)).ok_or(NoVolume::Full)?;
                 self.devices_tried += 1;
                 ec2.attach_volume(&volume, me, device).await?;
-                format!("attaches {volume} as {device}")
+                format!("attaching {volume} as {device}")
             }
             Step::EndWithMachine { volume, device } => {
                 ec2.end_with_instance(me, &device).await?;
-                format!("{volume} ends with this machine")
+                format!("{volume} will be deleted when this machine terminates")
             }
         };
         Ok(Progress::Waits(reason))

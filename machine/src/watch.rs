@@ -32,16 +32,16 @@ const UNIT: &str = "millgrid-coordinator.service";
 /// How it is called.
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Every path below this folder
+    /// Resolve all paths under this directory
     #[arg(long, default_value = "/")]
     root: PathBuf,
-    /// When the machine's group ends it, tasks may go on for so many seconds; a hook of AWS holds it for two days at most
+    /// Seconds that tasks may keep running when Auto Scaling terminates the machine; a lifecycle hook allows two days
     #[arg(long, default_value_t = 3600)]
     drain: u64,
-    /// A rebalance recommendation drains the worker, but not in its first so many seconds: its replacement may get one too
+    /// Ignore rebalance recommendations for this many seconds after the start, since a replacement may get one too
     #[arg(long, default_value_t = 600)]
     rebalance_after: u64,
-    /// Look so often, in milliseconds
+    /// Milliseconds between checks
     #[arg(long, default_value_t = PERIOD_MS)]
     period: u64,
 }

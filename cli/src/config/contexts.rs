@@ -114,11 +114,11 @@ fn change(path: &Path, edit: impl FnOnce(&mut DocumentMut) -> Option<()>) -> Res
     let old = old.unwrap_or_default();
     let odd = |why: String| {
         Failure::usage("", format!("`{}` can't be changed: {why}", path.display()))
-            .hint("mend it, or move it away and call again")
+            .hint("fix the file, or move it away and try again")
     };
     let mut document: DocumentMut =
         old.parse().map_err(|error: toml_edit::TomlError| odd(error.message().to_owned()))?;
-    edit(&mut document).ok_or_else(|| odd("`context` is no table there".to_owned()))?;
+    edit(&mut document).ok_or_else(|| odd("`context` is not a table".to_owned()))?;
     let new = document.to_string();
     if new == old {
         return Ok(());

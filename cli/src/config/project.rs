@@ -25,7 +25,7 @@ pub const FILE: &str = ".millgrid.toml";
 const MAX_BYTES: u64 = 1 << 20;
 
 /// The hint for every untrusted file.
-const TRUST: &str = "look at it, and say `millgrid context trust` if it may";
+const TRUST: &str = "review it, then run `millgrid context trust` to allow it";
 
 /// The settings that a file claims. Trust covers exactly these: a change has to be trusted anew.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,7 +78,7 @@ pub fn read(path: &Path) -> Result<Option<String>, Failure> {
     let mut text = Vec::new();
     let read = file.metadata().and_then(|metadata| match metadata.is_file() {
         true => file.take(MAX_BYTES).read_to_end(&mut text),
-        false => Err(io::Error::other("it is no regular file")),
+        false => Err(io::Error::other("it is not a regular file")),
     });
     read.map_err(|error| Failure::file("read", path, &error))?;
     Ok(Some(String::from_utf8_lossy(&text).into_owned()))
@@ -116,11 +116,12 @@ impl UntrustedReason {
 
 /// Remembers that the file may decide what it claims.
 pub fn trust(path: &Path, claims: Claims) -> Result<(), Failure> {
-    let memory = user_state::trusted()
-        .ok_or_else(|| Failure::local("there is no HOME to remember it in").hint("set HOME to a folder of yours"))?;
+    let memory = user_state::trusted().ok_or_else(|| {
+        Failure::local("HOME is not set, so the approval can't be saved").hint("set HOME to a directory that you own")
+    })?;
     let mut trusted = known(&memory).map_err(|error| Failure::file("read", &memory, &error))?;
     let path = absolute(path)
-        .ok_or_else(|| Failure::local("there is no current directory").hint("change to a folder that exists"))?;
+        .ok_or_else(|| Failure::local("there is no current directory").hint("change to a directory that exists"))?;
     trusted.insert(path, claims);
     // Entries for files that no longer exist are dropped.
     trusted.retain(|path, _| Path::new(path).exists());

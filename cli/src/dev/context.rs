@@ -18,7 +18,7 @@ pub fn write(state: &State, record: &Record) {
     if let Some(path) = config::user_file()
         && let Err(failure) = contexts::write(&path, DEV_CONTEXT, &context, false)
     {
-        tell!("warning: {failure}: [context.dev] stays as it is");
+        tell!("warning: {failure}: [context.dev] was not changed");
     }
 }
 

@@ -26,7 +26,7 @@ pub async fn run(args: ServerArgs) -> Result<(), Failure> {
     let listener = TcpListener::bind(args.listen).await;
     let listener = listener.map_err(|error| Failure::Other(format!("can't listen on {}: {error}", args.listen)))?;
     let mut terminate =
-        signal(SignalKind::terminate()).map_err(|error| Failure::Other(format!("no signals: {error}")))?;
+        signal(SignalKind::terminate()).map_err(|error| Failure::Other(format!("can't handle signals: {error}")))?;
     // SIGHUP is ignored: the server ends with its grid.
     let _hangup = signal(SignalKind::hangup());
     let shutdown = async move {

@@ -73,7 +73,7 @@ pub fn write(state: &State, record: &Record) -> Result<(), Failure> {
 }
 
 fn text(path: PathBuf) -> Result<String, Failure> {
-    path.into_os_string().into_string().map_err(|path| Failure::Other(format!("{} is no UTF-8", path.display())))
+    path.into_os_string().into_string().map_err(|path| Failure::Other(format!("{} is not valid UTF-8", path.display())))
 }
 
 /// The configuration of a worker.
@@ -153,7 +153,7 @@ fn memory_mib() -> Result<u64, Failure> {
     let text = fs::read_to_string(path).map_err(Failure::file("read", path))?;
     let kib =
         text.lines().find_map(|line| line.strip_prefix("MemTotal:")?.split_whitespace().next()?.parse::<u64>().ok());
-    let machine = kib.ok_or_else(|| Failure::Other(format!("`{path}` doesn't say how much memory there is")))? / 1024;
+    let machine = kib.ok_or_else(|| Failure::Other(format!("`{path}` doesn't contain the size of the memory")))? / 1024;
     let limit = fs::read_to_string("/sys/fs/cgroup/memory.max").ok().and_then(|text| text.trim().parse::<u64>().ok());
     Ok(limit.map_or(machine, |bytes| machine.min(bytes >> 20)))
 }

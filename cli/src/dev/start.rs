@@ -42,7 +42,7 @@ pub async fn run(args: StartArgs) -> Result<(), Failure> {
         return Err(Failure::NotRoot);
     }
     let mut signals = Signals::new(&[libc::SIGINT, libc::SIGTERM, libc::SIGHUP])
-        .map_err(|error| Failure::Other(format!("no signals: {error}")))?;
+        .map_err(|error| Failure::Other(format!("can't handle signals: {error}")))?;
     let mut state = match (&args.state.state, args.ephemeral) {
         (None, true) => State::temporary()?,
         (chosen, _) => State::chosen(chosen.clone())?,
@@ -265,14 +265,12 @@ fn banner(state: &State, record: &Record, leader: &str) -> String {
     }
     if record.most_machines > 0 {
         let most = counted(record.most_machines.into(), "worker");
-        lines.push(format!("   pools      up to {most} come and go with the work: `millgrid pool ls`"));
+        lines.push(format!("   pools      up to {most} autoscaled workers: `millgrid pool ls`"));
     }
     if record.sandbox {
         // The machines of pools have no names yet.
         let worker = record.worker_names().into_iter().next().unwrap_or_else(|| "NAME".to_owned());
-        lines.push(format!(
-            "   sandbox    each task is a user of its own; `millgrid worker show {worker}` says what else holds"
-        ));
+        lines.push(format!("   sandbox    each task runs as its own user; see `millgrid worker show {worker}`"));
     }
     if !named.is_empty() {
         lines.push(format!(" use:  eval \"$(millgrid dev env{named})\""));

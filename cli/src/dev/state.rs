@@ -53,7 +53,7 @@ impl State {
     pub fn temporary() -> Result<Self, Failure> {
         let parent = env::temp_dir();
         let made = tempfile::Builder::new().prefix("millgrid-dev-").tempdir_in(&parent);
-        Ok(Self { path: resolved(made.map_err(Failure::file("make a folder in", parent))?.keep())? })
+        Ok(Self { path: resolved(made.map_err(Failure::file("create a directory in", parent))?.keep())? })
     }
 
     /// Whether this is the default state folder.
@@ -85,7 +85,7 @@ impl State {
     /// Closes the folder to other users: it holds keys, and the specs and environments of jobs.
     fn keep_private(&self) -> Result<(), Failure> {
         let private = fs::Permissions::from_mode(0o700);
-        fs::set_permissions(&self.path, private).map_err(Failure::file("keep others out of", &self.path))
+        fs::set_permissions(&self.path, private).map_err(Failure::file("restrict access to", &self.path))
     }
 
     /// Fails if other users can't traverse a parent folder: sandboxed tasks could not reach their directories.
@@ -114,7 +114,7 @@ impl State {
             }
             set(&self.path, 0o711)
         };
-        close().map_err(Failure::file("close to tasks what is in", &self.path))
+        close().map_err(Failure::file("deny tasks access to the files in", &self.path))
     }
 
     /// Locks the folder until the returned file is dropped; `None` if another process holds the lock.
@@ -240,7 +240,7 @@ fn resolved(path: PathBuf) -> Result<PathBuf, Failure> {
 
 fn default_path() -> Result<PathBuf, Failure> {
     let folder = crate::user_state::folder();
-    let folder = folder.ok_or_else(|| Failure::Other("there is no HOME; name a folder with --state".to_owned()))?;
+    let folder = folder.ok_or_else(|| Failure::Other("HOME is not set; choose a directory with --state".to_owned()))?;
     Ok(folder.join("dev"))
 }
 

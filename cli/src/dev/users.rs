@@ -25,7 +25,9 @@ pub async fn find(state: &State, name: &str, role: Role) -> Result<Files, Failur
         made => made?,
     };
     set_role(state, name, role.into()).await.map_err(|error| {
-        Failure::Other(format!("`{name}` gets no role: {error}; start the grid with `millgrid dev`, and call again"))
+        Failure::Other(format!(
+            "can't give `{name}` a role: {error}; start the grid with `millgrid dev`, and try again"
+        ))
     })?;
     Ok(files)
 }

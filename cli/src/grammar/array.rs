@@ -20,7 +20,7 @@ pub fn parse(text: &str) -> Result<Array, Malformed> {
         Some((list, limit)) => {
             let limit = limit.parse().ok().filter(|limit| *limit > 0);
             let limit = limit.ok_or_else(|| {
-                Malformed::new("after `%` stands how many tasks may run at once, at the end, e.g. `0-999%50`")
+                Malformed::new("`%N` must come last and give the most tasks that run at once, e.g. `0-999%50`")
             })?;
             (list, Some(limit))
         }

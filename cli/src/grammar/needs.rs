@@ -17,14 +17,14 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     let (bare, absent) = text.strip_prefix('!').map_or((text, false), |rest| (rest, true));
     let (label, values, negated) = match bare.split_once('=') {
         None => (bare, None, absent),
-        Some(_) if absent => return Err(malformed("the `!` of a value stands before its `=`")),
+        Some(_) if absent => return Err(malformed("to negate a value, put `!` before the `=`")),
         Some((label, values)) => match label.strip_suffix('!') {
             Some(label) => (label, Some(values), true),
             None => (label, Some(values), false),
         },
     };
     if label.is_empty() || label.contains(['!', ',', ' ']) {
-        return Err(malformed("no label of a worker"));
+        return Err(malformed("invalid worker label"));
     }
     let values: Vec<String> = values.map_or_else(Vec::new, |values| values.split(',').map(str::to_owned).collect());
     if values.iter().any(String::is_empty) {
@@ -43,7 +43,7 @@ pub fn alternative(text: &str) -> Result<Resources, Malformed> {
     for word in text.split(',') {
         let (name, value) = word.split_once('=').unwrap_or((word, ""));
         if named.contains(&name) {
-            return Err(Malformed::new(format!("`{name}` stands there twice")));
+            return Err(Malformed::new(format!("`{name}` is given twice")));
         }
         match name {
             "cpus" => found.cpu_milli = resources::cpu_milli(value)?,
@@ -51,12 +51,10 @@ pub fn alternative(text: &str) -> Result<Resources, Malformed> {
             "scratch" => found.scratch_gib = resources::gib(value)?,
             "gpus" => {
                 let gpus = numbers::whole(value);
-                found.gpus = gpus.ok_or_else(|| Malformed::new(format!("`{value}` is no number of gpus")))?;
+                found.gpus = gpus.ok_or_else(|| Malformed::new(format!("`{value}` is not a number of GPUs")))?;
             }
             _ => {
-                let message = format!(
-                    "`{word}` is none of cpus=, mem=, gpus=, scratch=; write e.g. `cpus=8,mem=16G,gpus=1,scratch=10G`"
-                );
+                let message = format!("invalid resource `{word}`; write e.g. `cpus=8,mem=16G,gpus=1,scratch=10G`");
                 return Err(Malformed::new(message));
             }
         }
@@ -70,7 +68,7 @@ pub fn license(text: &str) -> Result<(String, u32), Malformed> {
     let (name, count) = text.split_once('=').map_or((text, Some(1)), |(name, count)| (name, numbers::whole(count)));
     match count.filter(|count| *count > 0) {
         Some(count) if !name.is_empty() => Ok((name.to_owned(), count)),
-        _ => Err(Malformed::new("not a license and how many each task takes; write `matlab` or `matlab=2`")),
+        _ => Err(Malformed::new("expected a license name with an optional count; write `matlab` or `matlab=2`")),
     }
 }
 

@@ -25,10 +25,10 @@ pub struct AfterExit {
 /// The value of `--after-exit`.
 pub fn after_exit(text: &str) -> Result<AfterExit, Malformed> {
     let (job, codes) =
-        text.split_once('=').ok_or_else(|| Malformed::new("it names a job and its exit codes; write e.g. `41=3,4`"))?;
+        text.split_once('=').ok_or_else(|| Malformed::new("expected a job and exit codes, e.g. `41=3,4`"))?;
     let code = |word: &str| {
         whole(word).filter(|code| *code <= 255).ok_or_else(|| {
-            Malformed::new(format!("`{word}` is no exit code; they are 0 to 255, in a list such as `41=3,4`"))
+            Malformed::new(format!("`{word}` is not an exit code; expected 0 to 255, in a list such as `41=3,4`"))
         })
     };
     let codes = codes.split(',').map(code).collect::<Result<Vec<u32>, _>>()?;
@@ -47,7 +47,7 @@ pub fn limit<T: FromStr + Default>(text: &str) -> Result<T, Malformed> {
     if lifts(text) {
         return Ok(T::default());
     }
-    whole(text).ok_or_else(|| Malformed::new("not a number that can be counted to; write e.g. `50`, or `none`"))
+    whole(text).ok_or_else(|| Malformed::new("expected a whole number that is in range, e.g. `50`, or `none`"))
 }
 
 /// Cpus in thousandths; 0: no limit.
@@ -72,7 +72,7 @@ pub fn span(text: &str) -> Result<Duration, Malformed> {
 
 /// The hourly price of an instance type, in millionths: the value of `--price`, `m7i.4xlarge=0.81`.
 pub fn price(text: &str) -> Result<(String, u64), Malformed> {
-    let wrong = || Malformed::new("it names a type and what it costs in an hour; write e.g. `m7i.4xlarge=0.81`");
+    let wrong = || Malformed::new("expected an instance type and its hourly price, e.g. `m7i.4xlarge=0.81`");
     let (of_type, price) = text.split_once('=').filter(|(of_type, _)| !of_type.is_empty()).ok_or_else(wrong)?;
     let (units, rest) = price.split_once('.').unwrap_or((price, ""));
     let units: u64 = whole(units).filter(|units| *units <= 1_000_000).ok_or_else(wrong)?;
@@ -93,12 +93,12 @@ pub fn amount(text: &str) -> Result<f64, Malformed> {
 pub fn percent(text: &str) -> Result<f64, Malformed> {
     let percent = text.strip_suffix('%').and_then(|text| text.parse::<f64>().ok());
     let percent = percent.filter(|percent| (0.0..=99.0).contains(percent));
-    percent.map(|percent| percent / 100.0).ok_or_else(|| Malformed::new("not 0% to 99%; write e.g. `5%`"))
+    percent.map(|percent| percent / 100.0).ok_or_else(|| Malformed::new("expected 0% to 99%, e.g. `5%`"))
 }
 
 /// A number from 0.
 pub fn count(text: &str) -> Result<u64, Malformed> {
-    whole(text).ok_or_else(|| Malformed::new("not a number that can be counted to; write e.g. `50`"))
+    whole(text).ok_or_else(|| Malformed::new("expected a whole number that is in range, e.g. `50`"))
 }
 
 #[cfg(test)]

@@ -44,7 +44,7 @@ pub fn secret(text: &str) -> Result<(String, String), Malformed> {
 pub fn variable(text: &str) -> Result<Variable, Malformed> {
     let (name, value) = text.split_once('=').map_or((text, None), |(name, value)| (name, Some(value)));
     if !secrets::is_variable(name) {
-        return Err(Malformed::new("not a variable; write `NAME=value`, or `NAME` to take your own"));
+        return Err(Malformed::new("not a variable; write `NAME=value`, or `NAME` to pass on its current value"));
     }
     Ok(match value {
         Some(value) => Variable::Given(name.to_owned(), value.to_owned()),

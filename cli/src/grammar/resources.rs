@@ -12,7 +12,7 @@ pub fn cpu_milli(text: &str) -> Result<u64, Malformed> {
     let malformed = |what: &str| Malformed::new(format!("{what}; give a number of cpus such as `4` or `0.5`"));
     let (value, scale) = decimal(text).ok_or_else(|| malformed("not a number"))?;
     if value == 0 {
-        return Err(malformed("a task needs some cpu"));
+        return Err(malformed("a task needs more than 0 cpus"));
     }
     if value * 1000 < scale {
         return Err(malformed("less than 0.001 cpus"));
@@ -37,7 +37,7 @@ pub fn gib(text: &str) -> Result<u64, Malformed> {
 pub fn factor_milli(text: &str) -> Result<u32, Malformed> {
     let milli = decimal(text).map(|(value, scale)| (value * 1000).div_ceil(scale));
     let within = milli.filter(|milli| (1001..=100_000).contains(milli)).and_then(|milli| u32::try_from(milli).ok());
-    within.ok_or_else(|| Malformed::new("not a factor above 1, 100 at most; write e.g. `1.5` or `1.5..32G`"))
+    within.ok_or_else(|| Malformed::new("expected a factor above 1 and at most 100, e.g. `1.5` or `1.5..32G`"))
 }
 
 fn bytes(text: &str) -> Result<u64, Malformed> {

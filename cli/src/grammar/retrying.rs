@@ -50,7 +50,7 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
         if let Some(code) = numbers::whole::<u32>(word) {
             let last = rules.last_mut().filter(|rule| !rule.exit_codes.is_empty());
             let rule = last.ok_or_else(|| {
-                Malformed::new(format!("`{word}` stands behind no `exit_code=`; write e.g. `exit_code=75,76`"))
+                Malformed::new(format!("`{word}` must follow `exit_code=`; write e.g. `exit_code=75,76`"))
             })?;
             rule.exit_codes.push(exit_code(code)?);
             continue;
@@ -70,7 +70,8 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
                 return Err(Malformed::new(format!("`{name}` takes no values; only `exit_code` does")));
             }
             Some(code) => {
-                let code = numbers::whole(code).ok_or_else(|| Malformed::new(format!("`{code}` is no exit code")))?;
+                let code =
+                    numbers::whole(code).ok_or_else(|| Malformed::new(format!("`{code}` is not an exit code")))?;
                 rule.exit_codes.push(exit_code(code)?);
             }
         }
@@ -85,8 +86,8 @@ pub fn retry_on(text: &str) -> Result<RetryOn, Malformed> {
 fn exit_code(code: u32) -> Result<u32, Malformed> {
     match code {
         1..=255 => Ok(code),
-        0 => Err(Malformed::new("0 is a success and never tried again; exit codes are 1 to 255")),
-        _ => Err(Malformed::new(format!("{code} is no exit code; they are 1 to 255"))),
+        0 => Err(Malformed::new("0 means success and is never retried; exit codes are 1 to 255")),
+        _ => Err(Malformed::new(format!("{code} is not an exit code; expected 1 to 255"))),
     }
 }
 
@@ -95,7 +96,7 @@ pub fn backoff(text: &str) -> Result<Backoff, Malformed> {
     let (min, max) = text.split_once("..").unwrap_or((text, text));
     let (min, max) = (duration::parse(min)?, duration::parse(max)?);
     if min > max {
-        return Err(Malformed::new("the first time is the shorter one, e.g. `30s..10m`"));
+        return Err(Malformed::new("the shorter time must come first, e.g. `30s..10m`"));
     }
     if max > LONGEST_BACKOFF {
         return Err(Malformed::new("longer than one day"));

@@ -5,13 +5,13 @@ use proto::v1::UserRole;
 /// What somebody may do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
 pub enum Role {
-    /// Sees the state of any job, never its environment or logs
+    /// Can see the state of any job, but not its environment or logs
     Viewer,
-    /// Submits jobs; sees and changes their own
+    /// Can submit jobs, and see and change their own
     Submitter,
-    /// Sees and changes any job; in all queues: workers and queues, too
+    /// Can see and change any job; if granted for all queues, can also manage workers and queues
     Operator,
-    /// Does everything
+    /// Can do everything
     Admin,
 }
 

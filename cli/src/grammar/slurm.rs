@@ -19,7 +19,7 @@ pub fn time_limit(text: &str) -> Result<Option<Duration>, Malformed> {
         return Ok(None);
     }
     let malformed =
-        || Malformed::new(format!("`{text}` is no time; Slurm reads e.g. `90` (minutes), `1:30:00`, `2-12`"));
+        || Malformed::new(format!("`{text}` is not a time; Slurm accepts e.g. `90` (minutes), `1:30:00`, `2-12`"));
     let (days, clock) = text.split_once('-').map_or((None, text), |(days, clock)| (Some(days), clock));
     let number = |digits: &str| numbers::whole::<u64>(digits).filter(|_| digits.len() <= 9).ok_or_else(malformed);
     let fields = clock.split(':').map(number).collect::<Result<Vec<u64>, _>>()?;
@@ -61,7 +61,7 @@ pub fn gpus(text: &str) -> Result<u32, Malformed> {
     match parts.as_slice() {
         [] | ["gpu"] => Ok(count),
         _ => Err(Malformed::new(format!(
-            "`{text}` is no number of gpus; kinds of them are labels, `--constraint=LABEL=VALUE`"
+            "`{text}` is not a number of GPUs; select a GPU type by label, with `--constraint=LABEL=VALUE`"
         ))),
     }
 }
@@ -71,7 +71,7 @@ pub fn count(text: &str) -> Result<u64, Malformed> {
     text.parse()
         .ok()
         .filter(|count| (1..=1_000_000).contains(count))
-        .ok_or_else(|| Malformed::new("not a number from 1"))
+        .ok_or_else(|| Malformed::new("expected a number of at least 1"))
 }
 
 /// Whether one machine satisfies this value of `--nodes`: `1`, or `1-MAX`.
@@ -107,7 +107,7 @@ pub struct Signal {
 
 /// `[B:]SIGNAL[@SECONDS]`: the value of `--signal`.
 pub fn signal(text: &str) -> Result<Signal, Malformed> {
-    let malformed = || Malformed::new(format!("`{text}` is no signal; write e.g. `USR2@90`, or `B:USR2@90`"));
+    let malformed = || Malformed::new(format!("`{text}` is not a signal; write e.g. `USR2@90`, or `B:USR2@90`"));
     let (flags, rest) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = rest.split_once('@').unwrap_or((rest, "60"));
     let name = name.strip_prefix("SIG").unwrap_or(name);
@@ -149,7 +149,7 @@ pub enum After {
 /// `afterok:41:42,afterany:43`: all of them must hold.
 pub fn dependencies(text: &str) -> Result<Vec<(After, JobRef)>, Malformed> {
     if text.contains('?') {
-        return Err(Malformed::new("`?`, any one of several jobs, can't be waited for here; `,` is all of them"));
+        return Err(Malformed::new("`?` (any one of several jobs) is not supported; use `,` to wait for all of them"));
     }
     let mut all = Vec::new();
     for part in text.split(',') {
@@ -164,8 +164,8 @@ pub fn dependencies(text: &str) -> Result<Vec<(After, JobRef)>, Malformed> {
             "afternotok" => After::Failure,
             "aftercorr" => After::Element,
             _ => {
-                let known = "there are afterok, afterany, afternotok and aftercorr";
-                return Err(Malformed::new(format!("`{part}` can't be waited for here; {known}")));
+                let known = "the supported types are afterok, afterany, afternotok and aftercorr";
+                return Err(Malformed::new(format!("`{part}` is not a supported dependency; {known}")));
             }
         };
         for job in jobs.split(':') {

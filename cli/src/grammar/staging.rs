@@ -56,7 +56,7 @@ pub fn staged(source: &str, path: &str) -> Result<Staged, Malformed> {
         web::SCHEME => return Err(Malformed::new(format!("a file from the web needs its checksum; {}", web::HINT))),
         _ if rest.is_empty() => return Err(Malformed::new("the source is missing; write `SOURCE:PATH`")),
         _ if begins_with_placeholder && path.is_empty() => {
-            return Err(Malformed::new(format!("say where `{source}` goes, e.g. `{source}:reads.fq`")));
+            return Err(Malformed::new(format!("`{source}` needs a destination, e.g. `{source}:reads.fq`")));
         }
         "" if rest.contains("://") => return Err(not_a_source()),
         _ => {}
@@ -136,7 +136,7 @@ pub fn check_path(path: &str, what: &str) -> Result<(), Malformed> {
 fn check_bucket(rest: &str) -> Result<(), Malformed> {
     match rest.split_once('/') {
         Some((bucket, _)) if !bucket.is_empty() => Ok(()),
-        _ => Err(Malformed::new("not `s3://bucket/key`, or `s3://bucket/prefix/` for all below it")),
+        _ => Err(Malformed::new("not `s3://bucket/key`, or `s3://bucket/prefix/` for everything under a prefix")),
     }
 }
 

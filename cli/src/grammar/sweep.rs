@@ -66,11 +66,11 @@ pub fn axis(text: &str) -> Result<Axis, Malformed> {
 /// Checks that a name is a valid placeholder, and not a built-in one.
 pub fn check_name(name: &str) -> Result<(), Malformed> {
     if proto::template::placeholders(&format!("{{{name}}}")) != [name] {
-        let rule = "a name has letters, digits, `_` and `.`, and begins with a letter";
-        return Err(Malformed::new(format!("`{name}` can't stand in braces; {rule}")));
+        let rule = "a name can contain letters, digits, `_` and `.`, and must begin with a letter";
+        return Err(Malformed::new(format!("`{name}` is not a valid placeholder name; {rule}")));
     }
     if TAKEN.contains(&name) {
-        return Err(Malformed::new(format!("`{{{name}}}` has another meaning in every job; choose another name")));
+        return Err(Malformed::new(format!("`{{{name}}}` is a built-in placeholder; choose another name")));
     }
     Ok(())
 }
@@ -89,10 +89,10 @@ pub fn values_of(text: &str) -> Result<Values, Malformed> {
     }
     let values = text.split(',').map(|word| {
         if word.is_empty() {
-            return Err(Malformed::new("a value is empty; an empty text is written `[\"\"]`, as a JSON list"));
+            return Err(Malformed::new("a value is empty; an empty string is written `[\"\"]`, as a JSON list"));
         }
         if range(word).is_some() {
-            return Err(Malformed::new(format!("`{word}` is a range; give it alone, or name its values")));
+            return Err(Malformed::new(format!("`{word}` is a range; give it alone, or list its values")));
         }
         Ok(word_value(word))
     });
@@ -118,7 +118,7 @@ fn range(text: &str) -> Option<Result<Values, Malformed>> {
     let (first, rest) = text.split_once("..")?;
     let first = number(first)?;
     let (last, step) = rest.split_once(':').map_or((rest, "1"), |(last, step)| (last, step));
-    let malformed = || Malformed::new(format!("`{text}` is no range; write `0..9`, `0..100:10` or `0..1:0.1`"));
+    let malformed = || Malformed::new(format!("`{text}` is not a range; write `0..9`, `0..100:10` or `0..1:0.1`"));
     let (Some(last), Some(step)) = (number(last), number(step)) else { return Some(Err(malformed())) };
     let decimals = [first, last, step].iter().map(|(_, decimals)| *decimals).max().unwrap_or_default();
     let scaled = |(digits, own): (i64, usize)| digits.checked_mul(10i64.pow((decimals - own) as u32));

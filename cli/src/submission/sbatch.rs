@@ -309,7 +309,7 @@ module load x
         for (lines, expected) in [
             ("\n#SBATCH --mem=much\n", "s:2: --mem: "),
             ("#SBATCH --array\n", "s:1: --array: it has no value"),
-            ("#SBATCH -d singleton\n", "s:1: -d: `singleton` can't be waited for"),
+            ("#SBATCH -d singleton\n", "s:1: -d: `singleton` is not a supported dependency"),
             ("#SBATCH --comment='x\n", "s:1: a quote"),
         ] {
             let refused = read("s", lines).unwrap_err().to_string();

@@ -15,7 +15,7 @@ pub async fn delete_orphans(ec2: &Ec2, zone: &str) {
     match tokio::time::timeout(PATIENCE, sweep(ec2, zone)).await {
         Ok(Ok(())) => {}
         Ok(Err(failure)) => tracing::warn!("orphaned scratch volumes may be left: {failure}"),
-        Err(_) => tracing::warn!("orphaned scratch volumes may be left: EC2 takes too long"),
+        Err(_) => tracing::warn!("orphaned scratch volumes may be left: EC2 timed out"),
     }
 }
 

@@ -48,15 +48,15 @@ pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str
     let id = volume.id.clone();
     let Some(attachment) = &volume.attachment else {
         return match volume.state {
-            VolumeState::Creating => Step::Wait(format!("{id} is being made")),
-            VolumeState::InUse => Step::Wait(format!("{id} comes free")),
+            VolumeState::Creating => Step::Wait(format!("{id} is being created")),
+            VolumeState::InUse => Step::Wait(format!("{id} is being detached")),
             VolumeState::Available | VolumeState::Gone if volume.tags.contains_key(USED) => Step::Attach(id),
             VolumeState::Available | VolumeState::Gone => Step::Mark(id),
         };
     };
     let holder = &attachment.instance;
     if !attachment.settled {
-        return Step::Wait(format!("{id} is on its way to or from {holder}"));
+        return Step::Wait(format!("{id} is being attached to or detached from {holder}"));
     }
     if holder == me {
         return match ends_with_machine && !attachment.ends_with_it {
@@ -68,7 +68,7 @@ pub fn next(volumes: &[Volume], instances: &BTreeMap<String, Instance>, me: &str
         Some("stopped") => Step::Detach { volume: id, instance: holder.clone() },
         // EC2 detaches the volume once the instance is terminated.
         Some(state) => Step::Wait(format!("{id} belongs to {holder}, which is {state}; stop or terminate that one")),
-        None => Step::Wait(format!("{id} belongs to {holder}, of which EC2 says nothing")),
+        None => Step::Wait(format!("{id} belongs to {holder}, which EC2 doesn't list")),
     }
 }
 

@@ -35,7 +35,7 @@ pub struct Worker {
 #[derive(Debug, thiserror::Error)]
 pub enum NotTold {
     /// The worker's configuration names no state directory.
-    #[error("worker.toml doesn't say `state_dir`; run `millgrid-machine prepare` again")]
+    #[error("worker.toml doesn't set `state_dir`; run `millgrid-machine prepare` again")]
     NoStateDir,
     /// The notice file can't be written.
     #[error("can't write {path}: {error}")]
@@ -78,7 +78,7 @@ impl Worker {
         let written =
             write(&self.state_dir.join(NEW), &text).and_then(|()| fs::rename(self.state_dir.join(NEW), &path));
         written.map_err(|error| NotTold::NotWritten { path, error })?;
-        tracing::warn!("this machine goes at {time}: its worker starts nothing more");
+        tracing::warn!("this machine terminates at {time}; its worker starts no more tasks");
         Ok(())
     }
 }
