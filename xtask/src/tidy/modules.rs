@@ -68,7 +68,9 @@ pub fn cli_layers(sources: &[Source]) -> Vec<Broken> {
 
 /// The imports that close a cycle between two top-level modules of the CLI.
 pub fn cli_cycles(sources: &[Source]) -> Vec<Broken> {
-    let modules = modules(sources, CLI);
+    let mut modules = modules(sources, CLI);
+    // `lib.rs` is the parent of all modules, and completion needs its parser. `cli_layers` limits who may import it.
+    modules.values_mut().for_each(|module| module.imports.retain(|import| !import.is_empty()));
     let mut broken = Vec::new();
     for (name, module) in &modules {
         for import in module.imports.iter().filter(|import| import.first() != name.first()) {
