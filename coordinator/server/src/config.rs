@@ -2,7 +2,6 @@
 
 mod check;
 pub mod keys;
-pub(crate) mod log;
 mod logged;
 
 use std::{
@@ -17,9 +16,9 @@ use scheduler::Pool;
 
 use crate::auth::issuing::{aws, oidc};
 
-pub use self::log::LogFormat;
 pub use check::load;
 pub use logged::{Secret, SecretUrl};
+pub use millgrid_config::log::LogFormat;
 pub use replication::Election;
 
 /// The default address for load balancers' health checks.
@@ -136,11 +135,14 @@ pub struct EventBus {
 /// An invalid configuration. The message names the key and the way out.
 #[derive(Debug, thiserror::Error)]
 pub enum Invalid {
-    /// A file, a variable or a flag that can't be read, an unknown or a missing key.
+    /// An unknown key, or a value of the wrong type.
+    #[error(transparent)]
+    Source(#[from] millgrid_config::ConfigError),
+    /// A file that can't be read, or a missing key.
     #[error("{0}")]
     Unreadable(String),
     /// A value that can't be used.
-    #[error("`{field}`: {problem}; {hint}")]
+    #[error("invalid `{field}`: {problem}; {hint}")]
     Value {
         /// The key.
         field: &'static str,
@@ -149,4 +151,15 @@ pub enum Invalid {
         /// A hint on how to correct the value.
         hint: &'static str,
     },
+    /// An authentication setting that can't be used.
+    #[error("invalid `{key}`: {problem}")]
+    Authentication {
+        /// The key.
+        key: String,
+        /// The problem with the value, and how to correct it.
+        problem: String,
+    },
+    /// An invalid value, with the line, variable or flag that sets it.
+    #[error("{0}: {1}")]
+    At(millgrid_config::Origin, Box<Invalid>),
 }

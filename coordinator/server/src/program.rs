@@ -3,6 +3,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use millgrid_config::log::{self, EnvFilter};
 use replication::DataDirectory;
 use sd_notify::NotifyState;
 use tokio::{
@@ -23,10 +24,7 @@ use crate::{
     checkpoints,
     cluster::member::{Member, Running},
     config::Config,
-    config::{
-        keys::Task,
-        log::{self, EnvFilter},
-    },
+    config::keys::Task,
     disk::private::keep_private,
     exit::{Ending, Exit},
     telemetry::{cloudwatch, events},

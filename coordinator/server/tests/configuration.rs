@@ -30,17 +30,25 @@ fn refused(file: &str, variable: Option<(&str, &str)>, flags: &[&str], expected:
 fn flags_win_over_the_environment_and_that_over_the_file() {
     let file = format!("listen = 'file'\n{GOOD}");
     let variable = Some(("LISTEN", "variable"));
-    refused(&file, None, &[], "`listen`: `file` is no IP:PORT; write it as 127.0.0.1:7070");
-    refused(&file, variable, &[], "`listen`: `variable` is no IP:PORT; write it as 127.0.0.1:7070");
-    refused(&file, variable, &["--listen", "flag"], "`listen`: `flag` is no IP:PORT; write it as 127.0.0.1:7070");
+    let at = |origin, value| {
+        format!("{origin}: invalid `listen`: `{value}` is not an IP:PORT address; write it as 127.0.0.1:7070")
+    };
+    refused(&file, None, &[], &at("c1.toml:1", "file"));
+    refused(&file, variable, &[], &at("environment variable MILLGRID_COORDINATOR_LISTEN", "variable"));
+    refused(&file, variable, &["--listen", "flag"], &at("flag --listen", "flag"));
     // A flag takes precedence even if its value is the default.
     let flags = ["--listen", "127.0.0.1:7070", "--log-format", "xml"];
-    refused(&file, variable, &flags, "`log_format`: `xml` can't be used; write `text` or `json`");
+    refused(
+        &file,
+        variable,
+        &flags,
+        "flag --log-format: invalid `log_format`: `xml` can't be used; write `text` or `json`",
+    );
 }
 
 #[test]
 fn several_values_are_a_list_or_a_text_with_commas() {
-    let expected = "`join`: `http://b:2` can't be used; write it as https://HOST:PORT";
+    let expected = "c1.toml:8: invalid `join`: `http://b:2` can't be used; write it as https://HOST:PORT";
     refused(&format!("{GOOD}join = 'https://a:1, http://b:2'"), None, &[], expected);
     refused(&format!("{GOOD}join = ['https://a:1', 'http://b:2']"), None, &[], expected);
 }
@@ -49,54 +57,40 @@ fn several_values_are_a_list_or_a_text_with_commas() {
 fn folders_and_their_role_are_checked() {
     let around = ["--grid-prefix", "s3://b/grid/", "--data-read", "s3://b/"];
     let hint = "choose a folder that is neither inside nor around `grid_prefix`";
-    refused(GOOD, None, &around, &format!("`data_read`: `s3://b/` can't be used; {hint}"));
+    refused(GOOD, None, &around, &format!("flag --data-read: invalid `data_read`: `s3://b/` can't be used; {hint}"));
     let both = ["--data-read", "s3://b/ref/", "--data-write", "s3://b/{owner}/"];
-    let hint = "give each a folder of its own, as in home/{owner}/ and teams/{queue}/";
-    refused(GOOD, None, &both, &format!("`data_write`: `s3://b/{{owner}}/` can overlap `s3://b/ref/`; {hint}"));
+    let hint = "give each a separate prefix, as in home/{owner}/ and teams/{queue}/";
+    refused(
+        GOOD,
+        None,
+        &both,
+        &format!("flag --data-write: invalid `data_write`: `s3://b/{{owner}}/` can overlap `s3://b/ref/`; {hint}"),
+    );
     let role = "arn:aws:iam::123456789012:role/data";
     let hint = "set `data_read` or `data_write`, too";
-    refused(GOOD, None, &["--data-role", role], &format!("`data_role`: `{role}` can't be used; {hint}"));
+    refused(
+        GOOD,
+        None,
+        &["--data-role", role],
+        &format!("flag --data-role: invalid `data_role`: `{role}` can't be used; {hint}"),
+    );
 }
 
 #[test]
 fn a_mistake_in_the_file_is_told_with_its_line() {
-    refused(
-        &format!("{GOOD}listen = 7070"),
-        Some(("LISTEN", "127.0.0.1:7070")),
-        &[],
-        "c1.toml: TOML parse error at line 8, column 10
-  |
-8 | listen = 7070
-  |          ^^^^
-invalid type: integer `7070`, expected a string",
-    );
-    refused(
-        &format!("{GOOD}[[pool]]\ncpus = 1"),
-        None,
-        &[],
-        "c1.toml: TOML parse error at line 9, column 1
-  |
-9 | cpus = 1
-  | ^^^^
-unknown field `cpus`, expected one of `name`, `cpu_milli`, `memory_mib`, `gpus`, `scratch_gib`",
-    );
+    let expected = "c1.toml:8: invalid `listen`: expected a string, found 7070; put the value in double quotes";
+    refused(&format!("{GOOD}listen = 7070"), None, &[], expected);
+    let expected = "c1.toml:9: unknown key `pool.nmae`; did you mean `name`?";
+    refused(&format!("{GOOD}[[pool]]\nnmae = 'a'"), None, &[], expected);
 }
 
 #[test]
 fn a_mistake_elsewhere_is_told_with_its_key() {
-    refused(
-        GOOD,
-        Some(("NAM", "c1")),
-        &[],
-        "unknown key `nam` in the environment variable MILLGRID_COORDINATOR_NAM; known are name, data_dir, listen, \
-         peer_listen, http_listen, health_listen, proxy_subnets, \
-         address, peer_address, join, bootstrap, replace_after, stop_pause, zone, ca, \
-         cert, key, issuer_cert, issuer_key, certificate_life, oidc_issuer, oidc_alias, oidc_client_id, oidc_audience, \
-         oidc_groups_claim, oidc_algorithms, aws_region, aws_sts_endpoint, aws_accounts, aws_role, data_read, data_write, data_role, election, grid_prefix, backup_interval, s3_endpoint, pool, fleet_command, max_connections, snapshot_commands, snapshot_mib, log_entries_kept, history_pause, \
-         event_bus, event_endpoint, trace_endpoint, cloudwatch_grid, newest_rules, log, log_format",
-    );
-    let many = "`snapshot_mib`: invalid type: found string \"many\", expected u64";
-    refused(GOOD, Some(("SNAPSHOT_MIB", "many")), &[], many);
+    let expected = "environment variable MILLGRID_COORDINATOR_NAM: unknown key `nam`; did you mean `name`?";
+    refused(GOOD, Some(("NAM", "c1")), &[], expected);
+    let expected = "environment variable MILLGRID_COORDINATOR_SNAPSHOT_MIB: invalid `snapshot_mib`: expected a whole \
+                    number of 0 or more, found a string";
+    refused(GOOD, Some(("SNAPSHOT_MIB", "many")), &[], expected);
     refused(
         &GOOD.replace("ca =", "#"),
         None,

@@ -7,11 +7,11 @@ use crate::{
     config::{
         Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
         keys::{Keys, LargestWorker, Task, missing},
-        log::EnvFilter,
     },
 };
 use coordinator_auth::proxy::Subnet;
 use coordinator_core::folders::Patterns;
+use millgrid_config::{Sources, log::EnvFilter};
 use proto::v1::Capacity;
 use scheduler::{NEWEST_RULES, Pool};
 
@@ -25,8 +25,22 @@ const LONGEST_CERTIFICATE: Duration = Duration::from_millis(proto::limits::LONGE
 
 /// Reads the task and the configuration as [`crate::config::keys::read`] does, and checks every value.
 pub fn load(line: impl IntoIterator<Item = impl Into<OsString>>) -> Result<(Task, Config), Invalid> {
-    let (task, keys) = super::keys::read(line.into_iter().map(Into::into).collect())?;
-    Ok((task, check(keys)?))
+    let (task, sources) = super::keys::read(line.into_iter().map(Into::into).collect())?;
+    let config = check(sources.extract()?).map_err(|invalid| locate(invalid, &sources))?;
+    Ok((task, config))
+}
+
+/// Adds the line, variable or flag that sets the invalid value. A key in a table gets the line of the first such table.
+fn locate(invalid: Invalid, sources: &Sources) -> Invalid {
+    let origin = match &invalid {
+        Invalid::Value { field, .. } => sources.origin(field.split_once('.').map_or(*field, |(table, _)| table)),
+        Invalid::Authentication { key, .. } => sources.origin(key),
+        Invalid::Source(_) | Invalid::Unreadable(_) | Invalid::At(..) => None,
+    };
+    match origin {
+        Some(origin) => Invalid::At(origin, Box::new(invalid)),
+        None => invalid,
+    }
 }
 
 /// Validates the raw keys, and converts them to a configuration.
@@ -164,7 +178,10 @@ fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Invalid> {
 
 fn oidc(settings: oidc::Settings) -> Result<oidc::Settings, Invalid> {
     let checked = oidc::Provider::new(settings.clone());
-    checked.map_err(|oidc::Unusable { field, problem }| Invalid::Unreadable(format!("`oidc_{field}`: {problem}")))?;
+    checked.map_err(|oidc::Unusable { field, problem }| Invalid::Authentication {
+        key: format!("oidc_{field}"),
+        problem: problem.to_string(),
+    })?;
     Ok(settings)
 }
 

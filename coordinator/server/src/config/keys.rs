@@ -8,7 +8,7 @@ mod sources;
 use std::{collections::BTreeMap, path::PathBuf};
 
 use clap::{Parser, Subcommand};
-use serde::{Deserialize, Deserializer, Serialize};
+use serde::{Deserialize, Serialize};
 
 pub use self::sources::{Task, missing, read};
 
@@ -79,7 +79,7 @@ pub struct Keys {
     pub health_listen: Option<String>,
     /// Subnets of load balancers, which may name the caller by the PROXY protocol, version 2; nobody else is believed.
     #[arg(long, value_name = "CIDR,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub proxy_subnets: Option<String>,
     /// The URL by which clients and workers reach this member.
     #[arg(long, value_name = "URL")]
@@ -89,11 +89,11 @@ pub struct Keys {
     pub peer_address: Option<String>,
     /// Any coordinators of the grid, or their load balancer: asked by one that begins, or that finds no other.
     #[arg(long, value_name = "URL,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub join: Option<String>,
     /// Names of the coordinators that begin a new grid together, once, without a command; `grid_prefix` has to be set.
     #[arg(long, value_name = "NAME,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub bootstrap: Option<String>,
     /// A coordinator that was silent for so long loses its place to another disk of its name [default: 30s, or 2s if `fast`].
     #[arg(long, value_name = "TIME")]
@@ -149,7 +149,7 @@ pub struct Keys {
     pub aws_sts_endpoint: Option<String>,
     /// Accounts whose roles and users come in as clients, beside the workers of [[aws_role]].
     #[arg(long, value_name = "ACCOUNT,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub aws_accounts: Option<String>,
     /// Roles whose instances are workers.
     #[arg(skip)]
@@ -157,11 +157,11 @@ pub struct Keys {
     pub aws_role: Vec<AwsRole>,
     /// Folders that jobs may read; with this or `data_write`, they reach no others.
     #[arg(long, value_name = "URL,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub data_read: Option<String>,
     /// Folders that jobs may read and write, e.g. s3://lab/home/{owner}/,s3://lab/teams/{queue}/
     #[arg(long, value_name = "URL,...")]
-    #[serde(deserialize_with = "with_commas")]
+    #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub data_write: Option<String>,
     /// The IAM role from which each owner gets credentials for these folders; without it, workers use their own.
     #[arg(long, value_name = "ARN")]
@@ -249,20 +249,4 @@ pub struct LargestWorker {
     pub gpus: u32,
     #[serde(default)]
     pub scratch_gib: u64,
-}
-
-/// A text with commas, or a list of texts.
-fn with_commas<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<String>, D::Error> {
-    Ok(Option::<ListOrText>::deserialize(deserializer)?.map(|written| match written {
-        ListOrText::Text(text) => text,
-        ListOrText::List(list) => list.join(","),
-    }))
-}
-
-/// A list as a file may give it, or one text with commas, as a variable must.
-#[derive(serde::Deserialize)]
-#[serde(untagged, expecting = "a text with commas, or a list of texts")]
-enum ListOrText {
-    List(Vec<String>),
-    Text(String),
 }

@@ -76,8 +76,8 @@ fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
 
 #[test]
 fn an_unknown_key_is_named_with_its_line() {
-    refused(&GOOD.replace("ca =", "caa ="), &[], &["caa", "line 6"]);
-    refused(&GOOD.replace("cpu_milli", "cpus"), &[], &["cpus", "line 12"]);
+    refused(&GOOD.replace("ca =", "caa ="), &[], &["caa", "c1.toml:6: unknown key"]);
+    refused(&GOOD.replace("cpu_milli", "cpus"), &[], &["c1.toml:12: unknown key `pool.cpus`"]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn each_value_is_checked_under_its_name() {
     refused(GOOD, &["--log-format", "xml"], &["`log_format`"]);
     refused(GOOD, &["--log", "a=b=c"], &["`log`"]);
     refused(&GOOD.replace("2000", "0"), &[], &["`pool.cpu_milli`"]);
-    refused(&GOOD.replace("2000", "\"two\""), &[], &["cpu_milli", "line 12"]);
+    refused(&GOOD.replace("2000", "\"two\""), &[], &["c1.toml:12: invalid `pool.cpu_milli`"]);
 }
 
 #[test]
