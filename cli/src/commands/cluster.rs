@@ -30,11 +30,11 @@ use crate::{
     },
 };
 
-const HISTORY: &str = "Show, or set, how long ended jobs stay at hand before they move to the history.
+const HISTORY: &str = "Show, or set, how long ended jobs stay in memory before they move to the history.
 
-What has moved is found as before, by ls, show, logs, explain, wait and --after; but it can't be retried any more.";
+ls, show, logs, explain, wait and --after still find jobs in the history, but you can't retry them.";
 const ADDED: &str = "may join for ten minutes: start it with `join` in its configuration";
-const REPLACED: &str = "gives its place to the next one of its name: start that within ten minutes";
+const REPLACED: &str = "can be replaced now: start a new coordinator with this name within ten minutes";
 
 /// The verbs of cluster.
 #[derive(Debug, Clone, clap::Subcommand)]
@@ -45,11 +45,11 @@ const REPLACED: &str = "gives its place to the next one of its name: start that 
   millgrid cluster owners
   millgrid cluster backup now
   millgrid cluster init-ca --out ca
-  millgrid cluster issue-cert --ca ca --role renewer --name c1 --hosts 10.0.1.5      # c1 signs its own by it
-  millgrid cluster issue-cert --ca ca --role issuer --name c1      # by it c1 issues certificates to others
+  millgrid cluster issue-cert --ca ca --role renewer --name c1 --hosts 10.0.1.5      # c1 renews its own certificate
+  millgrid cluster issue-cert --ca ca --role issuer --name c1      # c1 issues certificates to others
   millgrid cluster bootstrap --endpoint https://10.0.1.5:7070,https://10.0.2.5:7070,https://10.0.3.5:7070")]
 pub enum Verb {
-    /// Show all coordinators, their places in the log and the digests of their states
+    /// Show all coordinators, their log positions and their state digests
     Status,
     /// Move leadership to a member, or to the best follower
     TransferLeader {
@@ -57,101 +57,101 @@ pub enum Verb {
         #[arg(value_name = "NAME")]
         member: Option<String>,
     },
-    /// Let a coordinator of a new name join, within ten minutes: it is started with `join` in its configuration
+    /// Allow a coordinator with a new name to join; start it with `join` set within ten minutes
     ///
-    /// An even number of coordinators bears no more losses than one less, so one more waits for the next: from one to three
-    /// it takes two.
+    /// An even number of coordinators tolerates no more failures than one fewer, so they become voters in pairs:
+    /// to grow from one to three, add two.
     Add {
         /// Name of its certificate
         name: String,
     },
-    /// Give a coordinator's place to another disk of its name at once, though it answers
+    /// Replace a coordinator that still answers with a new one of the same name
     ///
-    /// One that doesn't answer is replaced without this: start another of its name, with an empty data directory.
+    /// To replace one that is down, just start another with the same name and an empty data directory.
     Replace {
         /// Name of the member
         name: String,
     },
-    /// Take a coordinator out for good
+    /// Remove a coordinator permanently
     Remove {
         /// Name of the member
         name: String,
     },
-    /// Copies of the grid's state on S3, from which a new grid can begin
+    /// Create and list backups of the grid's state on S3
     #[command(subcommand)]
     Backup(Backups),
     /// Save the grid's state on S3 now: the same as `cluster backup now`
     Snapshot,
-    /// Show, or set, how long ended jobs stay at hand before they move to the history
+    /// Show, or set, how long ended jobs stay in memory before they move to the history
     #[command(long_about = HISTORY, before_help = "Example:
   millgrid cluster history --keep 30d --keep-jobs 5000000")]
     History {
-        /// They move when they ended longer ago; 0: at once
+        /// Move jobs that ended longer ago than this; 0 moves them at once
         #[arg(long, value_parser = numbers::span, value_name = "TIME", allow_hyphen_values = true)]
         keep: Option<Duration>,
-        /// They move, oldest end first, when there are more of them
+        /// Keep at most N ended jobs, and move the oldest ones first
         #[arg(long, value_parser = numbers::count, value_name = "N", allow_hyphen_values = true)]
         keep_jobs: Option<u64>,
     },
-    /// Show who has how much in the grid: jobs, tasks, bytes
+    /// Show each owner's jobs, tasks and bytes
     Owners,
-    /// Believe certificates of a name, a token or a serial number no more, and put out whoever shows one; or list those
+    /// Revoke the certificates of a name, token or serial number and disconnect their holders, or list revocations
     #[command(before_help = "Examples:
-  millgrid cluster revoke                    # what is revoked
+  millgrid cluster revoke                    # list revocations
   millgrid cluster revoke eve
   millgrid cluster revoke serial:5f3a91c0
   millgrid cluster revoke eve --lift")]
     Revoke {
-        /// A name as certificates have it, serial:HEX or token:ID
+        /// The name in a certificate, serial:HEX or token:ID
         subject: Option<String>,
-        /// Believe it again
+        /// Lift the revocation
         #[arg(long, requires = "subject")]
         lift: bool,
     },
-    /// Show who did what, oldest first: accepted or refused, from where, with which request id
+    /// Show the audit log, oldest first: caller, action, outcome, address and request id
     #[command(before_help = "Examples:
   millgrid cluster audit --since 1d
   millgrid cluster audit --owner bob -o jsonl")]
     Audit {
-        /// What was done in this time, up to now
+        /// Only actions within this time before now
         #[arg(long, value_name = "TIME", value_parser = numbers::span, allow_hyphen_values = true)]
         since: Option<Duration>,
-        /// By this name alone
+        /// Only actions of this caller
         #[arg(long, value_name = "NAME", default_value = "")]
         owner: String,
     },
-    /// Make the grid's own certificate authority: ca.pem, and ca.key, which is to be kept safe
+    /// Create the grid's CA: ca.pem and ca.key; keep the key safe
     InitCa {
-        /// Folder to write to
+        /// Output directory
         #[arg(long, value_name = "DIR", default_value = ".")]
         out: PathBuf,
     },
-    /// Issue a certificate of the authority: NAME.pem and NAME.key
+    /// Issue a certificate signed by the CA: NAME.pem and NAME.key
     IssueCert {
-        /// Folder of the authority
+        /// Directory of the CA
         // The global option of this name is a file, and of no use here.
         #[arg(long, value_name = "DIR", default_value = ".")]
         ca: PathBuf,
-        /// What its holder may do
+        /// The holder's role
         #[arg(long, value_enum)]
         role: Role,
-        /// Member, worker or owner of jobs
+        /// Name of the coordinator, worker or user
         #[arg(long)]
         name: String,
-        /// Names and addresses by which a coordinator is reached, besides this machine's own
+        /// A coordinator's host names and IP addresses, in addition to this machine's
         #[arg(long, value_name = "HOST,...", value_delimiter = ',')]
         hosts: Vec<String>,
-        /// Folder to write to [default: the authority's]
+        /// Output directory [default: the CA's]
         #[arg(long, value_name = "DIR")]
         out: Option<PathBuf>,
     },
-    /// Tell the coordinators at all endpoints, once, that they are the members of one new cluster
+    /// Create a new cluster from the coordinators at all endpoints
     Bootstrap {
-        /// The grid is to have this one coordinator, and no other
+        /// Create a cluster with a single coordinator
         #[arg(long)]
         single: bool,
     },
-    /// Take the cluster that answers now for this grid, after it was made anew on purpose
+    /// Trust the cluster that now answers at your endpoints, after a restore or recovery
     Accept,
     /// Resume writes that are paused because S3 can't confirm that this cluster is still the active one
     ///
@@ -161,14 +161,14 @@ pub enum Verb {
     ConfirmActive,
 }
 
-/// They are made by themselves, too: every five minutes in which something changed.
+/// Backups are also made automatically, every five minutes if anything changed.
 #[derive(Debug, Clone, clap::Subcommand)]
 pub enum Backups {
-    /// Make one now; everything that was accepted before is in it
+    /// Make a backup of everything that has been accepted so far
     ///
-    /// `millgrid-coordinator restore --from BACKUP --config FILE` begins a new grid with it.
+    /// `millgrid-coordinator restore --from BACKUP --config FILE` creates a new cluster from it.
     Now,
-    /// List them, the newest first
+    /// List backups, newest first
     Ls,
 }
 
@@ -179,7 +179,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
         Verb::TransferLeader { member } => transfer(member.unwrap_or_default(), context).await,
         Verb::Add { name } => change(name, Change::Add, ADDED, context).await,
         Verb::Replace { name } => change(name, Change::Replace, REPLACED, context).await,
-        Verb::Remove { name } => change(name, Change::Remove, "is no member any more", context).await,
+        Verb::Remove { name } => change(name, Change::Remove, "was removed", context).await,
         Verb::Backup(Backups::Now) | Verb::Snapshot => {
             let made = context.grid()?.cluster().create_backup(CreateBackupRequest {}).await?;
             let backup = Backup::from(&made);
@@ -199,7 +199,7 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let request =
                 SetRevocationRequest { subject: subject.clone(), lifted: lift, ..SetRevocationRequest::default() };
             context.grid()?.identities().set_revocation(request).await?;
-            context.note(&format!("`{subject}` is {}", if lift { "believed again" } else { "believed no more" }));
+            context.note(&format!("`{subject}` is {}", if lift { "no longer revoked" } else { "revoked" }));
             Ok(())
         }
         Verb::Audit { since, owner } => audit::run(since, owner, context).await,
@@ -266,9 +266,9 @@ struct Transfer {
 async fn transfer(member: String, context: &Context) -> Result<(), Failure> {
     let answer = context.grid()?.cluster().transfer_leader(TransferLeaderRequest { member }).await?;
     let transfer = Transfer { old_leader: text(&answer.old_leader), new_leader: text(&answer.new_leader) };
-    context
-        .output
-        .one(&transfer, &answer.new_leader, || format!("{} leads, before it {}", answer.new_leader, answer.old_leader))
+    context.output.one(&transfer, &answer.new_leader, || {
+        format!("{} is the leader; the previous one was {}", answer.new_leader, answer.old_leader)
+    })
 }
 
 /// Applies the given settings of the history, and shows the result.

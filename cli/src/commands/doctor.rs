@@ -35,7 +35,7 @@ const SLOW: Duration = Duration::from_millis(200);
 const RECOVER: &str = "start the coordinators that are down, and check their peer ports; if most disks are lost for good, \
                        run `millgrid-coordinator recover` on a coordinator that still has its disk";
 
-/// What is looked at beyond the usual.
+/// Optional checks.
 #[derive(Debug, Clone, clap::Args)]
 #[command(before_help = "Examples:\n  millgrid doctor")]
 pub struct Args {
@@ -90,32 +90,32 @@ pub async fn findings(context: &Context) -> Result<Vec<Finding>, Failure> {
 fn certificate(settings: &client::Settings) -> Finding {
     let name = "your certificate";
     let Some(validity) = client::certificate_validity(&settings.cert_pem) else {
-        return Finding::wrong(name, "it can't be read", "come in again with `millgrid login`");
+        return Finding::wrong(name, "it can't be read", "run `millgrid login` again");
     };
     let (now, until) = (SystemTime::now(), times::date(validity.end));
     if validity.end <= now {
-        return Finding::wrong(name, format!("it ended on {until}"), "get another with `millgrid login`");
+        return Finding::wrong(name, format!("it expired on {until}"), "get a new one with `millgrid login`");
     }
     if validity.start > now {
         let begins = times::date(validity.start);
-        return Finding::wrong(name, format!("it holds from {begins} on only"), "set this machine's clock");
+        return Finding::wrong(name, format!("it isn't valid before {begins}"), "set this machine's clock");
     }
-    Finding::good(name, format!("it holds until {until}"))
+    Finding::good(name, format!("valid until {until}"))
 }
 
 /// Whether one coordinator, or the load balancer before them, can be reached and answers this caller. Clears
 /// `all_down` if it accepts a connection.
 async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut bool) -> Finding {
     let Some(host) = host_of(endpoint) else {
-        return Finding::wrong(endpoint, "it is no URL", "write https://HOST:7070");
+        return Finding::wrong(endpoint, "not a valid URL", "write https://HOST:7070");
     };
     let began = Instant::now();
     let addresses = match timeout(PATIENCE, lookup_host(host)).await {
         Ok(Ok(found)) => found.collect::<Vec<_>>(),
         Ok(Err(error)) => {
-            return Finding::wrong(endpoint, format!("no address: {error}"), "look at this machine's DNS");
+            return Finding::wrong(endpoint, format!("no address: {error}"), "check this machine's DNS");
         }
-        Err(_) => return Finding::wrong(endpoint, "DNS doesn't answer", "look at this machine's DNS"),
+        Err(_) => return Finding::wrong(endpoint, "DNS doesn't answer", "check this machine's DNS"),
     };
     let (looked_up, began) = (began.elapsed(), Instant::now());
     for address in &addresses {
@@ -124,7 +124,7 @@ async fn coordinator(settings: &client::Settings, endpoint: &str, all_down: &mut
             Ok(Err(error)) => error.to_string(),
             Err(_) => format!("no answer within {} s", PATIENCE.as_secs()),
         };
-        let advice = "is it running? look at its machine, the security groups and the load balancer's targets";
+        let advice = "is it running? check its machine, the security groups and the load balancer's targets";
         return Finding::wrong(endpoint, format!("{address}: {why}"), advice);
     }
     let connected = began.elapsed();
@@ -164,16 +164,16 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         before.or(after).unwrap_or_default()
     });
     if let Some(off) = off.filter(|off| *off > CLOCK) {
-        let detail = format!("{name} answers, and its clock and this one are {} apart", duration::short(off));
-        return Finding::doubtful(endpoint, detail, "have both machines set their clocks by NTP");
+        let detail = format!("{name} answers, but its clock differs from this machine's by {}", duration::short(off));
+        return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
     let ours = env!("CARGO_PKG_VERSION");
     let detail = format!("{name} answers, release {}; {} ms away", member.version, took.as_millis());
     if took > SLOW {
-        return Finding::doubtful(endpoint, detail, "that is far: look at DNS and the network");
+        return Finding::doubtful(endpoint, detail, "latency is high; check DNS and the network");
     }
     if member.version != ours {
-        return Finding::doubtful(endpoint, format!("{detail}; this is {ours}"), "use the release of the grid");
+        return Finding::doubtful(endpoint, format!("{detail}; this is {ours}"), "use the same release as the grid");
     }
     Finding::good(endpoint, detail)
 }
@@ -212,9 +212,13 @@ async fn grid(context: &Context) -> Result<Vec<Finding>, Failure> {
     match grid.identities().caller(GetCallerRequest {}).await {
         Ok(caller) if caller.roles.is_empty() => {
             let advice = format!("ask an admin for `millgrid role grant {} submitter`", caller.name);
-            findings.push(Finding::wrong("you", format!("{} has no role, and may do nothing", caller.name), advice));
+            findings.push(Finding::wrong(
+                "you",
+                format!("{} has no role, so every request is refused", caller.name),
+                advice,
+            ));
         }
-        Ok(caller) => findings.push(Finding::good("you", format!("the grid knows you as {}", caller.name))),
+        Ok(caller) => findings.push(Finding::good("you", format!("authenticated as {}", caller.name))),
         Err(error) => findings.push(Finding::wrong("you", error.to_string(), error.hint())),
     }
     match &status {
@@ -235,16 +239,16 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
         status.members.iter().filter(|member| !member.reachable).map(|member| member.name.as_str()).collect();
     let all = status.members.len();
     let first = if status.leader.is_empty() {
-        Finding::wrong(name, format!("none of {all} leads"), RECOVER)
+        Finding::wrong(name, format!("none of the {all} is the leader"), RECOVER)
     } else if silent.is_empty() {
-        Finding::good(name, format!("{} leads, and all {all} answer it", status.leader))
+        Finding::good(name, format!("{} is the leader, and all {all} are reachable", status.leader))
     } else {
-        let advice = "start it, or another machine under its name: one more loss may stop the grid";
-        Finding::doubtful(name, format!("{} leads, and hears nothing of {}", status.leader, silent.join(", ")), advice)
+        let advice = "start it, or replace it under the same name: one more failure may stop the grid";
+        Finding::doubtful(name, format!("{} is the leader; unreachable: {}", status.leader, silent.join(", ")), advice)
     };
     let expiry = status.members.iter().filter_map(|member| {
         let remark = certificate_remark(moment(member.certificate_expire_time))?;
-        Some(Finding::doubtful(&member.name, remark, "put another into its place; it is read again by itself"))
+        Some(Finding::doubtful(&member.name, remark, "replace the certificate file; it is reloaded automatically"))
     });
     let paused = status.members.iter().any(|member| member.active_unconfirmed).then(|| {
         let advice = "restore the coordinators' access to S3; if nobody has run `restore` or `recover`, run `millgrid \
@@ -266,7 +270,7 @@ fn versions(status: &ClusterStatus) -> Option<Finding> {
         return Some(Finding::good("versions", format!("the coordinators run {first}")));
     }
     let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, member.version)).collect();
-    Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator after the other"))
+    Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator at a time"))
 }
 
 fn workers(workers: &[proto::v1::Worker]) -> Finding {
@@ -276,7 +280,11 @@ fn workers(workers: &[proto::v1::Worker]) -> Finding {
         others.map(|worker| format!("{} {}", worker.name, worker.state().word().unwrap_or_default())).take(5).collect();
     let detail = format!("{ready} of {} are ready", workers.len());
     if workers.is_empty() {
-        return Finding::doubtful("workers", "there are none", "fine where a pool starts them: `millgrid pool ls`");
+        return Finding::doubtful(
+            "workers",
+            "there are none",
+            "this is fine if a pool starts them on demand; see `millgrid pool ls`",
+        );
     }
     match others.is_empty() {
         true => Finding::good("workers", detail),

@@ -52,11 +52,11 @@ impl Row for Finding {
     const TABLE: &'static [Column<Self>] = &[
         ("", |finding| match finding.judgement {
             Judgement::Good => "ok".to_owned(),
-            Judgement::Doubtful => "look".to_owned(),
-            Judgement::Wrong => "WRONG".to_owned(),
+            Judgement::Doubtful => "warn".to_owned(),
+            Judgement::Wrong => "FAIL".to_owned(),
         }),
-        ("WHAT", |finding| finding.name.clone()),
-        ("HOW IT IS", |finding| finding.detail.clone()),
+        ("CHECK", |finding| finding.name.clone()),
+        ("RESULT", |finding| finding.detail.clone()),
         ("WHAT TO DO", |finding| finding.advice.clone()),
     ];
     const CSV: &'static str = "name judgement detail advice";

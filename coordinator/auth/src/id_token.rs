@@ -71,13 +71,13 @@ impl Settings {
             return unusable("alias", "it has to be 1 to 16 lower case letters, digits and `-`");
         }
         if self.client_id.is_empty() && self.audience.is_none() {
-            return unusable("client_id", "without it, and without an audience for CI, nobody could come in");
+            return unusable("client_id", "nobody can log in unless it or `oidc_audience` is set");
         }
         if self.audience.as_ref().is_some_and(|audience| audience.is_empty() || *audience == self.client_id) {
-            return unusable("audience", "it has to be a name of its own, and not that of the client");
+            return unusable("audience", "it must be non-empty and differ from the client id");
         }
         if self.algorithms.is_empty() || !self.algorithms.iter().all(|&one| signature::is_known(one)) {
-            return unusable("algorithms", "they have to be of those with a public key: RS256 or ES256, say");
+            return unusable("algorithms", "they must be public-key algorithms, such as RS256 or ES256");
         }
         Ok(())
     }
@@ -115,13 +115,13 @@ impl Settings {
     }
 
     fn not_good(&self, problem: &ErrorKind) -> Refused {
-        let again = "get a new one; and the clocks of provider and coordinators may differ by a minute at most";
+        let again = "get a new one, and check that the clocks of provider and coordinators are within a minute";
         match problem {
             ErrorKind::ExpiredSignature => refused("the id token has expired", again),
             ErrorKind::ImmatureSignature => refused("the id token isn't valid yet", again),
             ErrorKind::InvalidSignature => {
                 let message = format!("the id token isn't signed by `{}`", self.issuer);
-                refused(message, "get one of the provider that the grid trusts")
+                refused(message, "get one from the provider that the grid trusts")
             }
             ErrorKind::InvalidAlgorithm => {
                 let allowed: Vec<String> = self.algorithms.iter().map(|one| format!("{one:?}")).collect();

@@ -34,7 +34,7 @@ impl Signed {
         let apart = now.duration_since(time).unwrap_or_else(|ahead| ahead.duration());
         if apart > MOST_AGE {
             return Err(refused(
-                format!("the AWS proof is of {}, and here it is {}", said(time), said(now)),
+                format!("the AWS proof is dated {}, but the coordinator's time is {}", said(time), said(now)),
                 "sign a new one, and set the clocks if it happens again",
             ));
         }

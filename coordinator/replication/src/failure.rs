@@ -27,7 +27,7 @@ pub enum Failure {
     /// An fsync failed when this directory was last in use, or it turned out to be an old copy.
     #[error(
         "{} must not be used again: it may hold less than this member promised, since an fsync on this disk failed \
-         before or it is an old copy; the other members go on without it, whoever takes its place needs an empty \
+         before or it is an old copy; the other members go on without it, and its replacement needs an empty \
          directory",
         path.display()
     )]
@@ -42,7 +42,7 @@ pub enum Failure {
         path: PathBuf,
     },
     /// An earlier write or sync failed, so the log refuses all further writes.
-    #[error("the log at {} failed before and takes nothing any more", path.display())]
+    #[error("the log at {} failed earlier and accepts no more writes", path.display())]
     Poisoned {
         /// The log's directory.
         path: PathBuf,

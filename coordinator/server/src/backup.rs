@@ -86,7 +86,7 @@ pub enum NotMade {
     #[error(transparent)]
     Disk(#[from] Failure),
     /// The snapshot was not stored locally in time.
-    #[error("the state isn't stored here in time")]
+    #[error("timed out while storing a snapshot")]
     TooLate,
 }
 
@@ -127,8 +127,7 @@ fn segment_key(cluster_id: &str, number: u32) -> String {
 pub async fn read(bucket: &Bucket, name: &str) -> Result<Manifest, Trouble> {
     let key = format!("{FOLDER}{name}");
     let object = bucket.get(&key).await?;
-    let unreadable =
-        |why: String| Trouble::Foreign(format!("{} is no backup that can be read: {why}", bucket.url(&key)));
+    let unreadable = |why: String| Trouble::Foreign(format!("{} is not a readable backup: {why}", bucket.url(&key)));
     let manifest: Manifest = serde_json::from_slice(&object.bytes).map_err(|error| unreadable(error.to_string()))?;
     if manifest.format == FORMAT { Ok(manifest) } else { Err(unreadable("a newer release made it".to_owned())) }
 }
@@ -238,7 +237,7 @@ async fn copy_audit(running: &Running, bucket: &Bucket, mut behind: u64, through
             Ok::<_, std::io::Error>((text, last))
         });
         let read = read.await.map_err(|_| NotMade::TooLate)?;
-        let (text, last) = read.map_err(|error| Trouble::Refused(format!("who did what can't be read: {error}")))?;
+        let (text, last) = read.map_err(|error| Trouble::Refused(format!("can't read the audit log: {error}")))?;
         if text.is_empty() {
             return Ok(());
         }

@@ -43,7 +43,7 @@ pub enum Trouble {
     #[error("`grid_prefix` is not set")]
     NoBucket,
     /// A conditional write failed because the object has changed.
-    #[error("somebody else wrote it meanwhile")]
+    #[error("another writer changed the object")]
     Changed,
     /// The object exists, but another program or a newer release wrote it.
     #[error("{0}")]

@@ -82,7 +82,7 @@ async fn carry_out(fleet: &Fleet, places: &Semaphore, order: FleetOrder) -> Flee
     match &result {
         Ok(_) if matches!(task, FleetTask::List | FleetTask::Publish(_)) => {}
         Ok(workers) => info!(?task, pool, group, machine, ?workers, "machine started or stopped"),
-        Err(error) => warn!(?task, pool, group, machine, error, "the fleet couldn't do it"),
+        Err(error) => warn!(?task, pool, group, machine, error, "`fleet_command` failed"),
     }
     FleetDone { order, result }
 }

@@ -48,7 +48,7 @@ pub fn main() -> ! {
     abort_on_panic();
     if let Err(error) = keep_private(&config.data_dir) {
         let directory = config.data_dir.display();
-        warn!(%error, %directory, "the data directory can't be kept from others; it should be this user's, with mode 0700");
+        warn!(%error, %directory, "can't restrict access to the data directory; it should belong to this user, with mode 0700");
     }
     let (network, peers) = (runtime("network", network_threads()), runtime("peers", network_threads().div_ceil(4)));
     let exit = network.block_on(async {
@@ -203,7 +203,7 @@ async fn hand_over(running: &Running) {
     let me = running.id();
     let other = leadership.wait_for(|now| now.leader.is_some_and(|leader| leader != me));
     if timeout(HANDOVER, other).await.is_err() {
-        info!("nobody took over in time");
+        info!("no other member became leader in time");
     }
 }
 

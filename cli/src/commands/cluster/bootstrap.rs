@@ -26,9 +26,9 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     let settings = context.config.settings()?;
     match (single, settings.endpoints.len()) {
         (false, 1) => {
-            return Err(Failure::usage("endpoint", "only one coordinator is named").hint(
-                "name all of the new grid, `--endpoint https://c1:7070,https://c2:7070,...`; if there is to be no other, \
-                 say `--single`",
+            return Err(Failure::usage("endpoint", "only one endpoint is given").hint(
+                "list all coordinators, as in `--endpoint https://c1:7070,https://c2:7070,...`; for a grid of one, \
+                 pass `--single`",
             ));
         }
         (true, count @ 2..) => {
@@ -54,7 +54,10 @@ pub async fn run(single: bool, context: &Context) -> Result<(), Failure> {
     }
     let done = Answered { cluster_id: &cluster_id, members: names };
     context.output.one(&done, &cluster_id, || {
-        format!("cluster {cluster_id}: {}; each was told, a leader follows within seconds", done.members.join(", "))
+        format!(
+            "cluster {cluster_id}: {}; bootstrapped, and a leader will be elected within seconds",
+            done.members.join(", ")
+        )
     })?;
     Ok(())
 }
@@ -90,14 +93,15 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
     let mut names = BTreeSet::new();
     if let Some(twice) = members.iter().find(|member| !names.insert(member.name.as_str())) {
         return Err(Failure::usage("endpoint", format!("two endpoints lead to the member `{}`", twice.name))
-            .hint("name each coordinator once, by an address of its own"));
+            .hint("list each coordinator once, with its own address"));
     }
     if let Some(lost) = members.iter().find(|member| !member.lost_cluster_id.is_empty()) {
         let message = format!(
-            "`{}` has an empty disk, but `{}` counts it as a member of cluster {} by the disk it had before",
+            "`{}` has an empty disk, but `{}` still lists its previous disk as a member of cluster {}",
             lost.name, lost.lost_cluster_member, lost.lost_cluster_id
         );
-        return Err(Failure::conflict(message).hint("give it back its data directory; the others go on without it"));
+        let hint = "let it rejoin by itself; if most disks are lost for good, run `millgrid-coordinator recover`";
+        return Err(Failure::conflict(message).hint(hint));
     }
     let ids = |members: &[Member]| members.iter().map(|member| member.id).collect::<BTreeSet<u64>>();
     let mut known: Option<&Member> = None;
@@ -107,12 +111,12 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
         if !same || known.is_some_and(|known| known.cluster_id != member.cluster_id) {
             let theirs: Vec<&str> = member.members.iter().map(|member| member.name.as_str()).collect();
             let message = format!(
-                "`{}` belongs to cluster {} already, whose members are {}, each by the disk that it had then",
+                "`{}` belongs to cluster {} already, whose members are {}, with other disks than these",
                 member.name,
                 member.cluster_id,
                 theirs.join(", ")
             );
-            return Err(Failure::conflict(message).hint("nobody was told anything: see `millgrid cluster status`"));
+            return Err(Failure::conflict(message).hint("nothing was changed; see `millgrid cluster status`"));
         }
         known = Some(member);
     }
@@ -121,8 +125,7 @@ fn cluster_of(members: &[Member]) -> Result<Option<String>, Failure> {
 
 fn remember(settings: &client::Settings, cluster_id: &str) -> Result<(), Failure> {
     client::accept_cluster(settings, cluster_id).map_err(|error| {
-        Failure::local(format!("the cluster can't be remembered: {error}"))
-            .hint("check that your home folder is writable")
+        Failure::local(format!("can't save the cluster id: {error}")).hint("check that your home directory is writable")
     })
 }
 

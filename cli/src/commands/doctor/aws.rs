@@ -14,8 +14,8 @@ use crate::{context::Context, failure::Failure, s3::Location, view::finding::Fin
 
 const IMDS_VARIABLE: &str = "AWS_EC2_METADATA_SERVICE_ENDPOINT";
 const STS_VARIABLE: &str = "AWS_ENDPOINT_URL_STS";
-const NOT_AWS: &str = "not asked, since the S3 in use isn't AWS's";
-const NETWORK: &str = "look at the way to AWS: NAT gateway or VPC endpoints, security groups, DNS";
+const NOT_AWS: &str = "not asked, because the S3 endpoint isn't AWS";
+const NETWORK: &str = "check the network path to AWS: NAT gateway or VPC endpoints, security groups, DNS";
 
 /// One finding for each of the three. Below `prefix` an object is written, read and deleted.
 pub async fn findings(context: &Context, prefix: Option<Location>) -> [Finding; 3] {
@@ -47,7 +47,7 @@ async fn metadata(applies: bool) -> Finding {
         || fs::read_to_string("/sys/class/dmi/id/sys_vendor").is_ok_and(|vendor| vendor.trim() == "Amazon EC2");
     let instance = match client.get("/latest/meta-data/instance-id").await {
         Ok(instance) => String::from(instance),
-        Err(_) if !is_expected => return Finding::good(name, "there is none: this machine isn't on EC2"),
+        Err(_) if !is_expected => return Finding::good(name, "not available: this machine isn't on EC2"),
         Err(error) => {
             let cause = std::iter::successors(Some(&error as &dyn Error), |error| (*error).source()).last();
             let advice = "enable it in the launch template; containers need a hop limit of 2, tasks `tasks_use_role`";
@@ -66,9 +66,9 @@ async fn identity(applies: bool) -> Finding {
         return Finding::good(name, NOT_AWS);
     }
     match ask_sts().await {
-        Ok(Ok(arn)) => Finding::good(name, format!("AWS knows this caller as {arn}")),
+        Ok(Ok(arn)) => Finding::good(name, format!("authenticated as {arn}")),
         Ok(Err(code)) => {
-            let advice = "get new credentials, and look at this machine's clock";
+            let advice = "get new credentials, and check this machine's clock";
             Finding::doubtful(name, format!("AWS refuses the credentials: {code}"), advice)
         }
         Err(error) if matches!(error.downcast_ref(), Some(NotProven::Credentials { .. })) => {
@@ -88,7 +88,9 @@ async fn ask_sts() -> Result<Result<String, String>, Box<dyn Error>> {
     let answer =
         millgrid_http::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
     let said = element(&answer.body, "Arn").map(Ok).or_else(|| element(&answer.body, "Code").map(Err));
-    said.ok_or_else(|| format!("{} answers with status {}, and not as STS does", signed.url, answer.status).into())
+    said.ok_or_else(|| {
+        format!("{} answers with status {} and a body that isn't from STS", signed.url, answer.status).into()
+    })
 }
 
 /// The text of the first element of this name.
@@ -102,9 +104,9 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
     let (name, store) = ("S3", context.s3().await);
     let Some(prefix) = prefix else {
         return match store.greet().await {
-            Ok(()) => Finding::good(name, "it answers; `--s3 s3://BUCKET/PREFIX/` tries the rights there"),
+            Ok(()) => Finding::good(name, "it answers; `--s3 s3://BUCKET/PREFIX/` also tests your permissions"),
             Err(failure) => {
-                let advice = "`cp` needs it: look at the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
+                let advice = "`cp` needs it: check the credentials, AWS_REGION and AWS_ENDPOINT_URL_S3";
                 Finding::doubtful(name, failure.to_string(), advice)
             }
         };
@@ -112,7 +114,7 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
     let id = client::request_id();
     let object = prefix.join(&format!("millgrid-doctor-{id}"));
     let wrong = |failure: Failure| {
-        let advice = "look at the bucket's name and region; allow s3:PutObject and s3:GetObject there, and its KMS key";
+        let advice = "check the bucket's name and region; allow s3:PutObject and s3:GetObject there, and its KMS key";
         Finding::wrong(name, failure.to_string(), advice)
     };
     if let Err(failure) = store.write(&object, id.clone().into()).await {
@@ -121,11 +123,13 @@ async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
     match (store.read(&object).await, store.delete(&object).await) {
         (Err(failure), _) => wrong(failure),
         (Ok(read), _) if read != id.as_bytes() => {
-            Finding::wrong(name, format!("{object} came back changed"), "look for a proxy on the way")
+            Finding::wrong(name, format!("{object} came back changed"), "check for a proxy between this machine and S3")
         }
-        (Ok(_), Err(failure)) => {
-            Finding::doubtful(name, format!("written and read, but {failure}"), "fine on a worker; delete it by hand")
-        }
+        (Ok(_), Err(failure)) => Finding::doubtful(
+            name,
+            format!("written and read, but {failure}"),
+            "this is expected on a worker; delete the object manually",
+        ),
         (Ok(_), Ok(())) => Finding::good(name, format!("an object below {prefix} was written, read and deleted")),
     }
 }

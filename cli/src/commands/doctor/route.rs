@@ -31,14 +31,14 @@ pub async fn balancer(settings: &client::Settings, endpoint: &str) -> Option<Fin
                 reached.insert(member.name);
                 continue;
             }
-            Ok(member) => format!("{endpoint} also leads to {}, which isn't of this grid", member.name),
+            Ok(member) => format!("{endpoint} also leads to {}, which belongs to another grid", member.name),
             Err(error) => format!("some connections to {endpoint} fail: {error}"),
         };
-        return Some(Finding::wrong(name, problem, "look at its targets; its health check must be /readyz"));
+        return Some(Finding::wrong(name, problem, "check its targets; its health check must be /readyz"));
     }
     let (all, reached) = (first.members.len(), Vec::from_iter(reached));
     let detail = format!("{endpoint} leads to {} of {all} coordinators: {}", reached.len(), reached.join(", "));
-    let advice = "fine for a tunnel; else look at the health of its targets, and turn cross-zone balancing on";
+    let advice = "this is fine for a tunnel; otherwise check its targets' health, and enable cross-zone balancing";
     Some(if reached.len() < all { Finding::doubtful(name, detail, advice) } else { Finding::good(name, detail) })
 }
 

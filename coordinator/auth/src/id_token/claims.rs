@@ -48,7 +48,7 @@ impl Audience {
 /// The token's identity, if the token was issued for this grid: OpenID Connect Core 1.0, section 3.1.3.7.
 pub fn accept(claims: Claims, settings: &Settings, binding: &str, now_s: u64) -> Result<Proven, Refused> {
     if claims.iss != settings.issuer {
-        let message = format!("the id token is of `{}`", claims.iss.escape_default());
+        let message = format!("the id token was issued by `{}`", claims.iss.escape_default());
         return Err(refused(message, format!("the grid trusts `{}`", settings.issuer)));
     }
     if claims.iat > (now_s + SKEW_S) as f64 {
@@ -78,8 +78,8 @@ fn person(claims: &Claims, nonce: &str, settings: &Settings, binding: &str, now_
     };
     if settings.client_id.is_empty() {
         return Err(refused(
-            "people don't come in by this provider",
-            "the coordinators' configuration names no client of it",
+            "user logins through this provider are not enabled",
+            "set `oidc_client_id` on the coordinators",
         ));
     }
     if !audience.contains(&settings.client_id) || !issued_to_client {
@@ -102,7 +102,7 @@ fn machine(claims: &Claims, settings: &Settings) -> Result<(), Refused> {
     let Some(wanted) = &settings.audience else {
         return Err(refused(
             "the id token has no nonce",
-            "log in with `millgrid login`; the grid lets no CI in by tokens",
+            "log in with `millgrid login`; CI tokens need `oidc_audience` on the coordinators",
         ));
     };
     let audience = claims.aud.as_slice();

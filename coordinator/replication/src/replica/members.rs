@@ -69,7 +69,7 @@ pub enum Unchanged {
     #[error("another change of members is under way")]
     Busy,
     /// The remaining voters that answer would not be a majority.
-    #[error("without `{name}` the members that answer are no majority")]
+    #[error("without `{name}`, the reachable members are not a quorum")]
     NoMajority {
         /// The member that was to be removed.
         name: String,

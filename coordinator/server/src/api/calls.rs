@@ -198,12 +198,7 @@ impl CoreHandle {
 
 /// The refusal for a call that finds its queue full.
 pub fn overloaded() -> Refusal {
-    refusal::refusal(
-        refusal::Code::ResourceExhausted,
-        "OVERLOADED",
-        "too many calls are waiting",
-        "call again in a second",
-    )
+    refusal::refusal(refusal::Code::ResourceExhausted, "OVERLOADED", "too many calls are waiting", "retry in a second")
 }
 
 /// The refusal for a call that only the leader takes.

@@ -114,7 +114,7 @@ impl ClusterService for Cluster {
             return Err(refused);
         }
         let turn = member.backups().try_lock_owned().map_err(|_| {
-            let hint = "see it with `millgrid cluster backup ls` in a moment, or call again then";
+            let hint = "see it with `millgrid cluster backup ls` in a moment, or retry then";
             status::refused(Code::Unavailable, "BACKUP_UNDER_WAY", "this coordinator is making a backup", hint, "")
         })?;
         // The backup continues even if its caller hangs up.
@@ -184,7 +184,9 @@ impl ClusterService for Cluster {
             // The send fails only if the caller has gone.
             let _ = match read {
                 Ok(()) => sender.blocking_send(Ok(ReadAuditResponse { lines })),
-                Err(error) => sender.blocking_send(Err(status::internal(&format!("can't read who did what: {error}")))),
+                Err(error) => {
+                    sender.blocking_send(Err(status::internal(&format!("can't read the audit log: {error}"))))
+                }
             };
         });
         Ok(Response::new(Box::pin(ReceiverStream::new(receiver))))
@@ -260,8 +262,8 @@ impl Cluster {
             _ => Err(status::refused(
                 Code::FailedPrecondition,
                 "TRANSFER_FAILED",
-                &format!("`{}` leads still: no other member caught up in time", running.name_of(old)),
-                "see `millgrid cluster status`, then call again",
+                &format!("`{}` is still the leader: no other member caught up in time", running.name_of(old)),
+                "see `millgrid cluster status`, then retry",
                 "",
             )),
         }

@@ -254,7 +254,7 @@ impl AsyncRead for Connection {
         let this = self.get_mut();
         // The receiver panics when it is polled after its end.
         if this.over.is_terminated() || Pin::new(&mut this.over).poll(cx).is_ready() {
-            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate is over")));
+            return Poll::Ready(Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the certificate has expired")));
         }
         let before = buffer.filled().len();
         let read = Pin::new(&mut this.stream).poll_read(cx, buffer);

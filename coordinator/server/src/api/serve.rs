@@ -67,7 +67,7 @@ impl Listeners {
                 // The default port is optional: a second coordinator on this machine runs without it.
                 None => bind("health_listen", HEALTH)
                     .await
-                    .inspect_err(|error| warn!(%error, "load balancers can't ask for the health of this coordinator"))
+                    .inspect_err(|error| warn!(%error, "can't serve health checks for load balancers"))
                     .ok(),
             },
         })

@@ -50,7 +50,7 @@ enum Missing {
     #[error("this grid stores no logs of ended tasks")]
     NoStore,
     /// The object differs from what the task wrote.
-    #[error("what lies on S3 at `{0}` is not what the task wrote")]
+    #[error("the object at `{0}` is not what the task wrote")]
     Altered(String),
     /// S3 refused the request or didn't answer.
     #[error("the log can't be read from S3: {0}")]
@@ -122,10 +122,9 @@ impl Stored {
                         Missing::NoStore => {
                             (Code::FailedPrecondition, "set `grid_prefix` in the configuration of the coordinators")
                         }
-                        Missing::Altered(_) => (
-                            Code::DataLoss,
-                            "somebody wrote there, or the disk did; `millgrid retry` makes the task write it anew",
-                        ),
+                        Missing::Altered(_) => {
+                            (Code::DataLoss, "it was overwritten or is corrupt; `millgrid retry` runs the task again")
+                        }
                         _ => (
                             Code::Unavailable,
                             "call again; the coordinators read it with the credentials of their environment",

@@ -60,8 +60,9 @@ impl Broker {
     pub async fn credentials(self: Arc<Self>, folders: &Folders) -> Result<Credentials, Status> {
         let (owner, policy) = (folders.owner.clone(), policy(self.arn.split(':').nth(1).unwrap_or("aws"), folders));
         if policy.len() > POLICY_BYTES {
-            let message = format!("the folders make a policy of {} bytes, and AWS takes {POLICY_BYTES}", policy.len());
-            let hint = "name fewer folders in `data_read` and `data_write`";
+            let message =
+                format!("the prefixes make a policy of {} bytes, but AWS allows {POLICY_BYTES}", policy.len());
+            let hint = "list fewer prefixes in `data_read` and `data_write`";
             return Err(status::refused(Code::FailedPrecondition, "NO_CREDENTIALS", &message, hint, ""));
         }
         let mut session = self.session(&owner, &policy).lock_owned().await;

@@ -65,7 +65,7 @@ impl Issuer {
             CertificateDer::from_pem_slice(pem.as_bytes()).map_err(|error| unusable("issuer_cert", cert, &error))?;
         let (_, parsed) = X509Certificate::from_der(&der).map_err(|error| unusable("issuer_cert", cert, &error))?;
         if !parsed.is_ca() {
-            return Err(unusable("issuer_cert", cert, &"it is no authority's"));
+            return Err(unusable("issuer_cert", cert, &"it is not a CA certificate"));
         }
         if crate::identity::renewed_by(&parsed).is_some() {
             return Err(unusable("issuer_cert", cert, &"it is a renewer, which belongs in `cert`"));
@@ -95,7 +95,7 @@ impl Issuer {
         let end_s = ends.into_iter().min().unwrap_or_default();
         if end_s <= now_s {
             return Err(NotIssued::Over(if until_s > 0 && until_s <= now_s {
-                "who you are was proved too long ago: log in again"
+                "your authentication is too old: log in again"
             } else {
                 "this coordinator's issuing authority has expired: issue another with `millgrid cluster issue-cert`"
             }));

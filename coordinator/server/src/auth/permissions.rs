@@ -124,7 +124,7 @@ fn authorize(request: &http::Request<Body>) -> Result<(Arc<Identity>, Option<Att
             Code::Unauthenticated,
             "UNAUTHENTICATED",
             why,
-            "get a certificate with `millgrid login`, or from whoever runs the grid",
+            "get a certificate with `millgrid login`, or from the grid's admin",
             "",
         )
     };

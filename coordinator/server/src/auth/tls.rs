@@ -160,12 +160,12 @@ impl Tls {
             match changed {
                 Ok(Some(now)) => {
                     *self.0.write().unwrap_or_else(PoisonError::into_inner) = Arc::new(now);
-                    info!(expires = self.expires_s(), "certificate and authorities were read again");
+                    info!(expires = self.expires_s(), "certificate and CA were reloaded");
                 }
                 Ok(None) => refused.clear(),
                 // The files may be half written. Each new error is logged once.
                 Err(invalid) if refused != invalid.to_string() => {
-                    warn!(%invalid, "the certificate of before stays in use");
+                    warn!(%invalid, "the previous certificate stays in use");
                     refused = invalid.to_string();
                 }
                 Err(_) => {}

@@ -198,8 +198,8 @@ impl Member {
                 return Err(status::refused(
                     Code::FailedPrecondition,
                     "SINGLE_MEMBER",
-                    "a grid of one coordinator isn't made by accident",
-                    "name the endpoints of all coordinators; or say `--single`, if there is to be no other",
+                    "a grid of one coordinator needs `--single`",
+                    "list the endpoints of all coordinators, or pass `--single`",
                     "members",
                 ));
             }
@@ -248,7 +248,10 @@ impl Member {
         wrong.map_or(Ok(()), |member| {
             Err(status::invalid(
                 "members.peer_address",
-                &format!("members.peer_address: `{}` of `{}` is no HOST:PORT", member.peer_address, member.name),
+                &format!(
+                    "members.peer_address: `{}` of `{}` is not a HOST:PORT address",
+                    member.peer_address, member.name
+                ),
                 "let `millgrid cluster bootstrap` ask each coordinator",
             ))
         })

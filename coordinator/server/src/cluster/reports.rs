@@ -51,7 +51,7 @@ async fn tell_one(peer: u64, channels: Arc<Channels>, mut reports: watch::Receiv
         let report = MemberReport { culprits: duty.culprits.told(), ..reports.borrow_and_update().clone() };
         match timeout(ANSWER, client.report(report)).await {
             Ok(Ok(_)) => {}
-            Ok(Err(status)) => debug!(peer, %status, "a member doesn't hear how this one stands"),
+            Ok(Err(status)) => debug!(peer, %status, "a member refused a status report"),
             Err(_) => debug!(peer, "a member doesn't answer"),
         }
     }

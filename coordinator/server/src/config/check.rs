@@ -60,7 +60,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         return Err(Invalid::Value {
             field: if folders.write.iter().any(|pattern| pattern == other) { "data_write" } else { "data_read" },
             problem: format!("`{other}` can overlap `{one}`"),
-            hint: "give each a folder of its own, as in home/{owner}/ and teams/{queue}/",
+            hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
         });
     }
     Ok(Config {
@@ -180,7 +180,7 @@ fn oidc(settings: oidc::Settings) -> Result<oidc::Settings, Invalid> {
     let checked = oidc::Provider::new(settings.clone());
     checked.map_err(|oidc::Unusable { field, problem }| Invalid::Authentication {
         key: format!("oidc_{field}"),
-        problem: problem.to_string(),
+        problem,
     })?;
     Ok(settings)
 }
@@ -196,7 +196,7 @@ fn aws(
             return Ok(None);
         }
         return Err(Invalid::Unreadable(
-            "`aws_region` is missing: whoever is let in by AWS signs for one region".to_owned(),
+            "`aws_region` is missing: AWS authentication needs the region of its STS endpoint".to_owned(),
         ));
     };
     for role in &roles {
@@ -207,7 +207,7 @@ fn aws(
     let settings = aws::Settings { region, endpoint, roles, accounts };
     settings
         .check()
-        .map_err(|unusable| Invalid::Unreadable(format!("`aws_region` and what belongs to it: {unusable}")))?;
+        .map_err(|unusable| Invalid::Unreadable(format!("invalid AWS authentication settings: {unusable}")))?;
     Ok(Some(settings))
 }
 
@@ -243,7 +243,7 @@ fn name(field: &'static str, text: String) -> Result<String, Invalid> {
 fn socket(field: &'static str, text: &str) -> Result<SocketAddr, Invalid> {
     text.parse().map_err(|_| Invalid::Value {
         field,
-        problem: format!("`{text}` is no IP:PORT"),
+        problem: format!("`{text}` is not an IP:PORT address"),
         hint: "write it as 127.0.0.1:7070",
     })
 }
@@ -276,7 +276,7 @@ fn bootstrap(text: &str, own: &str, grid_prefix: &str) -> Result<Vec<String>, In
         return Err(word(
             "bootstrap",
             text,
-            "set `grid_prefix`: coordinators that begin a grid by themselves meet there",
+            "set `grid_prefix`: an automatic bootstrap uses it to find the other coordinators",
         ));
     }
     Ok(names)
@@ -331,19 +331,21 @@ fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, I
     let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
     match millgrid_http::Service::at(&url) {
         Ok(_) => Ok(Some(url)),
-        Err(failure) => {
-            Err(Invalid::Value { field, problem: failure.to_string(), hint: "http:// is for this machine alone" })
-        }
+        Err(failure) => Err(Invalid::Value {
+            field,
+            problem: failure.to_string(),
+            hint: "http:// is allowed only for loopback addresses",
+        }),
     }
 }
 
 fn newest_rules(field: &'static str, version: u32) -> Result<u32, Invalid> {
     match version {
-        0 => Err(word(field, "0", "the first rules are 1")),
+        0 => Err(word(field, "0", "the lowest rules version is 1")),
         1..=NEWEST_RULES => Ok(version),
         newer => Err(Invalid::Value {
             field,
-            problem: format!("this release knows no rules {newer}, only up to {NEWEST_RULES}"),
+            problem: format!("this release doesn't support rules version {newer}, only up to {NEWEST_RULES}"),
             hint: "leave it out to follow the newest",
         }),
     }

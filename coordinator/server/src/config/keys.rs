@@ -17,7 +17,7 @@ pub use self::sources::{Task, missing, read};
 #[command(
     name = "millgrid-coordinator",
     version,
-    about = "A coordinator process: network, disk and clock around its core",
+    about = "Run a Millgrid coordinator, which replicates the grid's state and schedules its tasks",
     max_term_width = 110,
     args_conflicts_with_subcommands = true,
     disable_help_subcommand = true
@@ -32,15 +32,15 @@ struct Line {
 /// What is done once, in place of serving.
 #[derive(Subcommand)]
 enum Verb {
-    /// Begin a new grid with the state of a backup, on an empty data directory
+    /// Create a new cluster from a backup, in an empty data directory
     Restore {
-        /// s3://BUCKET/PREFIX/backups/ID as `millgrid cluster backup ls` names it, or `latest` in place of ID, or alone
+        /// A URL from `millgrid cluster backup ls`, s3://BUCKET/PREFIX/backups/latest, or `latest` for `grid_prefix`
         #[arg(long, value_name = "BACKUP")]
         from: String,
         #[command(flatten)]
         keys: Keys,
     },
-    /// Begin a new grid with what is on this coordinator's disk, when the majority of the others is gone for good
+    /// Create a new cluster from this coordinator's disk, after a quorum of disks is lost for good
     Recover {
         /// Recover even if a backup has writes that this disk lacks, or the backups can't be listed
         #[arg(long)]
@@ -62,92 +62,92 @@ pub struct Keys {
     /// The member's name, the common name of its certificate.
     #[arg(long)]
     pub name: Option<String>,
-    /// The folder for identity, log, snapshots and history; one per member.
+    /// The directory for identity, log, snapshots and history; one per member.
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Where clients and workers are served.
+    /// Listen address for clients and workers.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7070")]
     pub listen: String,
-    /// Where the other coordinators are served.
+    /// Listen address for the other coordinators.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:7170")]
     pub peer_listen: String,
-    /// Where health and metrics are served.
+    /// Listen address for health checks and metrics, with mTLS.
     #[arg(long, value_name = "IP:PORT", default_value = "127.0.0.1:8070")]
     pub http_listen: String,
-    /// Where load balancers ask for /livez and /readyz, over plain HTTP and without a certificate [default: 0.0.0.0:8071].
+    /// Listen address for load balancers' /livez and /readyz checks, over plain HTTP [default: 0.0.0.0:8071].
     #[arg(long, value_name = "IP:PORT")]
     pub health_listen: Option<String>,
-    /// Subnets of load balancers, which may name the caller by the PROXY protocol, version 2; nobody else is believed.
+    /// Subnets of the load balancers whose PROXY protocol v2 headers are trusted.
     #[arg(long, value_name = "CIDR,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub proxy_subnets: Option<String>,
     /// The URL by which clients and workers reach this member.
     #[arg(long, value_name = "URL")]
     pub address: Option<String>,
-    /// By which the other members reach this one.
+    /// The address at which the other members reach this one.
     #[arg(long, value_name = "HOST:PORT")]
     pub peer_address: Option<String>,
-    /// Any coordinators of the grid, or their load balancer: asked by one that begins, or that finds no other.
+    /// Other coordinators, or their load balancer; used to join the grid and to find members that have moved.
     #[arg(long, value_name = "URL,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub join: Option<String>,
-    /// Names of the coordinators that begin a new grid together, once, without a command; `grid_prefix` has to be set.
+    /// Names of the coordinators that bootstrap a new grid automatically; requires `grid_prefix`.
     #[arg(long, value_name = "NAME,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub bootstrap: Option<String>,
-    /// A coordinator that was silent for so long loses its place to another disk of its name [default: 30s, or 2s if `fast`].
+    /// Time after which a new disk of the same name can replace a silent coordinator [default: 30s, or 2s if `fast`].
     #[arg(long, value_name = "TIME")]
     pub replace_after: Option<String>,
-    /// A planned stop: /readyz fails for so long before another coordinator leads [default: 10s, or 250ms if `fast`].
+    /// Time for which /readyz fails on SIGTERM before leadership is transferred [default: 10s, or 250ms if `fast`].
     #[arg(long, value_name = "TIME")]
     pub stop_pause: Option<String>,
-    /// The availability zone, for people.
+    /// The availability zone, for display.
     #[arg(long)]
     pub zone: Option<String>,
     /// PEM file of the certificate authority.
     #[arg(long, value_name = "FILE")]
     pub ca: Option<PathBuf>,
-    /// PEM file of this member's renewer, by which it signs its own certificates; or of one certificate.
+    /// PEM file of this member's renewer, which signs its short-lived certificates, or of a plain certificate.
     #[arg(long, value_name = "FILE")]
     pub cert: Option<PathBuf>,
     /// PEM file of its private key.
     #[arg(long, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// PEM file of the authority by which this member issues certificates to clients and workers, as issue-cert --role issuer
-    /// makes it; without it, it issues none.
+    /// PEM file of the intermediate CA (issue-cert --role issuer) that signs certificates for clients and workers.
+    /// Without it, this member issues none.
     #[arg(long, value_name = "FILE")]
     pub issuer_cert: Option<PathBuf>,
     /// PEM file of its private key.
     #[arg(long, value_name = "FILE")]
     pub issuer_key: Option<PathBuf>,
-    /// How long the certificates of issuer and renewer live, at most 7 days; whoever has one renews it in time.
+    /// Lifetime of the certificates that the issuer and renewer sign, at most 7 days; they are renewed automatically.
     #[arg(long, value_name = "TIME", default_value = "12h")]
     pub certificate_life: String,
-    /// The provider of identities (OpenID Connect) whose people come in: the issuer's URL, exactly as its tokens have it.
+    /// Issuer URL of the OpenID Connect provider for logins, exactly as it appears in its tokens.
     #[arg(long, value_name = "URL")]
     pub oidc_issuer: Option<String>,
-    /// A short name for it, in front of the names of its people: oidc:ALIAS/SUBJECT.
+    /// Short name of the provider, used in user names: oidc:ALIAS/SUBJECT.
     #[arg(long, value_name = "ALIAS", default_value = "sso")]
     pub oidc_alias: String,
-    /// As whom `millgrid login` asks it: a public client that may redirect to http://127.0.0.1 at any port.
+    /// Client id for `millgrid login`: a public client that may redirect to http://127.0.0.1 at any port.
     #[arg(long, value_name = "ID")]
     pub oidc_client_id: Option<String>,
-    /// The audience of CI's tokens, which have no nonce: a name that is this grid's alone; without it they are refused.
+    /// Audience of CI tokens, which have no nonce; unique to this grid. Without it they are refused.
     #[arg(long, value_name = "NAME")]
     pub oidc_audience: Option<String>,
-    /// The claim that has the groups.
+    /// The claim that lists a user's groups.
     #[arg(long, value_name = "CLAIM", default_value = "groups")]
     pub oidc_groups_claim: String,
-    /// What its tokens may be signed with.
+    /// Signature algorithms allowed for ID tokens.
     #[arg(long, value_name = "NAME,...", default_value = "RS256,ES256")]
     pub oidc_algorithms: String,
-    /// The region whose AWS STS says who callers are; without it nobody comes in by AWS.
+    /// Region of the AWS STS endpoint that verifies callers. Without it, AWS authentication is off.
     #[arg(long, value_name = "REGION")]
     pub aws_region: Option<String>,
-    /// URL of AWS STS, where it isn't the region's own: a VPC endpoint.
+    /// URL of AWS STS, such as a VPC endpoint, instead of the regional one.
     #[arg(long, value_name = "URL")]
     pub aws_sts_endpoint: Option<String>,
-    /// Accounts whose roles and users come in as clients, beside the workers of [[aws_role]].
+    /// AWS accounts whose roles and users may log in as clients; workers use [[aws_role]].
     #[arg(long, value_name = "ACCOUNT,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub aws_accounts: Option<String>,
@@ -155,27 +155,27 @@ pub struct Keys {
     #[arg(skip)]
     #[serde(skip_serializing)]
     pub aws_role: Vec<AwsRole>,
-    /// Folders that jobs may read; with this or `data_write`, they reach no others.
+    /// S3 prefixes that jobs may read. If this or `data_write` is set, all others are denied.
     #[arg(long, value_name = "URL,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub data_read: Option<String>,
-    /// Folders that jobs may read and write, e.g. s3://lab/home/{owner}/,s3://lab/teams/{queue}/
+    /// S3 prefixes that jobs may read and write, e.g. s3://lab/home/{owner}/,s3://lab/teams/{queue}/
     #[arg(long, value_name = "URL,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub data_write: Option<String>,
-    /// The IAM role from which each owner gets credentials for these folders; without it, workers use their own.
+    /// The IAM role from which each owner gets credentials for these prefixes; without it, workers use their own.
     #[arg(long, value_name = "ARN")]
     pub data_role: Option<String>,
-    /// `default` (1 to 2 s) or `fast` (0.5 to 1 s).
+    /// Election timeout: `default` (1 to 2 s) or `fast` (0.5 to 1 s).
     #[arg(long, default_value = "default")]
     pub election: String,
     /// Bucket and prefix of the grid's own objects, e.g. s3://bucket/.millgrid/
     #[arg(long, value_name = "URL")]
     pub grid_prefix: Option<String>,
-    /// A backup below `grid_prefix` so often, if something changed; or `none`.
+    /// Interval between backups under `grid_prefix`, made only if something changed; or `none`.
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub backup_interval: String,
-    /// Where S3 is, if it isn't AWS.
+    /// URL of an S3-compatible service, instead of AWS.
     #[arg(long, value_name = "URL")]
     pub s3_endpoint: Option<String>,
     /// The largest workers that could ever be launched.
@@ -197,13 +197,13 @@ pub struct Keys {
     /// Entries of the log kept behind a snapshot, for followers that were away.
     #[arg(long, value_name = "N", default_value = "50000")]
     pub log_entries_kept: u64,
-    /// Ended jobs that are to move to the history wait so long for company.
+    /// Delay for batching ended jobs before they move to the history.
     #[arg(long, value_name = "TIME", default_value = "60s")]
     pub history_pause: String,
     /// The bus of Amazon EventBridge that gets an event when a job ends; the same on every coordinator.
     #[arg(long, value_name = "ARN")]
     pub event_bus: Option<String>,
-    /// URL of EventBridge, where it isn't the region's own: a VPC endpoint.
+    /// URL of EventBridge, such as a VPC endpoint, instead of the regional one.
     #[arg(long, value_name = "URL")]
     pub event_endpoint: Option<String>,
     /// The OpenTelemetry collector that gets a trace of each job, e.g. http://127.0.0.1:4318/v1/traces
@@ -212,13 +212,13 @@ pub struct Keys {
     /// Publish metrics for alarms to Amazon CloudWatch, with this name as their dimension `Grid`.
     #[arg(long, value_name = "NAME")]
     pub cloudwatch_grid: Option<String>,
-    /// Stay at these rules, so that the release before can still take over [default: the newest].
+    /// Stay at this rules version, so that a downgrade remains possible [default: the newest].
     #[arg(long, value_name = "N")]
     pub newest_rules: Option<u32>,
-    /// What is logged, e.g. info or coordinator=debug.
+    /// Log filter, e.g. info or coordinator=debug.
     #[arg(long, value_name = "FILTER", default_value = "info")]
     pub log: String,
-    /// `text` or `json`.
+    /// Log format: `text` or `json`.
     #[arg(long, default_value = "text")]
     pub log_format: String,
 }

@@ -137,7 +137,7 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
         true
     });
     if let Err(error) = known {
-        warn!(%error, "what is written of people's doing can't be read");
+        warn!(%error, "can't read the audit log");
     }
     for audited in inbox {
         let new: Vec<Audited> = audited.into_iter().filter(|one| one.index > written).collect();
@@ -147,7 +147,7 @@ fn keep(files: &Files, inbox: &Receiver<Vec<Audited>>) {
             Err(error) => {
                 open = None;
                 if !std::mem::replace(&mut troubled, true) {
-                    warn!(%error, "who does what isn't written down here; the other coordinators may have it");
+                    warn!(%error, "can't write the audit log; the other coordinators may have the records");
                 }
             }
         }

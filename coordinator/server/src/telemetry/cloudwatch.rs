@@ -53,9 +53,9 @@ pub async fn publish(member: Arc<Member>) {
         }
         match (&sent, troubled) {
             (Err(trouble), false) => {
-                warn!(%trouble, "CloudWatch takes no metrics; the role needs cloudwatch:PutMetricData for {NAMESPACE}");
+                warn!(%trouble, "can't publish metrics to CloudWatch; the role needs cloudwatch:PutMetricData for {NAMESPACE}");
             }
-            (Ok(()), true) => info!("CloudWatch takes metrics again"),
+            (Ok(()), true) => info!("publishing metrics to CloudWatch again"),
             _ => {}
         }
         troubled = sent.is_err();

@@ -25,7 +25,7 @@ pub async fn serve(member: Arc<Member>, listener: TcpListener) {
     let permits = Permits::new(CONNECTIONS);
     loop {
         let (mut stream, address) =
-            next_connection(&listener, |error| warn!(%error, "can't accept a question for health")).await;
+            next_connection(&listener, |error| warn!(%error, "can't accept a health check connection")).await;
         let Some(permit) = permits.take(&address.ip()) else { continue };
         let member = Arc::clone(&member);
         tokio::spawn(async move {

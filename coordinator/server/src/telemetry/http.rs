@@ -24,8 +24,9 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The most entries by which a ready member may lag behind its commit index.
 const READY_LAG: u64 = 10_000;
 /// The `/readyz` answer of a new coordinator, or of one that lost its disk, until a former peer contacts it.
-const NO_MEMBERS: &str = "not told yet who the members are: a new grid is told once, all of its coordinators together, \
-                          by `millgrid cluster bootstrap`; one that ran before has lost its data directory\n";
+const NO_MEMBERS: &str = "not bootstrapped: a new grid is created once, with all of its coordinators, \
+                          by `millgrid cluster bootstrap`; if this coordinator ran before, it has lost its data \
+                          directory\n";
 const OPENMETRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
 /// A connection with or without TLS. As a trait object it has hyper's server compiled once for both.

@@ -56,7 +56,7 @@ const GAUGES: &[(&str, &str, Value)] = &[
     }),
     ("disk_reserve_held", "1 while the log has its reserve", |member| u64::from(member.disk.reserve_is_held())),
     ("history_segments", "Segments of the history of ended jobs", |member| member.history.segments()),
-    ("history_held", "Those of them that are on this disk", |member| member.history.held()),
+    ("history_held", "Segments of the history that are on this disk", |member| member.history.held()),
     ("members", "Members of the cluster", |member| member.members().len() as u64),
     ("voters", "Members that have a vote", |member| member.roster().configuration().voters.len() as u64),
     ("voters_reachable", "Voters that this coordinator can reach, itself included", Running::reachable_voters),
@@ -79,7 +79,9 @@ const GAUGES: &[(&str, &str, Value)] = &[
     ("outputs_unpublished", "Tasks whose outputs are being published", |member| {
         member.figures().backlog.unpublished_outputs
     }),
-    ("events_unsent", "Ends of jobs and tasks that wait to be sent", |member| member.figures().backlog.unsent_ends),
+    ("events_unsent", "Events for ended jobs and tasks that wait to be sent", |member| {
+        member.figures().backlog.unsent_ends
+    }),
     ("pool_stuck_seconds", "For how long a pool has been unable to grow or to shrink", |member| {
         member.figures().pool_stuck_ms / 1_000
     }),
@@ -96,7 +98,7 @@ const COUNTERS: &[(&str, &str, Value)] = &[
     ("entries_proposed", "Entries proposed since the start", |member| member.figures().proposed_entries),
     ("commands_applied", "Commands applied since the start", |member| member.figures().applied_commands),
     ("commands_rejected", "Commands that the rules rejected", |member| member.figures().rejected_commands),
-    ("events_dropped", "Ends that found the outbox full", |member| member.figures().backlog.dropped_ends),
+    ("events_dropped", "Events dropped because the outbox was full", |member| member.figures().backlog.dropped_ends),
     ("read_rounds", "Rounds that confirmed leadership for reads", |member| member.figures().read_rounds),
     ("tasks_granted", "Tasks granted to workers by this leader", |member| member.figures().granted_tasks),
     ("wall_clock_jumps", "How often this machine's clock was set to another time", |member| {
@@ -123,7 +125,7 @@ impl Default for Metrics {
             snapshot_pause.clone(),
         );
         let expiries = Family::default();
-        let help = "When a certificate of this coordinator ends; 0 if it can't be read";
+        let help = "When a certificate of this coordinator expires; 0 if it can't be read";
         registry.register_with_unit("certificate_expiry_timestamp", help, Unit::Seconds, expiries.clone());
         let s3_errors = Counter::default();
         let help = "Requests of this coordinator to S3 that failed after their retries, or timed out";

@@ -165,11 +165,11 @@ impl Thread {
         match clock {
             (true, _) => warn!(
                 seconds = off_ms / 1_000,
-                "this machine's clock is ahead of the other coordinators' by so much: the grid goes by theirs; set it, \
+                "this machine's clock differs from the other coordinators', so the grid uses theirs; set it, \
                  and keep it right with NTP"
             ),
             (false, _) if self.clock.0 => info!("this machine's clock agrees with the other coordinators' again"),
-            (false, _) => warn!("this machine's clock was set to another time: what is shown of the grid follows it"),
+            (false, _) => warn!("this machine's clock was changed; displayed times follow it"),
         }
         self.clock = clock;
     }
@@ -247,7 +247,7 @@ impl Thread {
                 ),
                 Effect::Split { index: None } => info!("the replicas agree again"),
                 Effect::Halt { reason } => {
-                    error!(reason, "this replica can't go on with the others; it stops so that it misleads nobody");
+                    error!(reason, "this replica can't follow the others, and stops so that it serves no wrong state");
                     self.parts.ending.end(Exit::Diverged);
                     return false;
                 }

@@ -151,7 +151,7 @@ impl Parts {
         if round.is_multiple_of(2) || round != case.round {
             if case.looks >= PATIENCE {
                 board.held_up.store(false, Ordering::Relaxed);
-                info!("the core goes on");
+                info!("the core is responsive again");
             }
             *case = Case { round, ..Case::default() };
             return;
@@ -171,9 +171,9 @@ impl Parts {
                 }
             }
             _ if more > 0 => {}
-            Work::Call(_) => warn!("the core is held up: by many calls, or for want of a processor"),
+            Work::Call(_) => warn!("the core is held up: by many calls, or by a lack of CPU"),
             Work::Entry(index) => warn!(index, "the core is held up: it applies entries"),
-            Work::Upkeep => error!("the core is held up, and nobody asked for what it does: please report it"),
+            Work::Upkeep => error!("the core is held up, by work that no call caused: please report it"),
         }
         if more > 0 {
             self.hand_on(case, work, more);
@@ -186,7 +186,7 @@ impl Parts {
             return;
         }
         if more % AGAIN == 1 && self.leadership.borrow().leading {
-            warn!("leadership is handed on");
+            warn!("transferring leadership");
             // If the inbox is full, a later check tries again.
             let _ = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to: None }));
         }
@@ -194,7 +194,7 @@ impl Parts {
             self.duty.calls.end_others(work, &leader_changed());
         }
         if case.looks >= LAST && matches!(work, Work::Call(_)) && self.is_guilty(case) {
-            error!("the core doesn't come back from this call: the process ends, to begin anew without it");
+            error!("the core is stuck in this call: the process exits so that it can be restarted");
             self.ending.end(Exit::Failed);
         }
     }
@@ -218,7 +218,7 @@ impl Parts {
             self.duty.culprits.add(asked);
         });
         if !known {
-            warn!("the core is held up by a call of somebody who has gone");
+            warn!("the core is held up by a call whose caller has disconnected");
         }
     }
 }

@@ -166,7 +166,7 @@ impl Front {
                 },
                 () = self.down.frames.closed() => break,
                 () = self.down.broken.notified() => {
-                    warn!(front = self.identity.name, "it takes too little of its answers, and begins anew");
+                    warn!(front = self.identity.name, "a relay reads its answers too slowly, and is reset");
                     break;
                 }
                 changed = leadership.changed() => {

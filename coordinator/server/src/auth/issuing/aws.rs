@@ -45,7 +45,7 @@ pub enum Unusable {
     #[error("`{0}` isn't an AWS region; write one like `eu-central-1`")]
     Region(String),
     /// The endpoint has a path or is insecure; without TLS an attacker on the network could forge any identity.
-    #[error("`{0}` can't be asked who callers are; write a URL that begins with `https://` and has no path")]
+    #[error("`{0}` is not a valid STS endpoint; write a URL that begins with `https://` and has no path")]
     Endpoint(String),
     /// The ARN is not that of a role.
     #[error("`{0}` isn't the ARN of a role; write one like `arn:aws:iam::123456789012:role/worker`")]

@@ -142,7 +142,7 @@ impl Member {
         });
         let later = |trouble: &dyn std::fmt::Display| {
             // The claim is checked again as soon as the grid runs.
-            warn!(%trouble, "whose place on S3 it is can't be seen");
+            warn!(%trouble, "can't check which cluster owns `grid_prefix`");
             Ok(())
         };
         match seen.await {
@@ -155,11 +155,12 @@ impl Member {
                 };
                 if let Some(member) = self.living_member(&present).await {
                     let hint = "give the new grid another `grid_prefix`, or stop the old one first";
-                    return refused(&format!("and `{member}` of it answers"), hint);
+                    return refused(&format!("whose member `{member}` answers"), hint);
                 }
                 if is_backed_up {
-                    let hint = "`millgrid-coordinator restore --from latest` begins with it; for an empty grid take another `grid_prefix`";
-                    return refused("of which there are backups", hint);
+                    let hint = "`millgrid-coordinator restore --from latest` restores it; for an empty grid, \
+                                use another `grid_prefix`";
+                    return refused("which has backups", hint);
                 }
             }
             Ok(Err(trouble)) => return later(&trouble),
@@ -189,7 +190,7 @@ impl Member {
             match self.found_together().await {
                 Err(trouble) if trouble.to_string() != said => {
                     said = trouble.to_string();
-                    warn!(%trouble, "no grid is begun");
+                    warn!(%trouble, "can't bootstrap yet");
                 }
                 _ => {}
             }
@@ -203,11 +204,12 @@ impl Member {
         if let Some(claim) = Claim::read(&self.bucket).await? {
             if claim.members.iter().all(|place| place.id != mine.id) {
                 return Err(Trouble::Refused(format!(
-                    "cluster {} has begun here, and this disk is new to it: it asks to join. If all its disks are lost, `restore` a backup",
+                    "cluster {} already owns `grid_prefix`, so this coordinator asks to join it; if most of its disks \
+                     are lost, run `recover` on a surviving one, or else `restore`",
                     claim.cluster_id
                 )));
             }
-            info!(cluster_id = claim.cluster_id, "begins a grid together with the others");
+            info!(cluster_id = claim.cluster_id, "bootstrapping a grid with the other coordinators");
             let told = self.tell_members(&claim.bootstrap()).await;
             return told.map(drop).map_err(|refused| Trouble::Refused(refused.message().to_owned()));
         }

@@ -45,7 +45,7 @@ impl Member {
             if let Ok(running) = self.running()
                 && running.votes()
             {
-                info!("this coordinator votes");
+                info!("this coordinator is a voter");
                 let mut changes = running.roster().changes();
                 // A member stays a voter until it is removed or replaced, which ends its process.
                 while running.votes() {
@@ -61,7 +61,7 @@ impl Member {
                     return self.ending.end(Exit::Removed);
                 }
                 Err(status) if status.message() != said => {
-                    warn!(reason = status.message(), "this coordinator can't take part yet, and asks again");
+                    warn!(reason = status.message(), "this coordinator can't join yet; retrying");
                     status.message().clone_into(&mut said);
                 }
                 Err(_) => {}
@@ -159,7 +159,7 @@ impl Member {
         if directory.bootstrap_record().is_some() {
             return Ok(());
         }
-        info!(cluster_id, index = metadata.index, "takes part from this snapshot on");
+        info!(cluster_id, index = metadata.index, "joining from this snapshot");
         let files = Arc::new(Mutex::new(directory.snapshots().map_err(failed)?));
         match snapshot::store(Arc::clone(&files), metadata.clone(), first, chunks).await? {
             Ok(()) => {}

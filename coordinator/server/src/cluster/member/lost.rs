@@ -64,14 +64,14 @@ impl Cluster {
     /// A description of the problem, for operators.
     pub fn problem(&self) -> String {
         format!(
-            "this coordinator has an empty disk, but `{}` counts it as a member of cluster {} by the disk it had before",
+            "this coordinator has an empty disk, but `{}` still lists its previous disk as a member of cluster {}",
             self.member, self.id
         )
     }
 
     /// The answer to a bootstrap.
     pub fn refusal(&self) -> Status {
-        let hint = "it takes the place of its lost disk by itself, once a leader is there; see `millgrid cluster status`. For \
+        let hint = "it rejoins by itself once there is a leader; see `millgrid cluster status`. For \
                     a new grid, stop the coordinators of the old one";
         status::refused(Code::FailedPrecondition, "DISK_LOST", &self.problem(), hint, "")
     }

@@ -216,7 +216,7 @@ impl Running {
         if matches!(change, Change::Replace | Change::Remove) && name == self.name_of(self.id()) {
             if self.roster().configuration().voters.len() == 1 {
                 let message = format!("`{name}` is the only coordinator with a vote");
-                let hint = "let two others in first, with `millgrid cluster add`";
+                let hint = "add two others first, with `millgrid cluster add`";
                 return Err(status::refused(Code::FailedPrecondition, "NO_MAJORITY", &message, hint, "member"));
             }
             // A leader can't take itself out: the caller's next try reaches its successor.
@@ -309,12 +309,12 @@ impl Running {
         });
         if !ready && to != Some(self.id()) {
             let who =
-                if member.is_empty() { "no other member".to_owned() } else { format!("`{member}` isn't there or") };
+                if member.is_empty() { "no other member".to_owned() } else { format!("`{member}` is unreachable or") };
             return Err(refusal::refusal(
                 refusal::Code::FailedPrecondition,
                 "NOT_CAUGHT_UP",
                 format!("{who} has not caught up with the leader"),
-                "see `millgrid cluster status`, then call again",
+                "see `millgrid cluster status`, then retry",
             ));
         }
         let asked = self.replica.try_send(replica::Message::Step(Input::TransferLeader { to }));

@@ -52,7 +52,7 @@ fn check_releases(running: &Running, name: &str) -> Result<(), Status> {
     let others = running.members().into_iter().filter(|member| member.id != running.id() && member.name != name);
     match others.into_iter().find(|member| active(member.id) && !running.roster().knows_changes(member.id)) {
         Some(old) => {
-            let message = format!("`{}` runs a release that knows no changes of members", old.name);
+            let message = format!("`{}` runs a release without membership changes", old.name);
             Err(status::refused(Code::FailedPrecondition, "OLD_RELEASE", &message, "upgrade it first", ""))
         }
         None => Ok(()),
@@ -75,7 +75,7 @@ pub fn refused(unchanged: &Unchanged) -> Status {
         Unchanged::Unknown { .. } => (
             Code::NotFound,
             "NOT_FOUND",
-            "see `millgrid cluster status`; let a new one in with `millgrid cluster add NAME`",
+            "see `millgrid cluster status`; add a new one with `millgrid cluster add NAME`",
         ),
         Unchanged::NoMajority { .. } => {
             (Code::FailedPrecondition, "NO_MAJORITY", "bring the others back first; see `millgrid cluster status`")

@@ -52,8 +52,10 @@ impl Collector {
         let body = json!({"resourceSpans": [{"resource": resource, "scopeSpans": [{"spans": spans}]}]});
         let sent = self.post(body.to_string()).await;
         match (&sent, self.failed) {
-            (Err(trouble), None) => warn!(%trouble, "the collector takes no traces; they are left out until it does"),
-            (Ok(()), Some(_)) => info!("the collector takes traces again"),
+            (Err(trouble), None) => {
+                warn!(%trouble, "can't send traces to the collector; they are dropped until it recovers")
+            }
+            (Ok(()), Some(_)) => info!("sending traces to the collector again"),
             _ => {}
         }
         self.failed = sent.is_err().then(Instant::now);

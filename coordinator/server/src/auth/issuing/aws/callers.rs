@@ -36,7 +36,7 @@ impl Callers {
         let somebody = parse(caller).ok_or_else(|| {
             refused(
                 "AWS knows the caller neither as a role nor as a user",
-                "use the credentials of a role; those of an account's root, or federated ones, don't do",
+                "use the credentials of a role; root and federated credentials aren't accepted",
             )
         })?;
         if let Somebody::Role { name, session } = somebody

@@ -60,7 +60,7 @@ impl Service {
         if status == StatusCode::OK {
             let named = texts(&body, ["GetCallerIdentityResponse", "GetCallerIdentityResult"], ["Account", "Arn"]);
             let [account, arn] =
-                named.ok_or_else(|| self.unreachable(&"it answers with something else than a caller's identity"))?;
+                named.ok_or_else(|| self.unreachable(&"it answers with something other than a caller's identity"))?;
             return Ok(Caller { account, arn });
         }
         let code = texts(&body, ["ErrorResponse", "Error"], ["Code"]).map(|[code]| code).unwrap_or_default();
@@ -78,7 +78,7 @@ impl Service {
         Refused {
             passing: true,
             message: format!("AWS STS can't be reached: {trouble}"),
-            hint: format!("try again; if it stays so, the coordinators need a way to {}", self.url),
+            hint: format!("try again; if it persists, check the coordinators' network path to {}", self.url),
         }
     }
 }

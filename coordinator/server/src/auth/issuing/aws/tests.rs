@@ -149,7 +149,7 @@ async fn nothing_but_an_identity_lets_anybody_in() {
     check(stranger(response("500 Internal Server Error", &identity)).await, "it answers with 500").await;
     check(stranger(response("400 Bad Request", &fake::failure("Throttling"))).await, "it answers with 400").await;
     check(stranger(response("403 Forbidden", &fake::failure("ExpiredToken"))).await, "(ExpiredToken)").await;
-    check(stranger(response("200 OK", "<html>Welcome</html>")).await, "something else than").await;
+    check(stranger(response("200 OK", "<html>Welcome</html>")).await, "something other than").await;
     let long = identity.clone() + &" ".repeat(256 << 10);
     check(stranger(response("200 OK", &long)).await, "more than 262144 bytes").await;
     check(stranger(None).await, "within 0.5 s").await;

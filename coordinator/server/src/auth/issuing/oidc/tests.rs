@@ -252,7 +252,7 @@ async fn a_provider_may_have_ci_alone() {
     assert!(provider.verify(&ci, BINDING).await.is_ok());
     for changes in [json!({}), json!({ "aud": "" }), json!({ "aud": "", "azp": "" })] {
         let refused = provider.verify(&key.sign(&person(&stand.issuer, changes)), BINDING).await.unwrap_err();
-        assert!(refused.message.contains("people don't come in"), "{refused}");
+        assert!(refused.message.contains("user logins through this provider"), "{refused}");
     }
     let people = Provider::new(Settings { audience: None, ..settings(&stand) }).unwrap();
     let refused = people.verify(&ci, BINDING).await.unwrap_err();
