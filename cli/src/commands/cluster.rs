@@ -102,11 +102,14 @@ pub enum Verb {
   millgrid cluster revoke serial:5f3a91c0
   millgrid cluster revoke eve --lift")]
     Revoke {
-        /// The name in a certificate, serial:HEX or token:ID
+        /// A name as `whoami` prints it (token:NAME covers all tokens of that identity), or serial:HEX
         subject: Option<String>,
         /// Lift the revocation
         #[arg(long, requires = "subject")]
         lift: bool,
+        /// Revoke it even if you are the last admin and lose access
+        #[arg(long, requires = "subject")]
+        force: bool,
     },
     /// Show the audit log, oldest first: caller, action, outcome, address and request id
     #[command(before_help = "Examples:
@@ -195,9 +198,13 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             let answer = context.grid()?.identities().revocations(ListRevocationsRequest {}).await?;
             context.output.rows(&answer.revocations.iter().map(Revoked::from).collect::<Vec<_>>())
         }
-        Verb::Revoke { subject: Some(subject), lift } => {
-            let request =
-                SetRevocationRequest { subject: subject.clone(), lifted: lift, ..SetRevocationRequest::default() };
+        Verb::Revoke { subject: Some(subject), lift, force } => {
+            let request = SetRevocationRequest {
+                subject: subject.clone(),
+                lifted: lift,
+                force,
+                ..SetRevocationRequest::default()
+            };
             context.grid()?.identities().set_revocation(request).await?;
             context.note(&format!("`{subject}` is {}", if lift { "no longer revoked" } else { "revoked" }));
             Ok(())

@@ -21,6 +21,7 @@ pub struct Metrics {
     snapshot_pause: Gauge<f64, AtomicU64>,
     expiries: Family<[(&'static str, &'static str); 1], Gauge>,
     s3_errors: Counter<u64, AtomicU64>,
+    failed_attempts: Family<[(&'static str, String); 1], Counter>,
     scraped: Vec<Scraped>,
 }
 
@@ -75,6 +76,9 @@ const GAUGES: &[(&str, &str, Value)] = &[
     ("watches", "Watches under way at this leader", |member| member.figures().watches),
     ("jobs_unended", "Jobs that have not ended", |member| member.figures().backlog.unended_jobs),
     ("tasks_queued", "Tasks that wait, for whatever reason", |member| member.figures().backlog.queued_tasks),
+    ("oldest_wait_seconds", "Time since the submit of the oldest job with a task that is ready to start", |member| {
+        member.figures().oldest_wait_ms / 1_000
+    }),
     ("tasks_leased", "Tasks that a worker has, running or about to", |member| member.figures().backlog.leased_tasks),
     ("outputs_unpublished", "Tasks whose outputs are being published", |member| {
         member.figures().backlog.unpublished_outputs
@@ -130,6 +134,9 @@ impl Default for Metrics {
         let s3_errors = Counter::default();
         let help = "Requests of this coordinator to S3 that failed after their retries, or timed out";
         registry.register("s3_errors", help, s3_errors.clone());
+        let failed_attempts = Family::default();
+        let help = "Failed attempts by `cause`; every coordinator counts the same attempts";
+        registry.register("attempts_failed", help, failed_attempts.clone());
         let mut scraped = Vec::new();
         for (name, help, value) in GAUGES {
             let gauge = Gauge::default();
@@ -141,7 +148,7 @@ impl Default for Metrics {
             registry.register(*name, *help, counter.clone());
             scraped.push(Scraped::Counter(counter, *value));
         }
-        Self { registry, log_sync, snapshot, snapshot_pause, expiries, s3_errors, scraped }
+        Self { registry, log_sync, snapshot, snapshot_pause, expiries, s3_errors, failed_attempts, scraped }
     }
 }
 
@@ -168,6 +175,10 @@ impl Metrics {
         }
         self.s3_errors.inner().store(member.bucket.errors(), Ordering::Relaxed);
         if let Ok(running) = &member.running() {
+            for (cause, count) in running.figures().failed_attempts.by_cause() {
+                let cause = cause.as_str_name().trim_start_matches("CAUSE_").to_ascii_lowercase();
+                self.failed_attempts.get_or_create(&[("cause", cause)]).inner().store(count, Ordering::Relaxed);
+            }
             for one in &self.scraped {
                 match one {
                     Scraped::Gauge(gauge, value) => _ = gauge.set(value(running)),
