@@ -77,12 +77,12 @@ pub(crate) fn leader_changed() -> Refusal {
 
 /// The refusal for a call whose caller's rights changed while it was open.
 pub(crate) fn rights_changed() -> Refusal {
-    refusal(Code::Unavailable, "RIGHTS_CHANGED", "somebody's rights have changed", "call again")
+    refusal(Code::Unavailable, "RIGHTS_CHANGED", "permissions have changed", "call again")
 }
 
 /// The refusal for a stream whose messages are left unread.
 pub fn not_read() -> Refusal {
-    let message = "nothing was read from this stream for too long, and no more can be kept for it";
+    let message = "this stream was read too slowly, and its buffer is full";
     let hint = "open it again from where you were: with the last resume token or offset";
     refusal(Code::Unavailable, NOT_READ, message, hint)
 }

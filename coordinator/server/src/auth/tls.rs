@@ -210,7 +210,7 @@ impl Loaded {
                 })
                 .map_err(|error| unusable("key", &config.key, &error))?;
             server.alpn_protocols = vec![protocol.to_vec()];
-            Ok(TlsAcceptor::from(Arc::new(server)))
+            Ok::<_, Invalid>(TlsAcceptor::from(Arc::new(server)))
         };
         let demanding = verifier(|builder| builder)?;
         Ok(Self {
