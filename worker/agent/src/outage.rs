@@ -124,7 +124,10 @@ impl Backoff {
     pub async fn wait(&mut self, error: String) -> bool {
         let left = self.limit.timeout.saturating_sub(self.since.elapsed());
         if left.is_zero() {
-            tracing::warn!("giving up after {} s of retries: {error}", self.limit.timeout.as_secs());
+            // Background work reports its own failures.
+            if progress::waiting(None) {
+                tracing::warn!("giving up after {} s (`outage_timeout`): {error}", self.limit.timeout.as_secs());
+            }
             self.limit.give_up();
             return false;
         }
@@ -132,8 +135,9 @@ impl Backoff {
             Duration::MAX => format!("retrying: {error}"),
             _ => format!("retrying for up to {} s: {error}", left.as_secs()),
         };
+        // An attempt's wait is logged with its progress.
         if !progress::waiting(Some(&message)) && self.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
-            tracing::warn!("{message}");
+            tracing::warn!("retrying: {error}");
             self.logged = Some(Instant::now());
         }
         let pause = self.pauses.next().unwrap_or(MAX_PAUSE).min(left);

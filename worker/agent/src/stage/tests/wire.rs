@@ -9,6 +9,7 @@ use tokio::{
 };
 
 use super::*;
+use crate::outage::Limit;
 
 const SIZE: usize = 1 << 20;
 /// An upper bound on the bytes of all response headers in a test.
@@ -132,5 +133,47 @@ async fn an_owner_who_waits_for_a_connection_keeps_no_file_from_others() {
         ended = bring("eve") => panic!("a connection beyond the bound: {ended:?}"),
         // The refusal of the private address shows that the download had its turn.
         ended = tokio::time::timeout(Duration::from_secs(60), bring("ann")) => assert!(ended.unwrap().is_err()),
+    }
+}
+
+/// The URL of a server that answers every request with these bytes, and then stays silent.
+async fn answering(answer: &'static [u8]) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        loop {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            tokio::spawn(async move {
+                while stream.read(&mut [0; 4096]).await.is_ok_and(|length| length > 0) {
+                    let _ = stream.write_all(answer).await;
+                }
+            });
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn a_body_that_hangs_times_out() {
+    let url = answering(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf").await;
+    let cache = tempfile::tempdir().unwrap();
+    let stage = stage(&url, cache.path().into());
+    let failure = Limit::new(Duration::ZERO).apply(stage.get_object("s3://dev/x", 9)).await.unwrap_err();
+    assert!(failure.retryable, "{failure}");
+}
+
+#[tokio::test]
+async fn only_statuses_that_can_pass_are_retried() {
+    for (answer, passes) in [
+        (&b"HTTP/1.1 400 Bad Request\r\ncontent-length: 0\r\n\r\n"[..], false),
+        (b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n", false),
+        (b"HTTP/1.1 501 Not Implemented\r\ncontent-length: 0\r\n\r\n", false),
+        (b"HTTP/1.1 400 Bad Request\r\ncontent-length: 40\r\n\r\n<Error><Code>ExpiredToken</Code></Error>", true),
+        (b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\n\r\n", true),
+    ] {
+        let cache = tempfile::tempdir().unwrap();
+        let stage = stage(&answering(answer).await, cache.path().into());
+        let failure = Limit::new(Duration::ZERO).apply(stage.list("s3://dev/x/")).await.unwrap_err();
+        assert_eq!(failure.retryable, passes, "{failure}");
     }
 }
