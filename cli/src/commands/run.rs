@@ -27,6 +27,9 @@ use crate::{
 pub struct Args {
     #[command(flatten)]
     options: Options,
+    /// Don't read standard input: the task gets an empty one
+    #[arg(short = 'n', long)]
+    no_stdin: bool,
     /// Name of this request: the same again is the same job
     #[arg(long, value_name = "ID")]
     request_id: Option<String>,
@@ -52,7 +55,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     if context.config.dev && spec.chdir.is_empty() && !staged && spec.image.is_none() {
         spec.chdir = current_directory()?;
     }
-    mirror(built, args.request_id, !reads_stdin, context).await
+    mirror(built, args.request_id, !reads_stdin && !args.no_stdin, context).await
 }
 
 /// Submits a job, mirrors it, and exits as it does. With `takes_input` it reads what this process is given to read.
@@ -75,18 +78,22 @@ pub async fn mirror(
     if has_image {
         image::note_unable_workers(job.id, &grid, context).await;
     }
-    let _input = takes_input.then(|| Sending(tokio::spawn(input::send(grid.clone(), job.id, context.globals.quiet))));
+    let forwarding = takes_input.then(|| input::Forwarding::start(&grid, job.id, context.globals.quiet));
     if context.globals.verbose > 0 {
         context.note(&format!("job {}", job.id));
     }
     if job.held {
-        context.note(&format!("job {0} is held; let it go with `millgrid job release {0}`", job.id));
+        context.note(&format!("job {0} is held; release it with `millgrid job release {0}`", job.id));
     }
-    let ended = submit::follow_to_end(&job, &grid, context).await.map_err(|failure| match failure {
+    let ended = submit::follow_to_end(&job, &grid, context).await;
+    if let Some(forwarding) = forwarding {
+        forwarding.finish(ended.is_ok()).await;
+    }
+    let ended = ended.map_err(|failure| match failure {
         // Any other failure is the job's own end, or tells that the grid is gone.
         Failure::Interrupted { .. } | Failure::Said(_) if takes_input => failure.hint(format!(
-            "job {} loses its standard input, and is cancelled when its task has waited a minute for the rest; it would go \
-             on with `< /dev/null`",
+            "job {} loses its standard input, and is cancelled once its task has waited a minute for more; pass `-n` for a \
+             job that should keep running",
             job.id
         )),
         other => other,
@@ -94,19 +101,10 @@ pub async fn mirror(
     submit::finish(&ended, context)
 }
 
-/// The background task that forwards standard input; aborted on drop.
-struct Sending(tokio::task::JoinHandle<()>);
-
-impl Drop for Sending {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
-}
-
 /// Tasks of a grid on this machine see the caller's files.
 fn current_directory() -> Result<String, Failure> {
     let here = std::env::current_dir().map_err(|error| {
-        Failure::local(format!("there is no current directory: {error}")).hint("change to a folder that exists")
+        Failure::local(format!("there is no current directory: {error}")).hint("change to a directory that exists")
     })?;
     here.into_os_string().into_string().map_err(|path| {
         Failure::local(format!("the path {path:?} is not UTF-8")).hint("name another directory with `--chdir`")

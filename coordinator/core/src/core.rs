@@ -578,6 +578,10 @@ impl Core {
                 self.inputs.want(context, specs, sessions, session, want)
             }
             (Some(_), Some(Message::Exec(answer))) => self.execs.answered(context, call, answer),
+            (session, Some(Message::Report(mut report))) => {
+                self.inputs.take_counts(context, session, &mut report);
+                sessions.message(context, call, Some(Message::Report(report)));
+            }
             (_, message) => sessions.message(context, call, message),
         }
     }

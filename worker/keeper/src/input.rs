@@ -1,7 +1,8 @@
 //! A task's standard input: a pipe that the agent has filled piece by piece.
 //!
 //! The keeper owns the pipe, so that an agent restart doesn't close it. Only the keeper knows how many bytes were
-//! written; it reports that offset to whichever agent is connected.
+//! written; it reports that offset to whichever agent is connected. The bytes written, less those that are still in the
+//! pipe, are what the task has read; that count is reported with the task's end.
 
 use std::{
     io,
@@ -11,10 +12,11 @@ use std::{
 
 use bytes::{Buf, Bytes};
 use rustix::{
-    event::epoll,
+    event::{PollFd, PollFlags, Timespec, epoll, poll},
     fs::{OFlags, fcntl_setfl},
-    io::Errno,
-    pipe::{PipeFlags, pipe_with},
+    io::{Errno, ioctl_fionread},
+    param::page_size,
+    pipe::{PipeFlags, fcntl_setpipe_size, pipe_with},
 };
 
 use crate::{
@@ -23,10 +25,11 @@ use crate::{
     upgrade::{Inherited, Passed},
 };
 
-/// The end of a task's pipe into which pieces go.
+/// The pipe of a task's standard input.
 pub(crate) struct Input {
-    writer: OwnedFd,
-    /// The read end, kept until the process has been created.
+    /// The write end; `None` once the input has ended.
+    writer: Option<OwnedFd>,
+    /// The read end, which tells how much is unread. `None` if a keeper that didn't keep it has started the task.
     reader: Option<OwnedFd>,
     /// The epoll set that signals when a full pipe is writable again.
     rooms: Arc<OwnedFd>,
@@ -36,6 +39,8 @@ pub(crate) struct Input {
     rest: Bytes,
     /// Whether the latest piece is the last.
     last: bool,
+    /// Whether the next piece has been requested.
+    requested: bool,
 }
 
 /// The readiness of a pipe for more input.
@@ -45,7 +50,7 @@ pub(crate) enum Ready {
     For(u64),
     /// No piece is wanted now: there is no room (see [`Input::new`]), or the next piece was asked for already.
     Later,
-    /// No more pieces are wanted: the last one was written, or the reader is gone.
+    /// No more pieces are wanted: the last one was written, or the pipe has failed.
     Never,
 }
 
@@ -56,24 +61,26 @@ impl Input {
         room.own(&reader)?;
         fcntl_setfl(&writer, OFlags::NONBLOCK)?;
         epoll::add(&*rooms, &writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
-        Ok(Input { writer, reader: Some(reader), rooms, offset: 0, rest: Bytes::new(), last: false })
+        let (writer, reader) = (Some(writer), Some(reader));
+        Ok(Input { writer, reader, rooms, offset: 0, rest: Bytes::new(), last: false, requested: false })
     }
 
-    /// The input's state, for an upgrade.
-    pub fn save(&self, passed: &mut Passed) -> SavedInput {
-        SavedInput {
-            writer_fd: passed.add(&self.writer),
-            offset: self.offset,
-            rest: self.rest.clone(),
-            last: self.last,
-        }
+    /// The input's state, for an upgrade; `None` if both ends are closed.
+    pub fn save(&self, passed: &mut Passed) -> Option<SavedInput> {
+        let reader_fd = self.reader.as_ref().map(|reader| passed.add(reader));
+        let writer_fd = self.writer.as_ref().map(|writer| passed.add(writer)).or(reader_fd)?;
+        Some(SavedInput { writer_fd, reader_fd, offset: self.offset, rest: self.rest.clone(), last: self.last })
     }
 
     /// The same input after an upgrade; the next welcome has it go on.
     pub fn restore(rooms: Arc<OwnedFd>, saved: SavedInput, files: &Inherited) -> io::Result<Input> {
-        let writer = files.take(saved.writer_fd)?;
-        epoll::add(&*rooms, &writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
-        Ok(Input { writer, reader: None, rooms, offset: saved.offset, rest: saved.rest, last: saved.last })
+        let SavedInput { writer_fd, reader_fd, offset, rest, last } = saved;
+        let reader = reader_fd.map(|number| files.take(number)).transpose()?;
+        let writer = (reader_fd != Some(writer_fd)).then(|| files.take(writer_fd)).transpose()?;
+        if let Some(writer) = &writer {
+            epoll::add(&*rooms, writer, epoll::EventData::new_u64(0), epoll::EventFlags::ONESHOT)?;
+        }
+        Ok(Input { writer, reader, rooms, offset, rest, last, requested: false })
     }
 
     /// The pipe end that the process gets as its descriptor 0.
@@ -81,43 +88,66 @@ impl Input {
         self.reader.as_ref().map(AsRawFd::as_raw_fd)
     }
 
-    /// Closes the keeper's read end; while it is open, writes would not fail after the task has closed its own.
-    pub fn hand_over(&mut self) {
-        self.reader = None;
+    /// Closes the write end, which gives the process end-of-file after the buffered bytes.
+    pub fn close(&mut self) {
+        (self.writer, self.rest, self.last) = (None, Bytes::new(), true);
+    }
+
+    /// The bytes that the task has read so far, if that is known.
+    pub fn bytes_read(&self) -> Option<u64> {
+        let unread = ioctl_fionread(self.reader.as_ref().or(self.writer.as_ref())?).ok()?;
+        // A task can write to its own standard input through `/proc`.
+        Some(self.offset.saturating_sub(unread))
     }
 
     /// Accepts the next piece and writes as much as fits. A piece at another offset is ignored; the result says which
     /// offset is wanted.
     pub fn take(&mut self, feed: Feed) -> Ready {
         if self.rest.is_empty() && !self.last && feed.offset == self.offset {
+            if let Some(writer) = self.writer.as_ref().filter(|_| feed.wait_until_read) {
+                // The kernel has no event for an empty pipe, but a pipe of one page is writable only when it is empty.
+                // If this fails, the next piece is merely requested early.
+                let _ = fcntl_setpipe_size(writer, page_size());
+            }
             (self.rest, self.last) = (feed.data, feed.end);
         }
         self.go_on()
     }
 
-    /// Resumes writing after some pipe became writable. With nothing left to write, the next piece has been requested
-    /// already, and a second request would have it sent twice.
+    /// Resumes after some pipe became writable. A second request for the next piece would have it sent twice.
     pub fn fill(&mut self) -> Ready {
-        if self.rest.is_empty() { Ready::Later } else { self.go_on() }
+        if self.requested { Ready::Later } else { self.go_on() }
     }
 
-    /// Writes what is left of a piece, as far as there is room.
+    /// Writes what is left of a piece, as far as there is room. The next piece is wanted once there is room for more.
     pub fn go_on(&mut self) -> Ready {
+        self.requested = false;
+        let Some(writer) = &self.writer else { return Ready::Never };
         while !self.rest.is_empty() {
-            match rustix::io::write(&self.writer, &self.rest) {
+            match rustix::io::write(writer, &self.rest) {
                 Ok(length) => {
                     self.rest.advance(length);
                     self.offset += length as u64;
                 }
                 Err(Errno::INTR) => {}
-                Err(Errno::AGAIN) => {
-                    let once = epoll::EventFlags::OUT | epoll::EventFlags::ONESHOT;
-                    let heard = epoll::modify(&*self.rooms, &self.writer, epoll::EventData::new_u64(0), once);
-                    return if heard.is_ok() { Ready::Later } else { Ready::Never };
-                }
+                Err(Errno::AGAIN) => return self.wait_for_room(writer),
                 Err(_) => return Ready::Never,
             }
         }
-        if self.last { Ready::Never } else { Ready::For(self.offset) }
+        if self.last {
+            return Ready::Never;
+        }
+        let mut writable = [PollFd::new(writer, PollFlags::OUT)];
+        if !matches!(poll(&mut writable, Some(&Timespec::default())), Ok(1..)) {
+            return self.wait_for_room(writer);
+        }
+        self.requested = true;
+        Ready::For(self.offset)
+    }
+
+    fn wait_for_room(&self, writer: &OwnedFd) -> Ready {
+        let once = epoll::EventFlags::OUT | epoll::EventFlags::ONESHOT;
+        let heard = epoll::modify(&*self.rooms, writer, epoll::EventData::new_u64(0), once);
+        if heard.is_ok() { Ready::Later } else { Ready::Never }
     }
 }

@@ -124,10 +124,9 @@ fn prepare(shared: &Shared, mut spawn: Spawn) -> Result<(Prepared, RunningProces
 
 /// Enters the outcome of a spawn in the table.
 fn enter(shared: &Shared, mut table: MutexGuard<'_, ProcessTable>, tried: SpawnResult, forked: Option<Lent>) {
-    let SpawnResult { key, number, spawned, mut made } = tried;
+    let SpawnResult { key, number, spawned, made } = tried;
     match spawned {
         Ok(spawned) => {
-            made.input.iter_mut().for_each(Input::hand_over);
             if made.memory_mib > 0 {
                 shared.to_watch.notify_one();
             }

@@ -78,7 +78,7 @@ pub(crate) struct RunningProcess {
     pub disk: Option<Arc<Disk>>,
     /// The reason why the keeper killed the task, as a message for its owner.
     pub verdict: Option<String>,
-    /// The pipe of the task's standard input, while more may be written to it.
+    /// The pipe of the task's standard input.
     pub input: Option<Input>,
     pub written: Written,
     /// The mark of the task's processes.

@@ -43,6 +43,7 @@ impl From<protocol::Exited> for Exit {
             detail: exited.detail,
             lost_bytes: exited.lost_bytes,
             killed: exited.killed,
+            input_read: exited.input_read,
             ..Self::default()
         }
     }
@@ -63,6 +64,7 @@ pub(crate) fn exited(key: Key, exit: Exit) -> protocol::Exited {
         detail: exit.detail,
         lost_bytes: exit.lost_bytes,
         killed: exit.killed,
+        input_read: exit.input_read,
     }
 }
 

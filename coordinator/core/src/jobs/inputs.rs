@@ -3,6 +3,9 @@
 //! Both sides say an offset, and a piece is passed on when they agree. So nothing is lost or doubled by a broken stream, a
 //! change of leader or an attempt that begins anew: whoever is behind is told where to go on. Nothing of it is recorded.
 //!
+//! A worker reports with a task's end how many bytes the task has read, so that the submitter can leave the rest of its own
+//! input unconsumed. Only the leader's memory holds that count.
+//!
 //! A job whose submitter is gone is cancelled: its task would wait for ever, and must not take partial input as whole.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -10,7 +13,10 @@ use std::collections::{BTreeMap, VecDeque};
 use bytes::Bytes;
 use proto::{
     internal::{CancelTasks, Refusal, call_response::Response, command::Command},
-    v1::{AttemptKey, InputData, WantInput, WriteInputRequest, WriteInputResponse, coordinator_message::Message},
+    v1::{
+        AttemptKey, InputData, Report, WantInput, WriteInputRequest, WriteInputResponse, coordinator_message::Message,
+        report_item::Item,
+    },
 };
 use scheduler::Event;
 
@@ -26,6 +32,8 @@ use crate::{
 
 /// Interval between checks for tasks without a writer, in milliseconds.
 const LOOK_MS: u64 = 1_000;
+/// Jobs for which the bytes that their task has read are remembered; the oldest are forgotten first.
+const MAX_READ_COUNTS: usize = 10_000;
 
 /// Pieces that wait for workers, and workers that wait for pieces; by job, which has one task.
 #[derive(Debug, Default)]
@@ -38,6 +46,10 @@ pub(crate) struct Inputs {
     /// The size of all pieces that wait.
     bytes: usize,
     looked_ms: u64,
+    /// The bytes that each job's latest attempt had read when it ended; `None` once another attempt has started.
+    read: BTreeMap<u64, Option<u64>>,
+    /// The jobs of `read`, oldest first.
+    read_order: VecDeque<u64>,
 }
 
 #[derive(Debug)]
@@ -50,6 +62,14 @@ struct Writer {
     offset: u64,
     data: Bytes,
     end: bool,
+    wait_until_read: bool,
+}
+
+impl Writer {
+    /// Whether the call has nothing to pass on, and only waits for the task.
+    fn is_empty(&self) -> bool {
+        self.data.is_empty() && !self.end
+    }
 }
 
 #[derive(Debug)]
@@ -111,9 +131,32 @@ impl Inputs {
     }
 
     /// Answers a writer's call, and ends it.
-    fn answer(&mut self, context: &mut Context, call: CallId, offset: u64, over: bool) {
+    fn answer(&mut self, context: &mut Context, call: CallId, answer: WriteInputResponse) {
         self.remove(call);
-        context.reply(call, Response::WriteInput(WriteInputResponse { offset, over, ..Default::default() }));
+        context.reply(call, Response::WriteInput(answer));
+    }
+
+    /// The answer to the writer of a job that has ended.
+    fn over(&self, job: u64, offset: u64) -> WriteInputResponse {
+        WriteInputResponse { over: true, read_bytes: self.read.get(&job).copied().flatten(), ..go_on_at(offset) }
+    }
+
+    /// Takes the counts of bytes read out of a report, so that they stay out of the log.
+    pub(crate) fn take_counts(&mut self, context: &Context, session: Option<u64>, report: &mut Report) {
+        for item in &mut report.items {
+            if let Some(Item::Ended(ended)) = &mut item.item
+                && let Some(bytes) = ended.input_read.take()
+                && let (Some(session), Some(attempt)) = (session, item.attempt)
+                && context.state().holds(session, &attempt)
+                && self.read.insert(attempt.job_id, Some(bytes)).is_none()
+            {
+                self.read_order.push_back(attempt.job_id);
+            }
+        }
+        let excess = self.read_order.len().saturating_sub(MAX_READ_COUNTS);
+        for job in self.read_order.drain(..excess) {
+            self.read.remove(&job);
+        }
     }
 
     /// A submitter sends a piece, or asks how far its task has got.
@@ -125,19 +168,19 @@ impl Inputs {
         Asker { call, caller, .. }: &Asker,
         request: WriteInputRequest,
     ) -> Result<(), Refusal> {
-        let WriteInputRequest { job_id, offset, data, end, writer, number, .. } = request;
+        let WriteInputRequest { job_id, offset, data, end, writer, number, wait_until_read } = request;
         if data.len() > limits::INPUT_PIECE_BYTES {
             let message = format!("{} bytes in one piece, {} at most", data.len(), limits::INPUT_PIECE_BYTES);
             return Err(invalid("data", message, "send smaller pieces"));
         }
         let known = context.state().ranges(job_id).is_some();
         if context.state().gone(job_id).is_some() || (known && context.state().job_has_ended(job_id)) {
-            self.answer(context, *call, offset, true);
+            self.answer(context, *call, self.over(job_id, offset));
             return Ok(());
         }
         let job = context.state().job(job_id).ok_or_else(|| refusal::job_not_found(job_id))?;
         if job.owner != caller.name {
-            let message = format!("job {job_id} belongs to `{}`, who alone can write to its task", job.owner);
+            let message = format!("job {job_id} belongs to `{}`, and only its owner can write to its task", job.owner);
             return Err(refusal::refusal(refusal::Code::PermissionDenied, "NOT_OWNER", message, ""));
         }
         if offset == 0 && !specs.takes_input(context.state(), job_id) {
@@ -159,7 +202,8 @@ impl Inputs {
             self.remove(known);
             context.finish(known, Err(newer));
         }
-        self.add(job_id, Writer { call: *call, writer, number, owner: job.owner, offset, data, end }, context.now_ms());
+        let writer = Writer { call: *call, writer, number, owner: job.owner, offset, data, end, wait_until_read };
+        self.add(job_id, writer, context.now_ms());
         self.pass(context, sessions, job_id);
         Ok(())
     }
@@ -179,31 +223,37 @@ impl Inputs {
         if !specs.takes_input(context.state(), job) {
             return;
         }
+        self.read.entry(job).and_modify(|read| *read = None);
         self.wanted.insert(job, Wanted { session, attempt, offset: want.offset, heard_ms: context.now_ms() });
         self.pass(context, sessions, job);
     }
 
     /// Forwards a job's piece of input if both a writer and a worker's request are present.
     fn pass(&mut self, context: &mut Context, sessions: &Sessions, job: u64) {
-        let (Some(writer), Some(wanted)) = (self.writers.get(&job), self.wanted.get(&job)) else {
+        let (Some(writer), Some(wanted)) = (self.writers.get_mut(&job), self.wanted.get(&job)) else {
             return;
         };
         let call = writer.call;
-        if writer.offset != wanted.offset {
+        if writer.offset != wanted.offset || (writer.is_empty() && writer.wait_until_read) {
             let offset = wanted.offset;
-            return self.answer(context, call, offset, false);
+            return self.answer(context, call, go_on_at(offset));
         }
         // An empty piece only asks how far the task is. It waits until the task wants more than there is.
-        if writer.data.is_empty() && !writer.end {
+        if writer.is_empty() {
             return;
         }
         let Some(worker) = sessions.stream_of(wanted.session) else { return };
-        let (offset, data, end, attempt) = (writer.offset, writer.data.clone(), writer.end, wanted.attempt);
+        let (offset, wait_until_read, attempt) = (writer.offset, writer.wait_until_read, Some(wanted.attempt));
+        let (data, end) = (std::mem::take(&mut writer.data), std::mem::take(&mut writer.end));
+        let behind = offset.saturating_add(data.len() as u64);
+        writer.offset = behind;
+        self.bytes -= data.len();
         self.wanted.remove(&job);
-        let behind = offset + data.len() as u64;
-        let piece = InputData { attempt: Some(attempt), offset, data, end, wait_until_read: false };
-        context.send_worker(worker, Message::Input(piece));
-        self.answer(context, call, behind, false);
+        context.send_worker(worker, Message::Input(InputData { attempt, offset, data, end, wait_until_read }));
+        // Otherwise the call stays as an empty one, which the worker's next request answers.
+        if !wait_until_read {
+            self.answer(context, call, go_on_at(behind));
+        }
     }
 
     /// Drops the input state of jobs that have ended.
@@ -218,7 +268,7 @@ impl Inputs {
             }
             self.wanted.remove(job);
             if let Some(Writer { call, offset, .. }) = self.writers.get(job) {
-                self.answer(context, *call, *offset, true);
+                self.answer(context, *call, self.over(*job, *offset));
             }
         }
     }
@@ -226,8 +276,9 @@ impl Inputs {
     /// Answers writers that have waited long, so that they call again, and cancels jobs whose writer is gone.
     pub(crate) fn tick(&mut self, context: &mut Context) {
         while let Some((call, job)) = self.next_late(context.now_ms()) {
-            let Some(offset) = self.writers.get(&job).map(|writer| writer.offset) else { continue };
-            self.answer(context, call, offset, false);
+            let Some(writer) = self.writers.get(&job) else { continue };
+            let unread = writer.wait_until_read && writer.is_empty();
+            self.answer(context, call, WriteInputResponse { unread, ..go_on_at(writer.offset) });
         }
         for job_id in self.next_forsaken(context.now_ms()) {
             let reason = "whoever sent its standard input is gone".to_owned();
@@ -236,4 +287,9 @@ impl Inputs {
             let _ = context.propose(Command::CancelTasks(cancel), Waiter::Nobody);
         }
     }
+}
+
+/// The answer that has the writer continue at `offset`.
+fn go_on_at(offset: u64) -> WriteInputResponse {
+    WriteInputResponse { offset, ..WriteInputResponse::default() }
 }

@@ -194,6 +194,18 @@ fn only_a_job_that_takes_input_is_cancelled_for_want_of_it() {
 }
 
 #[test]
+fn a_writer_that_peeks_is_answered_only_when_the_task_has_read_its_piece() {
+    let mut office = office(JobSpec { takes_input: true, ..sample::job() });
+    office.say(1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 0 }));
+    let piece = WriteInputRequest { job_id: 1, data: "text".into(), wait_until_read: true, ..Default::default() };
+    office.ask(11, Request::WriteInput(piece));
+    assert!(office.heard(1).into_iter().any(|message| matches!(message, Down::Input(input) if input.wait_until_read)));
+    assert_ne!(office.finished.last(), Some(&CallId(11)));
+    office.say(1, Up::WantInput(WantInput { attempt: Some(FIRST), offset: 4 }));
+    assert_eq!(office.finished.last(), Some(&CallId(11)));
+}
+
+#[test]
 fn a_call_that_was_given_up_does_not_displace_the_next_one_of_its_writer() {
     let mut office = office(JobSpec { takes_input: true, ..sample::job() });
     let write = |writer, number, data: &'static [u8]| {

@@ -41,7 +41,8 @@ impl Agent {
         let Some(record) = self.records.get_mut(&key) else { return };
         // The next offset is unknown until the keeper has acknowledged this piece.
         record.reads_from = None;
-        let InputData { offset, data, end, .. } = input;
-        self.tell_keeper(from_agent::Message::Feed(Feed { key: Some(keeper::key(key)), offset, data, end }));
+        let InputData { offset, data, end, wait_until_read, .. } = input;
+        let feed = Feed { key: Some(keeper::key(key)), offset, data, end, wait_until_read };
+        self.tell_keeper(from_agent::Message::Feed(feed));
     }
 }

@@ -38,6 +38,7 @@ pub(crate) struct Left {
     account: Account,
     verdict: Option<String>,
     lost: Option<Lost>,
+    input_read: Option<u64>,
 }
 
 impl Leaving {
@@ -68,7 +69,8 @@ impl Leaving {
             cells.give_back(cell);
         }
         let lost = streams.close(made.written);
-        Left { key, used, failure, account, verdict: made.verdict, lost }
+        let input_read = made.input.and_then(|input| input.bytes_read());
+        Left { key, used, failure, account, verdict: made.verdict, lost, input_read }
     }
 }
 
@@ -145,7 +147,7 @@ impl ProcessTable {
 
     /// Reports the end of a task whose processes are all gone.
     pub fn ended(&mut self, left: Left, now: Now) {
-        let Left { key, used, failure, account, verdict, lost } = left;
+        let Left { key, used, failure, account, verdict, lost, input_read } = left;
         if let Some((end, detail)) = failure {
             return self.decide(|core| core.not_made(key, end, detail, now));
         }
@@ -165,6 +167,7 @@ impl ProcessTable {
             max_memory_kib: used.max_memory_kib.max(account.peak_kib),
             detail: verdict.or(lost.map(explain)).or(crowded).unwrap_or_default(),
             lost_bytes: lost.map_or(0, |lost| lost.bytes),
+            input_read,
             ..Exit::default()
         };
         self.decide(|core| core.ended(key, exit, now));

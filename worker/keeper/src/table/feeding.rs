@@ -38,8 +38,7 @@ impl ProcessTable {
             Ready::Later => {}
             Ready::Never => {
                 self.reading.remove(&pid);
-                // Closing the pipe gives the process end-of-file after the buffered bytes.
-                made.input = None;
+                made.input.iter_mut().for_each(Input::close);
             }
         }
     }

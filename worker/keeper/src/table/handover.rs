@@ -78,7 +78,7 @@ impl ProcessTable {
             verdict: verdict.clone(),
             stdout,
             stderr,
-            input: input.as_ref().map(|input| input.save(passed)),
+            input: input.as_ref().and_then(|input| input.save(passed)),
             cgroup: slot.as_ref().map(|slot| slot.save()),
             cell: cell.as_ref().map(|cell| cell.init_pid()),
             lent: self.servers.lent(pid).map(|lent| lent.save(passed)),

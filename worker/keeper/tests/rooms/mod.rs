@@ -44,7 +44,13 @@ fn a_process_is_another_user_and_stays_it() {
     let order = Spawn { room: room(USER), takes_input: true, ..spawn(&keeper, 1, &["sh", "-c", script]) };
     keeper.send([Message::Spawn(order)]);
     assert_eq!(keeper.wants(key(1)), 0);
-    keeper.send([Message::Feed(Feed { key: Some(key(1)), offset: 0, data: "read\n".into(), end: true })]);
+    keeper.send([Message::Feed(Feed {
+        key: Some(key(1)),
+        offset: 0,
+        data: "read\n".into(),
+        end: true,
+        ..Feed::default()
+    })]);
     let exited = keeper.exited(key(1));
     assert_eq!((exited.end(), exited.exit_code), (End::ExitCode, 0), "{exited:?}");
     let expected = format!("{USER}\n{USER}\n{USER}\n0022\nNoNewPrivs:\t1\nagain\nread\nrefused\n");

@@ -76,7 +76,13 @@ fn a_process_reads_what_it_is_fed_whichever_agent_does_it() {
     while (offset as usize) < text.len() {
         let end = text.len().min(offset as usize + 50_000);
         let data = text[offset as usize..end].to_vec().into();
-        keeper.send([Message::Feed(Feed { key: Some(key(1)), offset, data, end: end == text.len() })]);
+        keeper.send([Message::Feed(Feed {
+            key: Some(key(1)),
+            offset,
+            data,
+            end: end == text.len(),
+            ..Feed::default()
+        })]);
         pieces += 1;
         if end == text.len() {
             break;
@@ -103,7 +109,13 @@ fn a_process_asks_once_for_a_piece_whatever_the_others_read() {
         assert_eq!(keeper.wants(key(job)), 0);
     }
     // The input is more than a pipe holds.
-    keeper.send([Message::Feed(Feed { key: Some(key(2)), offset: 0, data: vec![0; 1_000_000].into(), end: true })]);
+    keeper.send([Message::Feed(Feed {
+        key: Some(key(2)),
+        offset: 0,
+        data: vec![0; 1_000_000].into(),
+        end: true,
+        ..Feed::default()
+    })]);
     match keeper.receive() {
         from_keeper::Message::Exited(exited) => assert_eq!((exited.key, exited.exit_code), (Some(key(2)), 0)),
         other => panic!("{other:?}"),
@@ -118,6 +130,29 @@ fn a_process_that_is_not_fed_reads_nothing_and_one_may_stop_reading() {
     let order = Spawn { takes_input: true, ..spawn(&keeper, 2, &["head", "-c", "3"]) };
     keeper.send([Message::Spawn(order)]);
     let offset = keeper.wants(key(2));
-    keeper.send([Message::Feed(Feed { key: Some(key(2)), offset, data: "abcdef".into(), end: false })]);
+    keeper.send([Message::Feed(Feed {
+        key: Some(key(2)),
+        offset,
+        data: "abcdef".into(),
+        end: false,
+        ..Feed::default()
+    })]);
     assert_eq!((keeper.exited(key(2)).exit_code, &*stdout(&keeper, 2)), (0, "abc"));
+}
+
+#[test]
+fn the_end_of_a_process_tells_how_much_of_its_input_it_has_read() {
+    let mut keeper = Keeper::start();
+    let order = spawn(&keeper, 1, &["true"]);
+    assert_eq!(run(&mut keeper, order).input_read, None);
+    for (job, end) in [(2, false), (3, true)] {
+        let order = Spawn { takes_input: true, ..spawn(&keeper, job, &["head", "-c", "3"]) };
+        keeper.send([Message::Spawn(order)]);
+        let offset = keeper.wants(key(job));
+        let feed = Feed { key: Some(key(job)), offset, data: "abcdef".into(), end, wait_until_read: true };
+        keeper.send([Message::Feed(feed)]);
+        // No further piece is requested, since this one is never read to its end.
+        let from_keeper::Message::Exited(exited) = keeper.receive() else { panic!("expected the end of {job}") };
+        assert_eq!(exited.input_read, Some(3));
+    }
 }

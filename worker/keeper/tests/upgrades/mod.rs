@@ -57,7 +57,13 @@ fn output_input_ends_and_orders_ahead_are_kept() {
     keeper.send(orders.map(Message::Spawn));
     assert_eq!(keeper.wants(key(4)), 0);
     // The input is more than a pipe holds.
-    keeper.send([Message::Feed(Feed { key: Some(key(4)), offset: 0, data: vec![0; 200_000].into(), end: true })]);
+    keeper.send([Message::Feed(Feed {
+        key: Some(key(4)),
+        offset: 0,
+        data: vec![0; 200_000].into(),
+        end: true,
+        ..Feed::default()
+    })]);
     until("it writes", || !stdout(&keeper, 2).is_empty());
     for _ in 0..2 {
         assert_eq!(upgrade(&mut keeper).processes.len(), 4);
@@ -68,6 +74,20 @@ fn output_input_ends_and_orders_ahead_are_kept() {
     assert!(stdout(&keeper, 2).lines().zip(1u64..).all(|(line, number)| line.parse() == Ok(number)));
     assert_eq!(stdout(&keeper, 3), stdout(&keeper, 1), "a new task inherits nothing of the upgrade");
     assert_eq!(stdout(&keeper, 4), "200000\n");
+}
+
+#[test]
+fn the_count_of_input_read_is_kept_after_the_input_has_ended() {
+    let mut keeper = Keeper::start();
+    let script = format!("head -c 2; {GATE}; head -c 3");
+    let order = Spawn { takes_input: true, ..spawn(&keeper, 1, &["sh", "-c", &script]) };
+    keeper.send([Message::Spawn(order)]);
+    assert_eq!(keeper.wants(key(1)), 0);
+    keeper.send([Message::Feed(Feed { key: Some(key(1)), data: "abcdefgh".into(), end: true, ..Feed::default() })]);
+    until("it reads", || stdout(&keeper, 1).starts_with("ab"));
+    upgrade(&mut keeper);
+    open_gate(&keeper);
+    assert_eq!(keeper.connect_and_find_ended(key(1)).input_read, Some(5));
 }
 
 #[test]
