@@ -6,7 +6,7 @@ pub mod project;
 
 use std::{
     collections::BTreeMap,
-    env, fs, io,
+    env, io,
     path::{Path, PathBuf},
 };
 
@@ -15,6 +15,7 @@ use serde::Deserialize;
 
 use crate::{
     failure::Failure,
+    files,
     globals::{Format, Globals, given},
     user_state,
 };
@@ -142,7 +143,7 @@ pub fn trust(path: &Path) -> Result<(), Failure> {
 
 /// Reads a configuration file; a missing file counts as empty.
 fn read(path: &Path) -> Result<File, Failure> {
-    match fs::read_to_string(path) {
+    match files::read_settings(path).and_then(|content| io::read_to_string(content.as_slice())) {
         Ok(text) => Ok(beside(parse(&text, &path.display().to_string())?, path)),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(File::default()),
         Err(error) => Err(Failure::file("read", path, &error)),
@@ -261,7 +262,7 @@ impl Config {
                 Failure::usage(option, format!("no `--{option}` is given"))
                     .hint("`--ca`, `--cert` and `--key` name PEM files; `eval \"$(millgrid dev env)\"` sets them for a local grid")
             })?;
-            fs::read(path).map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
+            files::read_settings(path).map_err(|error| Failure::file(&format!("read --{option}"), path, &error))
         };
         let (ca, cert, key) = (read("ca", &self.ca)?, read("cert", &self.cert)?, read("key", &self.key)?);
         let mut settings = client::Settings::new(self.endpoints.clone(), ca, cert, key);

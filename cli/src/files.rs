@@ -7,6 +7,9 @@ use std::{
     path::Path,
 };
 
+/// Bytes of a configuration file, a certificate or a key.
+const MAX_SETTINGS_BYTES: usize = 4 << 20;
+
 /// The result of an operation on a file that need not exist; `None` if it doesn't.
 pub fn if_there<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -23,6 +26,16 @@ pub fn read_bounded(path: Option<&Path>, limit_bytes: usize) -> io::Result<Vec<u
     };
     let mut content = Vec::new();
     source.take(limit_bytes as u64 + 1).read_to_end(&mut content)?;
+    Ok(content)
+}
+
+/// Reads a configuration file, a certificate or a key, which may be a pipe or a device.
+pub fn read_settings(path: &Path) -> io::Result<Vec<u8>> {
+    let content = read_bounded(Some(path), MAX_SETTINGS_BYTES)?;
+    if content.len() > MAX_SETTINGS_BYTES {
+        let message = format!("it is larger than {} MiB", MAX_SETTINGS_BYTES >> 20);
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, message));
+    }
     Ok(content)
 }
 

@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     failure::Failure,
+    files,
     grammar::{
         needs::DEFAULT_CPU_MILLI,
         pairs::Variable,
@@ -23,8 +24,8 @@ use crate::{
     },
 };
 
-/// The size limit of a local file that is uploaded with a job.
-const MAX_LOCAL_FILE_BYTES: u64 = 1 << 20;
+/// Bytes of a local file, pipe or device that is uploaded with a job.
+const MAX_LOCAL_FILE_BYTES: usize = 1 << 20;
 
 /// A job to submit, what it refers to, and the dependencies whose number the grid must tell first.
 #[derive(Debug)]
@@ -274,12 +275,12 @@ fn local_file(file: &Path, path: String, chunks: &mut Chunks) -> Result<LocalFil
         return Err(Failure::usage("in", format!("`{}` is a directory", file.display()))
             .hint("copy it to S3 with `millgrid cp`, and stage the prefix"));
     }
-    if metadata.len() > MAX_LOCAL_FILE_BYTES {
-        let message =
-            format!("`{}` has {} bytes; a local file travels along up to 1 MiB", file.display(), metadata.len());
+    // The size of a pipe or a device is known only by reading it.
+    let content = files::read_bounded(Some(file), MAX_LOCAL_FILE_BYTES).map_err(|error| unreadable(&error))?;
+    if content.len() > MAX_LOCAL_FILE_BYTES {
+        let message = format!("`{}` is larger than 1 MiB, the limit for a local input file", file.display());
         return Err(Failure::usage("in", message).hint("copy it to S3 with `millgrid cp`, and stage it from there"));
     }
-    let content = fs::read(file).map_err(|error| unreadable(&error))?;
     let blob = Some(chunks.add_all(&content)?);
     Ok(LocalFile { path, blob, executable: metadata.permissions().mode() & 0o100 != 0 })
 }

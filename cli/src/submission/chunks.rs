@@ -6,7 +6,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::Blob;
+use proto::{limits::BLOBS_BYTES, v1::Blob};
 use tempfile::SpooledTempFile;
 
 use crate::failure::Failure;
@@ -23,11 +23,13 @@ pub struct Chunks {
     /// The length of each chunk, in the order of `content`.
     lengths: Vec<usize>,
     hashes: BTreeSet<[u8; 32]>,
+    /// The sum of `lengths`.
+    bytes: u64,
 }
 
 impl Default for Chunks {
     fn default() -> Self {
-        Self { content: SpooledTempFile::new(IN_MEMORY_BYTES), lengths: Vec::new(), hashes: BTreeSet::new() }
+        Self { content: SpooledTempFile::new(IN_MEMORY_BYTES), lengths: Vec::new(), hashes: BTreeSet::new(), bytes: 0 }
     }
 }
 
@@ -36,6 +38,13 @@ impl Chunks {
     pub fn add(&mut self, piece: &[u8]) -> Result<Bytes, Failure> {
         let hash = *blake3::hash(piece).as_bytes();
         if self.hashes.insert(hash) {
+            self.bytes += piece.len() as u64;
+            if self.bytes > BLOBS_BYTES {
+                let message = format!("the local files and rows take more than {} GiB together", BLOBS_BYTES >> 30);
+                return Err(
+                    Failure::usage("", message).hint("copy the data to S3 with `millgrid cp`, and stage it from there")
+                );
+            }
             self.content.write_all(piece).map_err(|error| unwritable(&error))?;
             self.lengths.push(piece.len());
         }
@@ -46,6 +55,15 @@ impl Chunks {
     pub fn add_all(&mut self, content: &[u8]) -> Result<Blob, Failure> {
         let chunk_hashes = content.chunks(CHUNK_BYTES).map(|piece| self.add(piece)).collect::<Result<_, Failure>>()?;
         Ok(Blob { chunk_hashes, size: content.len() as u64 })
+    }
+
+    /// Keeps the pieces of `other` too.
+    pub fn append(&mut self, other: Self) -> Result<(), Failure> {
+        if self.lengths.is_empty() {
+            *self = other;
+            return Ok(());
+        }
+        other.read()?.try_for_each(|piece| self.add(&piece?).map(drop))
     }
 
     /// All pieces in the order in which they came, one in memory at a time.
@@ -63,7 +81,7 @@ impl Chunks {
 fn unwritable(error: &io::Error) -> Failure {
     let folder = std::env::temp_dir();
     Failure::local(format!("can't keep the rows in a temporary file in `{}`: {error}", folder.display()))
-        .hint("name a folder with room in TMPDIR")
+        .hint("set TMPDIR to a directory with free space")
 }
 
 #[cfg(test)]

@@ -24,6 +24,7 @@ use self::{
 };
 use super::{
     build::{self, Built},
+    chunks::Chunks,
     options::Options,
 };
 use crate::{failure::Failure, files, grammar::Malformed};
@@ -32,10 +33,12 @@ use crate::{failure::Failure, files, grammar::Malformed};
 pub const JSON_SCHEMA: &str = include_str!("job_file/schema.json");
 /// The version of the file format, which a job file declares.
 const SCHEMA: &str = "millgrid/v1";
-/// The size limit of a job file, enough for the scripts of 10,000 jobs.
+/// Bytes of a job file.
 const MAX_BYTES: usize = 64 << 20;
 /// Jobs of one submit.
 const MAX_JOBS: usize = proto::limits::JOBS_IN_A_SUBMIT;
+/// Bytes of all jobs of one submit, as a coordinator allows them.
+const MAX_SUBMIT_BYTES: usize = 16 << 20;
 
 /// Options that read a job file.
 #[derive(Debug, Clone, Default, clap::Args)]
@@ -57,7 +60,7 @@ fn variable(text: &str) -> Result<(String, String), Malformed> {
 /// Jobs that are submitted together.
 #[derive(Debug)]
 pub struct Flow {
-    /// The jobs in dependency order: each follows the jobs that it waits for.
+    /// The jobs in dependency order: each follows the jobs that it waits for. The first has the chunks of all.
     pub jobs: Vec<Built>,
     /// The dependencies, by positions in `jobs`.
     pub edges: Vec<Edge>,
@@ -97,18 +100,26 @@ fn of_text(
         return Err(Failure::usage("", format!("{}: there is no job", document.name))
             .hint("begin one with a line `[[job]]`, and say what it runs: `command = [\"echo\", \"hello\"]`"));
     }
-    if top.jobs.len() > MAX_JOBS {
-        return Err(Failure::usage("", format!("{}: {} jobs, {MAX_JOBS} at most", document.name, top.jobs.len()))
-            .hint("make tasks of what differs in its values alone: `array = ...`"));
-    }
     let (order, edges) = flow::order(document, &mut top.jobs)?;
     let mut positions = vec![0; top.jobs.len()];
     order.iter().enumerate().for_each(|(position, job)| positions[*job] = position);
     let mut jobs: Vec<Option<Built>> = Vec::with_capacity(top.jobs.len());
+    let (mut chunks, mut bytes) = (Chunks::default(), 0);
     for job in top.jobs {
         let (place, above) = (job.place, Options { name: None, ..above.clone() });
         let built = build::assemble(above.over(job.options), job.script, job.command, queue);
-        let built = built.map_err(|failure| failure.in_file(|option| place.of(document, option), job::in_its_words))?;
+        let mut built =
+            built.map_err(|failure| failure.in_file(|option| place.of(document, option), job::in_its_words))?;
+        bytes += built.spec.encoded_len();
+        if bytes > MAX_SUBMIT_BYTES {
+            let most = MAX_SUBMIT_BYTES >> 20;
+            return Err(Failure::usage("", format!("{}: the jobs take more than {most} MiB together", document.name))
+                .hint("split the file, or pass a long script as an input, which is stored once"));
+        }
+        let rows = vars.charge(built.first_rows.iter().map(String::len).sum());
+        rows.map_err(|problem| Failure::usage("", format!("{}: {problem}", document.name)))?;
+        // Jobs often share files, which are then kept and uploaded once.
+        chunks.append(std::mem::take(&mut built.chunks))?;
         jobs.push(Some(built));
     }
     for (name, _) in set {
@@ -124,7 +135,8 @@ fn of_text(
                 .hint("use it as a placeholder in the file, or leave this `--set` out"));
         }
     }
-    let jobs = order.into_iter().filter_map(|job| jobs[job].take()).collect();
+    let mut jobs: Vec<Built> = order.into_iter().filter_map(|job| jobs[job].take()).collect();
+    jobs[0].chunks = chunks;
     Ok(Flow { jobs, edges, positions, request_id: top.request_id })
 }
 
@@ -160,6 +172,14 @@ impl<'d> Top<'d> {
         let (mut name, mut request_id, mut declared) = (above.name.clone(), None, Vec::new());
         let (mut shared, mut defaults, mut jobs) = (Options::default(), None, Vec::new());
         let all = entries(table, document, "", vars);
+        // Each job gets a copy of the shared fields.
+        let mut shared_bytes = 0;
+        let mut share = |entry: &Entry<'d>| {
+            let before = vars.expanded_bytes();
+            let is_known = fields::set(&mut shared, entry, folder);
+            shared_bytes += vars.expanded_bytes() - before;
+            is_known
+        };
         for entry in &all {
             let field = &entry.field;
             match entry.key {
@@ -172,6 +192,11 @@ impl<'d> Top<'d> {
                 "request_id" => request_id = Some(field.text()?),
                 "defaults" => defaults = Some(field.clone()),
                 "job" => match field.value.get_ref() {
+                    DeValue::Array(all) if all.len() > MAX_JOBS => {
+                        let message = format!("{}: {} jobs, {MAX_JOBS} at most", document.name, all.len());
+                        return Err(Failure::usage("", message)
+                            .hint("use one job with `array = ...` for jobs that differ only in their values"));
+                    }
                     DeValue::Array(_) => jobs = field.items()?,
                     _ => {
                         return Err(
@@ -182,7 +207,7 @@ impl<'d> Top<'d> {
                 key if job::OWN.contains(&key) => {
                     return Err(field.wrong("this is said of a job; put it below a line `[[job]]`"));
                 }
-                key if !fields::set(&mut shared, entry, folder)? => {
+                key if !share(entry)? => {
                     let known = [&OWN[..], &fields::SHARED].concat();
                     return Err(unknown(document, key, key, &entry.span, &known));
                 }
@@ -191,11 +216,12 @@ impl<'d> Top<'d> {
         }
         let defaults = defaults.map_or(Ok(Vec::new()), |field: Field<'_>| field.entries())?;
         for entry in &defaults {
-            if !fields::set(&mut shared, entry, folder)? {
+            if !share(entry)? {
                 return Err(unknown(document, &entry.field.name, entry.key, &entry.span, &fields::SHARED));
             }
         }
         let read = |field: &Field<'d>| {
+            field.charge(shared_bytes)?;
             let shared_places = all.iter().chain(&defaults).cloned().collect();
             job::Job::read(field, shared.clone(), name.as_deref(), shared_places, folder)
         };

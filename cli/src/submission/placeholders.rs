@@ -1,5 +1,7 @@
 //! The check for undefined placeholders before a job is sent.
 
+use std::collections::BTreeSet;
+
 use proto::{template, v1::JobSpec};
 
 use crate::{failure::Failure, grammar::words};
@@ -12,8 +14,9 @@ const LISTED: usize = 12;
 /// Checks all texts of a job in which placeholders stand; `named` are those that its rows have a value for.
 pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
     let known = || ALWAYS.into_iter().chain(named.iter().map(String::as_str));
+    let lookup: BTreeSet<&str> = known().collect();
     for (place, text) in texts(spec) {
-        let unknown = template::placeholders(text).into_iter().find(|name| !known().any(|known| known == *name));
+        let unknown = template::placeholders(text).into_iter().find(|name| !lookup.contains(name));
         let Some(name) = unknown else { continue };
         let failure = Failure::usage(place, format!("the placeholder `{{{name}}}` has no value; {}", list(known())));
         let hint = match (name, words::nearest(name, known())) {

@@ -1,5 +1,7 @@
 //! A preview of a job's first tasks, before the job is submitted.
 
+use std::cell::Cell;
+
 use proto::{
     template,
     v1::{IndexRange, JobSpec},
@@ -9,6 +11,8 @@ use serde_json::Value;
 
 /// Tasks that a plan shows.
 const SHOWN: usize = 3;
+/// Bytes that a plan fills in for the placeholders of one task; further placeholders are shown as they are written.
+const MAX_PREVIEW_BYTES: usize = 2 << 20;
 
 /// A task with its values filled in. `{job}` stays: there is no number yet.
 #[derive(Debug, PartialEq, Eq, Serialize)]
@@ -49,7 +53,13 @@ fn task(spec: &JobSpec, index: u64, row: &Value) -> FirstTask {
             column.map_or_else(|| format!("{{{name}}}"), plain)
         }
     };
-    let filled = |text: &String| template::expand(text, |name| Some(value(name))).unwrap_or_default();
+    let inserted = Cell::new(0);
+    let bounded = |name: &str| {
+        let value = if inserted.get() < MAX_PREVIEW_BYTES { value(name) } else { format!("{{{name}}}") };
+        inserted.set(inserted.get() + value.len());
+        Some(value)
+    };
+    let filled = |text: &String| template::expand(text, bounded).unwrap_or_default();
     let staged = |from: &String, to: &String| Staged { from: filled(from), to: filled(to) };
     FirstTask {
         index,

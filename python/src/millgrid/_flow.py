@@ -19,6 +19,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+#: Bytes of all jobs of one flow, as a coordinator allows them.
+MAX_SUBMIT_BYTES = 16 << 20
+
 _CONDITIONS = {
     "after": jobs.DEPENDENCY_CONDITION_SUCCESS,
     "after_any": jobs.DEPENDENCY_CONDITION_ANY,
@@ -155,6 +158,9 @@ class Flow:
         return isinstance(ref, FlowJob) and ref._flow is self
 
     def _submit(self) -> None:
+        if self._request.ByteSize() > MAX_SUBMIT_BYTES:
+            problem = f"the jobs of `{self.name}` take more than {MAX_SUBMIT_BYTES >> 20} MiB together"
+            raise refuse("flow", problem, "split it into several flows, or pass a long script as an input")
         answer = self._client._grid.call(SUBMIT_JOBS, self._request)
         self._submitted = True
         for job, known in zip(self.jobs, answer.jobs):

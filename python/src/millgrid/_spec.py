@@ -424,10 +424,13 @@ def _input(spec: jobs.JobSpec, path: str, source: str | os.PathLike[str], store:
     else:
         file = Path(text)
         try:
-            if file.stat().st_size > MAX_LOCAL_FILE_BYTES:
+            # The size of a pipe or a device is known only by reading it.
+            with file.open("rb") as source:
+                content = source.read(MAX_LOCAL_FILE_BYTES + 1)
+            if len(content) > MAX_LOCAL_FILE_BYTES:
                 hint = "copy it to S3, and stage it from there"
-                raise refuse("inputs", f"`{file}` has more than 1 MiB; only smaller ones travel along", hint)
-            add_file(spec, path, file.read_bytes(), store, executable=os.access(file, os.X_OK))
+                raise refuse("inputs", f"`{file}` has more than 1 MiB, the limit for a local input file", hint)
+            add_file(spec, path, content, store, executable=os.access(file, os.X_OK))
         except OSError as error:
             raise refuse("inputs", f"can't read `{file}`: {error.strerror}") from error
         return

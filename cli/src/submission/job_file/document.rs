@@ -14,6 +14,9 @@ use crate::{
     grammar::{Malformed, words},
 };
 
+/// Bytes that each element of a list or table counts toward what a file expands to, beside its text.
+const ELEMENT_BYTES: usize = 16;
+
 /// The text and the name of a file.
 #[derive(Debug, Clone, Copy)]
 pub struct Document<'t> {
@@ -79,6 +82,11 @@ impl<'d> Field<'d> {
         unknown(self.document, &format!("{}.{key}", self.name), key, span, known)
     }
 
+    /// Counts bytes that the file expands to; a failure at this value once they are too many.
+    pub fn charge(&self, bytes: usize) -> Result<(), Failure> {
+        self.vars.charge(bytes).map_err(|problem| self.wrong(problem))
+    }
+
     /// A text, with the file's variables in it.
     pub fn text(&self) -> Result<String, Failure> {
         match self.value.get_ref() {
@@ -128,7 +136,10 @@ impl<'d> Field<'d> {
     /// The elements of a list.
     pub fn items(&self) -> Result<Vec<Field<'d>>, Failure> {
         match self.value.get_ref() {
-            DeValue::Array(items) => Ok(items.iter().map(|value| Field { value, ..self.clone() }).collect()),
+            DeValue::Array(items) => {
+                self.charge(items.len().saturating_mul(ELEMENT_BYTES))?;
+                Ok(items.iter().map(|value| Field { value, ..self.clone() }).collect())
+            }
             other => Err(self.wrong(format!("{} instead of a list", kind(other)))),
         }
     }
@@ -136,7 +147,10 @@ impl<'d> Field<'d> {
     /// The entries of a table, in the order in which they were written.
     pub fn entries(&self) -> Result<Vec<Entry<'d>>, Failure> {
         match self.value.get_ref() {
-            DeValue::Table(table) => Ok(entries(table, self.document, &format!("{}.", self.name), self.vars)),
+            DeValue::Table(table) => {
+                self.charge(table.iter().map(|(key, _)| key.get_ref().len() + ELEMENT_BYTES).sum())?;
+                Ok(entries(table, self.document, &format!("{}.", self.name), self.vars))
+            }
             other => Err(self.wrong(format!("{} instead of a table such as `{{ a = ... }}`", kind(other)))),
         }
     }
@@ -156,7 +170,8 @@ pub struct Entry<'d> {
 /// The entries of a table in the order in which they were written.
 pub fn entries<'d>(table: &'d DeTable<'d>, document: Document<'d>, prefix: &str, vars: &'d Vars) -> Vec<Entry<'d>> {
     let entry = |(key, value): (&'d Spanned<Cow<'d, str>>, &'d Spanned<DeValue<'d>>)| {
-        let field = Field { document, name: format!("{prefix}{}", key.get_ref()), value, vars };
+        // Every value below repeats the name, so a long one is cut short.
+        let field = Field { document, name: format!("{prefix:.100}{:.100}", key.get_ref()), value, vars };
         Entry { key: key.get_ref(), span: key.span(), field }
     };
     let mut entries: Vec<Entry<'d>> = table.iter().map(entry).collect();

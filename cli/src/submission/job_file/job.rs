@@ -26,6 +26,9 @@ use crate::{
 pub const OWN: [&str; 6] = ["id", "command", "script", "arguments", "array", "after"];
 const ARRAY: [&str; 8] = ["range", "lines", "csv", "jsonl", "sweep", "zip", "max_running", "rows_of"];
 
+/// Levels of lists and tables in a value of a job file's sweep.
+const MAX_NESTING: usize = 100;
+
 /// Options and their field names in a job file. An option precedes any option that is a prefix of it.
 const WORDS: [(&str, &str); 25] = [
     ("each-line", "array.lines"),
@@ -154,6 +157,7 @@ impl<'d> Job<'d> {
             }
             (_, script) => script.map(|field| read_script(&field, id, folder)).transpose()?,
         };
+        field.charge(script.as_ref().map_or(0, |script| script.body.len()))?;
         entries.extend(shared);
         let place = JobTables { job: field.clone(), entries };
         Ok(Self { id, options, script, command: command.unwrap_or(arguments), after, place })
@@ -280,17 +284,21 @@ fn axis(entry: &Entry<'_>) -> Result<Axis, Failure> {
     sweep::check_name(entry.key).map_err(|problem| field.wrong(problem))?;
     let values = match field.value.get_ref() {
         DeValue::Array(_) => {
-            let values = field.items()?.iter().map(json).collect::<Result<Vec<Value>, Failure>>()?;
+            let values = field.items()?.iter().map(|item| json(item, 0)).collect::<Result<Vec<Value>, Failure>>()?;
             sweep::listed(values).map_err(|problem| field.wrong(problem))?
         }
         DeValue::String(_) => field.parsed(sweep::values_of)?,
-        _ => Values::List(vec![json(field)?]),
+        _ => Values::List(vec![json(field, 0)?]),
     };
     Ok(Axis { name: entry.key.to_owned(), values })
 }
 
-/// The same value in JSON.
-fn json(field: &Field<'_>) -> Result<Value, Failure> {
+/// The same value in JSON; it is inside `depth` lists and tables.
+fn json(field: &Field<'_>, depth: usize) -> Result<Value, Failure> {
+    if depth > MAX_NESTING {
+        return Err(field.wrong(format!("the value is nested more than {MAX_NESTING} levels deep")));
+    }
+    let json = |field: &Field<'_>| json(field, depth + 1);
     Ok(match field.value.get_ref() {
         DeValue::Boolean(value) => Value::Bool(*value),
         DeValue::Integer(_) | DeValue::Float(_) => {

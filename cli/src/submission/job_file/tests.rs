@@ -310,3 +310,27 @@ proptest! {
         prop_assert_eq!(&built.spec, &spec, "{}", text);
     }
 }
+
+#[test]
+fn a_small_file_cannot_expand_without_bound() {
+    let refusal = |text: String| read_text(&text, &[]).err().unwrap().to_string();
+    let jobs = |count| "[[job]]\ncommand = ['true']\n".repeat(count);
+    let defaults = |bytes| format!("vars.a = '{}'\ndefaults.env.A = '{{a}}'\n", "x".repeat(bytes));
+    assert!(refusal(defaults(200_000) + &jobs(10_000)).contains("128 MiB"));
+    assert!(refusal(defaults(20_000) + &jobs(1_000)).contains("16 MiB"));
+    assert_eq!(read_text(&(defaults(6_000) + &jobs(1_000)), &[]).unwrap().jobs.len(), 1_000);
+    assert!(refusal(jobs(10_001)).contains("10000 at most"));
+    assert!(refusal(jobs(1) + "inputs.x = '/dev/zero'").contains("1 MiB"));
+    assert!(refusal(jobs(1) + "arguments = " + &"[".repeat(100_000)).contains("not TOML"));
+    // TOML limits nested tables and the parts of a key separately.
+    let deep = format!("{{{} = ", ["k"; 20].join(".")).repeat(20) + "1" + &"}".repeat(20);
+    assert!(refusal(jobs(1) + "array.sweep.x = " + &deep).contains("levels deep"));
+}
+
+#[test]
+fn a_file_that_several_jobs_share_is_kept_once() {
+    let text = "defaults.inputs.x = 'samples.csv'\n".to_owned() + &"[[job]]\ncommand = ['true']\n".repeat(3);
+    let jobs = read_text(&text, &[]).unwrap().jobs;
+    assert!(jobs.iter().all(|built| built.spec.files.len() == 1));
+    assert_eq!(jobs.into_iter().flat_map(|built| built.chunks.read().unwrap()).count(), 1);
+}

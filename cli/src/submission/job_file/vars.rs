@@ -1,16 +1,23 @@
-//! Variables of a job file: `vars`, overridden by `--set`.
+//! Variables of a job file (`vars`, overridden by `--set`), and the budget for everything that the file expands to.
 
-use std::{cell::RefCell, collections::BTreeMap, collections::BTreeSet};
+use std::{
+    cell::{Cell, RefCell},
+    collections::{BTreeMap, BTreeSet},
+};
 
-use proto::template;
+use proto::{limits::SPEC_BYTES, template};
+
+/// Bytes that a job file may expand to, with its variables replaced, its scripts read, and its defaults counted once for
+/// each job.
+const MAX_EXPANDED_BYTES: usize = 128 << 20;
 
 /// Names and their texts, which may name others.
 #[derive(Debug, Default)]
 pub struct Vars {
     values: BTreeMap<String, String>,
-    used: RefCell<BTreeSet<String>>,
-    /// Values without variables in them: each is filled once, however often it is named.
+    /// The variables that were used, without variables in them: each is filled once, however often it is named.
     filled: RefCell<BTreeMap<String, String>>,
+    expanded_bytes: Cell<usize>,
 }
 
 impl Vars {
@@ -21,7 +28,7 @@ impl Vars {
 
     /// Whether any text has used the variable.
     pub fn was_used(&self, name: &str) -> bool {
-        self.used.borrow().contains(name)
+        self.filled.borrow().contains_key(name)
     }
 
     /// All names.
@@ -29,40 +36,71 @@ impl Vars {
         self.values.keys().map(String::as_str)
     }
 
-    /// A text with all variables in it replaced; other placeholders stay.
-    pub fn fill(&self, text: &str) -> Result<String, String> {
-        self.fill_within(text, &mut Vec::new())
+    /// The bytes that the file has expanded to so far.
+    pub fn expanded_bytes(&self) -> usize {
+        self.expanded_bytes.get()
     }
 
-    fn fill_within<'v>(&'v self, text: &str, within: &mut Vec<&'v str>) -> Result<String, String> {
-        let mut problem = None;
-        let filled = template::fill(text, |name| {
-            let (name, value) = self.values.get_key_value(name)?;
-            self.used.borrow_mut().insert(name.clone());
-            if problem.is_some() {
-                return None;
-            }
-            if let Some(filled) = self.filled.borrow().get(name) {
-                return Some(filled.clone());
-            }
-            if within.contains(&name.as_str()) {
-                problem = Some(format!("the variable `{name}` is part of its own value"));
-                return None;
-            }
-            within.push(name);
-            let filled = self.fill_within(value, within);
-            within.pop();
-            let filled = filled.map_err(|inner| problem = Some(inner)).ok()?;
-            self.filled.borrow_mut().insert(name.clone(), filled.clone());
-            Some(filled)
-        });
-        match problem {
-            None if filled.len() > proto::limits::SPEC_BYTES => {
-                Err("with its variables the text is too long".to_owned())
-            }
-            None => Ok(filled),
-            Some(problem) => Err(problem),
+    /// Counts bytes that the file expands to; an error once they exceed [`MAX_EXPANDED_BYTES`].
+    pub fn charge(&self, bytes: usize) -> Result<(), String> {
+        let total = self.expanded_bytes.get().saturating_add(bytes);
+        self.expanded_bytes.set(total);
+        if total > MAX_EXPANDED_BYTES {
+            let most = MAX_EXPANDED_BYTES >> 20;
+            return Err(format!("the file expands to more than {most} MiB; split it into several files"));
         }
+        Ok(())
+    }
+
+    /// A text with all variables in it replaced; other placeholders stay.
+    pub fn fill(&self, text: &str) -> Result<String, String> {
+        self.resolve(text)?;
+        self.substitute(text)
+    }
+
+    /// Fills every variable that `text` depends on, depth first. A chain may be as long as the file, so this doesn't recurse.
+    fn resolve(&self, text: &str) -> Result<(), String> {
+        enum Step<'v> {
+            Enter(&'v str),
+            Leave(&'v str, &'v str),
+        }
+        let mut steps: Vec<Step<'_>> = template::placeholders(text).into_iter().map(Step::Enter).collect();
+        let mut entered = BTreeSet::new();
+        while let Some(step) = steps.pop() {
+            match step {
+                Step::Enter(name) => {
+                    let Some(value) = self.values.get(name).filter(|_| !self.was_used(name)) else { continue };
+                    if !entered.insert(name) {
+                        return Err(format!("the variable `{name}` is part of its own value"));
+                    }
+                    steps.push(Step::Leave(name, value));
+                    steps.extend(template::placeholders(value).into_iter().map(Step::Enter));
+                }
+                Step::Leave(name, value) => {
+                    let filled = self.substitute(value)?;
+                    self.filled.borrow_mut().insert(name.to_owned(), filled);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Replaces the variables that are filled already. It stops copying as soon as the text is too long.
+    fn substitute(&self, text: &str) -> Result<String, String> {
+        let (values, mut inserted) = (self.filled.borrow(), 0_usize);
+        let filled = template::fill(text, |name| {
+            let value = values.get(name)?;
+            inserted = inserted.saturating_add(value.len());
+            (inserted <= SPEC_BYTES).then(|| value.clone())
+        });
+        if inserted.max(filled.len()) > SPEC_BYTES {
+            return Err(format!(
+                "the text is too long: more than {} KiB with its variables replaced",
+                SPEC_BYTES >> 10
+            ));
+        }
+        self.charge(filled.len())?;
+        Ok(filled)
     }
 }
 
@@ -92,5 +130,23 @@ mod tests {
         }
         assert!(vars.fill("{x39}").is_err());
         assert_eq!(vars.fill("{y39}").unwrap(), "");
+    }
+
+    #[test]
+    fn a_chain_may_be_of_any_length() {
+        let mut vars = Vars::default();
+        vars.set("v0", "end".to_owned());
+        (1..=20_000).for_each(|link| vars.set(&format!("v{link}"), format!("{{v{}}}", link - 1)));
+        assert_eq!(vars.fill("{v20000} {v7}").unwrap(), "end end");
+    }
+
+    #[test]
+    fn neither_one_text_nor_all_together_outgrow_their_limit() {
+        let mut vars = Vars::default();
+        vars.set("a", "x".repeat(SPEC_BYTES));
+        // Without a check during the expansion, this would be 250 GB.
+        assert!(vars.fill(&"{a}".repeat(1_000_000)).unwrap_err().contains("256 KiB"));
+        let refused = (0..1_000).find_map(|_| vars.fill("{a}").err());
+        assert!(refused.unwrap().contains("128 MiB"));
     }
 }

@@ -8,12 +8,20 @@ use serde_json::Value;
 use super::{Found, Input, Writer, names_of, remark};
 use crate::{excerpt, failure::Failure, submission::placeholders};
 
+/// Bytes of consecutive blank lines in a file for `--each-jsonl`.
+const MAX_BLANK_BYTES: usize = 1 << 20;
+
 pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -> Result<Found, Failure> {
     let mut needed: BTreeSet<&str> = placeholders::used(spec).collect();
     needed.retain(|name| !placeholders::ALWAYS.contains(name));
-    let (mut buffer, mut first) = (Vec::new(), None);
+    let (mut buffer, mut first, mut blank_bytes) = (Vec::new(), None, 0);
     while let Some(line) = input.next_line(&mut buffer)? {
-        let line = line.trim_ascii();
+        let (length, line) = (line.len() + 1, line.trim_ascii());
+        blank_bytes = if line.is_empty() { blank_bytes + length } else { 0 };
+        if blank_bytes > MAX_BLANK_BYTES {
+            let message = format!("{}: more than {} MiB of blank lines in a row", input.place(), MAX_BLANK_BYTES >> 20);
+            return Err(Failure::usage("each-jsonl", message).hint("check the program that writes the file"));
+        }
         if line.is_empty() {
             continue;
         }

@@ -144,3 +144,14 @@ proptest::proptest! {
         proptest::prop_assert_eq!(expanded, Ok(text));
     }
 }
+
+#[test]
+fn endless_input_without_rows_is_not_read_to_its_end() {
+    refused(Source::Jsonl, " \n".repeat(1 << 20), &[], "blank lines");
+    refused(Source::Csv, "a\n".to_owned() + &"\n".repeat(1 << 20), &[], "256 KiB");
+    refused(Source::Jsonl, "[".repeat(100_000), &[], "not JSON");
+    for source in [Source::Lines, Source::Csv, Source::Jsonl] {
+        let failure = read(&source("/dev/zero".into()), &JobSpec::default(), &mut Chunks::default()).unwrap_err();
+        assert!(failure.to_string().contains("256 KiB"), "{failure}");
+    }
+}

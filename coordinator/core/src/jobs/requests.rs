@@ -111,7 +111,10 @@ fn submission(
     // A single job can't be split: it must fit into an entry.
     let largest = command.jobs.iter().map(JobSubmission::encoded_len).max().unwrap_or_default();
     if bytes > limits::SUBMIT_BYTES || (bytes > limits::COMMAND_BYTES && largest > limits::PART_BYTES) {
-        let message = format!("the jobs take {bytes} bytes, {} at most", limits::SUBMIT_BYTES);
+        let message = match bytes > limits::SUBMIT_BYTES {
+            true => format!("the jobs take {bytes} bytes, {} at most", limits::SUBMIT_BYTES),
+            false => format!("one job takes {largest} bytes, {} at most in a submit of this size", limits::PART_BYTES),
+        };
         return Err(invalid("specs", message, "split them into several submits; put large scripts on S3"));
     }
     // A repeat of an accepted submit adds nothing to the log, and is answered with its jobs even now.

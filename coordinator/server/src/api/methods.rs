@@ -3,12 +3,15 @@
 //! All unary calls of the core share one handler, so a new call needs no line here. tonic's generated servers would have
 //! its machinery compiled once for each method.
 
+mod large_submits;
+
 use std::{
     convert::Infallible,
     task::{Context, Poll},
 };
 
 use bytes::{Buf, BufMut};
+use coordinator_core::limits::SUBMIT_BYTES;
 use proto::{
     codec::{WireCodec, undecodable},
     internal::{call_request, call_response},
@@ -24,12 +27,13 @@ use tonic::{
 };
 use tower::Service;
 
+use self::large_submits::has_many_jobs;
 use super::{Answers, Front, weighed};
 use crate::api::{routes::Boxed, status};
 
 impl Front {
     /// The service for all streams, and all unary calls that the core answers alone. It reads requests of at most
-    /// `most_bytes`.
+    /// `most_bytes`, except those with the jobs of a submit.
     pub fn methods(&self, most_bytes: usize) -> Boxed {
         Boxed::new(Methods { front: self.clone(), most_bytes })
     }
@@ -90,6 +94,7 @@ impl Service<http::Request<Body>> for Methods {
             }
             _ => Box::pin(async move {
                 let Some(method) = method else { return Ok(Status::unimplemented("").into_http::<Body>()) };
+                let most_bytes = if has_many_jobs(method) { SUBMIT_BYTES } else { most_bytes };
                 let mut grpc = Grpc::new(CallCodec(method)).max_decoding_message_size(most_bytes);
                 Ok(grpc.unary(ToCore(front, method), request).await)
             }),
@@ -108,6 +113,7 @@ impl UnaryService<call_request::Request> for ToCore {
         let (front, method) = (self.0.clone(), self.1);
         Box::pin(async move {
             let (_, extensions, request) = request.into_parts();
+            large_submits::check_relay(&front, &extensions, &request).await?;
             let answer = front.unary(&extensions, request).await?;
             let bytes = method.answer_bytes(&answer).ok_or_else(|| status::internal("an answer of another kind"))?;
             weighed(&extensions, answer, bytes)
@@ -149,6 +155,8 @@ impl Decoder for CallCodec {
     type Error = Status;
 
     fn decode(&mut self, bytes: &mut DecodeBuf<'_>) -> Result<Option<call_request::Request>, Status> {
-        self.0.decode(bytes.copy_to_bytes(bytes.remaining())).map(Some).map_err(undecodable)
+        let bytes = bytes.copy_to_bytes(bytes.remaining());
+        large_submits::check_count(self.0, &bytes)?;
+        self.0.decode(bytes).map(Some).map_err(undecodable)
     }
 }

@@ -7,7 +7,7 @@ use proto::internal::Refusal;
 use tonic::{Code, Status};
 use tonic_types::{ErrorDetails, StatusExt};
 
-/// Bytes of one message, either way.
+/// Bytes of one request, except one with the jobs of a submit.
 pub const MESSAGE_BYTES: usize = 4 << 20;
 
 /// The domain of every reason.
@@ -59,8 +59,9 @@ pub fn reason(status: &Status) -> Option<String> {
 
 /// The request is larger than this server reads.
 pub fn too_large() -> Status {
+    let (any, submit) = (MESSAGE_BYTES >> 20, coordinator_core::limits::SUBMIT_BYTES >> 20);
     let message =
-        format!("the message is larger than the limit of {} MiB ({MESSAGE_BYTES} bytes)", MESSAGE_BYTES >> 20);
+        format!("the request is too large: the limit is {any} MiB, or {submit} MiB for the jobs of one submit");
     refused(Code::InvalidArgument, "MESSAGE_TOO_LARGE", &message, "send less in one call", "")
 }
 
