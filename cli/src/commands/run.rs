@@ -27,17 +27,17 @@ use crate::{
 pub struct Args {
     #[command(flatten)]
     options: Options,
-    /// Don't read standard input: the task gets an empty one
-    #[arg(short = 'n', long)]
+    /// Don't read standard input; the task gets an empty one
+    #[arg(short = 'n', long, help_heading = "Job")]
     no_stdin: bool,
-    /// Name of this request: the same again is the same job
-    #[arg(long, value_name = "ID")]
+    /// Idempotency key: submitting again with the same ID returns the same job
+    #[arg(long, value_name = "ID", help_heading = "Job")]
     request_id: Option<String>,
-    /// A script that travels along (- is stdin), and its arguments
-    #[arg(value_name = "SCRIPT")]
+    /// Script to upload and run (- is stdin), and its arguments
+    #[arg(value_name = "SCRIPT", help_heading = "Job")]
     script: Vec<String>,
-    /// The command to run on a worker
-    #[arg(last = true, value_name = "COMMAND")]
+    /// Command to run on a worker, and its arguments
+    #[arg(last = true, value_name = "COMMAND", help_heading = "Job")]
     command: Vec<String>,
 }
 

@@ -51,23 +51,23 @@ pub struct Args {
     given: job_file::Given,
     #[command(flatten)]
     options: Options,
-    /// Name of this request: the same again is the same job
-    #[arg(long, value_name = "ID")]
+    /// Idempotency key: submitting again with the same ID returns the same job
+    #[arg(long, value_name = "ID", help_heading = "Job")]
     request_id: Option<String>,
-    /// Submit nothing: check, and say what fits where
-    #[arg(long)]
+    /// Check the job and show where it fits, without submitting it
+    #[arg(long, help_heading = "Job")]
     plan: bool,
-    /// Wait for the end, and exit as the job does
-    #[arg(long, env = "MILLGRID_SUBMIT_WAIT", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Wait until the job ends, and exit with its result
+    #[arg(long, env = "MILLGRID_SUBMIT_WAIT", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     wait: bool,
-    /// Wait, and show what the tasks write
-    #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Like --wait, and print the tasks' output
+    #[arg(long, env = "MILLGRID_SUBMIT_FOLLOW", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     follow: bool,
-    /// A script that travels along (- is stdin), and its arguments
-    #[arg(value_name = "SCRIPT")]
+    /// Script to upload and run (- is stdin), and its arguments
+    #[arg(value_name = "SCRIPT", help_heading = "Job")]
     script: Vec<String>,
-    /// The command to run on a worker
-    #[arg(last = true, value_name = "COMMAND")]
+    /// Command to run on a worker, and its arguments
+    #[arg(last = true, value_name = "COMMAND", help_heading = "Job")]
     command: Vec<String>,
 }
 

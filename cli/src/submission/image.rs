@@ -9,17 +9,17 @@ use crate::{context::Context, failure::Failure, grammar::Malformed};
 /// The image of a job, and where the job departs from the image's configuration.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Image {
-    /// OCI image to run in: [REGISTRY/]NAME, or a layout at s3://BUCKET/FOLDER or oci:FOLDER; with :TAG or @sha256:HEX
-    #[arg(id = "image", long = "image", env = "MILLGRID_SUBMIT_IMAGE", hide_env = true, value_parser = |text: &str| reference(text, Path::new(".")), value_name = "IMAGE")]
+    /// OCI image to run in: [REGISTRY/]NAME, or an image layout at s3://BUCKET/PREFIX or oci:DIR; with :TAG or @sha256:HEX
+    #[arg(id = "image", long = "image", env = "MILLGRID_SUBMIT_IMAGE", hide_env = true, value_parser = |text: &str| reference(text, Path::new(".")), value_name = "IMAGE", help_heading = "Container image")]
     pub reference: Option<String>,
-    /// Secret that holds USER:PASSWORD for the image's registry: ssm:/PATH or file:NAME
-    #[arg(id = "image_secret", long = "image-secret", env = "MILLGRID_SUBMIT_IMAGE_SECRET", hide_env = true, value_parser = secret, value_name = "SOURCE")]
+    /// Secret with USER:PASSWORD for the image's registry: ssm:/PATH or file:NAME
+    #[arg(id = "image_secret", long = "image-secret", env = "MILLGRID_SUBMIT_IMAGE_SECRET", hide_env = true, value_parser = secret, value_name = "SOURCE", help_heading = "Container image")]
     pub secret: Option<String>,
-    /// User inside the image, without any privileges [default: the image's]
-    #[arg(id = "image_user", long = "image-user", env = "MILLGRID_SUBMIT_IMAGE_USER", hide_env = true, value_parser = user, value_name = "USER[:GROUP]")]
+    /// User to run as inside the image, without any privileges [default: the image's]
+    #[arg(id = "image_user", long = "image-user", env = "MILLGRID_SUBMIT_IMAGE_USER", hide_env = true, value_parser = user, value_name = "USER[:GROUP]", help_heading = "Container image")]
     pub user: Option<String>,
-    /// Program that gets the command as its arguments; '' for none [default: the image's]
-    #[arg(long, env = "MILLGRID_SUBMIT_ENTRYPOINT", hide_env = true, value_name = "PROGRAM")]
+    /// Program that receives the command as its arguments; '' for none [default: the image's]
+    #[arg(long, env = "MILLGRID_SUBMIT_ENTRYPOINT", hide_env = true, value_name = "PROGRAM", help_heading = "Container image")]
     pub entrypoint: Option<String>,
 }
 

@@ -43,10 +43,10 @@ const MAX_SUBMIT_BYTES: usize = 16 << 20;
 /// Options that read a job file.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Given {
-    /// Submit what a job file says (- is stdin); options given here stand above it
+    /// Submit the jobs of a job file (- is stdin); command-line options override the file
     #[arg(short, long, env = "MILLGRID_SUBMIT_FILE", hide_env = true, value_name = "JOB.toml")]
     pub file: Option<PathBuf>,
-    /// A variable of the job file, in place of its own value; may be repeated
+    /// Set or override a variable of the job file; may be repeated
     #[arg(long, env = "MILLGRID_SUBMIT_SET", hide_env = true, value_parser = variable, value_name = "NAME=VALUE")]
     pub set: Vec<(String, String)>,
 }

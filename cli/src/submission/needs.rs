@@ -12,17 +12,17 @@ const MAX_CONSTRAINTS: usize = proto::limits::CONSTRAINTS;
 /// What tasks need beside cpus, memory, gpus and scratch.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Needs {
-    /// Labels that a worker must have: LABEL=V1,V2, LABEL!=V, LABEL or !LABEL; may be repeated, all must hold
-    #[arg(long, env = "MILLGRID_SUBMIT_CONSTRAINT", hide_env = true, value_parser = needs::constraint, value_name = "LABEL[=V,...]")]
+    /// Run only on workers with these labels: LABEL=V1,V2, LABEL!=V, LABEL or !LABEL; if repeated, all must match
+    #[arg(long, env = "MILLGRID_SUBMIT_CONSTRAINT", hide_env = true, value_parser = needs::constraint, value_name = "LABEL[=V,...]", help_heading = "Placement")]
     pub constraint: Vec<Constraint>,
-    /// The same, but only better: such workers come first
-    #[arg(long, env = "MILLGRID_SUBMIT_PREFER", hide_env = true, value_parser = needs::constraint, value_name = "LABEL[=V,...]")]
+    /// Prefer workers with these labels, but run elsewhere if none is free
+    #[arg(long, env = "MILLGRID_SUBMIT_PREFER", hide_env = true, value_parser = needs::constraint, value_name = "LABEL[=V,...]", help_heading = "Placement")]
     pub prefer: Vec<Constraint>,
-    /// Other resources instead, cpus=8,mem=16G,gpus=1,scratch=10G; may be repeated, the first that fit are taken
-    #[arg(long, env = "MILLGRID_SUBMIT_ALT", hide_env = true, value_parser = needs::alternative, value_name = "RESOURCES")]
+    /// Alternative resources, e.g. cpus=8,mem=16G,gpus=1,scratch=10G; may be repeated, and the first that fits is used
+    #[arg(long, env = "MILLGRID_SUBMIT_ALT", hide_env = true, value_parser = needs::alternative, value_name = "RESOURCES", help_heading = "Resources")]
     pub alt: Vec<Resources>,
-    /// A license that each task takes while it runs, or N of them; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_LICENSE", hide_env = true, value_parser = needs::license, value_name = "NAME[=N]")]
+    /// License that each task holds while it runs, or N seats of it; may be repeated
+    #[arg(long, env = "MILLGRID_SUBMIT_LICENSE", hide_env = true, value_parser = needs::license, value_name = "NAME[=N]", help_heading = "Resources")]
     pub license: Vec<(String, u32)>,
 }
 

@@ -18,38 +18,38 @@ use crate::grammar::{
 /// Options of submit and run. Environment: `MILLGRID_SUBMIT_<OPTION>`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Options {
-    /// Name to show; needs not be unique
-    #[arg(long, env = "MILLGRID_SUBMIT_NAME", hide_env = true)]
+    /// Job name; it doesn't have to be unique [default: the program's name]
+    #[arg(long, env = "MILLGRID_SUBMIT_NAME", hide_env = true, help_heading = "Job")]
     pub name: Option<String>,
-    /// Queue to wait in
-    #[arg(long, env = "MILLGRID_SUBMIT_QUEUE", hide_env = true)]
+    /// Queue to submit the job to
+    #[arg(long, env = "MILLGRID_SUBMIT_QUEUE", hide_env = true, help_heading = "Job")]
     pub queue: Option<String>,
-    /// Cpus of one task, 0.001 and up [default: 1]
-    #[arg(long, env = "MILLGRID_SUBMIT_CPUS", hide_env = true, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true)]
+    /// CPUs per task, 0.001 or more [default: 1]
+    #[arg(long, env = "MILLGRID_SUBMIT_CPUS", hide_env = true, value_parser = resources::cpu_milli, value_name = "N", allow_hyphen_values = true, help_heading = "Resources")]
     pub cpus: Option<u64>,
-    /// Memory of one task, e.g. 8G [default: not reserved]
-    #[arg(long, env = "MILLGRID_SUBMIT_MEM", hide_env = true, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true)]
+    /// Memory per task, e.g. 8G [default: not reserved]
+    #[arg(long, env = "MILLGRID_SUBMIT_MEM", hide_env = true, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
     pub mem: Option<u64>,
-    /// Gpus of one task
-    #[arg(long, env = "MILLGRID_SUBMIT_GPUS", hide_env = true, value_name = "N", allow_hyphen_values = true)]
+    /// GPUs per task
+    #[arg(long, env = "MILLGRID_SUBMIT_GPUS", hide_env = true, value_name = "N", allow_hyphen_values = true, help_heading = "Resources")]
     pub gpus: Option<u32>,
-    /// Scratch space of one task, e.g. 50G
-    #[arg(long, env = "MILLGRID_SUBMIT_SCRATCH", hide_env = true, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true)]
+    /// Scratch disk space per task, e.g. 50G
+    #[arg(long, env = "MILLGRID_SUBMIT_SCRATCH", hide_env = true, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
     pub scratch: Option<u64>,
-    /// Time limit of one attempt, e.g. 1h30m [default: none]
-    #[arg(long, env = "MILLGRID_SUBMIT_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
+    /// Time limit for each attempt, e.g. 1h30m [default: none]
+    #[arg(long, env = "MILLGRID_SUBMIT_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
     pub time: Option<std::time::Duration>,
-    /// How long a task may wait for its first start, e.g. 1h; then it fails [default: for ever]
-    #[arg(long, env = "MILLGRID_SUBMIT_QUEUE_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
+    /// Fail a task that hasn't started within this time, e.g. 1h [default: none]
+    #[arg(long, env = "MILLGRID_SUBMIT_QUEUE_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
     pub queue_time: Option<std::time::Duration>,
-    /// How long the job may take in all, waits and retries included [default: for ever]
-    #[arg(long, env = "MILLGRID_SUBMIT_TOTAL_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
+    /// Time limit for the whole job, including waits and retries [default: none]
+    #[arg(long, env = "MILLGRID_SUBMIT_TOTAL_TIME", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
     pub total_time: Option<std::time::Duration>,
-    /// Between SIGTERM and SIGKILL, when a task is to end [default: 30s]
-    #[arg(long, env = "MILLGRID_SUBMIT_GRACE", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true)]
+    /// Time between SIGTERM and SIGKILL when a task is stopped [default: 30s]
+    #[arg(long, env = "MILLGRID_SUBMIT_GRACE", hide_env = true, value_parser = duration::parse, value_name = "TIME", allow_hyphen_values = true, help_heading = "Time limits")]
     pub grace: Option<std::time::Duration>,
-    /// Further attempts after a failed one [default: 0]
-    #[arg(long, env = "MILLGRID_SUBMIT_RETRIES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(..=i64::from(proto::limits::RETRIES)))]
+    /// Retry a failed task up to N times [default: 0]
+    #[arg(long, env = "MILLGRID_SUBMIT_RETRIES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(..=i64::from(proto::limits::RETRIES)), help_heading = "Retries")]
     pub retries: Option<u32>,
     /// What is tried again, when, and with how much memory.
     #[command(flatten)]
@@ -57,77 +57,77 @@ pub struct Options {
     /// Where tasks may run, and what else they take.
     #[command(flatten)]
     pub needs: Needs,
-    /// A label, KEY=VALUE; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_LABEL", hide_env = true, value_parser = pairs::label, value_name = "KEY=VALUE")]
+    /// Add a label to the job; may be repeated
+    #[arg(long, env = "MILLGRID_SUBMIT_LABEL", hide_env = true, value_parser = pairs::label, value_name = "KEY=VALUE", help_heading = "Job")]
     pub label: Vec<(String, String)>,
-    /// A variable of the tasks' environment, or the name of one of yours; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_ENV", hide_env = true, value_parser = pairs::variable, value_name = "NAME[=VALUE]")]
+    /// Set an environment variable, or copy NAME from your environment; may be repeated
+    #[arg(long, env = "MILLGRID_SUBMIT_ENV", hide_env = true, value_parser = pairs::variable, value_name = "NAME[=VALUE]", help_heading = "Environment")]
     pub env: Vec<Variable>,
-    /// A variable whose value only the task sees, NAME=ssm:/PATH or NAME=file:NAME on the worker; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_SECRET", hide_env = true, value_parser = pairs::secret, value_name = "NAME=SOURCE")]
+    /// Set an environment variable from a secret: NAME=ssm:/PATH, or NAME=file:NAME for a file on the worker; may be repeated
+    #[arg(long, env = "MILLGRID_SUBMIT_SECRET", hide_env = true, value_parser = pairs::secret, value_name = "NAME=SOURCE", help_heading = "Environment")]
     pub secret: Vec<(String, String)>,
-    /// Higher goes first, -1000 to 1000 [default: 0]
-    #[arg(long, env = "MILLGRID_SUBMIT_PRIORITY", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(i32).range(-1000..=1000))]
+    /// Priority from -1000 to 1000; higher runs first [default: 0]
+    #[arg(long, env = "MILLGRID_SUBMIT_PRIORITY", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(i32).range(-1000..=1000), help_heading = "Job")]
     pub priority: Option<i32>,
-    /// A task for each index: A-B[:STEP],...[%N], N at most at once
-    #[arg(long, env = "MILLGRID_SUBMIT_ARRAY", hide_env = true, value_parser = array::parse, value_name = "RANGES", allow_hyphen_values = true)]
+    /// Run a task for each {index} in A-B[:STEP],...[%N]; %N runs at most N at once
+    #[arg(long, env = "MILLGRID_SUBMIT_ARRAY", hide_env = true, value_parser = array::parse, value_name = "RANGES", allow_hyphen_values = true, help_heading = "Arrays and sweeps")]
     pub array: Option<Array>,
-    /// A task for each line of a file, {line}; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_LINE", hide_env = true, value_name = "FILE")]
+    /// Run a task for each {line} of a file; - is stdin
+    #[arg(long, env = "MILLGRID_SUBMIT_EACH_LINE", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
     pub each_line: Option<PathBuf>,
     /// Other things that have a task for each row.
     #[command(flatten)]
     pub sweeping: Sweeping,
-    /// Input to stage, SRC[:DST]: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a file up to 1 MiB; may be repeated
-    #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]")]
+    /// Stage an input: s3://bucket/key, job:41/PATH, https://HOST/PATH#sha256=HEX or a local file up to 1 MiB; may be repeated
+    #[arg(long = "in", env = "MILLGRID_SUBMIT_IN", hide_env = true, value_parser = staging::input, value_name = "SRC[:DST]", help_heading = "Inputs and outputs")]
     pub input: Vec<Staged>,
-    /// Output to publish, GLOB=s3://bucket/prefix/; may be repeated
-    #[arg(id = "out", long = "out", env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB=PREFIX")]
+    /// Upload matching files when the task succeeds, GLOB=s3://bucket/prefix/; may be repeated
+    #[arg(id = "out", long = "out", env = "MILLGRID_SUBMIT_OUT", hide_env = true, value_parser = staging::output, value_name = "GLOB=PREFIX", help_heading = "Inputs and outputs")]
     pub output: Vec<proto::v1::Output>,
-    /// Globs may match nothing: all of them, or the one given here as GLOB=PREFIX
-    #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "")]
+    /// Add an output that may match no files; without a value, make all outputs optional
+    #[arg(long, env = "MILLGRID_SUBMIT_OUT_OPTIONAL", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
     pub out_optional: Vec<String>,
-    /// Upload while the task runs: all outputs, or the one given here as GLOB=PREFIX; they still appear at its success
-    #[arg(long, env = "MILLGRID_SUBMIT_OUT_STREAM", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "")]
+    /// Add an output that is uploaded while the task runs and published when it succeeds; without a value, stream all outputs
+    #[arg(long, env = "MILLGRID_SUBMIT_OUT_STREAM", hide_env = true, value_name = "GLOB=PREFIX", num_args = 0..=1, default_missing_value = "", help_heading = "Inputs and outputs")]
     pub out_stream: Vec<String>,
-    /// A folder of the task's that its next attempt gets back; saved every TIME [default: 5m] and when the task is stopped
-    #[arg(long, env = "MILLGRID_SUBMIT_CHECKPOINT", hide_env = true, value_parser = staging::checkpoint, value_name = "DIR[:TIME]")]
+    /// Save this directory every TIME and when the task is stopped, and restore it for the next attempt [default: every 5m]
+    #[arg(long, env = "MILLGRID_SUBMIT_CHECKPOINT", hide_env = true, value_parser = staging::checkpoint, value_name = "DIR[:TIME]", help_heading = "Retries")]
     pub checkpoint: Option<proto::v1::Checkpoint>,
-    /// Exit code by which a task asks for another attempt, e.g. 85; costs no retry, 1000 times at most
-    #[arg(long, env = "MILLGRID_SUBMIT_REQUEUE_EXIT", hide_env = true, value_name = "CODE", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=255))]
+    /// Requeue a task that exits with this code, e.g. 85, without using a retry; at most 1000 times
+    #[arg(long, env = "MILLGRID_SUBMIT_REQUEUE_EXIT", hide_env = true, value_name = "CODE", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=255), help_heading = "Retries")]
     pub requeue_exit: Option<u32>,
     /// Start after these jobs have succeeded
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER", hide_env = true, value_name = "JOB,...", value_delimiter = ',')]
+    #[arg(long, env = "MILLGRID_SUBMIT_AFTER", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
     pub after: Vec<JobRef>,
-    /// Start after these jobs have ended, however
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ANY", hide_env = true, value_name = "JOB,...", value_delimiter = ',')]
+    /// Start after these jobs have ended, whatever their result
+    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ANY", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
     pub after_any: Vec<JobRef>,
     /// Start after these jobs have failed
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_FAILED", hide_env = true, value_name = "JOB,...", value_delimiter = ',')]
+    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_FAILED", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
     pub after_failed: Vec<JobRef>,
-    /// Start after a job has ended with one of these exit codes, 0 for its success; may be repeated
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_EXIT", hide_env = true, value_parser = numbers::after_exit, value_name = "JOB=CODE,...")]
+    /// Start after a job has ended with one of these exit codes (0 is success); may be repeated
+    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_EXIT", hide_env = true, value_parser = numbers::after_exit, value_name = "JOB=CODE,...", help_heading = "Dependencies")]
     pub after_exit: Vec<AfterExit>,
-    /// Each task starts after the one at its place in these arrays of the same size has succeeded
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ELEMENT", hide_env = true, value_name = "JOB,...", value_delimiter = ',')]
+    /// Start each task after the task at the same position in these arrays has succeeded; the sizes must match
+    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ELEMENT", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
     pub after_element: Vec<JobRef>,
-    /// Tasks that may run at once
-    #[arg(long, env = "MILLGRID_SUBMIT_MAX_RUNNING", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Run at most N tasks at once
+    #[arg(long, env = "MILLGRID_SUBMIT_MAX_RUNNING", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Arrays and sweeps")]
     pub max_running: Option<u32>,
-    /// End the job when so many of its tasks have failed
-    #[arg(long, env = "MILLGRID_SUBMIT_MAX_FAILURES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..))]
+    /// Stop the job once N of its tasks have failed
+    #[arg(long, env = "MILLGRID_SUBMIT_MAX_FAILURES", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Arrays and sweeps")]
     pub max_failures: Option<u32>,
-    /// Take the outputs of your earlier task with the same command, inputs and environment, instead of running
-    #[arg(long, env = "MILLGRID_SUBMIT_REUSE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Skip a task and reuse the outputs of your earlier one with the same command, inputs and environment
+    #[arg(long, env = "MILLGRID_SUBMIT_REUSE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Inputs and outputs")]
     pub reuse: bool,
-    /// Never start a task a second time, whatever happens
-    #[arg(long, env = "MILLGRID_SUBMIT_AT_MOST_ONCE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Never start a task twice, even if its worker is lost
+    #[arg(long, env = "MILLGRID_SUBMIT_AT_MOST_ONCE", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Retries")]
     pub at_most_once: bool,
-    /// Don't start anything before `millgrid job release`
-    #[arg(long, env = "MILLGRID_SUBMIT_HOLD", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Submit the job on hold, until `millgrid job release`
+    #[arg(long, env = "MILLGRID_SUBMIT_HOLD", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     pub hold: bool,
-    /// Directory on the worker to start in [default: the attempt's own]
-    #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR")]
+    /// Working directory on the worker [default: a new one for each attempt]
+    #[arg(long, env = "MILLGRID_SUBMIT_CHDIR", hide_env = true, value_name = "DIR", help_heading = "Environment")]
     pub chdir: Option<String>,
     /// The image to run in.
     #[command(flatten)]

@@ -11,14 +11,14 @@ use crate::{
 /// How failed tasks are tried again; how often is `--retries`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Retrying {
-    /// Causes that are tried again: exit_code, exit_code=75,76, signal, out_of_memory, time_limit; lists, may be repeated [default: all four]
-    #[arg(long, env = "MILLGRID_SUBMIT_RETRY_ON", hide_env = true, value_parser = retrying::retry_on, value_name = "CAUSE,...")]
+    /// Retry only after these causes: exit_code, exit_code=75,76, signal, out_of_memory, time_limit; may be repeated [default: all four]
+    #[arg(long, env = "MILLGRID_SUBMIT_RETRY_ON", hide_env = true, value_parser = retrying::retry_on, value_name = "CAUSE,...", help_heading = "Retries")]
     pub retry_on: Vec<RetryOn>,
-    /// Wait before the next attempt, doubling: MIN..MAX [default: 1s..5m]
-    #[arg(long, env = "MILLGRID_SUBMIT_BACKOFF", hide_env = true, value_parser = retrying::backoff, value_name = "MIN..MAX", allow_hyphen_values = true)]
+    /// Delay before a retry, which doubles from MIN up to MAX [default: 1s..5m]
+    #[arg(long, env = "MILLGRID_SUBMIT_BACKOFF", hide_env = true, value_parser = retrying::backoff, value_name = "MIN..MAX", allow_hyphen_values = true, help_heading = "Retries")]
     pub backoff: Option<Backoff>,
-    /// After running out of memory, try again with FACTOR times as much, up to MAX, e.g. 1.5..32G
-    #[arg(long, env = "MILLGRID_SUBMIT_MEM_GROWTH", hide_env = true, value_parser = retrying::growth, value_name = "FACTOR[..MAX]", allow_hyphen_values = true)]
+    /// Retry a task that ran out of memory with FACTOR times as much, up to MAX, e.g. 1.5..32G
+    #[arg(long, env = "MILLGRID_SUBMIT_MEM_GROWTH", hide_env = true, value_parser = retrying::growth, value_name = "FACTOR[..MAX]", allow_hyphen_values = true, help_heading = "Retries")]
     pub mem_growth: Option<Growth>,
 }
 

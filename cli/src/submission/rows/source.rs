@@ -12,17 +12,17 @@ use crate::{
 /// Options that make a task of each row, beside `--each-line`.
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Sweeping {
-    /// A task for each row of a CSV file with a header, {COLUMN} or {row.COLUMN}; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_CSV", hide_env = true, value_name = "FILE")]
+    /// Run a task for each row of a CSV file with a header, as {COLUMN} or {row.COLUMN}; - is stdin
+    #[arg(long, env = "MILLGRID_SUBMIT_EACH_CSV", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
     pub each_csv: Option<PathBuf>,
-    /// A task for each line of a file, each a JSON object, {KEY} or {row.KEY}; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_JSONL", hide_env = true, value_name = "FILE")]
+    /// Run a task for each object of a JSON Lines file, as {KEY} or {row.KEY}; - is stdin
+    #[arg(long, env = "MILLGRID_SUBMIT_EACH_JSONL", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
     pub each_jsonl: Option<PathBuf>,
-    /// A task for each value of {NAME}: a,b,c, 0..9, 0..1:0.1 or a JSON list; repeated, for each combination
-    #[arg(long, env = "MILLGRID_SUBMIT_SWEEP", hide_env = true, value_parser = sweep::axis, value_name = "NAME=VALUES")]
+    /// Run a task for each value of {NAME}: a,b,c, 0..9, 0..1:0.1 or a JSON list; if repeated, for each combination
+    #[arg(long, env = "MILLGRID_SUBMIT_SWEEP", hide_env = true, value_parser = sweep::axis, value_name = "NAME=VALUES", help_heading = "Arrays and sweeps")]
     pub sweep: Vec<Axis>,
-    /// Pair the values of several --sweep, first with first, instead of combining all
-    #[arg(long, env = "MILLGRID_SUBMIT_ZIP", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue)]
+    /// Pair the values of several --sweep options by position, instead of combining them
+    #[arg(long, env = "MILLGRID_SUBMIT_ZIP", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Arrays and sweeps")]
     pub zip: bool,
     /// Only in job files: the rows of a job of before.
     #[arg(skip)]
