@@ -26,7 +26,7 @@ use crate::{
     view,
 };
 
-const STDIN: &str = "the job doesn't get what is on your stdin: give it a file with `--in`, or use `millgrid run`";
+const STDIN: &str = "`submit` doesn't pass stdin to the job: give it a file with `--in`, or use `millgrid run`";
 
 /// Arguments of submit.
 #[derive(Debug, Clone, clap::Args)]
@@ -77,7 +77,8 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         return flow::run(&file, args, context).await;
     }
     if !args.given.set.is_empty() {
-        return Err(Failure::usage("set", "it is for the variables of a job file").hint("name one, `-f job.toml`"));
+        return Err(Failure::usage("set", "it sets a variable of a job file, but no job file is given")
+            .hint("name one, `-f job.toml`"));
     }
     let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
     let words = Words { script: args.script, command: args.command };
@@ -153,7 +154,7 @@ pub fn finish(job: &Job, context: &Context) -> Result<u8, Failure> {
             wait::note_reuse(job, context);
             if let Some(why) = wait::why(job) {
                 tell!("error: {}", crate::terminal::one_line(&why));
-                tell!("hint: `millgrid explain {}` says more", job.id);
+                tell!("hint: run `millgrid explain {}` for details", job.id);
             }
         }
     }

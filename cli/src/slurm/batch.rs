@@ -136,7 +136,7 @@ pub fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, F
     let most = wrapper::MAX_FILE_BYTES;
     if environment.len() > most {
         return Err(Failure::usage("", format!("your environment has more than {} KiB", most >> 10))
-            .hint("say what of it the job needs with `--export=NAME,NAME`"));
+            .hint("name the variables that the job needs with `--export=NAME,NAME`"));
     }
     for (path, content, executable) in
         [(wrapper::SCRIPT, script.body, true), (wrapper::ENVIRONMENT, environment, false)]

@@ -31,7 +31,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
         let name = signal.trim_start_matches("SIG");
         if !matches!(name, "TERM" | "15" | "KILL" | "9") {
             return Err(Failure::usage("", format!("--signal={signal}: a running job can't be sent a signal here"))
-                .hint("TERM, then KILL, come with a plain `scancel`"));
+                .hint("a plain `scancel` sends TERM, then KILL"));
         }
     }
     let quiet = given.flag("quiet");

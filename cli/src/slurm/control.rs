@@ -46,7 +46,7 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
             Ok(0)
         }
         other => Err(Failure::usage("", format!("invalid keyword: {other}"))
-            .hint("there are: show, hold, release, requeue, update, ping, version")),
+            .hint("supported keywords: show, hold, release, requeue, update, ping, version")),
     }
 }
 
@@ -78,7 +78,7 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
     if verb != "requeue" && !selector.tasks.is_empty() {
         return Err(Failure::usage(
             "",
-            format!("{selector} is part of a job, and whole ones are held and released here"),
+            format!("{selector} is part of a job; only whole jobs can be held and released"),
         ));
     }
     let (grid, request_id) = (context.grid()?, String::new());
@@ -101,7 +101,7 @@ fn is_self(text: &str) -> bool {
 /// Asks the wrapper script to have the job restarted once the batch script has ended.
 fn ask_for_requeue() -> Result<(), Failure> {
     let Some(path) = std::env::var_os(REQUEUE) else {
-        return Err(Failure::conflict("this job can't be started again from within")
+        return Err(Failure::conflict("this job can't requeue itself")
             .hint("submit it with --requeue or --signal, and without --no-requeue"));
     };
     std::fs::write(&path, "").map_err(|error| Failure::file("write", path.as_ref(), &error))
@@ -126,7 +126,7 @@ async fn update(words: &[String], context: &Context) -> Result<u8, Failure> {
             "arraytaskthrottle" => request.max_running = Some(value.parse().map_err(|_| invalid())?),
             _ => {
                 return Err(Failure::usage("", format!("{name} can't be changed here"))
-                    .hint("there are: JobId, TimeLimit, Priority, ArrayTaskThrottle"));
+                    .hint("supported fields: JobId, TimeLimit, Priority, ArrayTaskThrottle"));
             }
         }
     }

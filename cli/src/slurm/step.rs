@@ -143,7 +143,7 @@ fn command(given: &mut Given) -> Result<Vec<String>, Failure> {
     if ["pty", "multi-prog"].into_iter().any(|name| given.flag(name)) {
         return Err(Failure::usage(
             "",
-            "--pty and --multi-prog can't be had here: tasks have no terminal, and one program",
+            "--pty and --multi-prog are not supported: a task has no terminal, and runs one program",
         )
         .hint("`millgrid logs -f` shows what a task writes"));
     }
@@ -156,7 +156,7 @@ fn command(given: &mut Given) -> Result<Vec<String>, Failure> {
 
 fn one_machine(given: &mut Given) -> Result<(), Failure> {
     match given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
-        Some(nodes) => Err(Failure::usage("", format!("--nodes={nodes}: a job is on one machine here"))),
+        Some(nodes) => Err(Failure::usage("", format!("--nodes={nodes}: Millgrid runs each job on a single node"))),
         None => Ok(()),
     }
 }

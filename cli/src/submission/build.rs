@@ -95,7 +95,7 @@ pub fn assemble(
     }
     if script.is_none() && command.first().map_or(options.image.reference.is_none(), String::is_empty) {
         return Err(Failure::usage("", "no command is given")
-            .hint("put it behind `--`, e.g. `millgrid submit -- echo hello`, or name a script"));
+            .hint("put it after `--`, e.g. `millgrid submit -- echo hello`, or name a script"));
     }
     let mut chunks = Chunks::default();
     let sweeping = std::mem::take(&mut options.sweeping);
@@ -198,18 +198,18 @@ pub fn assemble(
 fn check(spec: &JobSpec) -> Result<(), Failure> {
     if !spec.chdir.is_empty() && !spec.chdir.starts_with('/') {
         return Err(Failure::usage("chdir", format!("`{}` is not absolute", spec.chdir))
-            .hint("it is a directory on the worker; give its whole path"));
+            .hint("it is a directory on the worker; give its absolute path"));
     }
     let retries = spec.retry.as_ref().map_or(0, |retry| retry.retries);
     if spec.at_most_once && retries > 0 {
         return Err(
-            Failure::usage("retries", "a job with `--at-most-once` is never retried").hint("give one of the two")
+            Failure::usage("retries", "a job with `--at-most-once` is never retried").hint("use only one of them")
         );
     }
     if spec.at_most_once && (spec.checkpoint.is_some() || spec.requeue_exit != 0) {
         let option = if spec.checkpoint.is_some() { "checkpoint" } else { "requeue-exit" };
         return Err(
-            Failure::usage(option, "a job with `--at-most-once` has no next attempt").hint("give one of the two")
+            Failure::usage(option, "a job with `--at-most-once` has no next attempt").hint("use only one of them")
         );
     }
     let mut paths: Vec<&str> = spec.inputs.iter().map(|input| input.path.as_str()).collect();
@@ -217,7 +217,7 @@ fn check(spec: &JobSpec) -> Result<(), Failure> {
     paths.sort_unstable();
     if let Some(twice) = paths.windows(2).find(|pair| pair[0] == pair[1]) {
         return Err(Failure::usage("in", format!("two inputs have the destination `{}`", twice[0]))
-            .hint("give each its own, `SOURCE:PATH`"));
+            .hint("give each input its own destination with `SOURCE:PATH`"));
     }
     Ok(())
 }
@@ -260,7 +260,7 @@ fn ranges(options: &Options) -> Result<(Option<TaskArray>, Option<u32>), Failure
     let limit = match (array.max_running, options.max_running) {
         (Some(one), Some(other)) if one != other => {
             let message = format!("`%{one}` and `--max-running {other}` differ");
-            return Err(Failure::usage("array", message).hint("give one of the two"));
+            return Err(Failure::usage("array", message).hint("use only one of them"));
         }
         (one, other) => one.or(other),
     };

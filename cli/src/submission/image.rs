@@ -19,7 +19,13 @@ pub struct Image {
     #[arg(id = "image_user", long = "image-user", env = "MILLGRID_SUBMIT_IMAGE_USER", hide_env = true, value_parser = user, value_name = "USER[:GROUP]", help_heading = "Container image")]
     pub user: Option<String>,
     /// Program that receives the command as its arguments; '' for none [default: the image's]
-    #[arg(long, env = "MILLGRID_SUBMIT_ENTRYPOINT", hide_env = true, value_name = "PROGRAM", help_heading = "Container image")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_ENTRYPOINT",
+        hide_env = true,
+        value_name = "PROGRAM",
+        help_heading = "Container image"
+    )]
     pub entrypoint: Option<String>,
 }
 

@@ -80,7 +80,7 @@ pub fn read(path: &Path, set: &[(String, String)], above: &Options, queue: Optio
         return Err(Failure::usage("", format!("{name}: more than 64 MiB")).hint("split it into several files"));
     }
     let text = String::from_utf8(text)
-        .map_err(|_| Failure::usage("", format!("{name}: it is no UTF-8 text")).hint("save it as UTF-8"))?;
+        .map_err(|_| Failure::usage("", format!("{name}: it is not UTF-8 text")).hint("save it as UTF-8"))?;
     let text = text.strip_prefix('\u{feff}').unwrap_or(&text);
     let folder = path.parent().unwrap_or(Path::new(""));
     of_text(Document { name: &name, text }, folder, set, above, queue)
@@ -98,7 +98,7 @@ fn of_text(
     let mut top = Top::read(document, parsed.get_ref(), &vars, folder, above)?;
     if top.jobs.is_empty() {
         return Err(Failure::usage("", format!("{}: there is no job", document.name))
-            .hint("begin one with a line `[[job]]`, and say what it runs: `command = [\"echo\", \"hello\"]`"));
+            .hint("add a `[[job]]` table with a command: `command = [\"echo\", \"hello\"]`"));
     }
     let (order, edges) = flow::order(document, &mut top.jobs)?;
     let mut positions = vec![0; top.jobs.len()];
@@ -199,13 +199,11 @@ impl<'d> Top<'d> {
                     }
                     DeValue::Array(_) => jobs = field.items()?,
                     _ => {
-                        return Err(
-                            field.wrong("not a list of jobs; begin each with `[[job]]`, in two pairs of brackets")
-                        );
+                        return Err(field.wrong("not a list of jobs; begin each with `[[job]]`, in double brackets"));
                     }
                 },
                 key if job::OWN.contains(&key) => {
-                    return Err(field.wrong("this is said of a job; put it below a line `[[job]]`"));
+                    return Err(field.wrong("this field belongs to a job; put it below a line `[[job]]`"));
                 }
                 key if !share(entry)? => {
                     let known = [&OWN[..], &fields::SHARED].concat();

@@ -44,7 +44,7 @@ pub fn constraints(required: Vec<Constraint>, preferred: Vec<Constraint>) -> Res
     let all: Vec<Constraint> = required.into_iter().chain(preferred).collect();
     if all.len() > MAX_CONSTRAINTS {
         let message = format!("{} constraints, with those of `--prefer`; {MAX_CONSTRAINTS} at most", all.len());
-        return Err(Failure::usage("constraint", message).hint("put values of one label into one: `zone=a,b`"));
+        return Err(Failure::usage("constraint", message).hint("list a label's values in one constraint: `zone=a,b`"));
     }
     Ok(all)
 }
@@ -55,7 +55,7 @@ pub fn licenses(named: Vec<(String, u32)>) -> Result<BTreeMap<String, u32>, Fail
     for (name, count) in named {
         if licenses.insert(name.clone(), count).is_some() {
             let message = format!("the license `{name}` is named twice");
-            return Err(Failure::usage("license", message).hint(format!("say how many, `--license {name}=N`")));
+            return Err(Failure::usage("license", message).hint(format!("give a count instead: `--license {name}=N`")));
         }
     }
     Ok(licenses)

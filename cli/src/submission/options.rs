@@ -31,7 +31,14 @@ pub struct Options {
     #[arg(long, env = "MILLGRID_SUBMIT_MEM", hide_env = true, value_parser = resources::mib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
     pub mem: Option<u64>,
     /// GPUs per task
-    #[arg(long, env = "MILLGRID_SUBMIT_GPUS", hide_env = true, value_name = "N", allow_hyphen_values = true, help_heading = "Resources")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_GPUS",
+        hide_env = true,
+        value_name = "N",
+        allow_hyphen_values = true,
+        help_heading = "Resources"
+    )]
     pub gpus: Option<u32>,
     /// Scratch disk space per task, e.g. 50G
     #[arg(long, env = "MILLGRID_SUBMIT_SCRATCH", hide_env = true, value_parser = resources::gib, value_name = "SIZE", allow_hyphen_values = true, help_heading = "Resources")]
@@ -73,7 +80,13 @@ pub struct Options {
     #[arg(long, env = "MILLGRID_SUBMIT_ARRAY", hide_env = true, value_parser = array::parse, value_name = "RANGES", allow_hyphen_values = true, help_heading = "Arrays and sweeps")]
     pub array: Option<Array>,
     /// Run a task for each {line} of a file; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_LINE", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_EACH_LINE",
+        hide_env = true,
+        value_name = "FILE",
+        help_heading = "Arrays and sweeps"
+    )]
     pub each_line: Option<PathBuf>,
     /// Other things that have a task for each row.
     #[command(flatten)]
@@ -97,19 +110,47 @@ pub struct Options {
     #[arg(long, env = "MILLGRID_SUBMIT_REQUEUE_EXIT", hide_env = true, value_name = "CODE", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..=255), help_heading = "Retries")]
     pub requeue_exit: Option<u32>,
     /// Start after these jobs have succeeded
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_AFTER",
+        hide_env = true,
+        value_name = "JOB,...",
+        value_delimiter = ',',
+        help_heading = "Dependencies"
+    )]
     pub after: Vec<JobRef>,
     /// Start after these jobs have ended, whatever their result
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ANY", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_AFTER_ANY",
+        hide_env = true,
+        value_name = "JOB,...",
+        value_delimiter = ',',
+        help_heading = "Dependencies"
+    )]
     pub after_any: Vec<JobRef>,
     /// Start after these jobs have failed
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_FAILED", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_AFTER_FAILED",
+        hide_env = true,
+        value_name = "JOB,...",
+        value_delimiter = ',',
+        help_heading = "Dependencies"
+    )]
     pub after_failed: Vec<JobRef>,
     /// Start after a job has ended with one of these exit codes (0 is success); may be repeated
     #[arg(long, env = "MILLGRID_SUBMIT_AFTER_EXIT", hide_env = true, value_parser = numbers::after_exit, value_name = "JOB=CODE,...", help_heading = "Dependencies")]
     pub after_exit: Vec<AfterExit>,
     /// Start each task after the task at the same position in these arrays has succeeded; the sizes must match
-    #[arg(long, env = "MILLGRID_SUBMIT_AFTER_ELEMENT", hide_env = true, value_name = "JOB,...", value_delimiter = ',', help_heading = "Dependencies")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_AFTER_ELEMENT",
+        hide_env = true,
+        value_name = "JOB,...",
+        value_delimiter = ',',
+        help_heading = "Dependencies"
+    )]
     pub after_element: Vec<JobRef>,
     /// Run at most N tasks at once
     #[arg(long, env = "MILLGRID_SUBMIT_MAX_RUNNING", hide_env = true, value_name = "N", allow_hyphen_values = true, value_parser = clap::value_parser!(u32).range(1..), help_heading = "Arrays and sweeps")]

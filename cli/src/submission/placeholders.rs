@@ -22,7 +22,7 @@ pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
         let hint = match (name, words::nearest(name, known())) {
             ("line", _) => "it needs `--each-line`".to_owned(),
             (_, Some(near)) => format!("did you mean `{{{near}}}`?"),
-            _ => format!("write `{{{{{name}}}}}` if the braces are meant as they stand"),
+            _ => format!("write `{{{{{name}}}}}` for literal braces"),
         };
         return Err(failure.hint(hint));
     }

@@ -61,12 +61,13 @@ impl Retrying {
 
 fn check_growth(growth: Growth, memory_mib: Option<u64>) -> Result<(), Failure> {
     let Some(memory_mib) = memory_mib else {
-        return Err(Failure::usage("mem-growth", "memory can't grow that isn't asked for")
-            .hint("say with `--mem` how much the first attempt gets"));
+        return Err(
+            Failure::usage("mem-growth", "it needs `--mem`").hint("set the first attempt's memory with `--mem`")
+        );
     };
     if growth.max_mib > 0 && growth.max_mib < memory_mib {
         return Err(Failure::usage("mem-growth", "its maximum is less than `--mem`")
-            .hint("the maximum is what the last attempt may have"));
+            .hint("raise the maximum, or lower `--mem`"));
     }
     Ok(())
 }

@@ -145,7 +145,7 @@ impl Input {
             let content = File::open(file).map_err(|error| unreadable(&error))?;
             if content.metadata().is_ok_and(|metadata| metadata.is_dir()) {
                 return Err(Failure::usage(option, format!("`{}` is a directory", file.display()))
-                    .hint("name a file; for a task per file in it: `ls FOLDER | millgrid submit --each-line - ...`"));
+                    .hint("name a file; for a task per file in it: `ls DIR | millgrid submit --each-line - ...`"));
             }
             (file.display().to_string(), Box::new(content))
         };
@@ -178,7 +178,7 @@ impl Input {
             Ok(line) => Ok(Some(line)),
             Err(error) => {
                 let column = String::from_utf8_lossy(&line[..error.valid_up_to()]).chars().count() + 1;
-                Err(not_utf8(self.option, &format!("{}:{column}", self.place()), "it is no UTF-8 text"))
+                Err(not_utf8(self.option, &format!("{}:{column}", self.place()), "it is not UTF-8 text"))
             }
         }
     }

@@ -63,7 +63,7 @@ pub fn read(name: &str, head: &str) -> Result<Option<Theirs>, Failure> {
         };
         let words = words.ok_or_else(|| at("a quote is not closed".to_owned()))?;
         reader.line(words).map_err(|problem| {
-            at(problem).hint("options on the command line and `#MILLGRID` lines stand above `#SBATCH` lines")
+            at(problem).hint("options on the command line and `#MILLGRID` lines override `#SBATCH` lines")
         })?;
     }
     Ok(found.then(|| reader.end(name)))

@@ -32,13 +32,13 @@ pub fn read(path: &str) -> Result<Script, Failure> {
     } else {
         let body = files::read_bounded(Some(file), proto::limits::SPEC_BYTES).map_err(|error| {
             Failure::file("read the script", file, &error)
-                .hint(format!("to run a command of the worker's, put `--` in front of it: `-- {path}`"))
+                .hint(format!("to run a command that is installed on the worker, put `--` before it: `-- {path}`"))
         })?;
         (file.file_name().map_or(path.to_owned(), |name| name.to_string_lossy().into_owned()), body)
     };
     if body.iter().take(1024).any(|byte| *byte == 0) && !is_utf16(&body) {
         return Err(Failure::usage("", format!("`{name}` is a binary, not a script"))
-            .hint(format!("to run a program of the worker's, put `--` in front of it: `-- {path}`")));
+            .hint(format!("to run a program that is installed on the worker, put `--` before it: `-- {path}`")));
     }
     of_text(name, body)
 }
@@ -50,7 +50,7 @@ fn is_utf16(body: &[u8]) -> bool {
 /// A script by its text.
 pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     if is_utf16(&body) {
-        return Err(Failure::usage("", format!("the script `{name}` is UTF-16 text, which nothing runs"))
+        return Err(Failure::usage("", format!("the script `{name}` is UTF-16 text, which can't be run"))
             .hint("save it as UTF-8"));
     }
     if body.len() > proto::limits::SPEC_BYTES {
@@ -59,7 +59,9 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     let mut notes = Vec::new();
     let body = match with_unix_line_ends(&body) {
         Some(changed) => {
-            notes.push(format!("`{name}` has the line ends of DOS; the job has it with those of Unix, to run at all"));
+            notes.push(format!(
+                "`{name}` has DOS line endings (CRLF); they were converted to Unix line endings for the job"
+            ));
             changed
         }
         None => body,
@@ -67,7 +69,7 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
     let body = body.strip_prefix(BYTE_ORDER_MARK).map(<[u8]>::to_vec).unwrap_or(body);
     if body.is_empty() {
         return Err(Failure::usage("", format!("the script `{name}` is empty"))
-            .hint("write its commands into it, or give one command behind `--`"));
+            .hint("write its commands into it, or give a command after `--`"));
     }
     let asked = directives::read(&name, &body)?;
     notes.extend(asked.note);
@@ -77,8 +79,8 @@ pub fn of_text(name: String, body: Vec<u8>) -> Result<Script, Failure> {
 /// The script, or what it needs beside it, doesn't fit into a job.
 pub fn too_large(name: &str) -> Failure {
     let most = proto::limits::SPEC_BYTES >> 10;
-    Failure::usage("", format!("the script `{name}` is too large: a job has {most} KiB in all"))
-        .hint("let tables and programs travel along with `--in`, or install them on the workers")
+    Failure::usage("", format!("the script `{name}` is too large: a job and its script may take {most} KiB"))
+        .hint("pass data and programs as inputs with `--in`, or install them on the workers")
 }
 
 /// Converts CRLF to LF; `None` if the first line has no CRLF, since later carriage returns are then deliberate. A

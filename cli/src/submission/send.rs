@@ -41,7 +41,7 @@ pub async fn choose_partition(built: &mut Built, context: &context::Context) -> 
     match context.grid()?.queues().get(GetQueueRequest { name: name.clone() }).await {
         Ok(_) => built.spec.queue = name,
         Err(client::Error::Refused(answer)) => {
-            built.notes.push(format!("`#SBATCH --partition={name}` is left out: {}", answer.message));
+            built.notes.push(format!("`#SBATCH --partition={name}` is ignored: {}", answer.message));
         }
         Err(error) => return Err(error.into()),
     }
@@ -50,7 +50,7 @@ pub async fn choose_partition(built: &mut Built, context: &context::Context) -> 
 
 fn named(request_id: Option<String>) -> Result<String, Failure> {
     match request_id.as_deref() {
-        Some("") => Err(Failure::usage("request-id", "it is empty").hint("leave it out, and one is drawn")),
+        Some("") => Err(Failure::usage("request-id", "it is empty").hint("leave it out to get a random one")),
         _ => Ok(request_id.unwrap_or_else(client::request_id)),
     }
 }
@@ -82,8 +82,7 @@ fn take_over(spec: &mut JobSpec, former: &super::build::Former, specs: &BTreeMap
     if let Some(job) = former.rows {
         let array = specs.get(&job).and_then(|spec| spec.array.clone()).filter(|array| array.rows.is_some());
         let array = array.ok_or_else(|| {
-            Failure::usage("", format!("job {job} has no rows that could be taken"))
-                .hint("name a file with the rows instead")
+            Failure::usage("", format!("job {job} has no rows to reuse")).hint("name a file with the rows instead")
         })?;
         let names = array.rows.as_ref().map(|rows| rows.placeholders.clone()).unwrap_or_default();
         placeholders::check(spec, &names)?;
@@ -92,7 +91,7 @@ fn take_over(spec: &mut JobSpec, former: &super::build::Former, specs: &BTreeMap
     for (job, path) in &former.files {
         let file = specs.get(job).and_then(|spec| spec.files.iter().find(|file| file.path == *path));
         let file = file.ok_or_else(|| {
-            Failure::usage("", format!("no file `{path}` travelled along with job {job}"))
+            Failure::usage("", format!("no file `{path}` was uploaded with job {job}"))
                 .hint("name a local file or an object on S3 instead")
         })?;
         spec.files.push(file.clone());

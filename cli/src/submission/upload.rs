@@ -16,7 +16,7 @@ pub async fn upload(grid: &client::Grid, chunks: Chunks) -> Result<(), Failure> 
         let expected = blake3::hash(&data);
         let stored = grid.jobs().upload(UploadBlobRequest { data }).await?;
         if stored.hash.as_ref() != expected.as_bytes() {
-            return Err(Failure::local("the grid stored a piece under another hash than its own"));
+            return Err(Failure::local("the grid stored an uploaded chunk under the wrong hash"));
         }
         Ok(())
     });

@@ -20,8 +20,11 @@ use crate::{
 /// Submits what the file says, and waits if asked to.
 pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failure> {
     if let Some(word) = args.script.first().or(args.command.first()) {
-        return Err(Failure::usage("file", format!("the job file says what is run, and so does `{word}`"))
-            .hint("give one of the two"));
+        return Err(Failure::usage(
+            "file",
+            format!("a job file can't be combined with a command or script (`{word}`)"),
+        )
+        .hint("use only one of them"));
     }
     let flow = job_file::read(file, &args.given.set, &args.options, context.config.queue.as_deref())?;
     let Flow { mut jobs, edges, positions, request_id } = flow;

@@ -89,8 +89,8 @@ fn read<T>(given: &mut Given, name: &str, parse: impl Fn(&str) -> Result<T, Malf
 /// Sets the task's resources: all processes of a job are on one machine. Returns their number, if one was given.
 fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failure> {
     if let Some(nodes) = given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
-        return Err(Failure::usage("", format!("--nodes={nodes}: a job is on one machine here"))
-            .hint("ask for its cpus with --ntasks and --cpus-per-task, or make an array of what needs no other"));
+        return Err(Failure::usage("", format!("--nodes={nodes}: Millgrid runs each job on a single node"))
+            .hint("request CPUs with --ntasks and --cpus-per-task, or use an array for independent work"));
     }
     let per_node = read(given, "ntasks-per-node", count)?;
     let tasks = read(given, "ntasks", count)?.or(per_node);
@@ -126,8 +126,8 @@ fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failur
 /// Sets the options that decide when and where tasks run.
 fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
     if let Some(begin) = given.take("begin").filter(|begin| begin != "now") {
-        return Err(Failure::usage("", format!("--begin={begin}: jobs can't be made to wait for a time here"))
-            .hint("submit it held, with --hold, and let it go with `scontrol release`"));
+        return Err(Failure::usage("", format!("--begin={begin}: Millgrid doesn't support delayed starts"))
+            .hint("submit it with --hold, and start it with `scontrol release`"));
     }
     options.array = read(given, "array", array::parse)?;
     options.time = read(given, "time", slurm::time_limit)?.flatten();

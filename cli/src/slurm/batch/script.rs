@@ -42,7 +42,7 @@ pub fn read(given: &mut Given) -> Result<Script, Failure> {
 fn check(body: &[u8]) -> Result<(), Failure> {
     if body.len() > wrapper::MAX_FILE_BYTES {
         return Err(Failure::usage("", format!("the script has more than {} KiB", wrapper::MAX_FILE_BYTES >> 10))
-            .hint("let it call a program that lies on the workers"));
+            .hint("move the code into a program that is installed on the workers"));
     }
     if !body.starts_with(b"#!") {
         let message = "This does not look like a batch script.  The first line must start with #! followed by the path to an \

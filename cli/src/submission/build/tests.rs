@@ -97,7 +97,7 @@ fn what_cannot_be_meant_is_refused_here() {
         (&["--array", "0-9,3", "--", "x"], "--array"),
         (&["--array", "0-9%2", "--max-running", "3", "--", "x"], "--max-running"),
         (&["--", "x", "{line}"], "`{line}`"),
-        (&["--array", "0-9", "--sweep", "a=1,2", "--", "x"], "exclude"),
+        (&["--array", "0-9", "--sweep", "a=1,2", "--", "x"], "used together"),
         (&["--sweep", "a=1,2", "--zip", "--", "x"], "--zip"),
         (&["--sweep", "a=1,2", "--sweep", "b=1", "--zip", "--", "x"], "can't be paired"),
         (&["--sweep", "a=1,2", "--sweep", "a=3", "--", "x"], "twice"),

@@ -34,7 +34,7 @@ impl<'t> Document<'t> {
             let (place, excerpt) = self.show(&span);
             let message = error.message().lines().collect::<Vec<_>>().join("; ");
             Failure::usage("", format!("{place}: not TOML: {message}"))
-                .hint("texts stand in double quotes, lists in `[ ]`; `millgrid job export JOB` prints an example")
+                .hint("strings go in double quotes, lists in `[ ]`; `millgrid job export JOB` prints an example")
                 .excerpt(excerpt)
         })
     }
@@ -91,7 +91,7 @@ impl<'d> Field<'d> {
     pub fn text(&self) -> Result<String, Failure> {
         match self.value.get_ref() {
             DeValue::String(text) => self.vars.fill(text).map_err(|problem| self.wrong(problem)),
-            other => Err(self.wrong(format!("{} instead of a text; put it in quotes", kind(other)))),
+            other => Err(self.wrong(format!("{} instead of a string; put it in quotes", kind(other)))),
         }
     }
 
@@ -185,16 +185,16 @@ pub fn unknown(document: Document<'_>, name: &str, key: &str, span: &Range<usize
     let failure = Failure::usage("", format!("{place}: there is no field `{name}`")).excerpt(excerpt);
     failure.hint(match words::nearest(key, known.iter().copied()) {
         Some(near) => format!("did you mean `{near}`?"),
-        None => format!("there are: {}", known.join(", ")),
+        None => format!("valid fields: {}", known.join(", ")),
     })
 }
 
 /// The name of a value's type, for a message.
 pub fn kind(value: &DeValue<'_>) -> &'static str {
     match value {
-        DeValue::String(_) => "a text",
+        DeValue::String(_) => "a string",
         DeValue::Integer(_) | DeValue::Float(_) => "a number",
-        DeValue::Boolean(_) => "true or false",
+        DeValue::Boolean(_) => "a boolean",
         DeValue::Datetime(_) => "a date",
         DeValue::Array(_) => "a list",
         DeValue::Table(_) => "a table",

@@ -52,7 +52,7 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     if spec.fork_server.is_some() || spec.answers {
         return Err(cannot("it runs functions of a Python program").hint("run that program again"));
     }
-    let script = std::str::from_utf8(&spec.script).map_err(|_| cannot("its script is no UTF-8 text"))?;
+    let script = std::str::from_utf8(&spec.script).map_err(|_| cannot("its script is not UTF-8 text"))?;
     let mut lines = Lines::default();
     lines.add("schema", SCHEMA);
     lines.add("name", spec.name.as_str());

@@ -212,7 +212,7 @@ fn rules(field: &Field<'_>) -> Result<Vec<RetryRule>, Failure> {
                 }
             }
             if rule.max_memory_mib > 0 && rule.memory_factor_milli == 0 {
-                return Err(value.wrong("memory that doesn't grow needs no `max`; say how it grows with `mem_factor`"));
+                return Err(value.wrong("`max` needs `mem_factor`, the factor by which memory grows"));
             }
             Ok(rule)
         }

@@ -21,7 +21,7 @@ pub fn order(document: Document<'_>, jobs: &mut [Job<'_>]) -> Result<(Vec<usize>
     for (number, job) in jobs.iter().enumerate() {
         if let Some(id) = job.id.filter(|id| ids.insert(*id, number).is_some()) {
             let (place, excerpt) = job.place.of(document, "id");
-            return Err(Failure::usage("", format!("{place}: another job is called `{id}`, too"))
+            return Err(Failure::usage("", format!("{place}: the job id `{id}` is used twice"))
                 .hint("give each `[[job]]` an `id` of its own")
                 .excerpt(excerpt));
         }

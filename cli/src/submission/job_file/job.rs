@@ -153,7 +153,7 @@ impl<'d> Job<'d> {
                 return Err(script.wrong("a job has a command or a script; a script's arguments are `arguments`"));
             }
             (None, None) if !entries.iter().any(|entry| entry.key == "image") => {
-                return Err(field.wrong("nothing says what it runs; give `command` or `script`"));
+                return Err(field.wrong("the job has nothing to run; set `command` or `script`"));
             }
             (_, script) => script.map(|field| read_script(&field, id, folder)).transpose()?,
         };
@@ -165,13 +165,13 @@ impl<'d> Job<'d> {
 }
 
 fn checked_id<'d>(field: &Field<'d>) -> Result<&'d str, Failure> {
-    let DeValue::String(id) = field.value.get_ref() else { return Err(field.wrong("it is no text; put it in quotes")) };
+    let DeValue::String(id) = field.value.get_ref() else { return Err(field.wrong("not a string; put it in quotes")) };
     let plain = |letter: char| letter.is_ascii_alphanumeric() || matches!(letter, '-' | '_' | '.');
     if id.is_empty() || !id.chars().all(plain) {
-        return Err(field.wrong("an id has English letters, digits, `-`, `_` and `.`"));
+        return Err(field.wrong("an id may contain only ASCII letters, digits, `-`, `_` and `.`"));
     }
     if id == "last" || id.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(field.wrong("`last` and numbers are jobs of the grid; choose another id"));
+        return Err(field.wrong("`last` and numbers refer to submitted jobs; choose another id"));
     }
     Ok(id.as_ref())
 }
@@ -181,7 +181,9 @@ fn words(field: &Field<'_>) -> Result<Vec<String>, Failure> {
     if let DeValue::String(text) = field.value.get_ref() {
         let split = shlex::split(text).unwrap_or_else(|| vec![text.to_string()]);
         let written: Vec<String> = split.iter().map(|word| Value::String(word.clone()).to_string()).collect();
-        return Err(field.wrong("a text instead of a list").hint(format!("write its words: [{}]", written.join(", "))));
+        return Err(field
+            .wrong("a string instead of a list")
+            .hint(format!("write its words: [{}]", written.join(", "))));
     }
     let words = field.items()?.iter().map(Field::word).collect::<Result<Vec<_>, _>>()?;
     if field.name.ends_with("command") && words.first().is_none_or(String::is_empty) {
@@ -240,8 +242,8 @@ fn conditions<'d>(job: &'d str, field: &Field<'d>) -> Result<Vec<After<'d>>, Fai
         "failed" => DependencyCondition::Failure,
         "element" => DependencyCondition::Element,
         _ => {
-            let known = "there are \"success\", \"any\", \"failed\", \"element\" and { exit_code = [3] }";
-            return Err(field.wrong(format!("no end that can be waited for; {known}")));
+            let known = "expected one of \"success\", \"any\", \"failed\", \"element\" and { exit_code = [3] }";
+            return Err(field.wrong(format!("unknown dependency condition; {known}")));
         }
     };
     Ok(vec![after(condition, Vec::new())])
@@ -268,7 +270,7 @@ fn set_array(options: &mut Options, field: &Field<'_>, folder: &Path) -> Result<
         }
     }
     if options.array.is_none() && !sweeping.is_given() && options.each_line.is_none() {
-        return Err(field.wrong("it says nothing of its tasks; give one of range, lines, csv, jsonl and sweep"));
+        return Err(field.wrong("the array has no tasks; set one of range, lines, csv, jsonl and sweep"));
     }
     Ok(())
 }

@@ -125,9 +125,9 @@ fn a_mistake_is_shown_in_its_place() {
         ("a = ", "f:1: not TOML"),
         ("[[job]]\ncommand = ['x']\nresources = { mem = '8' }", "f:3: `job.resources.mem`: a size needs a unit"),
         ("[[job]]\ncomand = ['x']", "f:2: there is no field `job.comand`"),
-        ("[[job]]\nid = 'a'", "f:1: `job`: nothing says what it runs"),
-        ("[[job]]\ncommand = 'a b'", "f:2: `job.command`: a text instead of a list"),
-        ("command = ['x']", "f:1: `command`: this is said of a job"),
+        ("[[job]]\nid = 'a'", "f:1: `job`: the job has nothing to run"),
+        ("[[job]]\ncommand = 'a b'", "f:2: `job.command`: a string instead of a list"),
+        ("command = ['x']", "f:1: `command`: this field belongs to a job"),
         ("[[job]]\ncommand = ['x', '{nosuch}']", "f:2: `command`: the placeholder `{nosuch}` has no value"),
         ("[[job]]\ncommand = ['x']\narray = { csv = 'no.csv' }", "f:3: `array.csv`: can't read"),
         (
@@ -142,7 +142,7 @@ fn a_mistake_is_shown_in_its_place() {
         ),
         (
             "[[job]]\nid = 'a'\ncommand = ['x']\n[[job]]\nid = 'a'\ncommand = ['x']",
-            "f:5: `id`: another job is called `a`",
+            "f:5: `id`: the job id `a` is used twice",
         ),
         ("vars = { a = '{a}' }\n[[job]]\ncommand = ['{a}']", "f:3: `job.command`: the variable `a` is part"),
     ] {

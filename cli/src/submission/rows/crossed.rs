@@ -56,7 +56,8 @@ fn zipped(axes: &[Axis], counts: &[u64]) -> Result<u64, Failure> {
                 "`{}` has {first} and `{}` has {} values, which can't be paired",
                 axes[0].name, axes[other].name, counts[other]
             );
-            Err(Failure::usage("zip", message).hint("give as many of each, or leave `--zip` out for all combinations"))
+            Err(Failure::usage("zip", message)
+                .hint("give each the same number of values, or leave `--zip` out for all combinations"))
         }
     }
 }

@@ -64,7 +64,7 @@ impl Header {
         let mut columns = Vec::with_capacity(record.len());
         for (position, name) in record.iter().map(str::trim).enumerate() {
             if let Some(first) = seen.insert(name.to_owned(), position + 1).filter(|_| !name.is_empty()) {
-                let problem = format!("columns {first} and {} have one name, `{name}`", position + 1);
+                let problem = format!("columns {first} and {} have the same name, `{name}`", position + 1);
                 return Err(file
                     .wrong(record, &problem)
                     .excerpt(marked(file.line_of(record), record, position))
@@ -91,11 +91,11 @@ impl Header {
             return wrong.hint(format!("the row goes on to line {last}: a quote may be missing in between"));
         }
         if fields > columns {
-            return wrong.hint("put a text that has commas in double quotes");
+            return wrong.hint("put double quotes around a field that contains commas");
         }
         let missing = self.columns[fields..].iter().flatten().next();
         let missing = missing.map_or("the last column".to_owned(), |column| format!("`{column}`"));
-        wrong.hint(format!("nothing is there for {missing}; an empty field needs its comma, too"))
+        wrong.hint(format!("the field for {missing} is missing; an empty field still needs its comma"))
     }
 
     /// Adds a hint to the failure if the table has one column whose name suggests another separator than a comma.
@@ -148,7 +148,7 @@ impl Records {
             let problem = format!("{}:{line}: a quote is opened here and never closed", self.name);
             return Err(Failure::usage("each-csv", problem)
                 .excerpt(marked(line, record, record.len() - 1))
-                .hint("close it; a quote within a quoted text is written twice, `\"\"`"));
+                .hint("close it; a quote within a quoted field is written twice, `\"\"`"));
         }
         Ok(true)
     }
@@ -158,11 +158,11 @@ impl Records {
         match error.into_kind() {
             ErrorKind::Utf8 { err, .. } => {
                 let place = format!("{}, column {}", self.place(&none), err.field() + 1);
-                not_utf8("each-csv", &place, "it is no UTF-8 text")
+                not_utf8("each-csv", &place, "it is not UTF-8 text")
             }
             ErrorKind::Io(error) if error.kind() == io::ErrorKind::InvalidData => self
                 .wrong(&none, "a row has more than 256 KiB")
-                .hint("is a quote not closed? Large inputs are staged with `--in`, and the row has their names"),
+                .hint("check for an unclosed quote; stage large data with `--in`, and put only its name in the row"),
             ErrorKind::Io(error) => Failure::file("read --each-csv", self.name.as_ref(), &error),
             other => self.wrong(&none, &format!("{other:?}")),
         }

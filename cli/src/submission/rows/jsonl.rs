@@ -50,7 +50,7 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
         if let Some(missing) = needed.iter().find(|name| !has(name)) {
             let key = missing.strip_prefix("row.").unwrap_or(missing);
             return Err(at(format!(": there is no `{key}`, which `{{{missing}}}` needs"))
-                .hint("give it in each line; `null` stands for an empty text"));
+                .hint("give it in each line; `null` stands for an empty string"));
         }
         writer.add(line, || input.place())?;
     }
@@ -60,9 +60,9 @@ pub(super) fn read(input: &mut Input, spec: &JobSpec, writer: &mut Writer<'_>) -
 fn kind(value: &Value) -> &'static str {
     match value {
         Value::Null => "null",
-        Value::Bool(_) => "true or false",
+        Value::Bool(_) => "a boolean",
         Value::Number(_) => "a number",
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Array(_) => "a list",
         Value::Object(_) => "an object",
     }

@@ -13,10 +13,22 @@ use crate::{
 #[derive(Debug, Clone, Default, clap::Args)]
 pub struct Sweeping {
     /// Run a task for each row of a CSV file with a header, as {COLUMN} or {row.COLUMN}; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_CSV", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_EACH_CSV",
+        hide_env = true,
+        value_name = "FILE",
+        help_heading = "Arrays and sweeps"
+    )]
     pub each_csv: Option<PathBuf>,
     /// Run a task for each object of a JSON Lines file, as {KEY} or {row.KEY}; - is stdin
-    #[arg(long, env = "MILLGRID_SUBMIT_EACH_JSONL", hide_env = true, value_name = "FILE", help_heading = "Arrays and sweeps")]
+    #[arg(
+        long,
+        env = "MILLGRID_SUBMIT_EACH_JSONL",
+        hide_env = true,
+        value_name = "FILE",
+        help_heading = "Arrays and sweeps"
+    )]
     pub each_jsonl: Option<PathBuf>,
     /// Run a task for each value of {NAME}: a,b,c, 0..9, 0..1:0.1 or a JSON list; if repeated, for each combination
     #[arg(long, env = "MILLGRID_SUBMIT_SWEEP", hide_env = true, value_parser = sweep::axis, value_name = "NAME=VALUES", help_heading = "Arrays and sweeps")]
@@ -72,8 +84,8 @@ impl Source {
             options.insert(0, "array");
         }
         if let [one, other, ..] = options.as_slice() {
-            return Err(Failure::usage(one, format!("`--{one}` and `--{other}` exclude one another"))
-                .hint("give one of the two"));
+            return Err(Failure::usage(one, format!("`--{one}` and `--{other}` can't be used together"))
+                .hint("use only one of them"));
         }
         Ok(all.pop())
     }

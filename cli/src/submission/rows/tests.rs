@@ -40,7 +40,7 @@ fn every_line_is_a_row() {
     check(Source::Lines, "\u{feff}a\nb", &[r#""a""#, r#""b""#]);
     refused(Source::Lines, "", &[], "empty");
     refused(Source::Lines, "a\n", &["{nosuch}"], "`{line}`");
-    refused(Source::Lines, b"a\nb\xff", &[], "f:2:2: it is no UTF-8 text");
+    refused(Source::Lines, b"a\nb\xff", &[], "f:2:2: it is not UTF-8 text");
     refused(Source::Lines, b"\xff\xfea\0", &[], "UTF-16");
     refused(Source::Lines, "x".repeat(CHUNK_BYTES), &[], "f:1 has more than 256 KiB");
     refused(Source::Lines, "x".repeat(CHUNK_BYTES * 2), &[], "f:1 has more than 256 KiB");
@@ -76,7 +76,7 @@ fn a_mistake_in_a_table_is_told_with_its_place() {
         ("", "`f` is empty"),
         ("\n\n", "`f` is empty"),
         ("a,b\n", "there is no row"),
-        ("a,a\n1,2\n", "f:1: columns 1 and 2 have one name, `a`"),
+        ("a,a\n1,2\n", "f:1: columns 1 and 2 have the same name, `a`"),
         (",\n1,2\n", "f:1: no column has a name"),
         ("a,b\n1,2\n1\n", "f:3: 1 field, but the header has 2"),
         ("a,b\n\"1\n\",2\n1,2,3\n", "f:4: 3 fields, but the header has 2"),
@@ -86,8 +86,8 @@ fn a_mistake_in_a_table_is_told_with_its_place() {
     ] {
         refused(Source::Csv, content, &[], expected);
     }
-    refused(Source::Csv, b"a,b\n1,2\n1,\xe4\n", &[], "f:3, column 2: it is no UTF-8 text");
-    refused(Source::Csv, b"a,b\r\n1,\xe4\r\n", &[], "f:2, column 2: it is no UTF-8 text");
+    refused(Source::Csv, b"a,b\n1,2\n1,\xe4\n", &[], "f:3, column 2: it is not UTF-8 text");
+    refused(Source::Csv, b"a,b\r\n1,\xe4\r\n", &[], "f:2, column 2: it is not UTF-8 text");
     refused(Source::Csv, "a,b\r\n\"1\r\n\",2\r\n1\r\n2,3\r\n", &[], "f:4: 1 field");
     refused(
         Source::Csv,

@@ -46,7 +46,7 @@ fn a_script_of_slurm_is_the_array_that_it_was() {
                   echo \"$SLURM_ARRAY_TASK_ID $MILLGRID_MEMORY_MIB\"\n#SBATCH --mem=9999999G\n";
     fs::write(grid.file("fit.sh"), script).unwrap();
     let output = grid.millgrid(["submit", grid.file("fit.sh").to_str().unwrap()]).ok();
-    assert!(output.stderr.contains("--partition=long` is left out"), "{}", output.stderr);
+    assert!(output.stderr.contains("--partition=long` is ignored"), "{}", output.stderr);
     let id = output.id();
     let job = grid.wait_for_end(id, SOON);
     assert_eq!((job["name"].as_str(), job["task_count"].as_u64()), (Some("fit"), Some(3)));
