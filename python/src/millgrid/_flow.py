@@ -118,7 +118,7 @@ class Flow:
 
             return add_call(self, what, args, options)
         if args:
-            raise refuse("command", "arguments of a program belong into its list", 'e.g. `["echo", "hello"]`')
+            raise refuse("command", "put a program's arguments in its command list", 'e.g. `["echo", "hello"]`')
         return self._programs(what, cast(Options, options))
 
     def _programs(self, command: Sequence[str] | str, options: Options) -> FlowJob:

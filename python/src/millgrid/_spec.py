@@ -182,7 +182,7 @@ def build(command: Sequence[str] | str, options: Options, queue: str, store: Sto
     _resuming(spec, options)
     _check_placeholders(spec)
     if script and spec.ByteSize() > grammar.MAX_SPEC_BYTES:
-        hint = "let tables and programs travel along with `inputs`, or install them on the workers"
+        hint = "pass data and programs as `inputs`, or install them on the workers"
         raise refuse("script", f"it is too large: a job has {grammar.MAX_SPEC_BYTES >> 10} KiB in all", hint)
     return spec
 
@@ -205,9 +205,9 @@ def needs(options: Needs, queue: str, variables: Mapping[str, str]) -> jobs.JobS
     spec.env.update({str(name): str(value) for name, value in variables.items()})
     for name in spec.env:
         if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_]*", name):
-            raise refuse("env", f"`{name}` is no name of a variable")
+            raise refuse("env", f"`{name}` is not a valid variable name")
     if spec.chdir and not spec.chdir.startswith("/"):
-        raise refuse("chdir", f"`{spec.chdir}` is not absolute", "it is a directory on the worker; give its whole path")
+        raise refuse("chdir", f"`{spec.chdir}` is not absolute", "it is a directory on the worker; give its absolute path")
     asked: dict[str, object] = {"cpus": options.get("cpus", 1)}
     asked.update({"mem": options.get("mem"), "gpus": options.get("gpus"), "scratch": options.get("scratch")})
     for name, value in asked.items():
@@ -264,10 +264,10 @@ def _retries(spec: jobs.JobSpec, options: Needs) -> None:
     if "mem_growth" in options:
         factor, most = grammar.growth("mem_growth", options["mem_growth"])
         if not spec.resources.memory_mib:
-            hint = "say with `mem` how much the first attempt gets"
-            raise refuse("mem_growth", "memory can't grow that isn't asked for", hint)
+            hint = "set `mem` to the memory of the first attempt"
+            raise refuse("mem_growth", "memory growth needs `mem`", hint)
         if most and most < spec.resources.memory_mib:
-            raise refuse("mem_growth", "its maximum is less than `mem`", "it is what the last attempt may have")
+            raise refuse("mem_growth", "its maximum is less than `mem`", "the maximum is the most memory that a retry may get")
         rules = rules or grammar.retry_rules("retry_on", ("exit_code", "signal", "out_of_memory", "time_limit"))
         if all(rule.cause != jobs.CAUSE_OUT_OF_MEMORY for rule in rules):
             rules.append(jobs.RetryRule(cause=jobs.CAUSE_OUT_OF_MEMORY))
@@ -299,7 +299,7 @@ def _resuming(spec: jobs.JobSpec, options: Options) -> None:
     if "checkpoint" in options:
         asked = options["checkpoint"]
         if not isinstance(asked, str):
-            raise refuse("checkpoint", f"{asked!r} is no text", 'name a folder, e.g. "ckpt" or "ckpt:10m"')
+            raise refuse("checkpoint", f"{asked!r} is no text", 'name a directory, e.g. "ckpt" or "ckpt:10m"')
         path, _, interval = asked.partition(":")
         _below(path, "checkpoint")
         spec.checkpoint.path = path
@@ -325,7 +325,7 @@ def job_id(ref: JobRef) -> int:
     """The number of a job."""
     number = ref if isinstance(ref, int) else ref.id
     if number < 1:
-        raise refuse("after", f"{number} is no job's number")
+        raise refuse("after", f"{number} is not a job number")
     return number
 
 
@@ -356,7 +356,7 @@ def sweep_rows(sweep: Mapping[str, Iterable[Any]], paired: bool) -> Iterable[dic
     values = [list(column) for column in sweep.values()]
     if paired and len({len(column) for column in values}) > 1:
         lengths = ", ".join(f"`{name}` {len(column)}" for name, column in zip(sweep, values))
-        raise refuse("sweep", f"values that are paired must be equally many: {lengths}")
+        raise refuse("sweep", f"paired lists must have the same length: {lengths}")
     combined = zip(*values) if paired else itertools.product(*values)
     return (dict(zip(sweep, one)) for one in combined)
 
@@ -383,7 +383,7 @@ def add_rows(spec: jobs.JobSpec, rows: Iterable[Any], store: Store) -> None:
         try:
             line = json.dumps(row, separators=(",", ":"), ensure_ascii=False).encode() + b"\n"
         except TypeError as error:
-            raise refuse("rows", f"row {total} is no JSON: {error}") from error
+            raise refuse("rows", f"row {total} can't be encoded as JSON: {error}") from error
         if len(line) > CHUNK_BYTES:
             raise refuse("rows", f"row {total} has more than 256 KiB", "stage large inputs, and give their names")
         if len(chunk) + len(line) > CHUNK_BYTES:
@@ -439,7 +439,7 @@ def _input(spec: jobs.JobSpec, path: str, source: str | os.PathLike[str], store:
 
 def _below(path: str, field: str) -> None:
     if not path or path.startswith("/") or ".." in path.split("/") or "\0" in path:
-        raise refuse(field, f"`{path}` is no path below the task's directory")
+        raise refuse(field, f"`{path}` is not a path below the task's directory")
 
 
 def _check_placeholders(spec: jobs.JobSpec) -> None:
@@ -450,7 +450,7 @@ def _check_placeholders(spec: jobs.JobSpec) -> None:
     for field, text in places:
         for name in grammar.placeholders(text):
             if name not in known:
-                hint = f"write `{{{{{name}}}}}` if the braces are meant as they stand"
+                hint = f"write `{{{{{name}}}}}` for literal braces"
                 raise refuse(field, f"the placeholder `{{{name}}}` has no value", hint)
 
 
