@@ -135,8 +135,8 @@ fn project(globals: &Globals) -> Result<(Option<File>, Option<project::Untrusted
 pub fn trust(path: &Path) -> Result<(), Failure> {
     let text = project::read(path)?;
     let text = text.ok_or_else(|| {
-        Failure::not_found(format!("there is no `{}` in this folder", path.display()))
-            .hint("change to the folder of the project first")
+        Failure::not_found(format!("there is no `{}` in this directory", path.display()))
+            .hint("change to the project's directory first")
     })?;
     project::trust(path, project::Claims::of(&parse(&text, &path.display().to_string())?))
 }
@@ -163,11 +163,8 @@ fn beside(mut file: File, path: &Path) -> File {
 }
 
 fn parse(text: &str, name: &str) -> Result<File, Failure> {
-    toml::from_str(text.strip_prefix('\u{feff}').unwrap_or(text)).map_err(|error| {
-        let at = error.span().map_or(0, |span| span.start).min(text.len());
-        let line = text.as_bytes()[..at].iter().filter(|byte| **byte == b'\n').count() + 1;
-        let message = error.message().lines().collect::<Vec<_>>().join(", ");
-        Failure::usage("", format!("{name}:{line}: {message}"))
+    millgrid_config::from_toml(Path::new(name), text.strip_prefix('\u{feff}').unwrap_or(text)).map_err(|error| {
+        Failure::usage("", error)
             .hint("a context has endpoints, ca, cert, key, queue and output; `current` names the one to use")
     })
 }
@@ -321,6 +318,6 @@ mod tests {
     #[test]
     fn an_unknown_key_is_named_with_its_line() {
         let failure = parse("current = 'a'\n[context.a]\nendpoint = ['x']\n", "c.toml").unwrap_err();
-        assert!(failure.to_string().starts_with("c.toml:3: unknown field `endpoint`"), "{failure}");
+        assert!(failure.to_string().starts_with("c.toml:3: unknown key `context.a.endpoint`"), "{failure}");
     }
 }
