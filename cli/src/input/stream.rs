@@ -141,7 +141,7 @@ impl Stream {
         if bytes > 0 {
             // Another reader of the same pipe may have taken the bytes, and then a read would block.
             let present = ioctl_fionread(&*self.input).unwrap_or(bytes);
-            let _ = (&*self.input).read(&mut vec![0; bytes.min(present) as usize]);
+            let _ = (&*self.input).read_exact(&mut vec![0; bytes.min(present) as usize]);
             self.consumed += bytes;
         }
         self.consumed
