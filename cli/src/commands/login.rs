@@ -27,7 +27,7 @@ use crate::{
 #[command(before_help = "Examples:
   millgrid login --token mg1.CgtodHRwczov...          # the context `grid`, used from now on
   millgrid --context lab login --token-file token.txt
-  millgrid login --endpoint https://grid.example.com:7070 --ca ca.pem      # by your browser, where the grid has a provider
+  millgrid login --endpoint https://grid.example.com:7070 --ca ca.pem      # single sign-on in your browser
   millgrid login --aws --endpoint https://grid.example.com:7070 --ca ca.pem")]
 pub struct Args {
     /// A token, as `millgrid token create` printed it
@@ -36,7 +36,7 @@ pub struct Args {
     /// A file with a token, or with the id token of a CI system; `-`: standard input
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// By the AWS credentials of this machine or user; the grid is named by --endpoint and --ca, or by a context
+    /// Log in with your AWS credentials; specify the grid with --endpoint and --ca, or with a context
     #[arg(long, conflicts_with_all = ["token", "token_file"])]
     aws: bool,
 }
@@ -55,7 +55,8 @@ impl Folder {
                 .hint("use letters, digits, `-` and `_`"));
         }
         let file = config::user_file().ok_or_else(|| {
-            Failure::usage("", "there is no HOME to keep a certificate in").hint("set HOME to a folder of yours")
+            Failure::usage("", "HOME is not set, so the certificate can't be stored")
+                .hint("set HOME to a directory that you own")
         })?;
         Ok(Self(file.with_file_name("identity").join(context)))
     }
@@ -100,7 +101,7 @@ pub async fn login(args: Args, context: &Context) -> Result<(), Failure> {
         key: folder.file("key.pem"),
     };
     let file = config::user_file()
-        .ok_or_else(|| Failure::local("there is no HOME any more").hint("set HOME to a folder of yours"))?;
+        .ok_or_else(|| Failure::local("there is no HOME any more").hint("set HOME to a directory that you own"))?;
     contexts::write(&file, &name, &written, true)?;
     let until = local(moment(issued.expire_time));
     context.note(&format!(
@@ -161,15 +162,16 @@ async fn by_others(
 ) -> Result<Way, Failure> {
     let endpoints = context.config.endpoints.clone();
     let ca = context.config.ca.as_ref().filter(|_| !endpoints.is_empty()).ok_or_else(|| {
-        Failure::usage("token", "nothing says which grid is meant").hint(
+        Failure::usage("token", "no grid is specified").hint(
             "give a token, made by `millgrid token create --role submitter`; or name the grid with `--endpoint` and `--ca`",
         )
     })?;
     let ca_pem = fs::read_to_string(ca).map_err(|error| Failure::file("read", ca, &error))?;
     let door = client::door(nobody(&endpoints, &ca_pem)).await?;
     let binding = client::binding(&door, key)?;
-    let closed =
-        |how: &str| Failure::conflict(format!("nobody comes into this grid by {how}")).hint("ask an admin for a token");
+    let closed = |how: &str| {
+        Failure::conflict(format!("this grid doesn't accept logins by {how}")).hint("ask an admin for a token")
+    };
     let proof = match shown {
         Shown::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
         Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
@@ -195,14 +197,14 @@ pub fn logout(context: &Context) -> Result<(), Failure> {
     let name = context.config.context.clone();
     let folder = Folder::of(&name)?;
     if !folder.0.exists() {
-        return Err(Failure::not_found(format!("nobody is logged in by the context `{name}`"))
+        return Err(Failure::not_found(format!("you are not logged in with the context `{name}`"))
             .hint("name another with `--context`"));
     }
     fs::remove_dir_all(&folder.0).map_err(|error| Failure::file("remove", &folder.0, &error))?;
     if let Some(file) = config::user_file() {
         contexts::remove(&file, &name)?;
     }
-    context.note(&format!("the certificate of the context `{name}` is gone, and the context with it"));
+    context.note(&format!("removed the context `{name}` and its certificate"));
     Ok(())
 }
 

@@ -69,8 +69,8 @@ impl Calls {
         };
         let share = share(limits::OPEN_CALLS, self.open.len() - count);
         if count >= share {
-            let message = format!("`{caller}` has {count} calls under way, and may have {share} at present");
-            let hint = "end some: one watch can be of many jobs, by their numbers or by labels";
+            let message = format!("`{caller}` has {count} open calls, and the current limit is {share}");
+            let hint = "close some; one watch can cover many jobs, by ID or by label";
             return Err(refusal::refusal(refusal::Code::ResourceExhausted, refusal::OWNER_SHARE, message, hint));
         }
         self.callers.insert(name.clone(), count + 1);

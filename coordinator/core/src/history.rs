@@ -323,7 +323,7 @@ impl History {
         let read = self.reads.remove(&ticket).filter(|read| context.calls().contains(read.call))?;
         let brought = match archives {
             Some(archives) => self.bring(context.state(), &read, &archives),
-            None => Err(unavailable("no member that can be reached has the segment of the history that holds it")),
+            None => Err(unavailable("no reachable coordinator has its history segment")),
         };
         brought.map_err(|refused| context.finish(read.call, Err(refused))).ok()?;
         Some((read.call, read.purpose))
@@ -339,7 +339,7 @@ impl History {
         for job in &read.jobs {
             // A job in the history never comes back into the state, so that what is brought stays true.
             let brought = state.brought(*job, archives, read.detail).map_err(unreadable)?;
-            let brought = brought.ok_or_else(|| unavailable("a segment of the history doesn't hold what it should"))?;
+            let brought = brought.ok_or_else(|| unavailable("a history segment is corrupt"))?;
             moved.insert(*job, brought);
         }
         Ok(())

@@ -93,7 +93,7 @@ fn wanted(request: &WatchJobsRequest, caller: &str, rights: &Rights) -> Result<W
 fn patience_ms(request: &WatchJobsRequest) -> Result<u64, Refusal> {
     let patience = duration_ms(request.patience.as_ref(), "patience")?.unwrap_or(0);
     if patience > limits::WATCH_PATIENCE_MS {
-        let message = format!("news may wait {patience} ms, {} at most", limits::WATCH_PATIENCE_MS);
+        let message = format!("the batching delay is {patience} ms, {} at most", limits::WATCH_PATIENCE_MS);
         return Err(invalid("patience", message, "give e.g. `20ms`"));
     }
     Ok(patience)
@@ -172,7 +172,7 @@ impl Watches {
         if mine + wanted.size() <= share {
             return Ok(());
         }
-        let message = format!("`{caller}` watches {mine} jobs already, and may watch {share} at present");
+        let message = format!("`{caller}` watches {mine} jobs already, and the current limit is {share}");
         let hint = "end some watches, or watch by labels in place of numbers";
         Err(refusal::refusal(refusal::Code::ResourceExhausted, refusal::OWNER_SHARE, message, hint))
     }
@@ -257,7 +257,7 @@ impl Watches {
         let wanted = wanted(request, &asker.caller.name, &Rights::of(context.state(), &asker.caller))?;
         let patience_ms = patience_ms(request)?;
         let known = resume_index(context, &request.resume_token).map_err(|()| {
-            invalid("resume_token", "the token is not one of this grid's", "begin again without a token")
+            invalid("resume_token", "the resume token is not from this grid", "start again without a token")
         })?;
         if let Some(missing) =
             request.job_ids.iter().find(|job| history.state_for(context, call, **job).job(**job).is_none())

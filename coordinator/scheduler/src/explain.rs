@@ -93,7 +93,7 @@ impl State {
         let mut reasons = self.reasons_of_dependencies(job, ordinal);
         if job.held {
             let advice = format!("release it with `millgrid job release {id}`");
-            reasons.push(reason(WaitReason::Held, 0, "somebody holds it back", advice));
+            reasons.push(reason(WaitReason::Held, 0, "the job is held", advice));
         }
         if let Some(until_ms) = self.backoff_until(id, job, ordinal) {
             let seconds = until_ms.saturating_sub(self.time_ms).div_ceil(1000);
@@ -103,8 +103,8 @@ impl State {
         }
         if job.room() == 0 {
             let (active, most) = (job.counts.active(), job.terms.max_running);
-            let detail = format!("{active} of its tasks run, {most} may at once");
-            let advice = format!("`millgrid job set {id} --max-running N` lets more run");
+            let detail = format!("{active} of its tasks are running, and its limit is {most}");
+            let advice = format!("raise the limit with `millgrid job set {id} --max-running N`");
             reasons.push(reason(WaitReason::MaxRunning, 0, detail, advice));
         }
         let ask = self.ask_of(job, ordinal);
@@ -115,7 +115,7 @@ impl State {
                 reasons.push(reason(WaitReason::QueuePaused, 0, format!("queue `{name}` is paused"), advice));
             }
             if ask.shapes.iter().all(|shape| queue.room(&queue.load, shape) == 0) {
-                let detail = format!("queue `{name}` runs as much as its limits allow");
+                let detail = format!("queue `{name}` has reached its limits");
                 let advice = format!("raise them with `millgrid queue set {name}`");
                 reasons.push(reason(WaitReason::QueueLimit, 0, detail, advice));
             }
@@ -126,14 +126,19 @@ impl State {
             if free < u64::from(*count) {
                 let total = self.licenses.by_name.get(&**name).map_or(0, |license| license.total);
                 let detail = format!("license {name}: {count} asked, {free} of {total} free");
-                reasons.push(reason(WaitReason::ResourcesLicense, 0, detail, "it starts when others give theirs back"));
+                reasons.push(reason(
+                    WaitReason::ResourcesLicense,
+                    0,
+                    detail,
+                    "it starts when other tasks release their licenses",
+                ));
             }
         }
         if ask.has_outputs
             && let Some(count) = self.too_many_unpublished(&job.terms.owner)
         {
             let detail = format!("{count} ended tasks wait for their outputs to be published");
-            let advice = "it starts when they are fewer; the logs of their workers say what holds them up";
+            let advice = "it starts when more of them are published; check their workers' logs for the cause";
             reasons.push(reason(WaitReason::NoCapacity, 0, detail, advice));
         }
         reasons.extend(self.reasons_of_workers(id, &ask, pools));
@@ -159,7 +164,7 @@ impl State {
             return None;
         }
         let why = queue.quotas.why_full(owner, &load, ask.shape());
-        let detail = format!("`{owner}` has as much in queue `{name}` as one may: {why}");
+        let detail = format!("`{owner}` has reached their quota in queue `{name}`: {why}");
         let advice = format!("an operator can raise it: `millgrid queue quota {name} {owner}`");
         Some(reason(WaitReason::Quota, 0, detail, advice))
     }
@@ -177,7 +182,9 @@ impl State {
                     let index = self.index_of(edge.job, ordinal);
                     format!("waits for the success of task {}.{}", edge.job, index.unwrap_or_default())
                 }
-                (true, None) => format!("each task waits for the success of its twin in job {}", edge.job),
+                (true, None) => {
+                    format!("each task waits for the success of the task with the same index in job {}", edge.job)
+                }
                 (false, _) => format!("waits for {} of job {}", edge.word(), edge.job),
             };
             reason(WaitReason::Dependency, 0, detail, format!("see `millgrid explain {}`", edge.job))

@@ -111,7 +111,7 @@ pub(crate) fn check_believed(state: &State, caller: &Caller) -> Result<(), Refus
     if !revoked.covers(&caller.name, source) {
         return Ok(());
     }
-    let message = format!("`{}` was put out of this grid", caller.name);
+    let message = format!("`{}` was revoked", caller.name);
     Err(refusal::refusal(Code::PermissionDenied, "REVOKED", message, "ask an admin"))
 }
 

@@ -207,7 +207,7 @@ impl<'c> Rights<'c> {
         };
         match need {
             Permission::Nothing => Ok(()),
-            _ if roles.is_empty() => Err(self.refused("do anything here yet", "submitter", "")),
+            _ if roles.is_empty() => Err(self.refused("use this grid without a role", "submitter", "")),
             Permission::AnyRole => Ok(()),
             Permission::SubmitSomewhere if roles.iter().any(|bound| includes(bound.role(), UserRole::Submitter)) => {
                 Ok(())

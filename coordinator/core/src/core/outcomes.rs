@@ -90,8 +90,8 @@ pub(super) fn answer(
         Some(response) => context.reply(call, response),
         // A late repeat of a request may refer to something that has left the state.
         None => {
-            let hint = "to make it again, use another request id";
-            context.finish(call, Err(refusal::not_found("", "what this request made is gone", hint)));
+            let hint = "to create it again, use another request id";
+            context.finish(call, Err(refusal::not_found("", "the result of this request no longer exists", hint)));
         }
     }
 }

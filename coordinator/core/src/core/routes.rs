@@ -301,7 +301,7 @@ pub fn answered_anywhere(request: &Request) -> bool {
 }
 
 fn not_here() -> Result<(), Refusal> {
-    let message = "leadership is not the core's to move";
+    let message = "this call is not supported on this route";
     Err(refusal::refusal(refusal::Code::FailedPrecondition, "NOT_HERE", message, ""))
 }
 

@@ -161,7 +161,8 @@ fn page_start<T: std::str::FromStr>(token: &str) -> Result<Option<T>, Refusal> {
     if token.is_empty() {
         return Ok(None);
     }
-    let malformed = |_| invalid("page_token", format!("`{token}` is no page token"), "begin again without one");
+    let malformed =
+        |_| invalid("page_token", format!("invalid page token `{token}`"), "start again without a page token");
     token.parse().map(Some).map_err(malformed)
 }
 

@@ -156,7 +156,7 @@ fn check_rights(context: &Context, asker: &Asker, spec: &JobSpec) -> Result<(), 
     }
     let need = Permission::submit([spec]);
     if need.jobs().into_iter().any(|job| context.state().gone(job).is_some()) {
-        let message = "a job that it names is in the history, which isn't looked at for each job of a stream";
+        let message = "a job that it names is in the history, which a stream can't read";
         return Err(invalid("after", message, "submit this one by itself"));
     }
     Rights::of(context.state(), &asker.caller).check(&need, |job| context.state().whose(job))
@@ -187,10 +187,10 @@ pub(crate) fn decided(context: &mut Context, call: CallId, closing: bool, outcom
     if !whole {
         let refused = if none {
             let message = format!("the grid knows this stream up to number {last} only");
-            let hint = "look which jobs were accepted, and send the others in a new stream";
+            let hint = "check which jobs were accepted, and send the others in a new stream";
             refusal::refusal(refusal::Code::FailedPrecondition, "STREAM_FORGOTTEN", message, hint)
         } else {
-            let hint = "say by `answered_sequence` how far the answers arrived, and go on from there";
+            let hint = "acknowledge the received answers with `answered_sequence`, and continue from there";
             let message = "too many jobs of this stream are unanswered";
             refusal::refusal(refusal::Code::Unavailable, "STREAM_FULL", message, hint)
         };

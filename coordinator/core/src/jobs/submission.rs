@@ -69,7 +69,7 @@ pub(crate) fn read(
         return Err(invalid("takes_input", message, "give them files, `--in`, or rows, `--each-line`"));
     }
     if spec.command.is_empty() && spec.script.is_empty() && spec.image.is_none() {
-        return Err(invalid("command", "there is neither a command nor a script", "give one behind `--`"));
+        return Err(invalid("command", "there is neither a command nor a script", "pass a command after `--`"));
     }
     if spec.command.first().is_some_and(|program| program.is_empty() && spec.script.is_empty()) {
         return Err(invalid("command", "the command is an empty string", "name a program"));
@@ -113,7 +113,7 @@ pub(crate) fn read(
     spec.hide_reuse_by_tag();
     if let Some(missing) = missing_of_server(&spec) {
         let message = format!("it names `{missing}`, which isn't among the job's files");
-        return Err(invalid("fork_server.files", message, "name files that travel along, 1 to 16 of them"));
+        return Err(invalid("fork_server.files", message, "name 1 to 16 of the files that are uploaded with the job"));
     }
     if let Some(length) = spec.fork_server.as_ref().map(|server| server.group.len()).filter(|length| *length > 64) {
         return Err(invalid("fork_server.group", format!("it has {length} bytes"), "give 64 at most"));
@@ -272,7 +272,7 @@ fn check_texts(spec: &JobSpec) -> Result<(), Refusal> {
             return Err(invalid("secrets", message, "name another variable"));
         }
         if secrets::Source::parse(source).is_none() {
-            let message = format!("`{source}` is no secret's source");
+            let message = format!("invalid secret source `{source}`");
             return Err(invalid("secrets", message, "write `ssm:/PATH` or `file:NAME`"));
         }
     }
@@ -297,17 +297,13 @@ fn check_placeholders(spec: &JobSpec) -> Result<(), Refusal> {
     let outputs = spec.outputs.iter().flat_map(|output| [("outputs", &output.glob), ("outputs", &output.prefix)]);
     if let Some(other) = proto::template::placeholders(&spec.name).into_iter().find(|name| *name != "job") {
         let message = format!("the placeholder {{{other}}} has no value in a name; known is {{job}}");
-        return Err(invalid("name", message, &format!("write {{{{{other}}}}} if the braces are meant as they stand")));
+        return Err(invalid("name", message, &format!("write {{{{{other}}}}} for literal braces")));
     }
     for (field, text) in command.chain(env).chain(inputs).chain(outputs) {
         if let Some(name) = proto::template::placeholders(text).into_iter().find(|name| !known.contains(name)) {
             let known: Vec<String> = known.iter().map(|name| format!("{{{name}}}")).collect();
             let message = format!("the placeholder {{{name}}} has no value here; known are {}", known.join(", "));
-            return Err(invalid(
-                field,
-                message,
-                &format!("write {{{{{name}}}}} if the braces are meant as they stand"),
-            ));
+            return Err(invalid(field, message, &format!("write {{{{{name}}}}} for literal braces")));
         }
     }
     Ok(())
@@ -323,7 +319,7 @@ fn check_input(input: &Input) -> Result<(), Refusal> {
     let first = proto::template::placeholders(source).into_iter().next();
     let known = known.or_else(|| Some(source.starts_with(&format!("{{{}}}", first?))));
     if known != Some(true) {
-        let message = format!("the input `{source}` is no source");
+        let message = format!("invalid input source `{source}`");
         return Err(invalid(
             "inputs",
             message,
@@ -336,7 +332,7 @@ fn check_input(input: &Input) -> Result<(), Refusal> {
 fn check_output(output: &Output) -> Result<(), Refusal> {
     let bucket = output.prefix.strip_prefix("s3://").map(|rest| rest.split('/').next().unwrap_or_default());
     if bucket.is_none_or(str::is_empty) {
-        let message = format!("the output prefix `{}` is no place on S3", output.prefix);
+        let message = format!("the output prefix `{}` is not an S3 location", output.prefix);
         return Err(invalid("outputs", message, "write GLOB=s3://bucket/prefix/"));
     }
     check_path("outputs", &output.glob)
@@ -344,7 +340,7 @@ fn check_output(output: &Output) -> Result<(), Refusal> {
 
 fn check_checkpoint(checkpoint: &Checkpoint) -> Result<(), Refusal> {
     let path = &checkpoint.path;
-    let hint = "name a folder below the task's directory, e.g. `ckpt`; each task has its own";
+    let hint = "name a directory below the task's directory, e.g. `ckpt`; each task has its own";
     if path.len() > 255 || path.contains(['\0', ':']) || !proto::template::is_fixed(path) {
         return Err(invalid(
             "checkpoint",

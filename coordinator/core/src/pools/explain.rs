@@ -24,13 +24,13 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
             (R::ScalingUp, detail, String::new())
         } else if let Some(why) = needs.obstacle(&pool) {
             let detail = format!("pool `{name}` can't start a machine now: {why}");
-            (R::NoCapacity, detail, "it tries again by itself".to_owned())
+            (R::NoCapacity, detail, "it retries automatically".to_owned())
         } else if needs.awaits_policy(&pool) {
             let detail = format!("pool `{name}` waits for its group's scaling policy to start machines");
-            (R::ScalingUp, detail, format!("`millgrid pool show {name}` says if its metrics can't be published"))
+            (R::ScalingUp, detail, format!("`millgrid pool show {name}` shows whether its metrics can't be published"))
         } else if pool.desired >= pool.max {
             let detail = format!("pool `{name}` has all of its {} machines", pool.max);
-            (R::PoolAtMax, detail, format!("`millgrid pool set {name} --max N` lets it have more"))
+            (R::PoolAtMax, detail, format!("raise the maximum with `millgrid pool set {name} --max N`"))
         } else {
             if let Some(backlog) = pool.backlog.filter(|backlog| backlog.seconds > 0) {
                 let seconds = backlog.seconds;

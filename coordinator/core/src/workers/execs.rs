@@ -104,7 +104,7 @@ impl Execs {
                 context.reply(call, Response::ExecTask(response));
             }
             Some(exec_answer::Result::Refusal(why)) => {
-                let hint = "see how the task stands with `millgrid explain`, and try again";
+                let hint = "check the task with `millgrid explain`, and try again";
                 context.finish(call, Err(refusal(Code::FailedPrecondition, "EXEC_REFUSED", staging::line(&why), hint)));
             }
             Some(exec_answer::Result::Response(_)) | None => context.finish(call, Err(no_answer())),

@@ -50,8 +50,8 @@ pub(crate) fn unfold(
 /// submitter was revoked.
 pub(crate) fn submitter_of(state: &State, worker: &Caller, key: &AttemptKey) -> Result<Caller, Refusal> {
     let over = || {
-        let message = "the task that makes this call is over, or runs on another worker by now";
-        let hint = "whatever outlives its task needs a certificate of its own";
+        let message = "the task that makes this call has ended, or has moved to another worker";
+        let hint = "a process that outlives its task needs a certificate of its own";
         refusal::refusal(refusal::Code::PermissionDenied, "TASK_IS_OVER", message, hint)
     };
     certified::session_of(state, worker).ok_or_else(over)?;

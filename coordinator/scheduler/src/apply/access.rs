@@ -30,30 +30,32 @@ impl State {
             (false, UserRole::Unspecified) if self.has(Feature::QueueWorkers) => check_queue(self, &create.queue)?,
             (true, role) => check_role(self, role, &create.queue)?,
             (false, _) => {
-                return Err(Rejection::invalid("role", "a token is for workers of a pool, or for people with a role")
-                    .hint("give either the one or the other"));
+                return Err(Rejection::invalid(
+                    "role",
+                    "a token has either a pool (for workers) or a role (for users)",
+                )
+                .hint("set only one of them"));
             }
         }
         if create.pool.is_empty() && !create.labels.is_empty() {
-            return Err(Rejection::invalid("labels", "only workers have labels").hint("give `--role worker`"));
+            return Err(Rejection::invalid("labels", "only workers have labels").hint("pass `--role worker`"));
         }
         proto::labels::check_certified(&create.labels)
             .map_err(|problem| Rejection::invalid("labels", problem).hint("change `--label`"))?;
         if !(1..=limits::LONGEST_TOKEN_MS).contains(&create.lifetime_ms) {
-            return Err(Rejection::invalid("lifetime", "a token lives for up to 365 days"));
+            return Err(Rejection::invalid("lifetime", "a token's lifetime must be between 1 ms and 365 days"));
         }
         if self.access.tokens.contains_key(token_id(&create.secret_hash).as_str()) {
             let message = "there is a token with this secret already";
-            return Err(
-                Rejection::new(Code::AlreadyExists, "TOKEN_EXISTS", "secret_hash", message).hint("draw another secret")
-            );
+            return Err(Rejection::new(Code::AlreadyExists, "TOKEN_EXISTS", "secret_hash", message)
+                .hint("generate another secret"));
         }
         self.admit_token_name(create)?;
         let living = self.access.tokens.values().filter(|token| token.until_ms > self.time_ms).count();
         if living >= limits::TOKENS {
-            let message = format!("there are {living} tokens, the most there may be");
+            let message = format!("there are {living} tokens, which is the limit");
             return Err(Rejection::exhausted("TOO_MANY_TOKENS", "", message)
-                .hint("revoke some that nobody needs: `millgrid token ls`"));
+                .hint("revoke unused tokens; list them with `millgrid token ls`"));
         }
         Ok(())
     }
@@ -64,8 +66,8 @@ impl State {
         }
         let message = format!("there is no token `{}`", revoke.id.chars().take(40).collect::<String>());
         Err(Rejection::new(Code::NotFound, "TOKEN_NOT_FOUND", "id", message).hint(
-            "list them with `millgrid token ls`; whom one that is gone let in can be put out by name: `millgrid \
-                   cluster revoke`",
+            "list them with `millgrid token ls`; revoke an identity or an expired token with `millgrid cluster revoke \
+             token:NAME_OR_ID`",
         ))
     }
 
@@ -82,7 +84,7 @@ impl State {
         if good {
             return Ok(());
         }
-        let message = "this token lets nobody in: it has expired, is used up, or was revoked";
+        let message = "this token is invalid: it has expired, is used up, or was revoked";
         Err(Rejection::new(Code::PermissionDenied, "TOKEN_INVALID", "token", message)
             .hint("ask an admin for another: `millgrid token create`"))
     }
@@ -101,12 +103,14 @@ impl State {
             }
             let message = format!("`{subject}` has no such role{}", in_queue(queue));
             return Err(Rejection::new(Code::NotFound, "ROLE_NOT_FOUND", "role", message)
-                .hint("see who has which with `millgrid role ls`"));
+                .hint("list the granted roles with `millgrid role ls`"));
         }
         check_role(self, role, queue)?;
         if self.access.roles.len() >= limits::ROLES {
-            let message = format!("there are {} roles, the most there may be", self.access.roles.len());
-            return Err(Rejection::exhausted("TOO_MANY_ROLES", "", message).hint("bind them to groups"));
+            let message = format!("there are {} roles, which is the limit", self.access.roles.len());
+            return Err(
+                Rejection::exhausted("TOO_MANY_ROLES", "", message).hint("grant roles to groups instead of users")
+            );
         }
         Ok(())
     }
@@ -116,23 +120,21 @@ impl State {
         check_text("owner", owner)?;
         check_text("queue", queue)?;
         if Source::parse(source).is_none() {
-            return Err(
-                Rejection::invalid("source", "that is no secret's source").hint("write `ssm:/PATH` or `file:NAME`")
-            );
+            return Err(Rejection::invalid("source", "invalid secret source").hint("write `ssm:/PATH` or `file:NAME`"));
         }
         if owner.is_empty() && queue.is_empty() {
-            return Err(Rejection::invalid("owner", "it isn't said who may have the secret")
+            return Err(Rejection::invalid("owner", "the grant has neither an owner nor a queue")
                 .hint("name an owner, a queue or both"));
         }
         let secrets = &self.access.secrets;
         let is_granted = secrets.contains(&(source.as_str().into(), owner.as_str().into(), queue.as_str().into()));
         if set.revoked && !is_granted {
-            let message = format!("`{source}` wasn't granted in this way");
+            let message = format!("`{source}` has no grant for this owner and queue");
             return Err(Rejection::new(Code::NotFound, "SECRET_NOT_FOUND", "source", message)
-                .hint("see who may have what with `millgrid secret ls`"));
+                .hint("list the grants with `millgrid secret ls`"));
         }
         if !set.revoked && !is_granted && secrets.len() >= limits::SECRETS {
-            let message = format!("{} secrets are granted, the most there may be", secrets.len());
+            let message = format!("{} secrets are granted, which is the limit", secrets.len());
             return Err(Rejection::exhausted("TOO_MANY_SECRETS", "", message).hint("grant them to queues"));
         }
         Ok(())
@@ -146,10 +148,10 @@ impl State {
         if set.lifted && !self.access.revocations.contains_key(set.subject.as_str()) {
             let message = format!("`{}` isn't revoked", set.subject);
             return Err(Rejection::new(Code::NotFound, "REVOCATION_NOT_FOUND", "subject", message)
-                .hint("see what is with `millgrid cluster revoke`"));
+                .hint("list the revocations with `millgrid cluster revoke`"));
         }
         if !set.lifted && self.access.revocations.len() >= limits::REVOCATIONS {
-            let message = format!("there are {} revocations, the most there may be", self.access.revocations.len());
+            let message = format!("there are {} revocations, which is the limit", self.access.revocations.len());
             return Err(Rejection::exhausted("TOO_MANY_REVOCATIONS", "", message)
                 .hint("lift those of certificates that have expired"));
         }
@@ -158,7 +160,7 @@ impl State {
 }
 
 fn no_name(field: &'static str) -> Rejection {
-    Rejection::invalid(field, "nobody is named").hint("give a name as certificates have it, or `group:NAME`")
+    Rejection::invalid(field, "the name is missing").hint("pass a name as `millgrid whoami` prints it, or `group:NAME`")
 }
 
 fn in_queue(queue: &str) -> String {
@@ -174,13 +176,14 @@ fn check_text(field: &'static str, text: &str) -> Result<(), Rejection> {
 
 fn check_role(state: &State, role: UserRole, queue: &str) -> Result<(), Rejection> {
     if role == UserRole::Unspecified {
-        return Err(Rejection::invalid("role", "no role is named")
-            .hint("there are `viewer`, `submitter`, `operator` and `admin`"));
+        return Err(
+            Rejection::invalid("role", "the role is missing").hint("use `viewer`, `submitter`, `operator` or `admin`")
+        );
     }
     check_queue(state, queue)?;
     if role == UserRole::Admin && !queue.is_empty() {
-        return Err(Rejection::invalid("queue", "an admin is one in all queues")
-            .hint("leave the queue out, or make them its `operator`"));
+        return Err(Rejection::invalid("queue", "the admin role can't be limited to a queue")
+            .hint("omit the queue, or grant `operator` for it"));
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ impl State {
                 ));
             }
             if self.pools.len() >= limits::POOLS {
-                let message = format!("there are {} pools, the most there may be", self.pools.len());
+                let message = format!("there are {} pools, which is the limit", self.pools.len());
                 return Err(Rejection::exhausted("TOO_MANY_POOLS", "name", message).hint("delete one that isn't used"));
             }
             if set.max.is_none() {
@@ -59,7 +59,7 @@ impl State {
         if set.removed && !known.machines.is_empty() {
             let message = format!("pool `{name}` has {} machines", known.machines.len());
             return Err(Rejection::conflict("POOL_NOT_EMPTY", message)
-                .hint(format!("`millgrid pool set {name} --min 0 --max 0` lets them go when they are idle")));
+                .hint(format!("`millgrid pool set {name} --min 0 --max 0` stops them when they are idle")));
         }
         if set.removed && !known.stopped.is_empty() && self.deleted_pools.len() >= limits::POOLS {
             let message = format!("the machines of {} deleted pools are still being stopped", limits::POOLS);
@@ -116,9 +116,8 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     let (min, max) = (set.min.unwrap_or(before.min), set.max.unwrap_or(before.max));
     if max > limits::MACHINES || min > max {
         let message = format!("{min} to {max} machines isn't possible");
-        return Err(
-            Rejection::invalid("max", message).hint(format!("0 to {} machines, the least first", limits::MACHINES))
-        );
+        return Err(Rejection::invalid("max", message)
+            .hint(format!("0 to {} machines, with the minimum not above the maximum", limits::MACHINES)));
     }
     let machine = set.machine.as_ref().map(Shape::from);
     if let Some(machine) = machine.filter(|machine| machine.cpu_milli == 0 || !machine.fits(&Shape::MOST)) {
@@ -126,10 +125,11 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     }
     let too_long = |limit: Option<u64>| limit.is_some_and(|limit| limit > limits::LONGEST_POOL_MS);
     if too_long(set.idle_ms) || too_long(set.boot_ms) {
-        return Err(Rejection::invalid("idle", "a machine idles, and starts, for a day at most"));
+        return Err(Rejection::invalid("idle", "the idle and boot times are limited to one day"));
     }
     if set.auto_idle && set.idle_ms.is_some() {
-        return Err(Rejection::invalid("idle", "it is both automatic and a time").hint("set `idle` or `auto_idle`"));
+        return Err(Rejection::invalid("idle", "the idle time can't be both automatic and fixed")
+            .hint("set `idle` or `auto_idle`"));
     }
     if too_long(set.backlog_ms) {
         return Err(Rejection::invalid("backlog", "the backlog of a machine is a day at most"));

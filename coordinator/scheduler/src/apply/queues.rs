@@ -23,7 +23,7 @@ impl State {
                 .hint(format!("change it with `millgrid queue set {}`", create.name)));
         }
         if self.queues.len() >= limits::QUEUES {
-            let message = format!("there are {} queues, the most there may be", self.queues.len());
+            let message = format!("there are {} queues, which is the limit", self.queues.len());
             return Err(Rejection::exhausted("TOO_MANY_QUEUES", "name", message).hint("delete one that isn't used"));
         }
         create.settings.as_ref().map_or(Ok(()), admit_settings)
@@ -53,18 +53,19 @@ impl State {
         self.admit_queue(&set.queue)?;
         let (owner, quotas) = (&*set.owner, &self.queues[&*set.queue].quotas);
         if owner.len() > limits::NAME_BYTES || owner.chars().any(char::is_control) {
-            return Err(Rejection::invalid("owner", "nobody has such a name").hint("see the names with `whoami`"));
+            return Err(Rejection::invalid("owner", "invalid owner name")
+                .hint("use the name that `millgrid whoami` prints for that user"));
         }
         if set.removed && !quotas.has(owner) {
             let whose = if owner.is_empty() { "of each owner".to_owned() } else { format!("of `{owner}`") };
             let message = format!("queue `{}` has no quota {whose}", set.queue);
             return Err(Rejection::new(Code::NotFound, "QUOTA_NOT_FOUND", "owner", message)
-                .hint(format!("see those it has with `millgrid queue show {}`", set.queue)));
+                .hint(format!("list its quotas with `millgrid queue show {}`", set.queue)));
         }
         if !set.removed && !quotas.has(owner) && quotas.len() >= limits::QUOTAS {
-            let message = format!("queue `{}` has {} quotas, the most there may be", set.queue, quotas.len());
+            let message = format!("queue `{}` has {} quotas, which is the limit", set.queue, quotas.len());
             return Err(Rejection::exhausted("TOO_MANY_QUOTAS", "owner", message)
-                .hint("set one for each owner, without a name"));
+                .hint("set a default quota for all owners by omitting the name"));
         }
         Ok(())
     }
@@ -96,7 +97,7 @@ impl State {
         Rejection::at_most("total", set.total, limits::LICENSE_TOTAL, "{} licenses")?;
         let known = self.licenses.by_name.contains_key(set.name.as_str());
         if !known && self.licenses.by_name.len() >= limits::LICENSES {
-            let message = format!("there are {} licenses, the most there may be", self.licenses.by_name.len());
+            let message = format!("there are {} licenses, which is the limit", self.licenses.by_name.len());
             return Err(Rejection::exhausted("TOO_MANY_LICENSES", "name", message));
         }
         Ok(())

@@ -50,7 +50,10 @@ impl State {
             .sum();
         if count == 0 {
             let kind = if retry.failed_only { "failed" } else { "ended" };
-            return Err(Rejection::conflict("NOTHING_TO_RETRY", format!("no such task of job {id} has {kind}")));
+            return Err(Rejection::conflict(
+                "NOTHING_TO_RETRY",
+                format!("job {id} has no matching task that has {kind}"),
+            ));
         }
         if !self.queues.contains_key(&job.terms.queue) {
             let message = format!("the queue `{}` of job {id} was deleted", job.terms.queue);
@@ -61,7 +64,7 @@ impl State {
             self.admit_waiting(&job.terms.owner, &job.terms.queue, count)?;
         }
         if job.terms.at_most_once && self.started_once(job, &spans, retry.failed_only) {
-            let message = format!("job {id} is to run at most once, and these tasks may have started");
+            let message = format!("job {id} may run at most once, and these tasks may have started");
             return Err(Rejection::conflict("AT_MOST_ONCE", message).hint("submit it as a new job"));
         }
         if self.has(Feature::OwnerShares) {

@@ -36,7 +36,7 @@ impl State {
         }
         admit_labels(&open.labels)?;
         let Some(capacity) = &open.capacity else {
-            return Err(Rejection::invalid("capacity", "a worker says what it has"));
+            return Err(Rejection::invalid("capacity", "the worker's capacity is missing"));
         };
         let shape = Shape::from(capacity);
         if shape.cpu_milli == 0 || !shape.fits(&Shape::MOST) {
@@ -44,7 +44,7 @@ impl State {
             return Err(Rejection::invalid("capacity", message));
         }
         if self.sessions.len() >= limits::SESSIONS && !self.indexes.workers.contains_key(open.worker.as_str()) {
-            let message = format!("{} workers have joined, the most there may be", self.sessions.len());
+            let message = format!("{} workers have joined, which is the limit", self.sessions.len());
             return Err(Rejection::exhausted("TOO_MANY_SESSIONS", "worker", message));
         }
         self.admit_machine(&open.worker, open.machine.as_ref())
@@ -107,7 +107,7 @@ impl State {
             return Err(Rejection::new(Code::NotFound, "SESSION_NOT_FOUND", "session", message));
         }
         let message = format!("session {session} has ended");
-        Err(Rejection::conflict("SESSION_ENDED", message).hint("join anew"))
+        Err(Rejection::conflict("SESSION_ENDED", message).hint("open a new session"))
     }
 
     pub(crate) fn admit_cordon(&self, set: &SetCordon) -> Result<(), Rejection> {
@@ -115,8 +115,10 @@ impl State {
             return Err(worker_not_found(&set.worker));
         };
         if !set.cordoned && session.draining.is_some() {
-            let message = format!("worker `{}` is being drained, which isn't undone", set.worker);
-            return Err(Rejection::conflict("WORKER_DRAINING", message).hint("it takes tasks again when it joins anew"));
+            let message = format!("worker `{}` is draining, which can't be undone", set.worker);
+            return Err(
+                Rejection::conflict("WORKER_DRAINING", message).hint("restart the worker to return it to service")
+            );
         }
         Ok(())
     }
@@ -126,7 +128,7 @@ impl State {
             Some(session) if drain.session == 0 || drain.session == *session => Ok(()),
             Some(_) => {
                 let message = format!("session {} of worker `{}` has ended", drain.session, drain.worker);
-                Err(Rejection::conflict("SESSION_ENDED", message).hint("join anew"))
+                Err(Rejection::conflict("SESSION_ENDED", message).hint("open a new session"))
             }
             None => Err(worker_not_found(&drain.worker)),
         }

@@ -52,12 +52,12 @@ impl State {
         let ParentTask { job_id, index, .. } = parent;
         let detail = match holders {
             1 => format!(
-                "task {job_id}.{index} submitted it, and holds the room that it needs: if that task waits for it, neither \
-                 ever ends"
+                "task {job_id}.{index} submitted it, and holds the capacity that it needs: if that task waits for \
+                 it, they deadlock"
             ),
             _ => format!(
-                "task {job_id}.{index} submitted it, and {holders} tasks that have submitted jobs hold all the room: if they \
-                 wait for these, none of them ever ends"
+                "task {job_id}.{index} submitted it, and {holders} tasks that have submitted jobs hold all the \
+                 capacity: if they wait for those jobs, they deadlock"
             ),
         };
         let advice = format!(

@@ -60,14 +60,14 @@ impl State {
         let of = |queue: &str| self.queue(queue).unwrap_or_default();
         let (this, that) = (of(name), of(&other.queue));
         let detail = format!(
-            "queue `{}` (weight {}, {:.0} % of late) comes before queue `{name}` (weight {}, {:.0} %)",
+            "queue `{}` (weight {}, {:.0} % of recent usage) comes before queue `{name}` (weight {}, {:.0} %)",
             other.queue,
             that.weight,
             100.0 * that.usage,
             this.weight,
             100.0 * this.usage
         );
-        let advice = format!("`millgrid queue set {name} --weight N` gives its queue a larger part");
+        let advice = format!("`millgrid queue set {name} --weight N` gives its queue a larger share");
         Some(reason(WaitReason::FairShare, 0, detail, advice))
     }
 

@@ -18,7 +18,7 @@ impl State {
                 let waiting = if rest > 0 { format!(", {rest} are queued{}", because(reasons)) } else { String::new() };
                 format!("job {id} runs: {} of {total} tasks have a worker{waiting}", counts.active())
             }
-            JobState::Succeeded => format!("job {id} succeeded: all of its {total} tasks did"),
+            JobState::Succeeded => format!("job {id} succeeded: all {total} tasks succeeded"),
             JobState::Failed => {
                 let kinds: Vec<String> = job.failures().map_or_else(Vec::new, |failures| {
                     let mut groups: Vec<_> = failures.groups.iter().collect();

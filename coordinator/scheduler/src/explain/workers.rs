@@ -135,38 +135,38 @@ impl State {
                 Some((proto::image::LABEL, "on")) => {
                     "an image needs a worker that runs as root, e.g. by `sudo millgrid dev` or `unshare -r millgrid dev`"
                 }
-                _ => "add such workers, or submit it without",
+                _ => "add matching workers, or submit it without the constraint",
             };
             reasons.push(reason(WaitReason::Constraint, workers, detail, advice));
         }
         if of_others > 0 {
-            let detail = format!("{}: for another queue alone", of(of_others));
+            let detail = format!("{}: restricted to another queue", of(of_others));
             reasons.push(reason(WaitReason::Constraint, of_others, detail, "add workers that serve this queue"));
         }
         for (job, workers) in kept {
-            let detail = format!("{}: room is kept there for job {job}, which comes before it", of(workers));
-            let advice = "a `--time` limit lets it start there if it will have ended by then";
+            let detail = format!("{}: reserved for job {job}, which is ahead of it", of(workers));
+            let advice = "set a `--time` limit, so that it can be backfilled before that job starts";
             reasons.push(reason(WaitReason::Priority, workers, detail, advice));
         }
         if draining > 0 {
             let detail = format!("{}: drained, they get no further tasks", of(draining));
-            reasons.push(reason(WaitReason::WorkerDraining, draining, detail, "a worker that joins anew takes tasks"));
+            reasons.push(reason(WaitReason::WorkerDraining, draining, detail, "restart a drained worker, or add one"));
         }
-        for (workers, what) in [(cordoned, "cordoned"), (quarantined, "quarantined, since everything failed there")] {
+        for (workers, what) in [(cordoned, "cordoned"), (quarantined, "quarantined after repeated failures")] {
             if workers > 0 {
                 let detail = format!("{}: {what}", of(workers));
-                let advice = "`millgrid worker uncordon NAME` lets one take tasks again";
+                let advice = "return one to service with `millgrid worker uncordon NAME`";
                 reasons.push(reason(WaitReason::WorkerDraining, workers, detail, advice));
             }
         }
         if full.0 > 0 {
             let detail = format!("{}: a disk is full there, e.g. {}", of(full.0), full.1);
-            let advice = "they take tasks again by themselves when there is room";
+            let advice = "they take tasks again automatically once space is freed";
             reasons.push(reason(WaitReason::ResourcesScratch, full.0, detail, advice));
         }
         if silent > 0 {
-            let detail = format!("{}: not heard of for half their time", of(silent));
-            reasons.push(reason(WaitReason::NoWorkers, silent, detail, "look at those machines and their network"));
+            let detail = format!("{}: silent for more than half the session timeout", of(silent));
+            reasons.push(reason(WaitReason::NoWorkers, silent, detail, "check those machines and their network"));
         }
         if !large_enough {
             let detail = format!("no worker is large enough for {}, even when idle", ask.shape().describe());

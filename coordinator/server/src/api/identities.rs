@@ -215,7 +215,7 @@ impl Identities {
         };
         // The token was revoked, and its holder repeats an earlier request.
         if token.expire_time.is_none() {
-            let message = "this token lets nobody in: it has expired, is used up, or was revoked";
+            let message = "this token is invalid: it has expired, is used up, or was revoked";
             return Err(status::refused(
                 Code::PermissionDenied,
                 "TOKEN_INVALID",

@@ -95,7 +95,7 @@ fn a_nested_wait_that_never_ends_is_explained() {
     let first = &explanation["reasons"][0];
     assert_eq!(first["reason"], "parent", "{explanation}");
     assert!(text(first, "detail").contains(&format!("task {outer}.")), "{explanation}");
-    assert!(text(&explanation, "summary").contains("none of them ever ends"), "{explanation}");
+    assert!(text(&explanation, "summary").contains("they deadlock"), "{explanation}");
     assert!(explanation["estimated_start_time"].is_null(), "{explanation}");
     until("who waits is told", SOON, || logs(&grid, outer).contains("can't start: task"));
     // Cancelling one parent task ends the deadlock.

@@ -87,7 +87,7 @@ fn neither_user_gets_the_tasks_of_the_other_nor_a_place_on_her_worker() {
     });
     for job in [intruder, of_nobody] {
         let explained = grid.millgrid(["explain", &job.to_string()]).ok().stdout;
-        assert!(explained.contains("for another queue alone"), "{explained}");
+        assert!(explained.contains("restricted to another queue"), "{explained}");
     }
     bob.millgrid(&["submit", "--queue", "ann", "--", "true"]).exits(4);
     bob.millgrid(&["worker", "drain", &ann.worker]).exits(4);

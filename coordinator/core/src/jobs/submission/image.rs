@@ -18,13 +18,13 @@ pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<Option<Constrai
         super::check_place("image", &format!("{folder}/"), grid_prefix)?;
     }
     if !image.secret.is_empty() && secrets::Source::parse(&image.secret).is_none() {
-        return Err(invalid("image_secret", "it is no secret's source", "write `ssm:/PATH` or `file:NAME`"));
+        return Err(invalid("image_secret", "invalid secret source", "write `ssm:/PATH` or `file:NAME`"));
     }
     if !image.secret.is_empty() && !matches!(location, Location::Registry { .. }) {
         return Err(invalid("image_secret", "only a registry takes credentials", "leave it out"));
     }
     if !image.user.is_empty() && !image::is_user(&image.user) {
-        return Err(invalid("image_user", "it is no user", "write USER or USER:GROUP, by names or numbers"));
+        return Err(invalid("image_user", "invalid user", "write USER or USER:GROUP, by names or numbers"));
     }
     if image.entrypoint().contains('\0') {
         return Err(invalid("entrypoint", "it has a zero byte", "remove it"));
