@@ -9,6 +9,7 @@ mod python;
 mod test;
 mod tidy;
 mod tools;
+mod upgrade;
 mod wheel;
 mod workspace;
 
@@ -85,6 +86,8 @@ enum Command {
         #[arg(long, default_value = "dist")]
         into: PathBuf,
     },
+    /// Upgrade a busy grid from a released commit to this checkout, and check that nothing is lost
+    UpgradeTest(upgrade::Options),
     /// Run a grid on an emulated AWS: pools, Spot interruptions, a lost zone, a lost disk, an upgrade, a restore. Needs root
     Day {
         /// Tasks in all, each with an input and an output on S3
@@ -155,6 +158,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::AwsSmoke { arguments } => python::aws_smoke(&workspace, &interrupt, &arguments),
         Command::Wheel { into } => wheel::run(&workspace, &interrupt, &into),
         Command::Package { into } => package::run(&workspace, &interrupt, &into),
+        Command::UpgradeTest(options) => upgrade::run(&workspace, &interrupt, &options),
         Command::Day { tasks } => test::day(&workspace, &interrupt, tasks),
         Command::Install { prefix } => install::run(&workspace, &interrupt, &prefix),
     }

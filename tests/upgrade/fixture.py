@@ -1,0 +1,115 @@
+"""Writes a stored fixture: a coordinator's data directory as a release leaves it, and what it must contain.
+
+Usage: fixture.py PROGRAMS FILE. `cargo xtask upgrade-test COMMIT --fixture` runs it with the programs of that release.
+The archive holds `data/` and `expected.json`, which `tests/e2e/tests/grid/releases.rs` reads.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import sys
+import tarfile
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from grid import Grid, expect, until
+
+WORKER = "former-worker"
+#: The releases disagree about doubled braces in these arguments, but for the last.
+BRACES = ["BEGIN {{print 1}}", '{"a":{"b":{index}}}', "{{{index}}}", "{{index}}"]
+#: Jobs that are stored unfinished. A twin of each runs under the release itself, which gives the expected output.
+KINDS = [
+    ["--", "echo", *BRACES],
+    ["--env", "TEXT={{a b}}", "--", "sh", "-c", 'echo "$TEXT"'],
+    ["--array", "2-6:2", "--", "echo", "task {index}"],
+    ["--each-line", "rows.txt", "--", "echo", "row {line} }}"],
+    ["--retries", "1", "--", "sh", "-c", "test {attempt} = 2 && echo 'second }}'"],
+    ["script.sh", "{{ argument }}"],
+]
+#: Commands whose JSON output must survive the upgrade, besides those about each finished job.
+LISTINGS = [["queue", "show", "nightly"], ["license", "ls"]]
+
+
+def fill(grid: Grid) -> dict[str, Any]:
+    """Fills the grid, and returns the contents of `expected.json`."""
+    work = grid.root / "work"
+    (work / "rows.txt").write_text("one\ntwo\n")
+    (work / "script.sh").write_text('#!/bin/sh\necho "script {{kept}} $1"\n')
+    grid.run("queue", "create", "nightly", "--weight", "3")
+    grid.run("license", "set", "solver", "--total", "2")
+
+    twins = [grid.submit(*kind) for kind in KINDS]
+    for job in twins:
+        expect(f"job {job}", grid.wait_for(job)["state"], "succeeded")
+    outputs = [grid.output(job) for job in twins]
+    archived = [
+        grid.submit("--name", "outputs-{job}", "--out", "*.txt=s3://dev/out/", "--", "touch", "result.txt"),
+        grid.submit("--label", "team=a", "--array", "0-3", "--", "sh", "-c", "exit {index}"),
+        grid.submit("--", "echo", *BRACES[:1]),
+    ]
+    for job in archived:
+        grid.wait_for(job)
+    printed = grid.output(archived[-1])
+    # An owner's newest job stays out of the history.
+    cancelled = grid.submit("--hold", "--", "true")
+    grid.run("cluster", "history", "--keep", "0")
+    until("the jobs are in the history", lambda: grid.json("cluster", "history")["moved_jobs"] == archived[-1])
+    grid.run("cluster", "history", "--keep", "3650d")
+    grid.run("cancel", str(cancelled))
+    retried = grid.submit(*KINDS[0])
+    grid.wait_for(retried)
+
+    # The snapshot gets some of the unfinished jobs, and the log behind it the others.
+    grid.run("worker", "drain", WORKER)
+    queued = [grid.submit(*kind) for kind in KINDS]
+    snapshots = grid.root / "c1/snapshots"
+    before = set(snapshots.iterdir())
+    while not {file for file in snapshots.iterdir() if not file.suffix} - before:
+        grid.run("license", "set", "solver", "--total", "2")
+    held = grid.submit("--hold", *KINDS[0])
+    dependent = grid.submit("--after", str(held), *KINDS[1])
+
+    finished = [*archived[:2], cancelled]
+    commands = [*LISTINGS, *(["show", str(job), "--tasks"] for job in finished), ["job", "outputs", str(archived[0])]]
+    runs = [*zip(queued, outputs, strict=True), (held, outputs[0]), (dependent, outputs[1]), (retried, outputs[0])]
+    return {
+        "rules_version": grid.json("cluster", "history")["rules_version"],
+        "jobs": dependent,
+        "answers": [{"command": command, "answer": grid.json(*command)} for command in commands],
+        "held": held,
+        "retried": retried,
+        "archived": {"job": archived[-1], "output": printed},
+        "runs": [{"job": job, "output": output} for job, output in runs],
+    }
+
+
+def anonymous(member: tarfile.TarInfo) -> tarfile.TarInfo:
+    """An archive member without its owner and time."""
+    member.uid = member.gid = member.mtime = 0
+    member.uname = member.gname = ""
+    return member
+
+
+def main(programs: Path, target: Path) -> None:
+    """Runs a grid of one coordinator, and archives its data directory."""
+    root = Path(tempfile.mkdtemp(prefix="millgrid-fixture-"))
+    grid = Grid(root, programs, ["c1"], [WORKER])
+    try:
+        grid.create()
+        (root / "expected.json").write_text(json.dumps(fill(grid), indent=1) + "\n")
+    finally:
+        grid.close()
+    # The reserve is empty space, which a coordinator allocates again.
+    (root / "c1/reserve").unlink(missing_ok=True)
+    for file in (root / "c1").rglob("*"):
+        expect(f"{file} names a local path", file.is_file() and bytes(root) in file.read_bytes(), False)
+    with tarfile.open(target, "w:gz") as archive:
+        archive.add(root / "c1", "data", filter=anonymous)
+        archive.add(root / "expected.json", "expected.json", filter=anonymous)
+    shutil.rmtree(root)
+
+
+if __name__ == "__main__":
+    main(Path(sys.argv[1]).resolve(), Path(sys.argv[2]))
