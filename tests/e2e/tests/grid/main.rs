@@ -48,6 +48,7 @@ mod pools;
 mod queues;
 mod readme;
 mod reclaims;
+mod releases;
 mod requests;
 mod retries;
 mod reuse;

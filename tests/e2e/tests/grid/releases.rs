@@ -1,0 +1,130 @@
+//! Data directories that earlier releases wrote open whole, and their jobs keep their meaning.
+//!
+//! `cargo xtask upgrade-test COMMIT --fixture` writes the archives in `fixtures/`.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use e2e::{Cluster, CommandLine, Grid, Hosting, bare, text, until, whole};
+use serde_json::Value;
+
+use crate::SOON;
+
+#[test]
+fn programs_and_listings_show_version_and_commit() {
+    let grid = Grid::shared();
+    let own = grid.json(&["version"]);
+    let release = format!("{} ({})", env!("CARGO_PKG_VERSION"), text(&own, "commit"));
+    for program in ["millgrid", "millgrid-coordinator", "millgrid-worker"] {
+        let printed = bare(program).arg("--version").output().unwrap().stdout;
+        assert_eq!(String::from_utf8(printed).unwrap(), format!("{program} {release}\n"));
+    }
+    for command in [&["cluster", "status"][..], &["worker", "ls"], &["doctor"]] {
+        let printed = grid.millgrid(command).stdout;
+        assert!(printed.contains(&release), "{printed}");
+    }
+    for listed in [&grid.json(&["cluster", "status"])["members"][0], &grid.json(&["worker", "ls"])[0]] {
+        assert_eq!((&listed["release"], &listed["commit"]), (&own["version"], &own["commit"]));
+    }
+}
+
+#[test]
+fn the_data_of_rules_7_opens_and_its_jobs_keep_their_meaning() {
+    check_fixture("1d01e218");
+}
+
+fn check_fixture(commit: &str) {
+    let mut cluster = Cluster::prepare(Hosting::Loopback);
+    let expected = unpack(commit, &cluster);
+    // Each command takes a snapshot, so that the restart below reads one that this release wrote.
+    cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
+    cluster.start_one("c1");
+    cluster.leader();
+    until("the rules are raised", SOON, || whole(&cluster.json(&["cluster", "history"]), "rules_version") >= 8);
+    let before = snapshots(&cluster);
+    until("there is a new snapshot", SOON, || {
+        cluster.millgrid(["license", "set", "solver", "--total", "2"]).ok();
+        snapshots(&cluster) != before
+    });
+    cluster.kill("c1");
+    cluster.start_one("c1");
+    cluster.leader();
+
+    assert_eq!(list(&cluster.json(&["ls", "--all"])).len() as u64, whole(&expected, "jobs"));
+    for recorded in list(&expected["answers"]) {
+        let command = words(&recorded["command"]);
+        check_contains(&cluster.json(&command), &recorded["answer"], &command.join(" "));
+    }
+
+    cluster.start_one("worker-1");
+    cluster.millgrid(["job", "release", &expected["held"].to_string()]).ok();
+    cluster.millgrid(["retry", &expected["retried"].to_string()]).ok();
+    for run in list(&expected["runs"]) {
+        assert_eq!(output(&cluster, whole(run, "job")), words(&run["output"]), "{run}");
+    }
+
+    // A job in the history means the same when it is exported and submitted again.
+    let archived = &expected["archived"];
+    let exported = cluster.millgrid(["job", "export", &archived["job"].to_string()]).ok().stdout;
+    fs::write(cluster.file("again.toml"), exported).unwrap();
+    assert_eq!(output(&cluster, cluster.submit(&["-f", "again.toml"])), words(&archived["output"]));
+
+    let new = cluster.submit(&["--", "echo", "BEGIN {{print 1}}"]);
+    assert_eq!(output(&cluster, new), ["BEGIN {{print 1}}"]);
+}
+
+/// Makes a fixture the data directory of `c1`, and returns what the release recorded about it.
+fn unpack(commit: &str, cluster: &Cluster) -> Value {
+    let archive = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("fixtures/{commit}.tar.gz"));
+    let mut tar = Command::new("tar");
+    tar.args(["--no-same-owner", "-xzmf"]).arg(archive).current_dir(cluster.folder());
+    assert!(tar.status().unwrap().success());
+    fs::rename(cluster.folder().join("data"), cluster.data("c1")).unwrap();
+    serde_json::from_slice(&fs::read(cluster.folder().join("expected.json")).unwrap()).unwrap()
+}
+
+/// The paths of the finished snapshots, sorted.
+fn snapshots(cluster: &Cluster) -> Vec<PathBuf> {
+    let files = fs::read_dir(cluster.data("c1").join("snapshots")).unwrap().map(|entry| entry.unwrap().path());
+    let mut finished: Vec<PathBuf> = files.filter(|path| path.extension().is_none()).collect();
+    finished.sort();
+    finished
+}
+
+/// Waits for a job's success, and returns the lines that its tasks wrote.
+fn output(cluster: &Cluster, job: u64) -> Vec<String> {
+    let shown = cluster.succeeds(job, SOON);
+    let tasks = list(&shown["task_list"]);
+    let log = |task: &Value| {
+        let name = if tasks.len() > 1 { format!("{job}.{}", task["index"]) } else { job.to_string() };
+        cluster.millgrid(["logs", &name]).ok().stdout
+    };
+    tasks.iter().map(log).collect::<String>().lines().map(str::to_owned).collect()
+}
+
+/// Checks that `found` has every field of `recorded`, with the same value. A newer release may add fields.
+fn check_contains(found: &Value, recorded: &Value, place: &str) {
+    match (found, recorded) {
+        (Value::Object(found), Value::Object(recorded)) => {
+            for (key, value) in recorded {
+                let field = found.get(key).unwrap_or_else(|| panic!("{place}: `{key}` is missing"));
+                check_contains(field, value, &format!("{place}.{key}"));
+            }
+        }
+        (Value::Array(found), Value::Array(recorded)) if found.len() == recorded.len() => {
+            found.iter().zip(recorded).for_each(|(found, recorded)| check_contains(found, recorded, place));
+        }
+        _ => assert_eq!(found, recorded, "{place}"),
+    }
+}
+
+fn list(value: &Value) -> &[Value] {
+    value.as_array().unwrap()
+}
+
+fn words(value: &Value) -> Vec<&str> {
+    list(value).iter().map(|word| word.as_str().unwrap()).collect()
+}
