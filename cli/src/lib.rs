@@ -65,7 +65,7 @@ use crate::{
 #[derive(Debug, Clone, clap::Parser)]
 #[command(
     name = "millgrid",
-    version,
+    version = env!("BUILD_RELEASE"),
     subcommand_required = true,
     arg_required_else_help = false,
     disable_help_subcommand = true,

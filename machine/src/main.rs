@@ -44,7 +44,7 @@ const LOG: &str = "MILLGRID_MACHINE_LOG";
 #[derive(Parser)]
 #[command(
     name = "millgrid-machine",
-    version,
+    version = env!("BUILD_RELEASE"),
     about = "Prepares, watches, starts and stops the EC2 instances of a Millgrid grid"
 )]
 struct Options {

@@ -41,7 +41,7 @@ OFFLINE = """
 STAND_INS = f"""
 cargo() {{
   [ "$*" = 'xtask package' ]
-  local release=dist/$('{PROGRAMS}/millgrid' --version | tr ' ' -)-amd64
+  local release=dist/$('{PROGRAMS}/millgrid' --version | cut -d' ' -f1,2 | tr ' ' -)-amd64
   mkdir -p "$release" && ln -s '{PROGRAMS}' "$release/bin"
 }}
 packer() {{ [ "$1" = init ] || '{PACKER}' "$@"; }}

@@ -12,6 +12,7 @@ pub mod grant;
 pub mod image;
 pub mod inside;
 pub mod labels;
+pub mod legacy;
 pub mod limits;
 pub mod locality;
 pub mod methods;

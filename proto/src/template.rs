@@ -4,7 +4,11 @@
 //! text `{name}`; every other brace stays as it is written. `template/cases.tsv` has examples, by which the Python
 //! client is tested too.
 
+mod halving;
+
 use std::borrow::Cow;
+
+pub use self::halving::{from_halving, is_unambiguous, to_halving};
 
 /// A piece of a template.
 #[derive(Debug, Clone, PartialEq, Eq)]

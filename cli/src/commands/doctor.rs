@@ -167,12 +167,12 @@ fn judge(endpoint: &str, member: &Member, asked: SystemTime, took: Duration) -> 
         let detail = format!("{name} answers, but its clock differs from this machine's by {}", duration::short(off));
         return Finding::doubtful(endpoint, detail, "synchronize both clocks with NTP");
     }
-    let ours = env!("CARGO_PKG_VERSION");
-    let detail = format!("{name} answers, release {}; {} ms away", member.version, took.as_millis());
+    let (ours, theirs) = (env!("BUILD_RELEASE"), crate::view::cluster::release(&member.version, &member.commit));
+    let detail = format!("{name} answers, release {theirs}; {} ms away", took.as_millis());
     if took > SLOW {
         return Finding::doubtful(endpoint, detail, "latency is high; check DNS and the network");
     }
-    if member.version != ours {
+    if member.version != env!("CARGO_PKG_VERSION") {
         return Finding::doubtful(endpoint, format!("{detail}; this is {ours}"), "use the same release as the grid");
     }
     Finding::good(endpoint, detail)
@@ -265,11 +265,12 @@ fn members(status: &ClusterStatus) -> Vec<Finding> {
 
 fn versions(status: &ClusterStatus) -> Option<Finding> {
     let known = || status.members.iter().filter(|member| member.reachable);
-    let first = &known().next()?.version;
-    if known().all(|member| member.version == *first) {
+    let release = |member: &proto::v1::MemberStatus| crate::view::cluster::release(&member.version, &member.commit);
+    let first = release(known().next()?);
+    if known().all(|member| release(member) == first) {
         return Some(Finding::good("versions", format!("the coordinators run {first}")));
     }
-    let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, member.version)).collect();
+    let each: Vec<String> = known().map(|member| format!("{} runs {}", member.name, release(member))).collect();
     Some(Finding::doubtful("versions", each.join(", "), "finish the upgrade, one coordinator at a time"))
 }
 

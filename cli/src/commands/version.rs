@@ -8,10 +8,11 @@ use crate::{failure::Failure, output::Formatter};
 struct Version {
     name: &'static str,
     version: &'static str,
+    commit: &'static str,
 }
 
 /// Says which release this is.
 pub fn run(output: Formatter) -> Result<(), Failure> {
-    let version = Version { name: "millgrid", version: env!("CARGO_PKG_VERSION") };
-    output.one(&version, version.version, || format!("millgrid {}", version.version))
+    let version = Version { name: "millgrid", version: env!("CARGO_PKG_VERSION"), commit: env!("BUILD_COMMIT") };
+    output.one(&version, version.version, || format!("millgrid {}", env!("BUILD_RELEASE")))
 }

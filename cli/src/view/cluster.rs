@@ -39,6 +39,17 @@ pub struct Member {
     state: Option<String>,
     /// The number of entries by which this member is behind the most advanced one.
     lag: Option<u64>,
+    commit: Option<String>,
+}
+
+/// A version with its commit, as in `0.2.0 (1d01e218)`. Version 0.1.0 reports no commit.
+pub fn release(version: &str, commit: &str) -> String {
+    if commit.is_empty() { version.to_owned() } else { format!("{version} ({commit})") }
+}
+
+/// The cell of a `RELEASE` column.
+pub(super) fn release_cell(version: Option<&str>, commit: Option<&str>) -> String {
+    or_dash(version.map(|version| release(version, commit.unwrap_or_default())))
 }
 
 impl From<&v1::ClusterStatus> for Status {
@@ -76,6 +87,7 @@ impl From<&v1::MemberStatus> for Member {
             release: text(&member.version),
             state: text(&member.state),
             lag: None,
+            commit: text(&member.commit),
         }
     }
 }
@@ -106,6 +118,7 @@ impl Row for Member {
         ("REACHABLE", |member| String::from(if member.reachable { "yes" } else { "no" })),
         ("APPLIED", |member| or_dash(member.applied_index)),
         ("DIGEST", |member| format!("{:.12}", or_dash(member.digest.as_ref()))),
+        ("RELEASE", |member| release_cell(member.release.as_deref(), member.commit.as_deref())),
     ];
     const WIDE: &'static [Column<Self>] = &[
         ("DIGEST", |member| or_dash(member.digest.as_ref())),
@@ -114,9 +127,8 @@ impl Row for Member {
         ("COMMITTED", |member| or_dash(member.commit_index)),
         ("DIGEST AT", |member| or_dash(member.digest_index)),
         ("ZONE", |member| or_dash(member.zone.as_ref())),
-        ("RELEASE", |member| or_dash(member.release.as_ref())),
         ("LAG", |member| or_dash(member.lag)),
     ];
     const CSV: &'static str = "id name role address reachable term commit_index applied_index digest_index digest \
-        state_digest_index state_digest certificate_expire_time zone release state lag";
+        state_digest_index state_digest certificate_expire_time zone release state lag commit";
 }

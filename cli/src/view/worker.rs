@@ -24,6 +24,8 @@ pub struct Worker {
     join_time: Moment,
     reason: Option<String>,
     certificate_expire_time: Moment,
+    release: Option<String>,
+    commit: Option<String>,
     /// Whether the certificate is renewed automatically.
     #[serde(skip)]
     renewed: bool,
@@ -57,6 +59,8 @@ impl From<&v1::Worker> for Worker {
             join_time: moment(worker.join_time),
             reason: text(&worker.reason),
             certificate_expire_time: moment(worker.certificate_expire_time),
+            release: text(&worker.version),
+            commit: text(&worker.commit),
             renewed: worker.certificate_is_renewed,
         }
     }
@@ -94,6 +98,7 @@ impl Row for Worker {
         ("MEMORY FREE", |worker| format!("{}/{}", memory(worker.free.memory_mib), memory(worker.capacity.memory_mib))),
         ("RUNNING", |worker| worker.running.to_string()),
         ("JOINED", |worker| format!("{} ago", age(worker.join_time))),
+        ("RELEASE", |worker| super::cluster::release_cell(worker.release.as_deref(), worker.commit.as_deref())),
         ("REASON", |worker| {
             let remark = certificate_remark(worker.certificate_expire_time).filter(|_| !worker.renewed);
             let reason: Vec<&str> = worker.reason.iter().chain(&remark).map(String::as_str).collect();
@@ -108,5 +113,5 @@ impl Row for Worker {
     ];
     const CSV: &'static str = "name pool state labels capacity.cpu_milli capacity.memory_mib capacity.gpus \
         capacity.scratch_gib free.cpu_milli free.memory_mib free.gpus free.scratch_gib running join_time reason \
-        certificate_expire_time";
+        certificate_expire_time release commit";
 }

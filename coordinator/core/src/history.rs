@@ -177,7 +177,9 @@ impl History {
     fn upkeep(&mut self, context: &Context) -> Option<Command> {
         let version = context.state().rules_version() + 1;
         if version <= scheduler::NEWEST_RULES && self.all_follow(context, version) {
-            return Some(Command::RaiseRules(RaiseRules { version, keeps_job_syntax: false }));
+            // A member that doesn't follow rules 8 would halt at this field, and its snapshots would lack the result.
+            let keeps_job_syntax = version == scheduler::Feature::LiteralBraces.since() && self.all_follow(context, 8);
+            return Some(Command::RaiseRules(RaiseRules { version, keeps_job_syntax }));
         }
         let settled = context.state().settled_segments();
         let through = self.held_by_majority(context).min(context.state().segments().len() as u32);

@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use proto::v1;
+use proto::{
+    legacy::{FIRST_BUILD_LABEL, WorkerRelease},
+    v1,
+};
 
 use crate::{session::WorkerDescriptor, shape::Shape};
 
@@ -28,6 +31,8 @@ pub(crate) enum Unmet<'a> {
     Constraint(&'a Constraint),
     /// The worker serves only another queue.
     Queue,
+    /// The worker's release lacks a feature of the job. Only the planner obeys this, since older members don't know it.
+    OldWorker,
 }
 
 /// A requirement or a preference on a worker's label.
@@ -61,7 +66,12 @@ impl Requirements {
     pub fn unmet(&self, about: &WorkerDescriptor) -> Option<Unmet<'_>> {
         let constraint = self.constraints.iter().find(|one| !one.preferred && !one.holds(about));
         let of_another = !about.serves(&self.queue);
-        constraint.map(Unmet::Constraint).or(of_another.then_some(Unmet::Queue))
+        let is_too_old = self.constraints.iter().any(|one| *one.label == *FIRST_BUILD_LABEL)
+            && WorkerRelease::of(&about.version, about.machine.is_some()) == WorkerRelease::First;
+        constraint
+            .map(Unmet::Constraint)
+            .or(of_another.then_some(Unmet::Queue))
+            .or(is_too_old.then_some(Unmet::OldWorker))
     }
 
     /// The resources that a task takes on this worker when it is empty; `None` if it can't run there.

@@ -134,6 +134,11 @@ impl State {
         self.rules >= feature.since()
     }
 
+    /// Whether a job with this encoded spec is written in the syntax of rules 2. The job may be in the history.
+    pub fn has_legacy_syntax(&self, job: u64, spec: &[u8]) -> bool {
+        (!self.has(Feature::LiteralBraces) || job <= self.last_legacy_job) && !proto::legacy::is_marked_current(spec)
+    }
+
     pub(crate) fn most_retries(&self) -> u32 {
         if self.has(Feature::RetryLimit) { limits::RETRIES } else { limits::FORMER_RETRIES }
     }
@@ -161,6 +166,9 @@ impl Step<'_> {
     pub fn raise_rules(&mut self, raise: &RaiseRules) -> Outcome {
         self.state.rules = raise.version;
         self.state.requests.by_owner = self.state.has(Feature::OwnerShares);
+        if raise.keeps_job_syntax && raise.version == Feature::LiteralBraces.since() {
+            self.state.last_legacy_job = self.state.jobs.len();
+        }
         if raise.version == Feature::LogTime.since() {
             self.state.date_ends_by_log_time();
         }

@@ -30,6 +30,8 @@ use crate::{
 pub struct State {
     /// The active version of the rules.
     pub(crate) rules: u32,
+    /// The last job that existed when the rules left version 2; 0 if that wasn't recorded.
+    pub(crate) last_legacy_job: u64,
     pub(crate) index: u64,
     pub(crate) time_ms: u64,
     pub(crate) wall_ms: i64,
@@ -65,6 +67,7 @@ impl State {
     pub fn new() -> Self {
         Self {
             rules: OLDEST_RULES,
+            last_legacy_job: 0,
             index: 0,
             time_ms: 0,
             wall_ms: 0,

@@ -92,7 +92,7 @@ fn network_threads() -> usize {
 
 /// Serves until the process ends, and marks the data directory if it must never be used again.
 async fn run(config: Config, peers: Handle) -> Exit {
-    info!(version = env!("CARGO_PKG_VERSION"), ?config, "starting");
+    info!(version = env!("CARGO_PKG_VERSION"), commit = env!("BUILD_COMMIT"), ?config, "starting");
     let directory = config.data_dir.clone();
     let exit = serve(config, peers).await.unwrap_or_else(|exit| exit);
     if matches!(exit, Exit::Sync | Exit::Removed) {

@@ -111,7 +111,8 @@ impl Worker {
             pool: "local".to_owned(),
             labels: Vec::new(),
             capacity: self.capacity,
-            version: "0.1.0".to_owned(),
+            version: "0.2.0".to_owned(),
+            commit: String::new(),
             machine: Machine { id: self.id.clone(), boot: self.machine.to_string(), host: self.id.clone() },
             jitter: self.incarnation * 31 + self.coordinator as u64,
         };

@@ -113,6 +113,7 @@ struct Agent {
     images: Arc<Images>,
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
+    old_keeper: contact::OldKeeper,
     /// Fork servers that this keeper knows.
     servers_told: HashSet<Bytes>,
     spools: Spools,
@@ -199,6 +200,7 @@ pub async fn run(
             labels: config.labels.clone().into_iter().collect(),
             capacity: config.capacity,
             version: env!("CARGO_PKG_VERSION").to_owned(),
+            commit: env!("BUILD_COMMIT").to_owned(),
             machine: state_dir::machine(&config.state_dir).context("can't determine this machine's identity")?,
             jitter,
         }),
@@ -208,6 +210,7 @@ pub async fn run(
         sandbox,
         images: Arc::new(images),
         keeper_knows_images: false,
+        old_keeper: contact::OldKeeper::None,
         servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),
         execs: Execs::new(&config.state_dir),
@@ -246,6 +249,7 @@ pub async fn run(
             _ = disks.tick() => {
                 agent.look_at_disks();
                 agent.sweep_homes();
+                agent.replace_old_keeper();
                 agent.works.give_up(|key| agent.core.is_cancelled(key));
                 agent.step(Input::Staging { staging: agent.works.lasting() });
             }
@@ -370,7 +374,12 @@ impl Agent {
                     deadline_ms,
                 }))
             }
-            Effect::Prepare { task } => self.prepare(task),
+            Effect::Prepare { task } => {
+                if task.job.spec.as_ref().is_some_and(|spec| spec.takes_input) {
+                    self.pause_for_old_keeper();
+                }
+                self.prepare(task);
+            }
             Effect::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
             // The keeper treats this as a repeat, and takes all other fields from the first order.
             Effect::SpawnNow { key, session } => {
@@ -436,7 +445,10 @@ impl Agent {
 
     /// Checks the disks, so that a failure on a full disk isn't blamed on the task.
     fn look_at_disks(&mut self) {
-        let which = self.disks.look();
+        let mut which = self.disks.look();
+        if which.is_empty() && matches!(self.old_keeper, contact::OldKeeper::Paused(_)) {
+            proto::legacy::OLD_KEEPER.clone_into(&mut which);
+        }
         self.step(Input::FullDisk { which });
     }
 

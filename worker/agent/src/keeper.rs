@@ -44,19 +44,22 @@ pub struct Keeper {
     pub awaits_upgrade: bool,
 }
 
+/// Whether a keeper is of the first release, which can't isolate tasks, feed their input or be upgraded in place.
+pub fn is_outdated(welcome: &Welcome) -> bool {
+    !welcome.sandboxes
+}
+
 impl Keeper {
-    /// Connects to the keeper of a state directory, and starts one if there is none. An old keeper that lacks required
-    /// support for task users (`with_rooms`) or sandboxes is shut down, since it wouldn't isolate tasks.
-    pub async fn find(state_dir: &Path, with_rooms: bool, with_sandboxes: bool) -> (Self, Welcome) {
+    /// Connects to the keeper of a state directory, and starts one if there is none. With `replace_outdated`, an
+    /// outdated keeper is shut down first, together with any tasks that it has.
+    pub async fn find(state_dir: &Path, replace_outdated: bool) -> (Self, Welcome) {
         let awaits_upgrade = Self::upgrade(state_dir).await;
         let mut started: Option<tokio::time::Instant> = None;
         let mut process: Option<JoinHandle<()>> = None;
         loop {
             match Self::connect(state_dir).await {
-                Ok((mut keeper, welcome))
-                    if (with_rooms && !welcome.rooms) || (with_sandboxes && !welcome.sandboxes) =>
-                {
-                    tracing::warn!("ends the keeper of an earlier release, with its tasks: it can't isolate them");
+                Ok((mut keeper, welcome)) if replace_outdated && is_outdated(&welcome) => {
+                    tracing::info!("replacing the keeper of the previous release, which has no tasks left");
                     keeper.say(from_agent::Message::Shutdown(protocol::Shutdown {}));
                     let _ = timeout(END, keeper.end()).await;
                 }
@@ -82,7 +85,7 @@ impl Keeper {
     async fn upgrade(state_dir: &Path) -> bool {
         let Ok((mut keeper, welcome)) = Self::connect(state_dir).await else { return false };
         let (Ok(path), Ok(program)) = (std::env::current_exe(), worker_keeper::own_program()) else { return false };
-        if welcome.program == program {
+        if welcome.program == program || is_outdated(&welcome) {
             return false;
         }
         if welcome.handover_version != worker_keeper::HANDOVER_VERSION {

@@ -22,7 +22,7 @@ const EXIT_CONFIG: u8 = 2;
 
 /// Runs the tasks of a Millgrid grid on this machine.
 #[derive(Parser)]
-#[command(name = "millgrid-worker", version)]
+#[command(name = "millgrid-worker", version = env!("BUILD_RELEASE"))]
 struct Arguments {
     #[command(subcommand)]
     command: Option<Command>,

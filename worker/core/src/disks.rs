@@ -36,6 +36,9 @@ impl Disks {
             Cause::StageIn if ended.retryable => ended.detail.clone(),
             _ => return ended,
         };
+        if self.full == proto::legacy::OLD_KEEPER {
+            return ended;
+        }
         // A task that has filled the disk itself gets no free attempt to fill the next one.
         if self.full.is_empty() || ended.detail.starts_with(OVER_LIMIT) || ended.detail.starts_with(FILLED_DISK) {
             return ended;

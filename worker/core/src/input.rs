@@ -16,6 +16,8 @@ pub struct Settings {
     pub capacity: Capacity,
     /// The release, e.g. `0.1.0`.
     pub version: String,
+    /// The commit that the program was built from.
+    pub commit: String,
     /// The worker's machine: a session belongs to one machine.
     pub machine: Machine,
     /// Any number that other workers don't have: it spreads reconnections.

@@ -141,6 +141,7 @@ impl Core {
             version: self.settings.version.clone(),
             machine: Some(self.settings.machine.clone()),
             knows_folders: true,
+            commit: self.settings.commit.clone(),
         };
         self.send(stream, worker_message::Message::Open(open));
     }

@@ -95,6 +95,7 @@ fn settings() -> Settings {
         labels: Vec::new(),
         capacity,
         version: "1".into(),
+        commit: String::new(),
         machine: Machine::default(),
         jitter: 0,
     }
@@ -340,7 +341,14 @@ fn job(id: u64) -> GrantedJob {
         ..Default::default()
     };
     let time_limit_ms = if (200..300).contains(&id) { 5000 } else { 0 };
-    GrantedJob { job_id: id, spec: Some(spec), resources: Some(resources(id)), owner: "me".into(), time_limit_ms }
+    GrantedJob {
+        job_id: id,
+        spec: Some(spec),
+        resources: Some(resources(id)),
+        owner: "me".into(),
+        time_limit_ms,
+        legacy_syntax: false,
+    }
 }
 
 fn has_checkpoint(job: u64) -> bool {

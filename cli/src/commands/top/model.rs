@@ -87,7 +87,10 @@ impl Model {
         let all = workers.iter().map(|worker| worker.capacity.unwrap_or_default().cpu_milli).sum();
         self.summary = format!("{running} running, {queued} queued, {} cpus", cpus(all));
         self.queues = Table::of(queues.iter().map(view::queue::Queue::from));
-        self.workers = Table::of(workers.iter().map(view::worker::Worker::from));
+        let workers: Vec<view::worker::Worker> = workers.iter().map(Into::into).collect();
+        // The screen has no room for a column that rarely changes.
+        let columns = <view::worker::Worker as view::Row>::TABLE.iter().filter(|(header, _)| *header != "RELEASE");
+        self.workers = Table::new(&workers, &Vec::from_iter(columns.copied()));
         self.pools = Table::of(pools.iter().map(view::pool::Pool::from));
         (self.heard, self.changed) = (Some(Instant::now()), true);
     }

@@ -55,6 +55,9 @@ pub(crate) enum Audience {
     Coordinators,
 }
 
+/// A worker's own `ListOutputs` counts as a call of one of its tasks: see [`task_calls::of_input`].
+const LIST_OUTPUTS: &[Role] = &[Role::Client, Role::Worker];
+
 impl Audience {
     fn roles(self) -> &'static [Role] {
         match self {
@@ -154,6 +157,9 @@ macro_rules! calls {
 
         /// The roles that may make the call of this name; none for an unknown one.
         pub fn roles_of(call: &str) -> &'static [Role] {
+            if call == "ListOutputs" {
+                return LIST_OUTPUTS;
+            }
             match call {
                 $(stringify!($call) => Audience::$audience.roles(),)*
                 _ => &[],
@@ -291,6 +297,7 @@ pub fn allows(request: &Request) -> &'static [Role] {
         // A worker may forward only requests that are open to clients.
         Request::TaskCall(_) if roles.contains(&Role::Client) => &[Role::Worker],
         Request::TaskCall(_) => &[],
+        Request::ListOutputs(_) => LIST_OUTPUTS,
         _ => roles,
     }
 }
@@ -371,6 +378,10 @@ impl Parts<'_> {
         match request {
             Request::TaskCall(asked) => {
                 task_calls::unfold((self.context.state(), &mut *self.specs), asker.call, &asker.caller, *asked)
+            }
+            Request::ListOutputs(asked) if asker.caller.role() == Role::Worker => {
+                let call = task_calls::of_input((self.context.state(), &mut *self.specs), &asker.caller, asked)?;
+                self.unfold(asker, Request::TaskCall(Box::new(call)))
             }
             request => Ok((asker, request)),
         }

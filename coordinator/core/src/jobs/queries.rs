@@ -66,8 +66,11 @@ pub(crate) fn get_worker(
     Ok(Response::Worker(with_certificate(sessions, worker)))
 }
 
-/// Adds the details of a worker's certificate, which only the leader knows.
-fn with_certificate(sessions: &Sessions, worker: v1::Worker) -> v1::Worker {
+/// Adds the details of a worker's certificate and program, which only the leader knows.
+fn with_certificate(sessions: &Sessions, mut worker: v1::Worker) -> v1::Worker {
+    if let Some(build) = sessions.build(worker.session) {
+        (worker.version, worker.commit) = (build.version.clone(), build.commit.clone());
+    }
     let certificate = sessions.certificate(worker.session);
     v1::Worker {
         certificate_expire_time: certificate.map(|(end, _)| end),
@@ -91,7 +94,12 @@ pub(crate) fn get_job(
     let (state, rights) = (history.state_for(context, asker.call, id), Rights::of(context.state(), &asker.caller));
     let mut job = state.job(id).ok_or_else(|| refusal::job_not_found(id))?;
     let spec = state.spec(id).zip(state.submission(id));
+    let is_legacy = spec.as_ref().is_some_and(|(spec, _)| context.state().has_legacy_syntax(id, spec));
     job.spec = spec.and_then(|(spec, view)| submission::write(&spec, &view)).map(Box::new);
+    if let Some(spec) = job.spec.as_mut().filter(|_| is_legacy) {
+        // A client may submit this spec again.
+        proto::legacy::to_current_syntax(spec);
+    }
     if let Some(spec) = job.spec.as_mut().filter(|_| !rights.may(Action::Read, (&job.owner, &job.queue))) {
         // Environment, script and secrets are private. So are hashes: anyone who knows one can have the file staged.
         let files = spec.files.iter_mut().filter_map(|file| file.blob.as_mut());

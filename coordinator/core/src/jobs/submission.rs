@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use proto::{
     internal::{Dependency, JobSubmission, Refusal, dependency::On},
-    limits,
+    legacy, limits,
     ranges::Effort,
     secrets,
     skew::NewField,
@@ -35,7 +35,13 @@ pub(crate) fn admit(
     if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
         return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
     }
-    let job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
+    let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    if needs_marker {
+        let mut marked = job.spec.to_vec();
+        legacy::mark_current(&mut marked);
+        job.spec = marked.into();
+    }
     check_feasible(context, job.resources.as_ref(), &job.alternatives)?;
     Ok(job)
 }
@@ -165,7 +171,13 @@ pub(crate) fn read(
             .collect(),
         blobs,
         alternatives,
-        constraints: spec.constraints.iter().cloned().chain(runs_images).collect(),
+        constraints: spec
+            .constraints
+            .iter()
+            .cloned()
+            .chain(runs_images)
+            .chain(legacy::worker_constraint(&spec))
+            .collect(),
         licenses: spec.licenses.clone(),
         time_limit_ms,
         queue_time_limit_ms,

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use proto::v1::{
-    AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows, TimeLimit,
-    coordinator_message, open_session::Resume,
+use proto::{
+    legacy::{self, WorkerRelease},
+    v1::{
+        AttemptKey, Cause, Grant, GrantedJob, Instructions, JobSpec, Kill, Manifest, Publish, Resources, Rows,
+        TimeLimit, coordinator_message, open_session::Resume,
+    },
 };
 use scheduler::{Event, Feature, Instruction, State};
 
@@ -58,14 +61,26 @@ impl Spec {
     fn read(state: &State, job: u64) -> Option<Self> {
         let encoded = state.spec(job)?;
         let length = encoded.len();
+        let legacy_syntax = state.has_legacy_syntax(job, &encoded);
         let mut spec = JobSpec::decode(encoded).ok()?;
         // The next leader may be of an older release, which ends the stream of a worker that asks for input.
         spec.takes_input &= state.has(Feature::MachineSessions);
         // The worker gets its own row with each grant; the whole table it has no use for.
         let rows = spec.array.take().and_then(|array| array.rows);
         let owner = state.submission(job)?.terms.owner;
-        let job = GrantedJob { job_id: job, spec: Some(spec), resources: None, owner, time_limit_ms: 0 };
+        let job = GrantedJob { job_id: job, spec: Some(spec), resources: None, owner, time_limit_ms: 0, legacy_syntax };
         Some(Self { job, rows, reader: RowReader::default(), length })
+    }
+
+    /// The job in a syntax that a worker of this release reads correctly.
+    fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
+        let mut job = self.job.clone();
+        match (&mut job.spec, release, job.legacy_syntax) {
+            (Some(spec), WorkerRelease::First, false) => legacy::to_legacy_syntax(spec),
+            (Some(spec), WorkerRelease::Second, true) => legacy::to_current_syntax(spec),
+            _ => {}
+        }
+        job
     }
 
     /// Approximate memory use, in bytes.
@@ -82,9 +97,15 @@ pub(crate) struct SentSpecs {
     /// The jobs in the order sent, with the lengths of their specs.
     order: VecDeque<(u64, usize)>,
     bytes: usize,
+    release: WorkerRelease,
 }
 
 impl SentSpecs {
+    /// For a new connection of a worker of this release.
+    pub(crate) fn new(release: WorkerRelease) -> Self {
+        Self { release, ..Self::default() }
+    }
+
     /// Whether the spec must be sent, again when the resources or the time limit were changed.
     fn must_send(&mut self, job: u64, length: usize, needs: (Resources, u64)) -> bool {
         match self.sent.insert(job, needs) {
@@ -191,7 +212,11 @@ impl Specs {
             if sent.must_send(key.job_id, spec.length, needs) {
                 bytes += spec.length;
                 let (resources, time_limit_ms) = needs;
-                instructions.jobs.push(GrantedJob { resources: Some(resources), time_limit_ms, ..spec.job.clone() });
+                instructions.jobs.push(GrantedJob {
+                    resources: Some(resources),
+                    time_limit_ms,
+                    ..spec.for_worker(sent.release)
+                });
             }
             let row = spec.rows.as_ref().and_then(|rows| spec.reader.row(context.state(), rows, key.ordinal));
             let Some(task_index) = context.state().index_of(key.job_id, key.ordinal) else { continue };

@@ -12,6 +12,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use proto::{
     Timestamp,
     internal::{DrainWorker, ExpireSession, Grant, NoteSilence, OpenSession, WorkerReport, command::Command},
+    legacy::WorkerRelease,
     v1::{
         self, Acknowledged, AttemptKey, Renewed, SessionEnded, SessionOpened, acknowledged,
         coordinator_message::Message, report_item, worker_message::Message as Said,
@@ -87,6 +88,24 @@ struct Attached {
     call: CallId,
     connection: u64,
     sent: SentSpecs,
+    build: Build,
+}
+
+/// The program that a worker runs. It belongs to the connection, because a session outlasts an upgrade.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Build {
+    pub version: String,
+    pub commit: String,
+}
+
+impl Build {
+    /// Longer texts are cut off.
+    const MAX_CHARS: usize = 64;
+
+    fn of(open: &v1::OpenSession) -> Self {
+        let [version, commit] = [&open.version, &open.commit].map(|text| text.chars().take(Self::MAX_CHARS).collect());
+        Self { version, commit }
+    }
 }
 
 /// The details of a worker's certificate.
@@ -113,6 +132,7 @@ enum Stream {
         grant: Option<Box<Grant>>,
         resume: Option<v1::open_session::Resume>,
         machine: Option<v1::Machine>,
+        build: Build,
     },
     Attached {
         session: u64,
@@ -196,6 +216,11 @@ impl Sessions {
     pub(crate) fn certificate(&self, session: u64) -> Option<(Timestamp, bool)> {
         let Shown { expires_s: seconds, is_renewed } = *self.certificates.get(&self.stream_of(session)?)?;
         (seconds != 0).then_some((Timestamp { seconds, nanos: 0 }, is_renewed))
+    }
+
+    /// The program that a connected worker runs.
+    pub(crate) fn build(&self, session: u64) -> Option<&Build> {
+        self.standings.get(&session)?.attached.as_ref().map(|attached| &attached.build)
     }
 
     pub(crate) fn detach(&mut self, call: CallId) {
@@ -284,7 +309,7 @@ impl Sessions {
         grant: Option<Box<Grant>>,
         open: v1::OpenSession,
     ) {
-        let (resume, machine) = (open.resume.clone(), open.machine.clone());
+        let (resume, machine, build) = (open.resume.clone(), open.machine.clone(), Build::of(&open));
         match &resume {
             None => {
                 let Some(capacity) = open.capacity.filter(|capacity| capacity.cpu_milli > 0) else {
@@ -321,7 +346,7 @@ impl Sessions {
                 context.propose_urgent(Command::NoteSilence(clear), Waiter::Resume(call));
             }
         }
-        self.streams.insert(call, Stream::Opening { worker, grant, resume, machine });
+        self.streams.insert(call, Stream::Opening { worker, grant, resume, machine, build });
     }
 
     /// The session that a stream asked for is in the state.
@@ -373,7 +398,6 @@ impl Sessions {
         let (Some(view), Some(standing)) = (context.state().session(session), self.standings.get_mut(&session)) else {
             return self.end_stream(context, call, "the session is over");
         };
-        let older = standing.attached.replace(Attached { call, connection, sent: SentSpecs::default() });
         let opened = SessionOpened {
             session,
             connection,
@@ -386,9 +410,14 @@ impl Sessions {
             unknown: unknown.to_vec(),
             limits_folders: context.settings().folders.limit(),
         };
-        if let Some(Stream::Opening { machine, .. }) = self.streams.insert(call, Stream::Attached { session }) {
+        let (mut build, mut release) = Default::default();
+        if let Some(Stream::Opening { machine, build: own, .. }) =
+            self.streams.insert(call, Stream::Attached { session })
+        {
+            (release, build) = (WorkerRelease::of(&own.version, machine.is_some()), own);
             standing.notes.attached(machine);
         }
+        let older = standing.attached.replace(Attached { call, connection, sent: SentSpecs::new(release), build });
         self.renewed(session, context.now_ms(), context.settings());
         if let Some(older) = older {
             self.end_stream_as_old(context, older.call);

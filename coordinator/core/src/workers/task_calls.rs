@@ -4,10 +4,10 @@
 //! *Invariant*: a worker can act only for the owners of the attempts that it currently holds.
 
 use proto::{
-    internal::{Caller, Grant, Refusal, TaskCall, call_request::Request},
-    v1::{AttemptKey, ParentTask, Role},
+    internal::{CallRequest, Caller, Grant, Refusal, TaskCall, call_request::Request},
+    v1::{AttemptKey, ListOutputsRequest, ParentTask, Role},
 };
-use scheduler::State;
+use scheduler::{Instruction, State};
 
 use crate::{
     auth::{access, authorization, certified},
@@ -44,6 +44,31 @@ pub(crate) fn unfold(
     };
     let parent = ParentTask { job_id: key.job_id, index: index.unwrap_or_default(), attempt: key.attempt };
     Ok((Asker { call, caller, parent: Some(parent) }, request))
+}
+
+/// A worker of the first release lists a job's outputs without naming an attempt. This returns the call of an attempt
+/// that the worker holds and that has these outputs as an input; [`unfold`] then checks it like any other.
+pub(crate) fn of_input(
+    (state, specs): (&State, &mut Specs),
+    worker: &Caller,
+    asked: ListOutputsRequest,
+) -> Result<TaskCall, Refusal> {
+    let held = certified::session_of(state, worker).map(|session| state.instructions_of(session)).unwrap_or_default();
+    let reader = held.into_iter().find_map(|instruction| match instruction {
+        Instruction::Grant { key, .. } if specs.reads_from(state, key.job_id, asked.job_id) => Some(key),
+        _ => None,
+    });
+    let Some(attempt) = reader else {
+        let message = "no task of this worker has this job's outputs as an input";
+        return Err(refusal::refusal(
+            refusal::Code::PermissionDenied,
+            "WRONG_ROLE",
+            message,
+            "use a client's certificate",
+        ));
+    };
+    let request = CallRequest { request: Some(Request::ListOutputs(asked)) };
+    Ok(TaskCall { attempt: Some(attempt), request: Some(Box::new(request)) })
 }
 
 /// The submitter of an attempt's job, which may itself be a task. Refused unless `worker` holds the attempt, or if the

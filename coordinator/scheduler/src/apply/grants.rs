@@ -52,7 +52,11 @@ impl Step<'_> {
         let job = jobs.get_mut(run.job_id).expect("it was found");
         let queue = queues.get_mut(&job.terms.queue).expect("a job's queue exists");
         let ask = job.terms.ask.clone();
-        let unmet = ask.unmet(&session.about).filter(|unmet| binds_queues || *unmet != Unmet::Queue);
+        let unmet = ask.unmet(&session.about).filter(|unmet| match unmet {
+            Unmet::Constraint(_) => true,
+            Unmet::Queue => binds_queues,
+            Unmet::OldWorker => false,
+        });
         if unmet.is_some() || run.alternative as usize >= ask.shapes.len() {
             return 0;
         }

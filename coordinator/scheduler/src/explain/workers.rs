@@ -27,6 +27,10 @@ enum Obstacle {
     Constraint(String),
     /// The worker serves only another queue.
     OtherQueue,
+    /// The worker's release lacks a feature of the job.
+    OldWorker,
+    /// The worker waits until its old keeper has no tasks.
+    Upgrading,
     /// The worker's free capacity is reserved for the job with this id.
     Kept(u64),
     Lacking(Vec<Resource>),
@@ -44,7 +48,11 @@ impl State {
             return Obstacle::Cordoned;
         }
         if let Some(disk) = &session.full_disk {
-            return Obstacle::DiskFull(disk.to_string());
+            return if &**disk == proto::legacy::OLD_KEEPER {
+                Obstacle::Upgrading
+            } else {
+                Obstacle::DiskFull(disk.to_string())
+            };
         }
         if session.silent_since_ms.is_some() {
             return Obstacle::Silent;
@@ -52,6 +60,7 @@ impl State {
         match ask.unmet(&session.about) {
             Some(Unmet::Constraint(constraint)) => return Obstacle::Constraint(constraint.describe()),
             Some(Unmet::Queue) => return Obstacle::OtherQueue,
+            Some(Unmet::OldWorker) => return Obstacle::OldWorker,
             None => {}
         }
         let free = session.free();
@@ -95,7 +104,7 @@ impl State {
         let mut constraints: BTreeMap<String, u32> = BTreeMap::new();
         let mut kept: BTreeMap<u64, u32> = BTreeMap::new();
         let (mut draining, mut cordoned, mut quarantined, mut silent) = (0, 0, 0, 0);
-        let mut of_others = 0;
+        let (mut of_others, mut too_old, mut upgrading) = (0, 0, 0);
         let mut full: (u32, String) = Default::default();
         for (number, session) in &self.sessions {
             match self.obstacle(id, session, reservations.get(number).copied(), ask) {
@@ -107,6 +116,8 @@ impl State {
                 Obstacle::Silent => silent += 1,
                 Obstacle::Constraint(text) => *constraints.entry(text).or_default() += 1,
                 Obstacle::OtherQueue => of_others += 1,
+                Obstacle::OldWorker => too_old += 1,
+                Obstacle::Upgrading => upgrading += 1,
                 Obstacle::Kept(job) => *kept.entry(job).or_default() += 1,
                 Obstacle::Lacking(resources) => {
                     for resource in resources {
@@ -142,6 +153,15 @@ impl State {
         if of_others > 0 {
             let detail = format!("{}: restricted to another queue", of(of_others));
             reasons.push(reason(WaitReason::Constraint, of_others, detail, "add workers that serve this queue"));
+        }
+        if too_old > 0 {
+            let detail = format!("{}: their release is too old for this job's options", of(too_old));
+            reasons.push(reason(WaitReason::Constraint, too_old, detail, "upgrade the workers"));
+        }
+        if upgrading > 0 {
+            let detail = format!("{}: being upgraded", of(upgrading));
+            let advice = "they take new tasks when those started by the previous release have ended";
+            reasons.push(reason(WaitReason::WorkerDraining, upgrading, detail, advice));
         }
         for (job, workers) in kept {
             let detail = format!("{}: reserved for job {job}, which is ahead of it", of(workers));

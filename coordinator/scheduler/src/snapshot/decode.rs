@@ -169,6 +169,7 @@ impl Reader {
         state.indexes.by_owner = by_owner.map(|(name, _)| name.clone()).collect();
         state.pools = header.pools.into_iter().map(pools::read).collect();
         state.deleted_pools = header.deleted_pools.into_iter().map(pools::read).collect();
+        state.last_legacy_job = header.last_legacy_job;
         state.next_machine = header.machines.saturating_add(1);
         state.half_life_ms = header.half_life_ms;
         for license in header.licenses {

@@ -90,7 +90,7 @@ impl State {
             pools: self.pools.iter().map(pools::write).collect(),
             deleted_pools: self.deleted_pools.iter().map(pools::write).collect(),
             machines: self.next_machine - 1,
-            last_legacy_job: 0,
+            last_legacy_job: self.last_legacy_job,
         }
     }
 

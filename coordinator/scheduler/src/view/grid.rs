@@ -283,6 +283,9 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         (Some(reason), ..) => (WorkerState::Draining, Some(reason)),
         (None, Some(reason), ..) => (WorkerState::Quarantined, Some(reason)),
         (None, None, Some(reason), _) => (WorkerState::Cordoned, Some(reason)),
+        (None, None, None, Some(reason)) if &**reason == proto::legacy::OLD_KEEPER => {
+            (WorkerState::Draining, Some(reason))
+        }
         (None, None, None, Some(reason)) => (WorkerState::DiskFull, Some(reason)),
         (None, None, None, None) => (WorkerState::Ready, None),
     };
@@ -306,5 +309,7 @@ fn worker_view(id: u64, session: &Session) -> v1::Worker {
         // The certificate belongs to the worker's connection, which isn't in the state.
         certificate_expire_time: None,
         certificate_is_renewed: false,
+        version: about.version.clone(),
+        commit: String::new(),
     }
 }

@@ -175,7 +175,8 @@ impl Member {
 
     /// This member's answer to `GetMember`.
     pub fn describe(&self) -> v1::Member {
-        let member = v1::Member { time: Some(SystemTime::now().into()), ..self.record() };
+        let commit = env!("BUILD_COMMIT").to_owned();
+        let member = v1::Member { time: Some(SystemTime::now().into()), commit, ..self.record() };
         match (self.running.get(), self.lost.cluster()) {
             (Some(running), _) => {
                 let members = running.members();

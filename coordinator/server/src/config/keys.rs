@@ -53,7 +53,7 @@ enum Verb {
 /// All keys, as they are written. Each is a flag, a variable and a key of the file; its comment is its help.
 #[derive(Parser, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[command(name = "millgrid-coordinator", version, about, max_term_width = 110)]
+#[command(name = "millgrid-coordinator", version = env!("BUILD_RELEASE"), about, max_term_width = 110)]
 pub struct Keys {
     /// TOML file with the keys below, written with `_`; also [[pool]] and [[aws_role]].
     #[arg(long, value_name = "FILE", env = "MILLGRID_COORDINATOR_CONFIG")]

@@ -188,6 +188,7 @@ impl Worker {
             version: "bench".to_owned(),
             machine: None,
             knows_folders: false,
+            commit: String::new(),
         }))
     }
 

@@ -104,7 +104,11 @@ enum Text {
 
 impl Text {
     fn new(text: String) -> Self {
-        if template::is_fixed(&text) { Self::Fixed(text.into()) } else { Self::Template(text) }
+        if template::is_fixed(&text) && template::is_unambiguous(&text) {
+            Self::Fixed(text.into())
+        } else {
+            Self::Template(text)
+        }
     }
 }
 
@@ -316,18 +320,26 @@ impl<'a> Values<'a> {
         self.expand_by(text, |name| self.value(name))
     }
 
-    /// Replaces the placeholders of a glob, escaping the values so that they match literally.
+    /// Replaces the placeholders of a glob, escaping the values so that they match literally. In the legacy syntax
+    /// they are patterns.
     fn expand_glob(&self, glob: &str) -> Result<String, Malformed> {
+        if self.task.job.legacy_syntax {
+            return self.expand(glob);
+        }
         self.expand_by(glob, |name| self.value(name).map(|value| escaped(&value)))
     }
 
     fn expand_by(&self, text: &str, value_of: impl Fn(&str) -> Option<String>) -> Result<String, Malformed> {
         let mut fits = true;
-        let expanded = template::expand(text, |name| {
+        let value = |name: &str| {
             let value = value_of(name)?;
             fits = self.inserted_bytes.fetch_add(value.len(), Ordering::Relaxed) + value.len() <= INSERTED_BYTES;
             fits.then_some(value)
-        });
+        };
+        let expanded = match self.task.job.legacy_syntax {
+            true => template::expand_halving(text, value),
+            false => template::expand(text, value),
+        };
         expanded.map_err(|name| if fits { Malformed::Placeholder(name) } else { Malformed::TooLong })
     }
 
@@ -411,6 +423,20 @@ mod tests {
 
     fn words(bytes: &[Bytes]) -> Vec<&str> {
         bytes.iter().map(|bytes| std::str::from_utf8(bytes).unwrap()).collect()
+    }
+
+    #[test]
+    fn a_job_of_rules_2_keeps_its_syntax() {
+        let command = ["{{print 1}}", "{{{index}}}"].map(String::from).to_vec();
+        let outputs = vec![Output { glob: "{line}".into(), ..Output::default() }];
+        let mut task = task(JobSpec { command, outputs, ..JobSpec::default() }, r#""*.txt""#);
+        for (legacy_syntax, argv, glob) in
+            [(false, ["{{print 1}}", "{{index}}"], r"\*.txt"), (true, ["{print 1}", "{7}"], "*.txt")]
+        {
+            task.job = Arc::new(GrantedJob { legacy_syntax, ..GrantedJob::clone(&task.job) });
+            assert_eq!(words(&launch(&task, None).unwrap().argv), argv);
+            assert_eq!(plan(&task).outputs(&Values::new(&task).unwrap()).unwrap()[0].glob, glob);
+        }
     }
 
     #[test]

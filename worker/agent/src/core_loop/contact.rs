@@ -1,6 +1,9 @@
 //! The connection to the keeper: finding or starting it, exchanging messages, and losing it.
 
-use std::io;
+use std::{
+    io,
+    time::{Duration, Instant},
+};
 
 use worker_core::{Adopted, Checkpointing, End, Exit, Input, KeptSession, Key, OVER_LIMIT};
 use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
@@ -12,15 +15,58 @@ use crate::{
     keeper::{self, Keeper},
 };
 
+/// The time that the grid gets to learn of a pause, so that no grant is under way when the session is given up.
+const PAUSE_NOTICE: Duration = Duration::from_secs(3);
+
+/// What the agent does about an [outdated](keeper::is_outdated) keeper, whose tasks must go on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum OldKeeper {
+    /// The keeper is current.
+    None,
+    /// The keeper gets new tasks, and is replaced when it happens to have none.
+    InUse,
+    /// The worker has taken no new tasks since then, because the keeper couldn't run them correctly.
+    Paused(Instant),
+}
+
 impl Agent {
     pub(super) fn find_keeper(&self) {
-        let (events, state_dir, with_rooms) =
-            (self.events.clone(), self.config.state_dir.clone(), self.users.is_some());
-        let with_sandboxes = self.sandbox.is_some();
+        self.connect_to_keeper(false);
+    }
+
+    fn connect_to_keeper(&self, replace_outdated: bool) {
+        let (events, state_dir) = (self.events.clone(), self.config.state_dir.clone());
         tokio::spawn(async move {
-            let (keeper, welcome) = Keeper::find(&state_dir, with_rooms, with_sandboxes).await;
+            let (keeper, welcome) = Keeper::find(&state_dir, replace_outdated).await;
             let _ = events.send(Event::Keeper(keeper, welcome));
         });
+    }
+
+    /// Stops taking tasks until the keeper is replaced, if it is outdated.
+    pub(super) fn pause_for_old_keeper(&mut self) {
+        if self.old_keeper == OldKeeper::InUse {
+            tracing::info!("taking no new tasks until those under the keeper of the previous release have ended");
+            self.old_keeper = OldKeeper::Paused(Instant::now());
+            self.look_at_disks();
+        }
+    }
+
+    /// Replaces an outdated keeper that has no tasks left.
+    pub(super) fn replace_old_keeper(&mut self) {
+        let is_due = match self.old_keeper {
+            OldKeeper::None => false,
+            OldKeeper::InUse => true,
+            OldKeeper::Paused(since) => since.elapsed() >= PAUSE_NOTICE,
+        };
+        if !is_due || !self.records.is_empty() || !self.publishing.is_empty() || self.keeper.take().is_none() {
+            return;
+        }
+        self.step(Input::KeeperLost);
+        if self.users.is_some() {
+            // A session keeps the labels that it began with, and those of the sandbox and of images are new.
+            self.step(Input::Expired);
+        }
+        self.connect_to_keeper(true);
     }
 
     /// Connects anew, and so upgrades a keeper that had to wait until nothing runs.
@@ -128,6 +174,15 @@ impl Agent {
         // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();
         self.keeper_knows_images = welcome.images;
+        match (keeper::is_outdated(&welcome), self.old_keeper) {
+            (false, _) => self.old_keeper = OldKeeper::None,
+            (true, OldKeeper::None) => self.old_keeper = OldKeeper::InUse,
+            (true, OldKeeper::InUse | OldKeeper::Paused(_)) => {}
+        }
+        if self.users.is_some() {
+            self.pause_for_old_keeper();
+        }
+        self.look_at_disks();
         let mut processes = Vec::with_capacity(welcome.processes.len());
         for process in welcome.processes {
             let Some(key) = keeper::core_key(process.key) else { continue };

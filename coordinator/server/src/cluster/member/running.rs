@@ -285,6 +285,7 @@ impl Running {
             applied_index,
             certificate_expire_time: Some(Timestamp { seconds: self.tls.expires_s(), nanos: 0 }),
             version: self.membership.record.version.clone(),
+            commit: env!("BUILD_COMMIT").to_owned(),
             zone: self.membership.record.zone.clone(),
             disk_free_bytes: Some(self.disk.free_bytes()),
             active_unconfirmed: self.is_unconfirmed(),
