@@ -10,15 +10,19 @@ use crate::{
 pub enum Failure {
     #[error("no grid was started with the state `{0}`; start one with `millgrid dev`")]
     NoState(PathBuf),
-    #[error("`{0}` is not empty and no state of `millgrid dev`; choose an empty folder with --state")]
+    #[error(
+        "`{0}` is not empty and is not a state directory of `millgrid dev`; choose an empty directory with --state"
+    )]
     ForeignFolder(PathBuf),
-    #[error("`{0}` is a state that is kept, and --ephemeral would remove it; choose an empty folder with --state")]
+    #[error("`{0}` holds a grid's state, and --ephemeral would remove it; choose an empty directory with --state")]
     KeptState(PathBuf),
-    #[error("a grid runs with the state `{0}` already; stop it with `millgrid dev down`, or choose another --state")]
+    #[error(
+        "a grid is already running with the state `{0}`; stop it with `millgrid dev down`, or choose another --state"
+    )]
     Running(PathBuf),
     #[error("the grid with the state `{0}` is being started or stopped; try again")]
     Busy(PathBuf),
-    #[error("there is no process `{name}`; there are leader, {known}")]
+    #[error("there is no process `{name}`; expected one of leader, {known}")]
     NoProcess { name: String, known: String },
     #[error("`{0}` is started by its worker; restart that one")]
     Keeper(String),
@@ -26,48 +30,50 @@ pub enum Failure {
     NotWorker(String),
     #[error("`{0}` has no disk of its own; name a coordinator or a worker")]
     NoDisk(String),
-    #[error("there is no worker `{name}`; there are {known}")]
+    #[error("there is no worker `{name}`; the workers are {known}")]
     NoWorker { name: String, known: String },
-    #[error("`{0}` is no worker; the notice of a spot reclaim is for {1}")]
+    #[error("`{0}` is not a worker; a Spot interruption applies to {1}")]
     NotReclaimable(String, String),
-    #[error("`{0}` doesn't run; start it with `millgrid dev restart {0}`")]
+    #[error("`{0}` is not running; start it with `millgrid dev restart {0}`")]
     Dead(String),
-    #[error("--sandbox runs tasks as other users, which only root can; leave it out, or start the grid with `sudo`")]
+    #[error("--sandbox runs tasks as other users, which needs root; leave it out, or start the grid with `sudo`")]
     NotRoot,
     #[error(
-        "--sandbox runs tasks as other users, and `{0}` is closed to them; choose a folder that they can reach, e.g. \
+        "--sandbox runs tasks as other users, and `{0}` is closed to them; choose a directory that they can reach, e.g. \
          --state /var/lib/millgrid-dev"
     )]
     Closed(PathBuf),
     #[error("there is no leader now; `millgrid dev status` shows which coordinators to restart")]
     NoLeader,
     #[error(
-        "the port {port} is busy, and this state was made with it; free it, or begin another grid with --state DIR"
+        "the port {port} is busy, and this state was created with it; free it, or start another grid with --state DIR"
     )]
     PortBusy { port: u16 },
     #[error(
-        "this state was made with --port-base {made}; leave the option out, or begin another grid with --state DIR"
+        "this state was created with --port-base {made}; leave the option out, or start another grid with --state DIR"
     )]
     OtherPorts { made: u16 },
-    #[error("no thirteen ports are free between {from} and {to}; choose others with --port-base")]
+    #[error("can't find 13 free ports between {from} and {to}; choose others with --port-base")]
     NoPorts { from: u16, to: u16 },
-    #[error("`{0}` is not beside this program; build all three binaries with `cargo build --release --bins`")]
+    #[error(
+        "`{0}` is not in the same directory as this program; build all three binaries with `cargo build --release --bins`"
+    )]
     NoBinary(PathBuf),
     #[error("{name} ended ({how}); the end of {log}:\n{tail}")]
     Ended { name: String, how: String, log: PathBuf, tail: String },
     #[error("{what} within {seconds} s; logs are in {logs}")]
     TooLate { what: String, seconds: u64, logs: PathBuf },
-    #[error("still alive: {0}; run the command again, as root if the grid was started so")]
+    #[error("still alive: {0}; run the command again, as root if root started the grid")]
     Alive(String),
     #[error("interrupted")]
     Interrupted,
-    #[error("{member} can't be bootstrapped: {message}; begin another grid with --state DIR")]
+    #[error("{member} can't be bootstrapped: {message}; start another grid with --state DIR")]
     Bootstrap { member: String, message: String },
     #[error(transparent)]
     Identity(#[from] identity::Problem),
     #[error(transparent)]
     S3(#[from] dev_s3::Failure),
-    #[error("can't {what} `{path}`: {source}; check its rights and its disk, or choose another --state")]
+    #[error("can't {what} `{path}`: {source}; check its permissions and its disk, or choose another --state")]
     File { what: &'static str, path: PathBuf, source: io::Error },
     #[error("{0}")]
     Other(String),
