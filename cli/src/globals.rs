@@ -61,6 +61,11 @@ pub struct Globals {
     pub writes_context: bool,
 }
 
+/// Whether errors are written as JSON in this format.
+pub fn is_json(format: Option<Format>) -> bool {
+    matches!(format, Some(Format::Json | Format::Jsonl))
+}
+
 /// A value of the environment that is set but empty counts as none.
 pub fn given<T: AsRef<std::ffi::OsStr>>(value: &Option<T>) -> Option<&T> {
     value.as_ref().filter(|value| !value.as_ref().is_empty())

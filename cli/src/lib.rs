@@ -58,7 +58,7 @@ use crate::{
     },
     context::Context,
     failure::Failure,
-    globals::{Format, Globals},
+    globals::{Globals, is_json},
 };
 
 /// Run batch jobs on a grid of EC2 instances or your own machines
@@ -282,10 +282,6 @@ async fn dispatch(Cli { globals, verb }: Cli, json: &mut bool) -> Result<u8, Fai
         Verb::Version => version::run(context.output),
     };
     done.map(|()| 0)
-}
-
-fn is_json(format: Option<Format>) -> bool {
-    matches!(format, Some(Format::Json | Format::Jsonl))
 }
 
 /// Help goes to stdout; a mistake becomes one line and a hint.

@@ -146,7 +146,7 @@ impl Chosen {
             match change(id, tasks).await {
                 Ok(job) => rows.extend(format.map(|_| view::job::Job::from(&job))),
                 Err(failure) if self.by_filter && failure.is_refusal() => {
-                    failure.report(crate::is_json(format), "millgrid");
+                    failure.report(crate::globals::is_json(format), "millgrid");
                     code = code.max(failure.exit_code());
                 }
                 Err(failure) => return Err(failure),
