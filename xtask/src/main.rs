@@ -1,6 +1,7 @@
 //! The project's own commands, run as `cargo xtask COMMAND`.
 
 mod demo;
+mod docs;
 mod fuzz;
 mod install;
 mod package;
@@ -42,6 +43,8 @@ enum Command {
     },
     /// Format the sources
     Fix,
+    /// Regenerate the reference pages, and build the manual into target/site
+    Docs,
     /// Record the public interface of a release, for the test step `compat`
     RecordInterface {
         /// A checkout of the released commit
@@ -130,6 +133,7 @@ fn run(command: Command) -> anyhow::Result<ExitCode> {
         Command::Test(options) => test::run(&workspace, &interrupt, &options),
         Command::Soak { filter } => test::soak(&workspace, &interrupt, filter.as_deref()),
         Command::Fix => fix(&workspace, &interrupt),
+        Command::Docs => docs::run(&workspace, &interrupt),
         Command::RecordInterface { checkout, programs } => {
             test::compat::record(&workspace, &interrupt, &checkout, &programs)
         }

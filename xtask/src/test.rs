@@ -21,12 +21,13 @@ use std::{
 
 use anyhow::{Context, bail};
 
+pub use self::python::count as count_pytest;
 use self::steps::{STEPS, Step, Surroundings};
 use crate::{package, process::Interrupt, workspace::Workspace};
 
 /// The steps that start the built programs.
 const NEED_PROGRAMS: &[&str] =
-    &["compat", "units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
+    &["compat", "docs", "units", "cgroup2", "e2e", "python", "infrastructure", "simulation", "release"];
 
 /// What to run.
 #[derive(clap::Args)]

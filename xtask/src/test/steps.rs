@@ -4,6 +4,7 @@ use std::{env, path::Path, process::Command, thread, time::Duration};
 
 use super::{Tally, cgroup2, compat, deny, images, infrastructure, leftovers, libtest, python, release, ruff};
 use crate::{
+    docs,
     process::{self, Ended, Interrupt},
     tidy, tools,
     workspace::Workspace,
@@ -41,6 +42,7 @@ pub const STEPS: &[Step] = &[
     Step { name: "doc", about: "cargo doc, warnings denied", run: doc },
     Step { name: "build", about: "the programs and their tests", run: build },
     Step { name: "compat", about: "the interface of the last release still exists", run: compat::run },
+    Step { name: "docs", about: "the manual: generated pages, links and search", run: docs::check },
     Step { name: "units", about: "the tests of every crate", run: units },
     Step { name: "cgroup2", about: "limits and systemd with cgroup v2, in a virtual machine", run: cgroup2::run },
     Step { name: "e2e", about: "real processes, driven through the command line", run: e2e },
