@@ -77,6 +77,12 @@ def test_every_metric_has_help():
     assert [one.name for one in metrics.scraped(PROGRAMS) if not one.help.strip(". ")] == []
 
 
+def test_every_registered_metric_is_on_its_page():
+    # A scrape may leave out a metric with labels until it has a value.
+    registered = found_in(r'(?:register\w*|\n    )\(\s*"([a-z0-9_]+)",', "coordinator/server/src/telemetry/metrics.rs")
+    assert {name for name in registered if f"`millgrid_{name}" not in page("reference/metrics.md")} == set()
+
+
 def test_the_manual_names_only_metrics_that_exist():
     named = set(re.findall(r"`(millgrid_\w+)`", page("operate/monitoring.md")))
     assert named

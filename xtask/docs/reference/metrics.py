@@ -29,6 +29,8 @@ With `cloudwatch_grid` set, coordinators publish these to the namespace `Millgri
 | `Leader` | all | 1 if the coordinator is the leader, otherwise 0. |
 | `DiskFree` | all | Free bytes on the coordinator's disk. |
 | `CertificateLeft` | all | Seconds until the first of its certificates expires. |
+| `BackupAge` | all | Seconds for which changes have been waiting for a backup. |
+| `BackupFailures` | all | Backups that failed since the previous report. |
 | `OldestWaitingTask` | the leader | Seconds since the oldest waiting task was submitted. |
 | `PoolStuck` | the leader | Seconds for which a pool has been unable to grow or shrink. |
 | `TasksQueued` | the leader | Tasks that are waiting or queued. |
