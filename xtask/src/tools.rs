@@ -39,6 +39,7 @@ pub fn cargo(workspace: &Workspace, name: &str, version: &str, interrupt: &Inter
         // These tools run for seconds, so optimising them would cost more time than it saves.
         let mut install = workspace.cargo(["install", "--quiet", "--locked", "--debug", name, "--version", version]);
         install.arg("--root").arg(&root).env("CARGO_PROFILE_DEV_DEBUG", "false").env("CARGO_INCREMENTAL", "0");
+        install.env("CARGO_PROFILE_DEV_DEBUG_ASSERTIONS", "false");
         process::output(&mut install, interrupt).with_context(|| format!("can't install {name}"))?;
     }
     Ok(program)
