@@ -12,9 +12,10 @@ const CLI: &str = "cli/src/";
 const CLI_TOP: [&str; 3] = ["commands", "slurm", "dev"];
 
 /// The structs that may have public fields: arguments and answers, not state.
-const RECORDS: [&str; 11] = [
+const RECORDS: [&str; 12] = [
     "Asker",
     "Audited",
+    "Build",
     "CallId",
     "FleetDone",
     "FleetOrder",
