@@ -10,6 +10,7 @@ mod grid;
 mod history;
 mod marks;
 mod office;
+mod old_workers;
 mod one_caller;
 mod pools;
 mod sample;
