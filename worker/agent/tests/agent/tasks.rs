@@ -49,6 +49,7 @@ async fn a_task_sees_its_environment_and_its_directory() {
         ..command(&["sh", "-c", "env; pwd; ls -A; echo {level} >&2"])
     };
     let job = GrantedJob {
+        legacy_syntax: false,
         job_id: 9,
         resources: Some(Resources { cpu_milli: 1000, memory_mib: 50, ..Default::default() }),
         spec: Some(spec),
