@@ -7,7 +7,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
-use proto::v1::GetJobRequest;
+use proto::v1::{GetJobRequest, JobSpec, ListOutputsRequest};
 use tokio::time::Instant;
 
 use crate::{
@@ -145,6 +145,14 @@ pub async fn job_id(grid: &client::Grid, job: JobRef) -> Result<u64, Failure> {
         JobRef::Id(id) => Ok(id),
         JobRef::Last => Ok(grid.jobs().get(GetJobRequest { job_id: 0, last: true }).await?.id),
     }
+}
+
+/// The whole spec of a job, for copying it. Fails unless the caller may read the job.
+pub async fn readable_spec(grid: &client::Grid, id: u64) -> Result<JobSpec, Failure> {
+    // GetJob gives a viewer the spec without its environment, script and files, and doesn't say so. Listing the outputs
+    // needs the same permission as those parts, and is refused by coordinators of every release.
+    grid.jobs().list_outputs(ListOutputsRequest { job_id: id, page_size: 1, ..ListOutputsRequest::default() }).await?;
+    Ok(*job(grid, id).await?.spec.unwrap_or_default())
 }
 
 /// A job by its number.

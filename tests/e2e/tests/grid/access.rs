@@ -231,3 +231,21 @@ fn an_adopted_identity_outlasts_its_tokens_and_the_last_admin_is_asked() {
     run("ada", &["token", "revoke", &ada, "--force"]);
     is_out("ada");
 }
+
+#[test]
+fn a_viewer_can_neither_export_nor_copy_from_a_job_of_another_user() {
+    let grid = Grid::start(Options { workers: 0, ..Options::default() });
+    let vera = User::new(&grid, "vera", "viewer");
+    grid.millgrid(["role", "grant", "vera", "submitter"]).ok();
+    let (input, file) = (grid.file("x"), grid.file("copy.toml"));
+    fs::write(&input, "private").unwrap();
+    let id = grid.submit(&["--in", &format!("{}:x", input.display()), "--", "cat", "x"]).to_string();
+    let exported = grid.millgrid(["job", "export", &id]).ok().stdout;
+    assert!(exported.contains("file_of"), "{exported}");
+    fs::write(&file, exported).unwrap();
+    let file = file.to_str().unwrap();
+    assert_eq!(vera.code(&["show", &id]), 0);
+    for refused in [&["job", "export", &id][..], &["submit", "-f", file], &["submit", "--plan", "-f", file]] {
+        assert_eq!(vera.code(refused), 4, "{refused:?}");
+    }
+}
