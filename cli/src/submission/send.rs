@@ -69,7 +69,7 @@ pub async fn complete(jobs: &mut [Built], grid: &client::Grid) -> Result<(), Fai
         let former = std::mem::take(&mut built.former);
         for job in former.rows.iter().chain(former.files.iter().map(|(job, _)| job)) {
             if let btree_map::Entry::Vacant(missing) = specs.entry(*job) {
-                missing.insert(*context::job(grid, *job).await?.spec.unwrap_or_default());
+                missing.insert(context::readable_spec(grid, *job).await?);
             }
         }
         take_over(&mut built.spec, &former, &specs)?;
