@@ -91,8 +91,8 @@ pub async fn run(verb: Verb, context: &Context) -> Result<u8, Failure> {
 
 async fn write_file(selector: &Selector, grid: &client::Grid) -> Result<u8, Failure> {
     whole_jobs(std::slice::from_ref(selector), "exported")?;
-    let job = context::job(grid, context::job_id(grid, selector.job).await?).await?;
-    output::document(export::write(job.id, &job.spec.unwrap_or_default())?.trim_end())?;
+    let id = context::job_id(grid, selector.job).await?;
+    output::document(export::write(id, &context::readable_spec(grid, id).await?)?.trim_end())?;
     Ok(0)
 }
 
