@@ -38,6 +38,7 @@ pub struct Settings {
 
 /// What one owner may have in a queue; what isn't named stays as it is.
 #[derive(Debug, Clone, Default, clap::Args)]
+#[group(skip)]
 pub struct Quota {
     /// Maximum number of running tasks per owner; `none` removes the limit
     #[arg(long, value_name = "N", value_parser = numbers::limit::<u64>, allow_hyphen_values = true)]
