@@ -86,7 +86,10 @@ fn an_output_name_that_s3_rejects_fails_once() {
     // The local endpoint can't store an object whose key is a prefix of others, and says so only at the completion.
     grid.put("rejected/taken/below", "");
     let long = "d=$(printf %0200d 0); mkdir -p $d/$d/$d/$d/$d; touch $d/$d/$d/$d/$d/$d fine";
-    for (script, why) in [(long, "S3's limit of 1024"), ("touch taken", "rejected/taken")] {
+    let control = r#"touch "$(printf 'a\001b')" fine"#;
+    for (script, why) in
+        [(control, "a key can't contain"), (long, "S3's limit of 1024"), ("touch taken", "rejected/taken")]
+    {
         let id = grid.submit_shell(&["--out", "**=s3://dev/rejected/"], script);
         grid.fails(id, "stage_out", SOON);
         assert_eq!(grid.task(id)["attempt"], 1, "{script}");

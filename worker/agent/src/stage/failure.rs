@@ -77,7 +77,7 @@ impl StageFailure {
 }
 
 /// Sorts an error by what can be done about it.
-pub(super) fn trouble<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>) -> Trouble {
+pub(super) fn trouble<E: ProvideErrorMetadata + Error + 'static>(error: &SdkError<E, HttpResponse>) -> Trouble {
     let SdkError::ServiceError(answer) = error else {
         let is_final = matches!(error, SdkError::ConstructionFailure(_)) || lacks_permission(error);
         return if is_final { Trouble::Refused } else { Trouble::Transient };
@@ -106,6 +106,8 @@ pub(super) fn trouble<E: ProvideErrorMetadata>(error: &SdkError<E, HttpResponse>
             Some(code) if code.starts_with("Invalid") || code.starts_with("EntityToo") || code == "BadDigest" => {
                 Trouble::Refused
             }
+            // A key in the response, such as one in a listing, has a character that XML forbids.
+            None if root_cause(error).contains("non-XML character") => Trouble::Refused,
             _ => Trouble::Transient,
         },
         _ => Trouble::Refused,

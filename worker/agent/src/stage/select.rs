@@ -65,6 +65,11 @@ pub(super) fn select(directory: &Path, outputs: &[ResolvedOutput]) -> Result<Vec
     Ok(all)
 }
 
+/// Whether XML 1.0 allows a character (section 2.2 of the standard).
+fn is_xml(character: char) -> bool {
+    matches!(character, '\t' | '\n' | '\r' | ' '..='\u{fffd}' | '\u{10000}'..)
+}
+
 struct Pattern<'a> {
     output: &'a ResolvedOutput,
     prefix: ObjectUrl,
@@ -135,6 +140,10 @@ impl Pattern<'_> {
         let below = path.strip_prefix(self.glob.folder()).unwrap_or(path);
         let ObjectUrl { bucket, key } = &self.prefix;
         let object = ObjectUrl { bucket: bucket.clone(), key: format!("{key}{below}") };
+        if let Some(character) = object.key.chars().find(|character| !is_xml(*character)) {
+            let what = format!("a key can't contain {character:?}, because S3 answers in XML; rename {path:?}");
+            return Err(StageFailure::permanent("outputs", what));
+        }
         if object.key.len() > MAX_KEY_BYTES {
             // The reason comes before the path, because the grid keeps only the start of a message.
             let what = format!(

@@ -169,6 +169,10 @@ async fn only_statuses_that_can_pass_are_retried() {
         (b"HTTP/1.1 403 Forbidden\r\ncontent-length: 0\r\n\r\n", false),
         (b"HTTP/1.1 501 Not Implemented\r\ncontent-length: 0\r\n\r\n", false),
         (b"HTTP/1.1 400 Bad Request\r\ncontent-length: 40\r\n\r\n<Error><Code>ExpiredToken</Code></Error>", true),
+        (
+            b"HTTP/1.1 200 OK\r\ncontent-length: 56\r\n\r\n<ListBucketResult><Prefix>a\x01</Prefix></ListBucketResult>",
+            false,
+        ),
         (b"HTTP/1.1 408 Request Timeout\r\ncontent-length: 0\r\n\r\n", true),
     ] {
         let cache = tempfile::tempdir().unwrap();
