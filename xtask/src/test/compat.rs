@@ -20,7 +20,9 @@ const DIRECTORY: &str = "tests/compat";
 /// Compares the built programs and the sources with the committed listing.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let mut tests = interpreter(surroundings.workspace, surroundings.interrupt)?;
-    tests.args(["-m", "pytest", "-p", "no:cacheprovider", "-q"]).arg(surroundings.workspace.root.join(DIRECTORY));
+    tests
+        .args(["-m", "pytest", "-p", "no:cacheprovider", "-q", "--tb=short"])
+        .arg(surroundings.workspace.root.join(DIRECTORY));
     tests.env("MILLGRID_PROGRAMS", surroundings.workspace.programs());
     let (ended, output, mut tally) = python::watched(surroundings, "compat", tests)?;
     tally.add(&python::count(&output));
