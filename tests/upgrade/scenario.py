@@ -205,10 +205,17 @@ class Upgrade:
         until(f"{worker} has connected", lambda: self.grid.json("worker", "show", worker, programs=self.new)["commit"])
 
     def keepers_are_new(self) -> bool:
-        """Whether each worker has a keeper, and all of them run the new program."""
-        pids = [self.grid.keepers(worker) for worker in WORKERS]
-        programs = {Path(f"/proc/{pid}/exe").resolve() for own in pids for pid in own}
-        return all(pids) and self.grid.programs / "millgrid-worker" not in programs
+        """Whether each worker's keeper runs the new program. An upgrade in place leaves the guardian as it is."""
+        program = self.new / "millgrid-worker"
+        return all(any(runs(pid, program) for pid in self.grid.keepers(name)) for name in WORKERS)
+
+
+def runs(pid: int, program: Path) -> bool:
+    """Whether a process exists and runs this program."""
+    try:
+        return program.samefile(f"/proc/{pid}/exe")
+    except OSError:
+        return False
 
 
 def triple(number: int) -> int:
