@@ -16,7 +16,7 @@ pub use self::sources::{Task, missing, read};
 #[derive(Parser)]
 #[command(
     name = "millgrid-coordinator",
-    version,
+    version = env!("BUILD_RELEASE"),
     about = "Run a Millgrid coordinator, which replicates the grid's state and schedules its tasks",
     max_term_width = 110,
     args_conflicts_with_subcommands = true,

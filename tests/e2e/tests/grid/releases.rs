@@ -39,7 +39,16 @@ fn the_data_of_rules_7_opens_and_its_jobs_keep_their_meaning() {
 fn check_fixture(commit: &str) {
     let mut cluster = Cluster::prepare(Hosting::Loopback);
     let expected = unpack(commit, &cluster);
-    // Each command takes a snapshot, so that the restart below reads one that this release wrote.
+    // The logs of finished tasks are on S3.
+    let s3 = Grid::shared();
+    cluster.set("c1", "MILLGRID_COORDINATOR_GRID_PREFIX", format!("s3://dev/fixture-{commit}/"));
+    for (name, program) in [("c1", "COORDINATOR"), ("worker-1", "WORKER")] {
+        cluster.set(name, &format!("MILLGRID_{program}_S3_ENDPOINT"), s3.variable("AWS_ENDPOINT_URL_S3"));
+        for variable in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_REGION"] {
+            cluster.set(name, variable, s3.variable(variable));
+        }
+    }
+    // Each command causes a snapshot, so that the restart below reads one that this release wrote.
     cluster.set("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS", "1");
     cluster.start_one("c1");
     cluster.leader();
@@ -50,6 +59,7 @@ fn check_fixture(commit: &str) {
         snapshots(&cluster) != before
     });
     cluster.kill("c1");
+    cluster.unset("c1", "MILLGRID_COORDINATOR_SNAPSHOT_COMMANDS");
     cluster.start_one("c1");
     cluster.leader();
 
