@@ -53,7 +53,7 @@ impl Forwarding {
     /// reason: its task would otherwise wait for ever, or take a part of the input for the whole.
     pub fn start(grid: &client::Grid, job_id: u64, quiet: bool) -> Self {
         // Like the job's watch, forwarding has no time limit.
-        let grid = grid.clone().until(Instant::now() + FOR_EVER);
+        let grid = grid.until(Instant::now() + FOR_EVER);
         let (stop, stopped) = oneshot::channel();
         let task = tokio::spawn(async move {
             if let Err(failure) = forward(&grid, job_id, quiet, stopped).await {

@@ -1,5 +1,7 @@
 //! `millgrid run`
 
+use clap::builder::FalseyValueParser;
+
 use super::submit;
 use crate::{
     context::Context,
@@ -28,7 +30,7 @@ pub struct Args {
     #[command(flatten)]
     options: Options,
     /// Don't read standard input; the task gets an empty one
-    #[arg(short = 'n', long, help_heading = "Job")]
+    #[arg(short = 'n', long, env = "MILLGRID_SUBMIT_NO_STDIN", hide_env = true, value_parser = FalseyValueParser::new(), action = clap::ArgAction::SetTrue, help_heading = "Job")]
     no_stdin: bool,
     /// Idempotency key: submitting again with the same ID returns the same job
     #[arg(long, value_name = "ID", help_heading = "Job")]
