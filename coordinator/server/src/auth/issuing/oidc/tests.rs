@@ -85,7 +85,7 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
 async fn each_claim_that_is_wrong_is_refused_by_its_name() {
     let (key, stand, provider) = trusted().await;
     let people = [
-        (json!({ "iss": "https://example.org" }), "of `https://example.org`"),
+        (json!({ "iss": "https://example.org" }), "issued by `https://example.org`"),
         (json!({ "iss": [&stand.issuer] }), "can't be read"),
         (json!({ "aud": "other" }), "for another program"),
         (json!({ "aud": ["millgrid", "other"] }), "for another program"),

@@ -68,7 +68,7 @@ fn signing(signed: &'static str) -> AwsProof {
 const BY_AWS: &str = "AWS STS doesn't accept the signature (SignatureDoesNotMatch)";
 const HEADERS: &str = "the AWS proof can't be used: the headers signed aren't `content-type;host;x-amz-date;";
 const SCOPE: &str = "the AWS proof can't be used: it isn't signed for `20";
-const OLD: &str = "the AWS proof is of 20";
+const OLD: &str = "the AWS proof is dated 20";
 const SIGNATURE: &str = "the AWS proof can't be used: its signature isn't 64 hexadecimal digits";
 
 #[tokio::test]
