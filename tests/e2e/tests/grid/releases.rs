@@ -32,6 +32,11 @@ fn programs_and_listings_show_version_and_commit() {
 }
 
 #[test]
+fn the_data_of_rules_2_opens_and_its_jobs_keep_their_meaning() {
+    check_fixture("6e3b1e9d");
+}
+
+#[test]
 fn the_data_of_rules_7_opens_and_its_jobs_keep_their_meaning() {
     check_fixture("1d01e218");
 }
