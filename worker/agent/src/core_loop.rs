@@ -375,10 +375,13 @@ impl Agent {
                 }))
             }
             Effect::Prepare { task } => {
-                if task.job.spec.as_ref().is_some_and(|spec| spec.takes_input) {
+                let takes_input = task.job.spec.as_ref().is_some_and(|spec| spec.takes_input);
+                if takes_input && self.old_keeper != contact::OldKeeper::None {
+                    // That keeper would drop the input. The pause makes the core return the unprepared attempt.
                     self.pause_for_old_keeper();
+                } else {
+                    self.prepare(task);
                 }
-                self.prepare(task);
             }
             Effect::Spawn { task, session, time_limit_ms, after } => self.spawn(&task, session, time_limit_ms, after),
             // The keeper treats this as a repeat, and takes all other fields from the first order.
