@@ -26,7 +26,8 @@ pub(crate) struct Answer {
 /// Takes the answers out of a report.
 pub(crate) fn take(report: &mut Report) -> Vec<Answer> {
     let mut answers = Vec::new();
-    for (sequence, item) in (report.first_sequence..).zip(&mut report.items) {
+    // The worker chooses the first number, and it isn't validated yet.
+    for (sequence, item) in (report.first_sequence..=u64::MAX).zip(&mut report.items) {
         if let (Some(attempt), Some(Item::Ended(ended))) = (item.attempt, &mut item.item)
             && let Some(content) = ended.answer.take()
             && content.len() <= limits::ANSWER_BYTES
