@@ -35,7 +35,8 @@ class Upgrade:
         self.new = new
         self.ledger = grid.shared / "ledger"
         self.gate = grid.shared / "gate"
-        #: The attempts that must be in the ledger at the end, as `JOB.INDEX.ATTEMPT`.
+        #: The runs that must be in the ledger at the end, as `JOB.INDEX`. Attempt numbers would not do, because a
+        #: worker may return an attempt without starting it.
         self.attempts: list[str] = []
         #: The jobs that must succeed, with their output.
         self.outputs: dict[int, list[str]] = {}
@@ -46,9 +47,9 @@ class Upgrade:
 
     def submit(self, script: str, output: list[str], *options: str, tasks: int = 1, attempts: int = 1) -> int:
         """Submits a shell command that must succeed with this output, in exactly `attempts` attempts per task."""
-        recorded = f"echo {{job}}.{{index}}.{{attempt}} >> {self.ledger}; {script}"
+        recorded = f"echo {{job}}.{{index}} >> {self.ledger}; {script}"
         job = self.grid.submit("--cpus", "0.25", *options, "--", "sh", "-c", recorded)
-        self.attempts += [f"{job}.{index}.{attempt + 1}" for index in range(tasks) for attempt in range(attempts)]
+        self.attempts += [f"{job}.{index}" for index in range(tasks)] * attempts
         self.outputs[job] = output
         return job
 
@@ -151,13 +152,14 @@ class Upgrade:
 
     def hold(self, braces: list[str]) -> list[int]:
         """Submits held jobs of several kinds."""
+        is_second_run = f"test $(grep -cxF {{job}}.0 {self.ledger}) = 2"
         held = [
             self.grid.submit("--hold", "--", *BRACES),
             self.submit("echo {index}", ["0", "1", "2"], "--hold", "--array", "0-2", tasks=3),
             self.submit("echo {line}", ["a", "b"], "--hold", "--each-line", "rows.txt", tasks=2),
             self.submit("cat in", ["made"], "--hold", "--in", f"job:{self.producer}/made.txt:in"),
             self.submit("cat in", ["made"], "--hold", "--in", "s3://dev/made/made.txt:in"),
-            self.submit("test {attempt} = 2 && echo again", ["again"], "--hold", "--retries", "1", attempts=2),
+            self.submit(f"{is_second_run} && echo again", ["again"], "--hold", "--retries", "1", attempts=2),
         ]
         self.outputs[held[0]] = braces
         return held
@@ -170,9 +172,10 @@ class Upgrade:
             self.check(job)
 
     def load(self) -> None:
-        """Submits a small array every second."""
+        """Submits a small array every second. It fails if a worker loses one of its tasks."""
+        options = ["--at-most-once", "--array", "0-1", "--in", f"job:{self.producer}/made.txt:in"]
         while self.is_loading.is_set():
-            self.submit("cat in", ["made"] * 2, "--array", "0-1", "--in", f"job:{self.producer}/made.txt:in", tasks=2)
+            self.submit("cat in", ["made"] * 2, *options, tasks=2)
             time.sleep(1)
 
     def check_new_job(self) -> None:

@@ -64,6 +64,7 @@ impl Agent {
         self.step(Input::KeeperLost);
         if self.users.is_some() {
             // A session keeps the labels that it began with, and those of the sandbox and of images are new.
+            tracing::info!("giving up the idle session on purpose, to join with the labels of the new release");
             self.step(Input::Expired);
         }
         self.connect_to_keeper(true);
