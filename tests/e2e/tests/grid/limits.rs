@@ -97,7 +97,7 @@ fn job_set_changes_what_is_named_and_nothing_else() {
     let spec = grid.job(id.parse().unwrap())["spec"].clone();
     let found = (&spec["time_limit"], &spec["queue_time_limit"], &spec["max_running"], &spec["max_failures"]);
     assert_eq!(found, (&Value::Null, &86_400.0.into(), &3.into(), &2.into()), "{spec}");
-    grid.millgrid(["job", "set", &id]).exits(2).complains(&["nothing"]);
+    grid.millgrid(["job", "set", &id]).exits(2).complains(&["no change"]);
     grid.millgrid(["job", "set", &format!("{id}.3"), "--time", "1h"]).exits(2).complains(&["whole jobs"]);
     grid.millgrid(["job", "set", "99999999", "--time", "1h"]).exits(3);
     grid.millgrid(["cancel", &id]).ok();
