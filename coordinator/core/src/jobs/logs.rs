@@ -144,7 +144,7 @@ impl Read {
             Step::Ask { worker, session: location.session, ended: location.ended }
         } else if !location.ended && context.state().session(location.session).is_some() {
             Step::Wait
-        } else if location.stdout_bytes + location.stderr_bytes == 0 && !(location.lost && self.copies) {
+        } else if (location.stdout_bytes, location.stderr_bytes) == (0, 0) && !(location.lost && self.copies) {
             Step::Lost
         } else {
             Step::Stored(location)
