@@ -114,7 +114,8 @@ fn a_byte_that_changed_in_the_log_ends_its_replica_with_71() {
     let whole = fs::read(&segment).unwrap();
     let (record, end) = record_at(&whole, whole.len() / 2);
     let mut damaged = whole.clone();
-    damaged[(record + RECORD + end) / 2] ^= 1;
+    // The middle of the payload, or the header's last byte if the record has no payload.
+    damaged[((record + RECORD + end) / 2).min(end - 1)] ^= 1;
     fs::write(&segment, &damaged).unwrap();
     for _ in 0..2 {
         let before = grid.log(follower).len();
