@@ -51,7 +51,9 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
         Location::parse(&text)?.ok_or_else(wrong)
     });
     let prefix = prefix.transpose()?;
-    let (findings, idle, aws) = tokio::join!(findings(context), route::idle(context), aws::findings(context, prefix));
+    // Setting up the AWS clients blocks this task, which would count as a coordinator's latency.
+    let in_turn = async { (findings(context).await, aws::findings(context, prefix).await) };
+    let ((findings, aws), idle) = tokio::join!(in_turn, route::idle(context));
     let findings: Vec<Finding> = findings?.into_iter().chain(idle).chain(disks::local()).chain(aws).collect();
     let is_wrong = findings.iter().any(|finding| finding.judgement == Judgement::Wrong);
     context.output.rows(&findings)?;
