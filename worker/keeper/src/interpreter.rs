@@ -53,7 +53,7 @@ mod tests {
         for (content, expected) in [
             (&b"#!/no/such/python3 -u\nprint(1)\n"[..], "`/no/such/python3` was not found, the interpreter"),
             (b"#! /bin/bash\r\necho\r\n", "`./run` has the line ends of DOS, so that its interpreter `/bin/bash`"),
-            (b"\x7fELF", "`./run` is there, but not what loads it"),
+            (b"\x7fELF", "`./run` exists, but its loader doesn't"),
         ] {
             std::fs::write(folder.path().join("run"), content).unwrap();
             let told = missing("./run", directory).unwrap();
