@@ -136,7 +136,7 @@ mod tests {
             (input("job:4/a"), false),
             (input("s3://b/{line}"), false),
             (output("{index}.txt", false), false),
-            (input("https://example.org/a"), true),
+            (input("https://example.org/a#sha256={sum}"), true),
             (input("{line}"), true),
             (output("{line}.txt", false), true),
             (output("*", true), true),
