@@ -59,7 +59,7 @@ impl Store {
         verify(&spooled.digests)?;
         let stat = rustix::fs::fstat(&spooled.file)?;
         let record = Record {
-            etag: hex::encode(&spooled.digests.md5),
+            etag: hex::encode(spooled.digests.md5),
             headers,
             checksums: spooled.digests.checksums.clone(),
             ..Record::by_hand(&stat)

@@ -64,7 +64,7 @@ impl Record {
         };
         let identity = format!("{} {} {}", record.inode, record.size, record.modified_ns);
         // The ending tells clients that it is no MD5 of the content.
-        record.etag = format!("{}-1", hex::encode(&digest::md5(identity.as_bytes())));
+        record.etag = format!("{}-1", hex::encode(digest::md5(identity.as_bytes())));
         record
     }
 

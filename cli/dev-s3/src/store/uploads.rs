@@ -130,7 +130,7 @@ impl Store {
         let part = Part {
             number,
             size: stat.st_size as u64,
-            etag: hex::encode(&spooled.digests.md5),
+            etag: hex::encode(spooled.digests.md5),
             checksums: spooled.digests.checksums.clone(),
             modified_ns: modified_ns(&stat),
             file: format!("{number}.{}", stat.st_ino),
@@ -298,7 +298,7 @@ impl Store {
 /// The ETag of a multipart object, as on S3: the MD5 of the parts' MD5s, and their number.
 fn joined_etag(parts: &[Part]) -> String {
     let sums: Vec<u8> = parts.iter().flat_map(|part| digest::unhex(&part.etag).unwrap_or_default()).collect();
-    format!("{}-{}", hex::encode(&digest::md5(&sums)), parts.len())
+    format!("{}-{}", hex::encode(digest::md5(&sums)), parts.len())
 }
 
 fn composites(parts: &[Part]) -> Checksums {
@@ -319,7 +319,7 @@ fn said(checksums: &Checksums, algorithm: &str) -> bool {
 fn random_id() -> io::Result<String> {
     let mut bytes = [0; 16];
     File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(hex::encode(&bytes))
+    Ok(hex::encode(bytes))
 }
 
 fn to_json(value: &impl Serialize) -> io::Result<Vec<u8>> {

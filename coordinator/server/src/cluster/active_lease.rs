@@ -164,8 +164,8 @@ mod tests {
         let (one, other) = (lease(), lease());
         one.confirm(1_000);
         for now_ms in (2_000..60_000).step_by(1_000) {
-            other.learn(now_ms, one.age_ms(now_ms + 5).unwrap());
-            one.learn(now_ms, other.age_ms(now_ms + 5).unwrap());
+            other.learn(now_ms, one.age_ms(now_ms + 5).expect("the lease was confirmed"));
+            one.learn(now_ms, other.age_ms(now_ms + 5).expect("the lease was confirmed"));
         }
         assert_eq!((one.until_ms(), other.until_ms()), (21_000, 20_995));
     }

@@ -49,12 +49,12 @@ impl Request {
     /// The signature of the headers that `signed` names, in the scope `DAY/REGION/SERVICE/aws4_request`.
     pub fn signature(&self, signed: &str, scope: &str, secret: &str) -> String {
         let headers: String = signed.split(';').map(|name| format!("{name}:{}\n", self.header(name))).collect();
-        let body = hex(&Sha256::digest(&self.body));
+        let body = hex(Sha256::digest(&self.body));
         let canonical = format!("{}\n{}\n{}\n{headers}\n{signed}\n{body}", self.method, self.path, self.query);
-        let hash = hex(&Sha256::digest(canonical));
+        let hash = hex(Sha256::digest(canonical));
         let text = format!("AWS4-HMAC-SHA256\n{}\n{scope}\n{hash}", self.header("x-amz-date"));
         let key = scope.split('/').fold(format!("AWS4{secret}").into_bytes(), |key, part| mac(&key, part));
-        hex(&mac(&key, &text))
+        hex(mac(&key, &text))
     }
 }
 
