@@ -188,7 +188,7 @@ def test_a_real_notebook_shows_progress_without_widgets(client: millgrid.DevClie
     assert "<svg" in shown[3][0].data["text/html"]
 
 
-def test_text_of_other_users_is_printed_without_control_characters():
+def test_text_of_other_users_is_printed_without_control_characters() -> None:
     hostile = "a\nFORGED\x1b[2J\x9b\u202e"
     explanation = millgrid.Explanation(1, None, "cancelled", hostile, (), None, None, None, ())
     assert str(explanation) == "a\ufffdFORGED\ufffd[2J\ufffd\ufffd"

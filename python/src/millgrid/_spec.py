@@ -425,8 +425,8 @@ def _input(spec: jobs.JobSpec, path: str, source: str | os.PathLike[str], store:
         file = Path(text)
         try:
             # The size of a pipe or a device is known only by reading it.
-            with file.open("rb") as source:
-                content = source.read(MAX_LOCAL_FILE_BYTES + 1)
+            with file.open("rb") as reader:
+                content = reader.read(MAX_LOCAL_FILE_BYTES + 1)
             if len(content) > MAX_LOCAL_FILE_BYTES:
                 hint = "copy it to S3, and stage it from there"
                 raise refuse("inputs", f"`{file}` has more than 1 MiB, the limit for a local input file", hint)
