@@ -1,7 +1,7 @@
 //! `millgrid`: the command line.
 //!
-//! A verb gets its arguments and a [`context::Context`], writes its results to stdout and everything else to
-//! stderr, and ends with an exit code or a [`failure::Failure`].
+//! A verb gets its arguments and a `context::Context`, writes its results to stdout and everything else to
+//! stderr, and ends with an exit code or a `failure::Failure`.
 
 #![cfg_attr(test, allow(clippy::unwrap_used))]
 // These macros panic at a closed pipe; `output::line` and `terminal::tell!` don't.

@@ -12,7 +12,7 @@
 //!
 //! Inside: the main thread owns the socket and the timers, a few threads spawn, one reaps and ends what tasks leave, one
 //! stores what they write, one watches memory and one disks, one looks after fork servers, which make processes faster than
-//! loading a program can, and each sandbox has one. They share one [`table`] under one lock, which is never held over a
+//! loading a program can, and each sandbox has one. They share one `table` under one lock, which is never held over a
 //! system call that waits. What is decided, and when, is in
 //! [`worker_core::keeper`].
 

@@ -1,6 +1,6 @@
 //! The keys of a coordinator's configuration.
 //!
-//! A new key is a field here, and a field of [`super::Config`] and a line in [`super::check`]. The tests of this
+//! A new key is a field here, and a field of [`super::Config`] and a line in `super::check`. The tests of this
 //! crate write its row in `docs/reference/configuration.md` with `UPDATE_GOLDEN=1`.
 
 mod sources;
@@ -55,7 +55,7 @@ enum Verb {
 #[serde(default, deny_unknown_fields)]
 #[command(name = "millgrid-coordinator", version = env!("BUILD_RELEASE"), about, max_term_width = 110)]
 pub struct Keys {
-    /// TOML file with the keys below, written with `_`; also [[pool]] and [[aws_role]].
+    /// TOML file with the keys below, written with `_`; also `[[pool]]` and `[[aws_role]]`.
     #[arg(long, value_name = "FILE", env = "MILLGRID_COORDINATOR_CONFIG")]
     #[serde(skip)]
     pub config: Option<PathBuf>,
@@ -147,7 +147,7 @@ pub struct Keys {
     /// URL of AWS STS, such as a VPC endpoint, instead of the regional one.
     #[arg(long, value_name = "URL")]
     pub aws_sts_endpoint: Option<String>,
-    /// AWS accounts whose roles and users may log in as clients; workers use [[aws_role]].
+    /// AWS accounts whose roles and users may log in as clients; workers use `[[aws_role]]`.
     #[arg(long, value_name = "ACCOUNT,...")]
     #[serde(deserialize_with = "millgrid_config::list::joined")]
     pub aws_accounts: Option<String>,
