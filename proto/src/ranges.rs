@@ -4,7 +4,7 @@
 //! Only the public API speaks of indexes; leases, bitmaps and entries speak of ordinals.
 //!
 //! *Invariant*: no running time here depends on the length of a range. Intersections are computed arithmetically
-//! ([`progression`]), and the comparisons per request are bounded ([`Effort`]).
+//! (`progression`), and the comparisons per request are bounded ([`Effort`]).
 
 mod progression;
 
