@@ -58,4 +58,4 @@ def test_without_the_command_the_fixture_says_so(pytester: pytest.Pytester, monk
     pytester.makepyfile("def test_it(millgrid_dev): pass")
     ran = pytester.runpytest_subprocess("-p", "no:cacheprovider", "-p", "millgrid.pytest_plugin")
     ran.assert_outcomes(errors=1)
-    ran.stdout.fnmatch_lines(["*ConfigurationError: the command `/no/such/millgrid` is not there*"])
+    ran.stdout.fnmatch_lines(["*ConfigurationError: the command `/no/such/millgrid` was not found*"])
