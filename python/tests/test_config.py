@@ -75,7 +75,7 @@ def test_the_environment_wins_over_the_files(tmp_path: Path, monkeypatch: pytest
     [
         ("", {}, "no grid is chosen"),
         (LAB, {"MILLGRID_CONTEXT": "x"}, "there is no context `x`"),
-        (LAB.replace("endpoints", "endpoint"), {}, "config.toml:3: unknown field `endpoint`"),
+        (LAB.replace("endpoints", "endpoint"), {}, "config.toml:3: unknown key `endpoint`"),
         ("current = ", {}, "config.toml"),
         (LAB.replace("https://lab", "http://lab"), {}, "not an https URL"),
         (LAB.replace("ca = 'x.pem'", "ca = 'y.pem'"), {}, "can't read `ca`"),

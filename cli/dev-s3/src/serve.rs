@@ -31,10 +31,10 @@ pub enum Failure {
     #[error("the S3 endpoint serves loopback addresses only, not {0}")]
     NotLoopback(SocketAddr),
     /// Another process serves this folder: it would delete our temporary files, and we its.
-    #[error("another process serves the S3 folder {0}")]
+    #[error("another process serves the S3 directory {0}")]
     InUse(PathBuf),
     /// The folder can't be prepared.
-    #[error("the S3 folder {path} can't be used: {source}")]
+    #[error("the S3 directory {path} can't be used: {source}")]
     Root {
         /// The folder.
         path: PathBuf,

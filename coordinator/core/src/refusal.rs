@@ -66,7 +66,7 @@ pub(crate) fn task_not_found(job: u64, index: u64) -> Refusal {
 }
 
 pub(crate) fn not_leader() -> Refusal {
-    refusal(Code::Unavailable, NOT_LEADER, "this coordinator doesn't lead", "call again")
+    refusal(Code::Unavailable, NOT_LEADER, "this coordinator is not the leader", "call again")
 }
 
 pub(crate) fn leader_changed() -> Refusal {
@@ -83,7 +83,7 @@ pub(crate) fn rights_changed() -> Refusal {
 /// The refusal for a stream whose messages are left unread.
 pub fn not_read() -> Refusal {
     let message = "this stream was read too slowly, and its buffer is full";
-    let hint = "open it again from where you were: with the last resume token or offset";
+    let hint = "reopen it with the last resume token or offset";
     refusal(Code::Unavailable, NOT_READ, message, hint)
 }
 

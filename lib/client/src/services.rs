@@ -60,8 +60,8 @@ calls! { "Jobs and their tasks." jobs -> Jobs:
     write release(ReleaseJobRequest) -> Job, "Undoes a hold.";
     write remove(RemoveJobRequest) -> RemoveJobResponse, "Removes a job that has ended.";
     write set(SetJobRequest) -> Job, "Changes limits and priority, also while it runs.";
-    read history(GetHistoryRequest) -> History, "How long ended jobs stay at hand, and what has moved.";
-    write set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay at hand.";
+    read history(GetHistoryRequest) -> History, "The retention of finished jobs in memory, and the size of the history.";
+    write set_history(SetHistoryRequest) -> History, "Sets how long ended jobs stay in memory.";
     read write_input(WriteInputRequest) -> WriteInputResponse, "Sends a piece of a task's standard input.";
     read exec(ExecTaskRequest) -> ExecTaskResponse, "One step of a command beside a running task.";
     read report_progress(ReportProgressRequest) -> ReportProgressResponse, "Says how far the calling task is.";
@@ -112,7 +112,7 @@ calls! { "Certificates, tokens and roles." identities -> Identities:
     read folders(GetFoldersRequest) -> Folders, "The folders of S3 that the caller's jobs may use.";
     write create_token(CreateTokenRequest) -> Token, "Makes a token.";
     read tokens(ListTokensRequest) -> ListTokensResponse, "All tokens that let somebody in.";
-    write revoke_token(RevokeTokenRequest) -> Token, "Puts out whoever came in by a token.";
+    write revoke_token(RevokeTokenRequest) -> Token, "Revokes a token and the certificates that were issued for it.";
     read roles(ListRolesRequest) -> ListRolesResponse, "Who may do what.";
     write set_role(SetRoleRequest) -> RoleBinding, "Gives a role, or takes it away.";
     read revocations(ListRevocationsRequest) -> ListRevocationsResponse, "What isn't believed any more.";

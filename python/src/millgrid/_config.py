@@ -163,7 +163,7 @@ def parse(text: str, path: Path) -> dict[str, Any]:
         unknown += [key for key in values if key not in _KEYS]
     if unknown:
         line = next((n for n, line in enumerate(text.splitlines(), 1) if line.strip().startswith(unknown[0])), 1)
-        raise ConfigurationError(f"{path}:{line}: unknown field `{unknown[0]}`", hint=hint)
+        raise ConfigurationError(f"{path}:{line}: unknown key `{unknown[0]}`", hint=hint)
     return {**table, "context": contexts}
 
 

@@ -68,7 +68,7 @@ impl Keeper {
                     // A keeper that is only slow must not be overtaken by one without a scope.
                     let has_ended = process.as_ref().is_none_or(JoinHandle::is_finished);
                     if has_ended && started.is_none_or(|at| at.elapsed() > START_AGAIN) {
-                        tracing::info!("starts a keeper: none answers ({error})");
+                        tracing::info!("starting a keeper, because none answers ({error})");
                         let is_first_try = started.replace(tokio::time::Instant::now()).is_none();
                         match start(state_dir, is_first_try) {
                             Ok(waiting) => process = Some(waiting),
@@ -94,7 +94,7 @@ impl Keeper {
             );
             return false;
         }
-        tracing::info!(keeper = welcome.keeper_pid, "upgrades the keeper to {}", path.display());
+        tracing::info!(keeper = welcome.keeper_pid, "upgrading the keeper to {}", path.display());
         keeper.say(from_agent::Message::Upgrade(protocol::Upgrade {
             path: path.into_os_string().into_vec().into(),
             program,

@@ -44,7 +44,7 @@ pub enum Error {
     NotModified,
     #[error("the range lies outside the object's {0} bytes")]
     Range(u64),
-    #[error("the folder can't be read or written: {0}")]
+    #[error("the directory can't be read or written: {0}")]
     Io(#[from] io::Error),
 }
 
@@ -76,7 +76,7 @@ impl From<Error> for S3Error {
             Error::Range(_) => S3ErrorCode::InvalidRange,
             Error::Io(source) if source.kind() == io::ErrorKind::PermissionDenied => S3ErrorCode::AccessDenied,
             Error::Io(source) => {
-                tracing::error!(error = %source, "the S3 folder failed");
+                tracing::error!(error = %source, "the S3 directory failed");
                 S3ErrorCode::InternalError
             }
         };

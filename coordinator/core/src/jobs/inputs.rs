@@ -281,7 +281,7 @@ impl Inputs {
             self.answer(context, call, WriteInputResponse { unread, ..go_on_at(writer.offset) });
         }
         for job_id in self.next_forsaken(context.now_ms()) {
-            let reason = "whoever sent its standard input is gone".to_owned();
+            let reason = "the client that sent its standard input is gone".to_owned();
             let cancel = CancelTasks { job_id, reason, ..CancelTasks::default() };
             // If the proposal queue is full, the cancel is retried after another timeout.
             let _ = context.propose(Command::CancelTasks(cancel), Waiter::Nobody);

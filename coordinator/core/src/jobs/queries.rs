@@ -139,7 +139,8 @@ pub(crate) fn plan_jobs(context: &Context, request: v1::PlanJobsRequest) -> Resu
     // The fixed cost of a job equals that of checking 500 workers.
     let most = (limits::PLAN_LOOKS / (context.state().sessions().len() + 500)).max(1);
     if request.specs.len() > most {
-        let message = format!("{} jobs in one request, {most} at most with so many workers", request.specs.len());
+        let message =
+            format!("{} jobs in one request, {most} at most with this number of workers", request.specs.len());
         return Err(invalid("specs", message, "ask for some of them"));
     }
     let (mut plans, mut effort) = (Vec::with_capacity(request.specs.len()), Effort::of_a_request());

@@ -100,7 +100,7 @@ fn submission(
         let known = edge.from < edge.to && (edge.to as usize) < jobs.len();
         if !known {
             let message = format!("the edge from {} to {} is not from an earlier job", edge.from, edge.to);
-            return Err(invalid("edges", message, "put jobs behind those that they wait for"));
+            return Err(invalid("edges", message, "list each job after its dependencies"));
         }
         let on = Some(On::Position(edge.from));
         let (condition, exit_codes) = (edge.condition, edge.exit_codes);
@@ -158,7 +158,7 @@ pub(crate) fn cancel(context: &Context, asker: &Asker, mut request: v1::CancelJo
     let stamp = stamp(asker, &mut request, |request| &mut request.request_id);
     let tasks = selected(context.state(), request.job_id, &request.ranges)?;
     if request.cascade && !tasks.is_empty() {
-        let message = "single tasks are cancelled without what waits for their job";
+        let message = "`cascade` can't be used when cancelling single tasks";
         return Err(invalid("cascade", message, "cancel the whole job, or leave `cascade` out"));
     }
     if request.cascade && asker.caller.grant.is_some() {
@@ -188,7 +188,7 @@ pub(crate) fn retry(
         submission::check_feasible(context, Some(&resources), &[])?;
     }
     if specs.takes_input(context.state(), request.job_id) {
-        let message = format!("what the task of job {} read from its standard input is gone", request.job_id);
+        let message = format!("the standard input of job {} is gone", request.job_id);
         let hint = "run it again, with its input";
         return Err(refusal::refusal(refusal::Code::FailedPrecondition, "INPUT_GONE", message, hint));
     }
@@ -217,11 +217,11 @@ fn selected(state: &State, job: u64, ranges: &[IndexRange]) -> Result<Vec<proto:
     }
     proto::ranges::without_steps(&tasks).ok_or_else(|| {
         let why = if state.has(Feature::SteppedRanges) {
-            "they wait for those of another array one by one, or are waited for"
+            "the array has element-wise dependencies"
         } else {
-            "not all coordinators run a release that knows steps in such numbers"
+            "a coordinator's release doesn't support that many stepped ranges"
         };
-        invalid("ranges", format!("too many tasks with others between them: {why}"), "name fewer in one call")
+        invalid("ranges", format!("too many non-adjacent tasks: {why}"), "name fewer in one call")
     })
 }
 
@@ -247,7 +247,7 @@ pub(crate) fn select(
     proto::ranges::select(array, selection).map_err(|unselected| match unselected {
         Unselected::Missing(index) => refusal::task_not_found(job, index),
         Unselected::Entangled => {
-            let message = "too many ranges that reach into one another, or into those of the array";
+            let message = "too many ranges that overlap each other or the array's ranges";
             invalid("ranges", message, "name the tasks in fewer ranges, or in several calls")
         }
     })

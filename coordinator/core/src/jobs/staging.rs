@@ -57,5 +57,5 @@ fn sentence(state: &State, ordinal: Option<u32>, session: u64, staging: &Staging
     let index = state.index_of(key.job_id, key.ordinal)?;
     let Staging { activity, seconds, trouble, .. } = staging;
     let why = if trouble.is_empty() { String::new() } else { format!(": {trouble}") };
-    Some(format!("for task {}.{index} its worker {activity} since {seconds} s{why}", key.job_id))
+    Some(format!("for task {}.{index} its worker {activity} for {seconds} s{why}", key.job_id))
 }

@@ -203,7 +203,12 @@ pub fn overloaded() -> Refusal {
 
 /// The refusal for a call that only the leader takes.
 pub fn not_leading() -> Refusal {
-    refusal::refusal(refusal::Code::Unavailable, refusal::NOT_LEADER, "this coordinator doesn't lead", "call again")
+    refusal::refusal(
+        refusal::Code::Unavailable,
+        refusal::NOT_LEADER,
+        "this coordinator is not the leader",
+        "call again",
+    )
 }
 
 /// The refusal for a caller whose role doesn't allow the call.

@@ -191,7 +191,7 @@ impl Identities {
     async fn renew(&self, shown: &Identity) -> Result<Caller, Status> {
         if shown.grant.is_none() {
             let message = "only a certificate that this call issued can be renewed";
-            let hint = "come in by a token, or have another made: `millgrid cluster issue-cert`";
+            let hint = "log in with a token, or issue another certificate: `millgrid cluster issue-cert`";
             return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));
         }
         let caller = shown.caller();
@@ -199,7 +199,7 @@ impl Identities {
         let of_role = caller.grant.as_ref().filter(|grant| caller.role() == Role::Worker && grant.source.is_empty());
         if of_role.is_some_and(|grant| !self.member.config.aws.as_ref().is_some_and(|aws| aws.gives(grant))) {
             let message = "no `aws_role` gives this certificate's pool and labels any more";
-            let hint = "replace the machine, or wait: it proves its role anew when the certificate ends";
+            let hint = "replace the machine, or wait: it authenticates again when its certificate expires";
             return Err(status::refused(Code::FailedPrecondition, "NOT_RENEWABLE", message, hint, "proof"));
         }
         self.admit(&caller.address, Proof::Renewal(caller.clone()), &[]).await?;
@@ -317,7 +317,7 @@ fn not_proven(Refused { message, hint, passing }: Refused) -> Status {
 
 fn no_such_door() -> Status {
     let message = "nobody comes into this grid by such a proof";
-    status::refused(Code::FailedPrecondition, "NO_SUCH_PROOF", message, "come in by a token", "proof")
+    status::refused(Code::FailedPrecondition, "NO_SUCH_PROOF", message, "log in with a token", "proof")
 }
 
 fn not_signed(why: &NotIssued) -> Status {

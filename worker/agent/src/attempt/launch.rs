@@ -47,10 +47,10 @@ pub enum Malformed {
     #[error("the placeholder `{{{0}}}` has no value")]
     Placeholder(String),
     /// A long value is named so often that the texts could take all of the agent's memory.
-    #[error("the task's placeholders stand for more than {} MiB; pass long values as files, with `--in`", INSERTED_BYTES >> 20)]
+    #[error("the task's placeholders expand to more than {} MiB; pass long values as files, with `--in`", INSERTED_BYTES >> 20)]
     TooLong,
     /// The row isn't JSON.
-    #[error("the task's row is no JSON: {0}")]
+    #[error("the task's row is not valid JSON: {0}")]
     Row(String),
     /// A job without command and without script.
     #[error("the job has no command")]
