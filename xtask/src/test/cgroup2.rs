@@ -153,7 +153,7 @@ fn fill(surroundings: &Surroundings, root: &Path, busybox: &Path) -> anyhow::Res
 /// The program of `worker/keeper/tests/keeper.rs`, built if need be.
 fn keeper_tests(surroundings: &Surroundings) -> anyhow::Result<PathBuf> {
     let mut build = with_tests(surroundings.workspace, "build");
-    let messages = process::output(build.args(["--test", "keeper", "--message-format=json"]), surroundings.interrupt)?;
+    let messages = process::output(build.args(["--bins", "--tests", "--message-format=json"]), surroundings.interrupt)?;
     let program = |message: serde_json::Value| {
         let is_meant = message["target"]["src_path"].as_str()?.ends_with("worker/keeper/tests/keeper.rs");
         message["executable"].as_str().filter(|_| is_meant).map(PathBuf::from)

@@ -7,7 +7,7 @@ use crate::{
     docs,
     process::{self, Ended, Interrupt},
     tidy, tools,
-    workspace::Workspace,
+    workspace::{BINARIES, Workspace},
 };
 
 /// The context of each step.
@@ -97,8 +97,8 @@ fn clippy(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     let mut tally = Tally::default();
     // `--all-targets` leaves out a test program with `test = false`.
     for (name, targets) in [("clippy", "--all-targets"), ("clippy-soak", "--test=soak")] {
-        let clippy =
-            surroundings.workspace.cargo(["clippy", "--workspace", "--locked", targets, "--", "-D", "warnings"]);
+        let mut clippy = surroundings.workspace.cargo(["clippy", "--workspace", "--locked", "--bins", targets]);
+        clippy.args(["--", "-D", "warnings"]);
         tally.add(&plain(surroundings, name, clippy)?);
     }
     Ok(tally)
@@ -165,6 +165,8 @@ fn real_processes(surroundings: &Surroundings, name: &str, programs: &[&str], th
     install(surroundings, &[("ip", "iproute2"), ("tmux", "tmux"), NPM]);
     let root = tempfile::Builder::new().prefix("millgrid-e2e-").tempdir()?;
     let mut e2e = with_tests(surroundings.workspace, "test");
+    // Cargo's fingerprints depend on the selected targets. Without the programs it would compile `proto` once more.
+    e2e.args(BINARIES.map(|name| format!("--bin={name}")));
     e2e.arg("--no-fail-fast").args(programs).args(["--", "--show-output", "--test-threads", threads]);
     e2e.args(surroundings.filter).env("TMPDIR", root.path());
     let tally = tests(surroundings, name, e2e);
