@@ -81,7 +81,7 @@ fn trouble_with_s3_is_told() {
     let waits = grid.submit(&["--in", "s3://dev/in/x", "--", "cat", "x"]);
     until("`explain` says what it waits for", SOON, || {
         let said = grid.millgrid(["explain", &waits.to_string()]).ok().stdout;
-        said.contains("fetches its inputs since")
+        said.contains("fetches its inputs for")
     });
     grid.dev("kill", &["worker-1"]).ok();
     let output = grid.millgrid(["logs", &ended.to_string(), "--timeout", "15s"]).exits(5);
