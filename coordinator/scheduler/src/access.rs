@@ -102,9 +102,9 @@ impl Visibility {
     }
 }
 
-/// The id of a token, which is the beginning of its hash.
+/// The id of a token, which is the beginning of its hash. A hash that is too short gives an id that no token has.
 pub fn token_id(secret_hash: &[u8]) -> String {
-    hex::encode(&secret_hash[..6])
+    hex::encode(secret_hash.get(..6).unwrap_or(secret_hash))
 }
 
 /// The name of those who log in with a user's token.
