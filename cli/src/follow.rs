@@ -16,6 +16,7 @@ use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 use crate::{
     context,
     failure::Failure,
+    frames::Translator,
     grammar::pattern::Pattern,
     outcome,
     terminal::{self, Sink},
@@ -47,6 +48,8 @@ pub struct Selection {
     pub since: Moment,
     /// Lines begin with the name of their task even if its job has no other.
     pub named: bool,
+    /// The Python function whose result frames are on standard output, if these are to be shown as sentences.
+    pub function: Option<String>,
 }
 
 impl Selection {
@@ -63,6 +66,7 @@ pub struct Printer {
     selection: Selection,
     stdout: Part,
     stderr: Part,
+    frames: Option<Translator>,
 }
 
 #[derive(Default)]
@@ -77,12 +81,14 @@ impl Printer {
     /// A printer for one task; with `several`, each line begins with the task's name.
     pub fn new(job: u64, index: u64, several: bool, selection: &Selection) -> Self {
         let prefix = (several || selection.named).then(|| format!("{job}.{index} | "));
-        Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default() }
+        let frames = selection.function.as_deref().map(Translator::new);
+        Self { prefix, selection: selection.clone(), stdout: Part::default(), stderr: Part::default(), frames }
     }
 
     /// Writes a piece.
     pub fn piece(&mut self, stream: LogStream, data: &[u8], lost_bytes: u64) -> Result<(), Failure> {
-        self.bytes(stream, data)?;
+        let translated = self.frames.as_mut().filter(|_| stream == LogStream::Stdout).map(|frames| frames.piece(data));
+        self.bytes(stream, translated.as_deref().unwrap_or(data))?;
         if lost_bytes > 0 {
             let name = if stream == LogStream::Stdout { "stdout" } else { "stderr" };
             let task = self.prefix.as_deref().unwrap_or_default();
@@ -113,6 +119,9 @@ impl Printer {
 
     /// Ends a last line that has no newline.
     pub fn finish(&mut self) -> Result<(), Failure> {
+        if let Some(rest) = self.frames.as_mut().map(Translator::finish) {
+            self.bytes(LogStream::Stdout, &rest)?;
+        }
         for stream in [LogStream::Stdout, LogStream::Stderr] {
             let part = if stream == LogStream::Stdout { &self.stdout } else { &self.stderr };
             if !part.line.is_empty() {

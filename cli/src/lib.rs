@@ -21,6 +21,7 @@ mod excerpt;
 mod failure;
 mod files;
 mod follow;
+mod frames;
 mod globals;
 mod grammar;
 mod identity;

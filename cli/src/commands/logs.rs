@@ -9,6 +9,7 @@ use crate::{
     context::{self, Context},
     failure::Failure,
     follow::{self, Printer, Selection},
+    frames,
     grammar::{duration, pattern::Pattern, selector::Selector},
     outcome, tail,
 };
@@ -30,7 +31,7 @@ pub struct Args {
     /// Keep streaming until the tasks finish, across retries
     #[arg(short, long)]
     follow: bool,
-    /// Only standard output
+    /// Only standard output, as it was written; for Python calls, these are their encoded results
     #[arg(long, conflicts_with = "stderr")]
     stdout: bool,
     /// Only standard error
@@ -65,18 +66,21 @@ pub async fn run(args: Args, context: &Context) -> Result<(), Failure> {
         grep: args.grep.clone(),
         since: args.since.and_then(|since| jiff::Timestamp::now().checked_sub(since).ok()),
         named: args.selectors.len() > 1,
+        function: None,
     };
     let grid = if args.follow { context.patient_grid()? } else { context.grid()? };
     let mut jobs = Vec::new();
     for selector in &args.selectors {
-        jobs.push((selector, context::job(&grid, context::job_id(&grid, selector.job).await?).await?));
+        let job = context::job(&grid, context::job_id(&grid, selector.job).await?).await?;
+        let function = frames::function(&job).filter(|_| !args.stdout);
+        jobs.push((selector, job, Selection { function, ..selection.clone() }));
     }
     let (mut whole, mut listed) = (Vec::new(), Vec::new());
-    for (selector, job) in &jobs {
+    for (selector, job, selection) in &jobs {
         if args.follow && selector.tasks.is_empty() && args.tail.is_none() && args.attempt.is_none() {
-            whole.push(follow::job(&grid, job, &selection));
+            whole.push(follow::job(&grid, job, selection));
         } else {
-            listed.extend(in_order(&grid, (selector, job), &args, &selection, context).await?);
+            listed.extend(in_order(&grid, (selector, job), &args, selection, context).await?);
         }
     }
     tokio::try_join!(follow::tasks(&grid, listed), try_join_all(whole))?;

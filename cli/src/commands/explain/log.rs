@@ -5,7 +5,11 @@ use std::time::Duration;
 use proto::v1::{Explanation, LogStream, ReadLogsRequest, TaskState};
 use tokio::time::Instant;
 
-use crate::tail;
+use crate::{
+    context,
+    frames::{self, Translator},
+    tail,
+};
 
 /// Lines of both streams together.
 const LINES: usize = 20;
@@ -30,7 +34,11 @@ pub async fn tail(explanation: &Explanation, grid: &client::Grid) -> Option<Stri
     let until = Instant::now() + PATIENCE;
     let grid = grid.until(grid.deadline().map_or(until, |deadline| deadline.min(until)));
     let read = async |stream| Some(tail::read(&grid, &request, stream, LINES).await.ok()?.content);
-    let (stdout, stderr) = (read(LogStream::Stdout).await?, read(LogStream::Stderr).await?);
+    let (mut stdout, stderr) = (read(LogStream::Stdout).await?, read(LogStream::Stderr).await?);
+    if let Some(function) = frames::function(&context::job(&grid, explanation.job_id).await.ok()?) {
+        let mut frames = Translator::new(&function);
+        stdout = [frames.piece(&stdout), frames.finish()].concat();
+    }
     Some(joined(&stdout, &stderr)).filter(|tail| !tail.is_empty())
 }
 
