@@ -6,6 +6,7 @@
 
 #[cfg(feature = "grpc")]
 pub mod codec;
+pub mod constraint;
 pub mod entry;
 pub mod folders;
 pub mod grant;
@@ -23,6 +24,7 @@ pub mod reserved;
 pub mod secrets;
 pub mod sizes;
 pub mod skew;
+pub mod task_id;
 pub mod template;
 pub mod web;
 pub mod wire;

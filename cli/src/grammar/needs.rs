@@ -9,7 +9,7 @@ pub const DEFAULT_CPU_MILLI: u64 = 1000;
 /// Values of one constraint.
 const MAX_VALUES: usize = proto::limits::CONSTRAINT_VALUES;
 
-/// `LABEL=V1,V2`, `LABEL!=V1,V2`, `LABEL` (it is there) or `!LABEL` (it isn't).
+/// `LABEL=V1,V2`, `LABEL!=V1,V2`, `LABEL` (it is there) or `!LABEL` (it isn't). `A|B` stands for either label.
 pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     let malformed = |what: &str| {
         Malformed::new(format!("{what}; write `zone=a,b`, `lifecycle!=spot`, `gpu` (it has the label) or `!gpu`"))
@@ -23,7 +23,7 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
             None => (label, Some(values), false),
         },
     };
-    if label.is_empty() || label.contains(['!', ',', ' ']) {
+    if label.split('|').any(str::is_empty) || label.contains(['!', ',', ' ']) {
         return Err(malformed("invalid worker label"));
     }
     let values: Vec<String> = values.map_or_else(Vec::new, |values| values.split(',').map(str::to_owned).collect());
@@ -33,7 +33,9 @@ pub fn constraint(text: &str) -> Result<Constraint, Malformed> {
     if values.len() > MAX_VALUES {
         return Err(Malformed::new(format!("more than {MAX_VALUES} values")));
     }
-    Ok(Constraint { label: label.to_owned(), values, negated, preferred: false })
+    let mut labels = label.split('|').map(str::to_owned);
+    let label = labels.next().unwrap_or_default();
+    Ok(Constraint { label, values, negated, preferred: false, or_labels: labels.collect() })
 }
 
 /// Parses an alternative set of resources; omitted ones have their defaults.
@@ -80,7 +82,7 @@ mod tests {
     fn constraints_name_a_label_and_its_values() {
         let constraint_of = |label: &str, values: &[&str], negated| {
             let values = values.iter().map(|value| (*value).to_owned()).collect();
-            Some(Constraint { label: label.to_owned(), values, negated, preferred: false })
+            Some(Constraint { label: label.to_owned(), values, negated, ..Constraint::default() })
         };
         for (text, expected) in [
             ("zone=a", constraint_of("zone", &["a"], false)),

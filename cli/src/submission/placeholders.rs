@@ -7,7 +7,7 @@ use proto::{template, v1::JobSpec};
 use crate::{failure::Failure, grammar::words};
 
 /// Names that every task has a value for.
-pub const ALWAYS: [&str; 3] = ["index", "job", "attempt"];
+pub const ALWAYS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
 /// Names that a message lists.
 const LISTED: usize = 12;
 
@@ -30,8 +30,8 @@ pub fn check(spec: &JobSpec, named: &[String]) -> Result<(), Failure> {
 }
 
 fn list<'n>(names: impl Iterator<Item = &'n str> + Clone) -> String {
-    // Each column has two names; the shorter one says enough.
-    let short = names.filter(|name| !name.starts_with("row."));
+    // Each column has two names; the shorter one says enough. Hardly anyone needs the number for Slurm scripts.
+    let short = names.filter(|name| !name.starts_with("row.") && *name != proto::task_id::PLACEHOLDER);
     let listed: Vec<String> = short.clone().take(LISTED).map(|name| format!("`{{{name}}}`")).collect();
     let more = short.count() - listed.len();
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };

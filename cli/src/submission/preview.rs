@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 
+use client::row::Row;
 use proto::{
     template,
     v1::{IndexRange, JobSpec},
 };
 use serde::Serialize;
-use serde_json::Value;
 
 /// Tasks that a plan shows.
 const SHOWN: usize = 3;
@@ -38,20 +38,17 @@ pub fn first_tasks(spec: &JobSpec, rows: &[String]) -> Vec<FirstTask> {
         let (first, stride) = (range.first, range.stride());
         (0..range.count().min(SHOWN as u64)).map(move |position| first + position * stride)
     });
-    let rows = rows.iter().map(|row| row.parse().unwrap_or_default()).chain(std::iter::repeat(Value::Null));
+    let rows = rows.iter().map(|row| Row::parse(row).unwrap_or_default()).chain(std::iter::repeat(Row::default()));
     indexes.take(SHOWN).zip(rows).map(|(index, row)| task(spec, index, &row)).collect()
 }
 
-fn task(spec: &JobSpec, index: u64, row: &Value) -> FirstTask {
+fn task(spec: &JobSpec, index: u64, row: &Row) -> FirstTask {
     // Values follow the worker's rules (`worker/agent/src/attempt/launch.rs`).
     let value = |name: &str| match name {
         "index" => index.to_string(),
         "attempt" => "1".to_owned(),
-        "line" if row.is_string() => plain(row),
-        _ => {
-            let column = name.strip_prefix("row.").and_then(|column| row.get(column)).or_else(|| row.get(name));
-            column.map_or_else(|| format!("{{{name}}}"), plain)
-        }
+        "job" => "{job}".to_owned(),
+        _ => row.get(name).map_or_else(|| format!("{{{name}}}"), str::to_owned),
     };
     let inserted = Cell::new(0);
     let bounded = |name: &str| {
@@ -66,14 +63,6 @@ fn task(spec: &JobSpec, index: u64, row: &Value) -> FirstTask {
         command: spec.command.iter().map(filled).collect(),
         inputs: spec.inputs.iter().map(|input| staged(&input.source, &input.path)).collect(),
         outputs: spec.outputs.iter().map(|output| staged(&output.glob, &output.prefix)).collect(),
-    }
-}
-
-fn plain(value: &Value) -> String {
-    match value {
-        Value::String(text) => text.clone(),
-        Value::Null => String::new(),
-        other => other.to_string(),
     }
 }
 

@@ -70,6 +70,11 @@ struct Constraint {
     values: Vec<String>,
     negated: bool,
     preferred: bool,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    or_labels: Vec<String>,
+    /// The constraint in the syntax of the command line.
+    #[serde(skip)]
+    words: String,
 }
 
 #[derive(Debug, Serialize)]
@@ -102,6 +107,8 @@ impl From<&v1::JobSpec> for Spec {
             values: one.values.clone(),
             negated: one.negated,
             preferred: one.preferred,
+            or_labels: one.or_labels.clone(),
+            words: one.text(),
         };
         let rule = |one: &v1::RetryRule| RetryRule {
             cause: one.cause().word(),
@@ -163,8 +170,8 @@ impl Spec {
         line("image", self.image.iter().map(|image| image.reference.clone()).collect());
         line("licenses", self.licenses.iter().map(|(name, count)| format!("{count} x {name}")).collect());
         let (preferred, required): (Vec<_>, Vec<_>) = self.constraints.iter().partition(|one| one.preferred);
-        line("where", required.into_iter().map(Constraint::words).collect());
-        line("prefers", preferred.into_iter().map(Constraint::words).collect());
+        line("where", required.into_iter().map(|one| one.words.clone()).collect());
+        line("prefers", preferred.into_iter().map(|one| one.words.clone()).collect());
         line("limits", self.limits());
         if self.reuse {
             line("reuse", vec!["on".to_owned()]);
@@ -208,17 +215,6 @@ impl Resources {
         words.extend(some(self.gpus).map(|gpus| plural(&gpus.to_string(), "gpu")));
         words.extend(some(self.scratch_gib).map(|gib| format!("{gib}G scratch")));
         words.join(", ")
-    }
-}
-
-impl Constraint {
-    /// The constraint in the syntax of the command line.
-    fn words(&self) -> String {
-        let sign = if self.negated { "!" } else { "" };
-        match self.values.as_slice() {
-            [] => format!("{sign}{}", self.label),
-            values => format!("{}{sign}={}", self.label, values.join(",")),
-        }
     }
 }
 

@@ -165,6 +165,7 @@ fn a_spec_has_every_field_and_a_screen_what_was_asked_for() {
         values: values.iter().map(|value| (*value).to_owned()).collect(),
         negated,
         preferred,
+        or_labels: Vec::new(),
     };
     let asked = JobSpec {
         command: vec!["x".to_owned()],

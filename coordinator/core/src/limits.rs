@@ -189,3 +189,9 @@ pub const STAGING_EXPLAINED: usize = 3;
 pub const AUDIT_NOTES: usize = 600;
 /// The period of the budget for audit notes, in milliseconds.
 pub const AUDIT_PERIOD_MS: u64 = 60_000;
+
+/// Bytes of rows after which a page of tasks ends.
+pub const PAGE_ROW_BYTES: usize = 1 << 20;
+
+/// Bytes of chunks that are searched for the rows of one page of tasks.
+pub const PAGE_SPLIT_BYTES: usize = 4 << 20;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use proto::{
+    constraint::WORKER_LABEL,
     legacy::{FIRST_BUILD_LABEL, WorkerRelease},
     v1,
 };
@@ -43,6 +44,8 @@ pub(crate) struct Constraint {
     pub values: Box<[Box<str>]>,
     pub negated: bool,
     pub preferred: bool,
+    /// Labels that may match in place of `label`.
+    pub or_labels: Box<[Box<str>]>,
 }
 
 /// The label by which a pool is asked for.
@@ -94,21 +97,19 @@ impl WorkerDescriptor {
 
 impl Constraint {
     fn holds(&self, about: &WorkerDescriptor) -> bool {
-        let value = match &*self.label {
+        let value_of = |label: &str| match label {
             POOL => Some(about.pool.as_str()),
+            WORKER_LABEL => Some(&*about.worker),
             label => about.labels.get(label).map(String::as_str),
         };
-        let found = value.is_some_and(|value| self.values.is_empty() || self.values.iter().any(|one| **one == *value));
-        found != self.negated
+        let is_accepted = |value: &str| self.values.is_empty() || self.values.iter().any(|one| **one == *value);
+        let matches = |label: &str| value_of(label).is_some_and(is_accepted);
+        (matches(&self.label) || self.or_labels.iter().any(|label| matches(label))) != self.negated
     }
 
     /// The constraint in the syntax of the command line.
     pub fn describe(&self) -> String {
-        match (self.values.is_empty(), self.negated) {
-            (true, false) => self.label.to_string(),
-            (true, true) => format!("!{}", self.label),
-            (false, negated) => format!("{}{}={}", self.label, if negated { "!" } else { "" }, self.values.join(",")),
-        }
+        v1::Constraint::from(self).text()
     }
 }
 
@@ -119,6 +120,7 @@ impl From<&v1::Constraint> for Constraint {
             values: asked.values.iter().map(|value| value.as_str().into()).collect(),
             negated: asked.negated,
             preferred: asked.preferred,
+            or_labels: asked.or_labels.iter().map(|label| label.as_str().into()).collect(),
         }
     }
 }
@@ -130,6 +132,7 @@ impl From<&Constraint> for v1::Constraint {
             values: one.values.iter().map(ToString::to_string).collect(),
             negated: one.negated,
             preferred: one.preferred,
+            or_labels: one.or_labels.iter().map(ToString::to_string).collect(),
         }
     }
 }

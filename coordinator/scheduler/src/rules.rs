@@ -16,7 +16,8 @@
 //!   owner's share, confirmed stops of deleted pools, a backlog and an automatic idle time for new pools, and changed
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
-//! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires.
+//! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
+//!   labels, or on the names of workers.
 
 use proto::internal::RaiseRules;
 
@@ -89,6 +90,8 @@ pub enum Feature {
     NamedTokens,
     /// A quarantine needs evidence against the worker, is limited to a share of the workers, and expires.
     QuarantineEvidence,
+    /// A constraint may name workers.
+    WorkerNames,
 }
 
 impl Feature {
@@ -118,7 +121,7 @@ impl Feature {
             | Self::PriceChanges
             | Self::UnpublishedShares
             | Self::BoundedOutputs => 7,
-            Self::NamedTokens | Self::QuarantineEvidence => 8,
+            Self::NamedTokens | Self::QuarantineEvidence | Self::WorkerNames => 8,
         }
     }
 }

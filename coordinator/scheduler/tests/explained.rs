@@ -57,6 +57,7 @@ fn submission(asked: &Asked) -> JobSubmission {
         values: vec![zone.to_string()],
         negated,
         preferred: false,
+        or_labels: Vec::new(),
     };
     JobSubmission {
         queue: if asked.limited_queue { "limited".to_owned() } else { String::new() },

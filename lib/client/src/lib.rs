@@ -28,6 +28,7 @@ mod known_clusters;
 mod logs;
 mod pages;
 mod request_id;
+pub mod row;
 mod services;
 mod settings;
 mod skew;

@@ -86,8 +86,8 @@ pub fn write(id: u64, spec: &JobSpec) -> Result<String, Failure> {
     lines.add("resources", resources(&spec.resources.unwrap_or_default()));
     lines.add_list("alternatives", spec.alternatives.iter().map(resources).collect());
     let constraints = |preferred: bool| spec.constraints.iter().filter(move |one| one.preferred == preferred);
-    lines.add_list("constraints", constraints(false).map(constraint).collect());
-    lines.add_list("prefer", constraints(true).map(constraint).collect());
+    lines.add_list("constraints", constraints(false).map(Constraint::text).collect());
+    lines.add_list("prefer", constraints(true).map(Constraint::text).collect());
     lines.add_table("licenses", spec.licenses.iter().map(|(name, count)| (name, i64::from(*count))).collect());
     let spans = [
         ("time_limit", &spec.time_limit),
@@ -144,15 +144,6 @@ fn resources(asked: &Resources) -> InlineTable {
         table.insert("scratch", format!("{}G", asked.scratch_gib).into());
     }
     table
-}
-
-/// A constraint in the syntax of the command line.
-fn constraint(one: &Constraint) -> String {
-    let sign = if one.negated { "!" } else { "" };
-    match one.values.as_slice() {
-        [] => format!("{sign}{}", one.label),
-        values => format!("{}{sign}={}", one.label, values.join(",")),
-    }
 }
 
 fn time(span: &prost_types::Duration) -> String {

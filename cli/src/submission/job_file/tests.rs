@@ -215,6 +215,7 @@ fn spec() -> impl Strategy<Value = JobSpec> {
             values: words[..at].to_vec(),
             negated: hold,
             preferred: at > 0,
+            or_labels: Vec::new(),
         };
         let dependency = |(job_id, condition): (u64, i32)| {
             let exit_codes = if condition == 4 { vec![0, 7] } else { vec![] };

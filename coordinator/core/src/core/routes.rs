@@ -201,7 +201,7 @@ calls! {
         queries::get_job(context, history, &asker, &asked);
     ListJobs(asked)       Clients Read Permission::AnyRole => queries::list_jobs(context, history, &asker, &asked);
     ListTasks(asked)      Viewers Read Permission::see(asked.job_id) =>
-        queries::list_tasks(history.state_for(context, asker.call, asked.job_id), &asked);
+        queries::list_tasks(context, history, &asker, &asked);
     // A worker resolves `job:N/PATH` inputs by this call, as a call of the task that has them.
     ListOutputs(asked)    Owners Read Permission::read(asked.job_id) => queries::list_outputs(context, history, &asker, &asked);
     // Only the leader has the workers' staging reports.

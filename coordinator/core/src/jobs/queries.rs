@@ -15,7 +15,7 @@ use crate::{
     calls::Asker,
     core::context::Context,
     history::History,
-    jobs::{requests::select, staging, submission},
+    jobs::{requests::select, rows, staging, submission},
     limits,
     pools::{self, Needs},
     refusal::{self, invalid},
@@ -239,15 +239,28 @@ fn page_of_jobs(
     Ok((v1::ListJobsResponse { jobs: page.jobs, next_page_token: token(page.next) }, page.missing))
 }
 
-pub(crate) fn list_tasks(state: &State, request: &v1::ListTasksRequest) -> Result<Response, Refusal> {
+pub(crate) fn list_tasks(
+    context: &Context,
+    history: &History,
+    asker: &Asker,
+    request: &v1::ListTasksRequest,
+) -> Result<Response, Refusal> {
+    let state = history.state_for(context, asker.call, request.job_id);
     let missing = || refusal::job_not_found(request.job_id);
     let ranges = state.ranges(request.job_id).ok_or_else(missing)?;
     let selection = select(request.job_id, ranges, &request.ranges)?;
     let states = distinct(request.states());
     let from = page_start(&request.page_token)?.unwrap_or(0);
     let limit = page_size(request.page_size, limits::PAGE_SIZE);
-    let (tasks, next) =
+    let (mut tasks, mut next) =
         state.tasks(request.job_id, &selection, &states, request.attempts, from, limit).ok_or_else(missing)?;
+    // Rows are as private as the job's environment.
+    let may_read =
+        |job: v1::Job| Rights::of(context.state(), &asker.caller).may(Action::Read, (&job.owner, &job.queue));
+    if request.rows && state.job(request.job_id).is_some_and(may_read) {
+        let spec = state.spec(request.job_id).and_then(|spec| v1::JobSpec::decode(spec).ok());
+        next = spec.and_then(|spec| rows::fill(context.state(), &spec, ranges, &mut tasks)).or(next);
+    }
     Ok(Response::ListTasks(v1::ListTasksResponse { tasks, next_page_token: token(next) }))
 }
 

@@ -1,8 +1,38 @@
 //! Rows of a sweep: one line of JSON a task, in blobs that were stored ahead of the submit.
 
 use bytes::Bytes;
-use proto::v1::Rows;
+use proto::v1::{IndexRange, JobSpec, Rows, Task};
 use scheduler::State;
+
+use crate::limits;
+
+/// The variable that marks a job of Python calls.
+const CALLS_VARIABLE: &str = "MILLGRID_CALLS";
+/// The beginning of the last member of such a job's row, which holds the pickled call.
+const CALL_MEMBER: &str = r#","millgrid.call":"#;
+
+/// Gives a page of tasks their rows. If that takes too many bytes, the page is cut, and the next page's ordinal is returned.
+pub(crate) fn fill(state: &State, spec: &JobSpec, ranges: &[IndexRange], tasks: &mut Vec<Task>) -> Option<u32> {
+    let rows = spec.array.as_ref()?.rows.as_ref()?;
+    let has_calls = spec.env.contains_key(CALLS_VARIABLE);
+    let (mut reader, mut row_bytes) = (RowReader::default(), 0);
+    for (position, task) in tasks.iter_mut().enumerate() {
+        let ordinal = proto::ranges::ordinal_of(ranges, task.index)?;
+        if row_bytes > limits::PAGE_ROW_BYTES || reader.split_bytes() > limits::PAGE_SPLIT_BYTES {
+            tasks.truncate(position);
+            return Some(ordinal);
+        }
+        let row = reader.row(state, rows, ordinal).unwrap_or_default();
+        task.row = if has_calls { without_call(&row) } else { row };
+        row_bytes += task.row.len();
+    }
+    None
+}
+
+/// The parameters of a Python call's row; empty if the row holds nothing but the call.
+fn without_call(row: &str) -> String {
+    row.rfind(CALL_MEMBER).map(|end| format!("{}}}", &row[..end])).unwrap_or_default()
+}
 
 /// The chunk that was last read, split into lines: neighbours are granted together.
 #[derive(Debug, Default)]
@@ -62,6 +92,13 @@ fn line_ends(data: &[u8]) -> Vec<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_pickled_call_is_no_parameter() {
+        assert_eq!(without_call(r#"{"lr":0.1,"millgrid.call":"gAWV"}"#), r#"{"lr":0.1}"#);
+        assert_eq!(without_call(r#"{"millgrid.call":"gAWV"}"#), "");
+        assert_eq!(without_call(r#""gAWV""#), "");
+    }
 
     #[test]
     fn ordinals_are_found_in_their_chunks() {

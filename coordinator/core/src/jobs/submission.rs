@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use proto::{
+    constraint::WORKER_LABEL,
     internal::{Dependency, JobSubmission, Refusal, dependency::On},
     legacy, limits,
     ranges::Effort,
@@ -23,7 +24,7 @@ use crate::{
 };
 
 /// The placeholders that every job may use.
-const PLACEHOLDERS: [&str; 3] = ["index", "job", "attempt"];
+const PLACEHOLDERS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLACEHOLDER];
 
 /// Like [`read`], and refuses what no worker could ever run.
 pub(crate) fn admit(
@@ -33,6 +34,11 @@ pub(crate) fn admit(
     effort: &mut Effort,
 ) -> Result<JobSubmission, Refusal> {
     if let Some(message) = NewField::of(&spec).and_then(|field| field.problem(context.state().rules_version())) {
+        return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
+    }
+    let names_worker = spec.constraints.iter().any(|one| one.labels().any(|label| label == WORKER_LABEL));
+    let by_name = NewField { name: WORKER_LABEL, rules: scheduler::Feature::WorkerNames.since() };
+    if let Some(message) = by_name.problem(context.state().rules_version()).filter(|_| names_worker) {
         return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
     }
     let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);

@@ -48,11 +48,19 @@ fn admit_constraints(job: &JobSubmission) -> Result<(), Rejection> {
     Rejection::at_most("constraints", job.constraints.len(), limits::CONSTRAINTS, "{} constraints")?;
     let long = |text: &String| text.len() > limits::LABEL_BYTES;
     for one in &job.constraints {
-        if one.label.is_empty() || long(&one.label) || one.values.iter().any(long) {
+        if one.labels().any(|label| label.is_empty() || label.len() > limits::LABEL_BYTES)
+            || one.values.iter().any(long)
+        {
             let message = format!("a constraint has no label, or more than {} bytes", limits::LABEL_BYTES);
             return Err(Rejection::invalid("constraints", message));
         }
         Rejection::at_most("constraints", one.values.len(), limits::CONSTRAINT_VALUES, "a constraint names {} values")?;
+        Rejection::at_most(
+            "constraints",
+            one.or_labels.len(),
+            limits::CONSTRAINT_VALUES,
+            "a constraint has {} alternatives",
+        )?;
     }
     Ok(())
 }

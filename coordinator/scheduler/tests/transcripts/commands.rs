@@ -189,6 +189,7 @@ fn constraints(line: &Line<'_>, kind: &str) -> Vec<Constraint> {
         values: values.split('/').filter(|value| !value.is_empty()).map(str::to_owned).collect(),
         negated: kind == "not",
         preferred: kind == "prefer",
+        or_labels: Vec::new(),
     };
     let pairs = line.get(kind).into_iter().flat_map(|all| all.split(',')).map(|pair| pair.split_once(':').unwrap());
     pairs.collect::<BTreeMap<_, _>>().into_iter().map(of).collect()

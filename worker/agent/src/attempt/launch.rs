@@ -301,17 +301,14 @@ impl Launch {
 #[derive(Debug)]
 pub struct Values<'a> {
     task: &'a Task,
-    row: serde_json::Value,
+    row: client::row::Row,
     inserted_bytes: AtomicUsize,
 }
 
 impl<'a> Values<'a> {
     /// Reads the task's row.
     pub fn new(task: &'a Task) -> Result<Self, Malformed> {
-        let row = match task.row.as_str() {
-            "" => serde_json::Value::Null,
-            row => serde_json::from_str(row).map_err(|error| Malformed::Row(error.to_string()))?,
-        };
+        let row = client::row::Row::parse(&task.row).map_err(|error| Malformed::Row(error.to_string()))?;
         Ok(Self { task, row, inserted_bytes: AtomicUsize::new(0) })
     }
 
@@ -348,22 +345,9 @@ impl<'a> Values<'a> {
             "index" => Some(self.task.index.to_string()),
             "job" => Some(self.task.key.job.to_string()),
             "attempt" => Some(self.task.key.attempt.to_string()),
-            "line" if self.row.is_string() => Some(plain(&self.row)),
-            _ => {
-                let columns = self.row.as_object()?;
-                let column = name.strip_prefix("row.").and_then(|column| columns.get(column));
-                column.or_else(|| columns.get(name)).map(plain)
-            }
+            proto::task_id::PLACEHOLDER => Some(proto::task_id::text(self.task.key.job, self.task.index)),
+            _ => self.row.get(name).map(str::to_owned),
         }
-    }
-}
-
-/// A JSON value as a word: strings without their quotes.
-fn plain(value: &serde_json::Value) -> String {
-    match value {
-        serde_json::Value::String(text) => text.clone(),
-        serde_json::Value::Null => String::new(),
-        other => other.to_string(),
     }
 }
 
@@ -449,6 +433,8 @@ mod tests {
                 "{row.lr} {lr} {name} {index} {row.index}",
                 Ok("0.1 0.1 x 7 own"),
             ),
+            (r#"{"v":3.10,"id":123456789012345678901234}"#, "{v} {id}", Ok("3.10 123456789012345678901234")),
+            ("", "{task.id}", Ok("1000000410015546")),
             (r#"{"lr":0.1}"#, "{seed}", Err(Malformed::Placeholder("seed".into()))),
             ("", "{line}", Err(Malformed::Placeholder("line".into()))),
             ("", "{{index}} ${index}", Ok("{index} ${index}")),

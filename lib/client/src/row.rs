@@ -1,0 +1,99 @@
+//! A task's row of a sweep, with every value as its submitter wrote it.
+
+use std::fmt;
+
+use serde::de::{self, Deserializer, MapAccess};
+use serde_json::value::RawValue;
+
+/// The values of a row as text. A number keeps its digits, so `3.10` and an id of 24 digits stay what they are.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Row {
+    columns: Vec<(String, String)>,
+    is_line: bool,
+}
+
+impl Row {
+    /// Reads a row: a JSON object, or a JSON string for a line. An empty text is a row without values.
+    pub fn parse(json: &str) -> Result<Self, serde_json::Error> {
+        if json.is_empty() {
+            return Ok(Self::default());
+        }
+        let value: &RawValue = serde_json::from_str(json)?;
+        Ok(match value.get().as_bytes().first() {
+            Some(b'"') => Self { columns: vec![("line".to_owned(), text(value)?)], is_line: true },
+            Some(b'{') => Self { columns: value.deserialize_map(Columns)?, is_line: false },
+            _ => Self::default(),
+        })
+    }
+
+    /// The value of a placeholder: `NAME` or `row.NAME` for a column, `line` for a line.
+    pub fn get(&self, placeholder: &str) -> Option<&str> {
+        let column = |name: &str| self.columns().rfind(|(known, _)| *known == name).map(|(_, value)| value);
+        placeholder.strip_prefix("row.").filter(|_| !self.is_line).and_then(column).or_else(|| column(placeholder))
+    }
+
+    /// The names and values, in the row's order.
+    pub fn columns(&self) -> impl DoubleEndedIterator<Item = (&str, &str)> {
+        self.columns.iter().map(|(name, value)| (name.as_str(), value.as_str()))
+    }
+}
+
+/// Reads the members of an object in their order.
+struct Columns;
+
+impl<'de> de::Visitor<'de> for Columns {
+    type Value = Vec<(String, String)>;
+
+    fn expecting(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
+        formatter.write_str("an object")
+    }
+
+    fn visit_map<M: MapAccess<'de>>(self, mut members: M) -> Result<Self::Value, M::Error> {
+        let mut columns = Vec::new();
+        while let Some((name, value)) = members.next_entry::<String, &RawValue>()? {
+            columns.push((name, text(value).map_err(de::Error::custom)?));
+        }
+        Ok(columns)
+    }
+}
+
+/// A value as a word: a string without its quotes, null as nothing, and all else as compact JSON.
+fn text(value: &RawValue) -> Result<String, serde_json::Error> {
+    match value.get() {
+        "null" => Ok(String::new()),
+        json if json.starts_with('"') => serde_json::from_str(json),
+        json => Ok(compact(json)),
+    }
+}
+
+/// Removes the white space between the tokens of valid JSON.
+pub fn compact(json: &str) -> String {
+    let (mut is_quoted, mut is_escaped) = (false, false);
+    let is_kept = |letter: &char| {
+        is_quoted ^= *letter == '"' && !is_escaped;
+        is_escaped = *letter == '\\' && !is_escaped;
+        is_quoted || !letter.is_ascii_whitespace()
+    };
+    json.chars().filter(is_kept).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_stay_as_written() {
+        let json = r#"{"z": 3.10, "id": 123456789012345678901234, "lr": 1e-4, "s": "a\tb", "n": null, "l": [1.0, "\" \\", 2]}"#;
+        let row = Row::parse(json).expect("it is JSON");
+        let values: Vec<&str> = row.columns().map(|(_, value)| value).collect();
+        assert_eq!(values, ["3.10", "123456789012345678901234", "1e-4", "a\tb", "", r#"[1.0,"\" \\",2]"#]);
+        assert_eq!((row.get("z"), row.get("row.z"), row.get("line")), (Some("3.10"), Some("3.10"), None));
+    }
+
+    #[test]
+    fn a_line_has_one_name() {
+        let row = Row::parse(r#""a b""#).expect("it is JSON");
+        assert_eq!((row.get("line"), row.get("row.line")), (Some("a b"), None));
+        assert!(Row::parse("{").is_err());
+    }
+}
