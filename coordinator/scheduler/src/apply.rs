@@ -4,6 +4,7 @@
 mod access;
 mod cancel;
 mod deadlines;
+mod declared_pools;
 mod dependencies;
 mod ends;
 mod grants;
@@ -140,6 +141,7 @@ commands! {
     SetRole (request)       since 4: admit_set_role,     set_role;
     SetRevocation (request) since 4: admit_revocation,   set_revocation;
     SetPool (request)       since 5: admit_pool,         set_pool;
+    DeclarePool             since 8: admit_declaration,  declare_pool;
     StartMachines           since 5: admit_always,       start_machines;
     RetireMachine           since 5: admit_always,       retire_machine;
     ForgetMachine           since 5: admit_always,       forget_machine;

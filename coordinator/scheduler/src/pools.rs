@@ -9,7 +9,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use imbl::OrdMap;
 use proto::{
-    internal::{OpenSession, SetPool, state_header},
+    internal::{OpenSession, PoolDeclaration, SetPool, state_header},
     v1::{MachineGroup, MachinePrice},
 };
 
@@ -24,14 +24,14 @@ const IDLE_MS: u64 = 300_000;
 /// The automatic idle time of the last machine, which costs about as much as starting it again.
 const AUTO_IDLE_MS: u64 = 60_000;
 /// Work that may be queued for each machine when nothing is said: 8 minutes (`docs/design/autoscaling.md`).
-const BACKLOG_MS: u64 = 480_000;
+pub(crate) const BACKLOG_MS: u64 = 480_000;
 /// The default boot time of a machine: a minute.
 const BOOT_MS: u64 = 60_000;
 
 /// The assumed capacity of a group's machines until the first of them joins.
 const LARGEST: Shape = Shape::MOST;
 
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Pool {
     pub min: u32,
     pub max: u32,
@@ -52,7 +52,14 @@ pub(crate) struct Pool {
     /// By machine: log time of its stop. A start that was still under way may have brought the machine back, so it is stopped
     /// once more later. Machines of groups aren't here: the group's list shows them.
     pub stopped: OrdMap<Arc<str>, u64>,
+    /// The last declaration that was applied, if the pool is declared.
+    pub declaration: Option<Arc<PoolDeclaration>>,
+    /// The pool exists only by its declaration, so one `pool create` may still follow and set it up.
+    pub accepts_create: bool,
 }
+
+// A declaration holds no floating-point number, but prost doesn't derive `Eq` for it.
+impl Eq for Pool {}
 
 /// Machines of the same size.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
@@ -127,6 +134,8 @@ impl Pool {
             prices: OrdMap::new(),
             machines: OrdMap::new(),
             stopped: OrdMap::new(),
+            declaration: None,
+            accepts_create: false,
         }
     }
 
@@ -140,6 +149,7 @@ impl Pool {
     }
 
     pub fn set(&mut self, set: &SetPool) {
+        self.accepts_create &= !set.create;
         take(&mut self.min, set.min);
         take(&mut self.max, set.max);
         if set.auto_idle || set.idle_ms.is_some() {
@@ -279,6 +289,8 @@ pub(crate) fn write((name, pool): (&Arc<str>, &Pool)) -> state_header::Pool {
         groups: pool.groups.iter().map(group).collect(),
         machines: pool.machines.iter().map(machine).collect(),
         prices: pool.prices.iter().map(price).collect(),
+        declaration: pool.declaration.as_deref().cloned(),
+        accepts_create: pool.accepts_create,
     }
 }
 
@@ -307,6 +319,8 @@ pub(crate) fn read(written: state_header::Pool) -> (Arc<str>, Pool) {
         groups: written.groups.into_iter().map(group).collect(),
         prices: written.prices.iter().map(read_price).collect(),
         machines: written.machines.into_iter().map(machine).collect(),
+        declaration: written.declaration.map(Arc::new),
+        accepts_create: written.accepts_create,
     };
     (written.name.into(), pool)
 }

@@ -17,7 +17,7 @@
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
 //! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
-//!   labels, or on the names of workers.
+//!   labels, or on the names of workers. Declared pools.
 
 use proto::internal::RaiseRules;
 

@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use proto::internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartMachines};
+use proto::{
+    internal::{ForgetMachine, NameMachine, RetireMachine, SetPool, StartMachines},
+    v1::Capacity,
+};
 
 use super::{Step, cancel::cut, queues::admit_name, submit::admit_labels};
 use crate::{
@@ -51,7 +54,7 @@ impl State {
             self.admit_groups(set)?;
             return admit_terms(set, &Pool::new());
         };
-        if set.create {
+        if set.create && !known.accepts_create {
             let message = format!("there is a pool `{name}` already");
             return Err(Rejection::new(Code::AlreadyExists, "POOL_EXISTS", "name", message)
                 .hint(format!("change it with `millgrid pool set {name}`")));
@@ -112,6 +115,15 @@ impl State {
     }
 }
 
+pub(super) fn admit_machine(machine: Option<&Capacity>) -> Result<(), Rejection> {
+    match machine.map(Shape::from).filter(|machine| machine.cpu_milli == 0 || !machine.fits(&Shape::MOST)) {
+        Some(machine) => {
+            Err(Rejection::invalid("machine", format!("a machine with {} isn't possible", machine.describe())))
+        }
+        None => Ok(()),
+    }
+}
+
 fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
     let (min, max) = (set.min.unwrap_or(before.min), set.max.unwrap_or(before.max));
     if max > limits::MACHINES || min > max {
@@ -119,10 +131,7 @@ fn admit_terms(set: &SetPool, before: &Pool) -> Result<(), Rejection> {
         return Err(Rejection::invalid("max", message)
             .hint(format!("0 to {} machines, with the minimum not above the maximum", limits::MACHINES)));
     }
-    let machine = set.machine.as_ref().map(Shape::from);
-    if let Some(machine) = machine.filter(|machine| machine.cpu_milli == 0 || !machine.fits(&Shape::MOST)) {
-        return Err(Rejection::invalid("machine", format!("a machine with {} isn't possible", machine.describe())));
-    }
+    admit_machine(set.machine.as_ref())?;
     let too_long = |limit: Option<u64>| limit.is_some_and(|limit| limit > limits::LONGEST_POOL_MS);
     if too_long(set.idle_ms) || too_long(set.boot_ms) {
         return Err(Rejection::invalid("idle", "the idle and boot times are limited to one day"));

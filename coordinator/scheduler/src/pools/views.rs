@@ -176,6 +176,7 @@ impl State {
             labels: (*pool.labels).clone(),
             metrics: pool.metrics,
             auto_idle: pool.auto_idle,
+            declared: pool.declaration.is_some(),
             needed: 0,
             desired: pool.kept(),
             present: count(|one| !one.retired && one.session.is_some()),
