@@ -171,6 +171,10 @@ pub(crate) struct Extra {
     pub reused_tasks: u32,
     /// The newest of those jobs; 0: none.
     pub reused_job_id: u64,
+    /// The number of published objects that another task has overwritten.
+    pub overwritten_outputs: u64,
+    /// The ordinals of two tasks that published the same key.
+    pub overwriting: Option<[u32; 2]>,
 }
 
 /// One dependency.

@@ -17,7 +17,7 @@
 //!   prices that don't count as new ones. Sessions record their certificate's terms, and revocations outlast jobs.
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
 //! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
-//!   labels, or on the names of workers. Declared pools.
+//!   labels, or on the names of workers. Declared pools. Directories as outputs, and a count of overwritten outputs.
 
 use proto::internal::RaiseRules;
 
@@ -92,6 +92,8 @@ pub enum Feature {
     QuarantineEvidence,
     /// A constraint may name workers.
     WorkerNames,
+    /// New jobs publish directories and execute bits, and outputs that tasks overwrite are counted.
+    CompleteOutputs,
 }
 
 impl Feature {
@@ -121,7 +123,7 @@ impl Feature {
             | Self::PriceChanges
             | Self::UnpublishedShares
             | Self::BoundedOutputs => 7,
-            Self::NamedTokens | Self::QuarantineEvidence | Self::WorkerNames => 8,
+            Self::NamedTokens | Self::QuarantineEvidence | Self::WorkerNames | Self::CompleteOutputs => 8,
         }
     }
 }

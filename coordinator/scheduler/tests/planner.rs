@@ -232,7 +232,8 @@ fn holders_of_inputs_come_first_and_no_task_waits_for_them() {
     assert_eq!(sessions(9, &[], &[&[(3, 20)]]), [3, 3, 1, 1, 2, 2, 4, 4]);
     assert_eq!(sessions(5, &[], &[&[(4, 20)], &[], &[(4, 20)], &[(4, 20)]]), [4, 1, 4, 2, 3]);
     for preferred in [false, true] {
-        let pool = Constraint { label: "pool".into(), values: vec!["other".into()], preferred, ..Constraint::default() };
+        let pool =
+            Constraint { label: "pool".into(), values: vec!["other".into()], preferred, ..Constraint::default() };
         assert_eq!(sessions(1, &[pool], &[&[(3, 20)]]), [4]);
     }
 }

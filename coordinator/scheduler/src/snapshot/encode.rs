@@ -323,6 +323,8 @@ fn extra_of(extra: &Extra) -> state_jobs::Extra {
         cost_nanos: extra.cost_nanos,
         reused_tasks: extra.reused_tasks,
         reused_job_id: extra.reused_job_id,
+        overwritten_outputs: extra.overwritten_outputs,
+        overwriting_ordinals: extra.overwriting.map_or_else(Vec::new, Vec::from),
     }
 }
 

@@ -101,6 +101,8 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         cost_nanos: extra.cost_nanos,
         reused_tasks: extra.reused_tasks,
         reused_job_id: extra.reused_job_id,
+        overwritten_outputs: extra.overwritten_outputs,
+        overwriting: extra.overwriting_ordinals.try_into().ok(),
     })
 }
 

@@ -192,6 +192,7 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         cancelled: u64::from(counts.cancelled),
         skipped: u64::from(counts.skipped),
     };
+    let overwriting = job.extra.as_deref().and_then(|extra| extra.overwriting);
     v1::Job {
         id,
         name: job.text.name().to_owned(),
@@ -219,6 +220,8 @@ fn view_of(id: u64, job: &Job) -> v1::Job {
         cost_nanos: job.extra.as_deref().map(|extra| extra.cost_nanos).filter(|nanos| *nanos > 0),
         reused_tasks: job.extra.as_deref().map_or(0, |extra| extra.reused_tasks.into()),
         reused_job_id: job.extra.as_deref().map_or(0, |extra| extra.reused_job_id),
+        overwritten_outputs: job.extra.as_deref().map_or(0, |extra| extra.overwritten_outputs),
+        overwriting_indexes: overwriting.into_iter().flatten().filter_map(|ordinal| job.index_of(ordinal)).collect(),
         publishing: u64::from(counts.publishing),
         parent: None,
     }
