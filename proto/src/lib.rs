@@ -1,9 +1,10 @@
 //! The contract: the messages between clients, workers and coordinators, and the few pure rules that several of these
 //! programs must implement identically.
 //!
-//! *Invariant*: nothing here does I/O, and nothing here depends on anything but prost (and tonic behind the
+//! *Invariant*: nothing here does I/O, and nothing here depends on anything but prost and BLAKE3 (and tonic behind the
 //! feature `grpc`).
 
+pub mod archives;
 #[cfg(feature = "grpc")]
 pub mod codec;
 pub mod constraint;

@@ -60,6 +60,16 @@ pub const BLOB_BYTES: usize = 256 << 10;
 pub const BLOBS_BYTES: u64 = 2 << 30;
 /// The retention of a blob that no job refers to, in milliseconds of log time.
 pub const UNUSED_BLOB_MS: u64 = 3_600_000;
+/// Bytes of one archive, 64 GiB: a directory for `--ship` or `--in`, or a large file for `--in`.
+pub const ARCHIVE_BYTES: u64 = 64 << 30;
+/// Files, directories and links in one archive.
+pub const ARCHIVE_ENTRIES: usize = 200_000;
+/// Archives of one job.
+pub const ARCHIVES_OF_A_JOB: usize = 64;
+/// Stored archives and unfinished uploads of one owner. Their bytes are limited by `archive_quota_gib`.
+pub const ARCHIVES_OF_AN_OWNER: usize = 10_000;
+/// The time that the build of a Python environment may take, in milliseconds: 1 hour.
+pub const ENVIRONMENT_BUILD_MS: u64 = 3_600_000;
 /// Lowest and highest priority.
 pub const PRIORITY: std::ops::RangeInclusive<i32> = -1_000..=1_000;
 /// Highest number of retries that may be asked for.

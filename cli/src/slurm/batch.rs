@@ -149,7 +149,7 @@ pub fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, F
 
 /// `--test-only`: prints the job's estimated start.
 async fn test(spec: JobSpec, grid: &client::Grid) -> Result<u8, Failure> {
-    let answer = grid.jobs().plan(PlanJobsRequest { specs: vec![spec] }).await?;
+    let answer = grid.jobs().plan(PlanJobsRequest { specs: vec![spec], edges: Vec::new() }).await?;
     let plan = answer.plans.into_iter().next().unwrap_or_default();
     if !plan.infeasible.is_empty() {
         return Err(Failure::infeasible(format!("allocation failure: {}", plan.infeasible)));

@@ -1,6 +1,7 @@
 //! Calls about jobs: submits, changes, queries, logs and standard input.
 
 pub(crate) mod answers;
+pub(crate) mod archives;
 pub(crate) mod inputs;
 pub(crate) mod logs;
 pub(crate) mod operations;

@@ -29,6 +29,7 @@ pub use crate::raft::replay::replay;
 pub use auth::folders;
 pub use calls::share;
 pub use core::{Core, allows, answered_anywhere, roles_of};
+pub use jobs::archives::is_pinned as is_archive_pinned;
 pub use messages::{Audited, CallId, Effect, FailedAttempts, Input, Metrics};
 pub use observer::Work;
 pub use settings::Settings;

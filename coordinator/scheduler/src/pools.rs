@@ -188,8 +188,8 @@ impl Pool {
     pub fn next_worker(&self, name: &str, group: &Group) -> WorkerDescriptor {
         let mut labels = (*group.labels).clone();
         if labels.is_empty() {
-            // No worker of the group was seen yet. A job with an image must be able to start the first.
-            labels.insert(proto::image::LABEL.to_owned(), "on".to_owned());
+            // No worker of the group was seen yet. A job with an image or an archive must be able to start the first.
+            labels.extend([proto::image::LABEL, proto::archives::LABEL].map(|name| (name.to_owned(), "on".to_owned())));
         }
         labels.extend((*self.labels).clone());
         let capacity = Some(group.shape().into());

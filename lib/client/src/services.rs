@@ -50,6 +50,7 @@ calls! { "Jobs and their tasks." jobs -> Jobs:
     write submit_all(SubmitJobsRequest, specs) -> SubmitJobsResponse, "Submits several jobs, all or none.";
     read plan(PlanJobsRequest, specs) -> PlanJobsResponse, "Says what fits where, and changes nothing.";
     read upload(UploadBlobRequest) -> UploadBlobResponse, "Stores a chunk by its hash; a repeat changes nothing.";
+    read upload_archive(UploadArchiveRequest) -> UploadArchiveResponse, "One step of the upload of an archive.";
     read get(GetJobRequest) -> Job, "One job, with its spec and its failures.";
     read list(ListJobsRequest) -> ListJobsResponse, "A page of jobs.";
     read list_tasks(ListTasksRequest) -> ListTasksResponse, "A page of tasks.";

@@ -221,7 +221,7 @@ async fn a_job_is_not_sent_to_a_grid_that_would_drop_one_of_its_fields() {
         let specs = vec![plain(), spec.clone()];
         for error in [
             grid.jobs().submit(request.clone()).await.unwrap_err(),
-            grid.jobs().plan(PlanJobsRequest { specs: specs.clone() }).await.unwrap_err(),
+            grid.jobs().plan(PlanJobsRequest { specs: specs.clone(), edges: Vec::new() }).await.unwrap_err(),
             grid.jobs().submit_all(SubmitJobsRequest { specs, ..Default::default() }).await.unwrap_err(),
             grid.jobs().stream().submit(spec).await.unwrap_err(),
         ] {

@@ -135,7 +135,7 @@ pub(crate) fn client_seeds() -> Vec<Vec<u8>> {
         }),
         Request::ListProgress(v1::ListProgressRequest { job_ids: vec![1], index: Some(0), staging: true }),
         Request::SubmitJob(submit),
-        Request::PlanJobs(v1::PlanJobsRequest { specs: vec![spec] }),
+        Request::PlanJobs(v1::PlanJobsRequest { specs: vec![spec], edges: Vec::new() }),
         Request::ListTasks(v1::ListTasksRequest {
             job_id: 1,
             ranges: selection.clone(),

@@ -21,7 +21,7 @@ pub async fn show(
 ) -> Result<u8, Failure> {
     send::complete(&mut jobs, grid).await?;
     let specs = jobs.iter().map(|built| built.spec.clone()).collect();
-    let answer = grid.jobs().plan(PlanJobsRequest { specs }).await?;
+    let answer = grid.jobs().plan(PlanJobsRequest { specs, edges: Vec::new() }).await?;
     if answer.plans.len() != jobs.len() {
         return Err(Failure::local("the grid sent plans of other jobs"));
     }

@@ -17,7 +17,7 @@ use crate::{
     calls::Asker,
     history::{self, History, Purpose},
     jobs::{
-        inputs::Inputs, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces, requests,
+        archives, inputs::Inputs, logs::Logs, operations, progress::Progress, queries, rate_limit::Paces, requests,
         streams::Streams,
     },
     limits,
@@ -196,7 +196,10 @@ calls! {
             .and_then(|submit| context.propose(submit, Waiter::Jobs(asker.call)));
     StreamConnect(_)      AnySubmitter Write Permission::SubmitSomewhere => streams.connected(asker);
     UploadBlob(asked)     AnySubmitter Write Permission::SubmitSomewhere => requests::upload_blob(context, marks, &asker, asked);
-    PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, asked);
+    // A front makes these two calls for its caller's `UploadArchive`.
+    FindArchive(asked)    AnySubmitter Read Permission::SubmitSomewhere => archives::find(context, &asker, &asked);
+    PinArchive(asked)     AnySubmitter Write Permission::SubmitSomewhere => archives::pin(context, marks, &asker, &asked);
+    PlanJobs(asked)       Submitters Read Permission::submit(&asked.specs) => queries::plan_jobs(context, &asker, asked);
     GetJob(asked)         Viewers Read if asked.last { Permission::AnyRole } else { Permission::see(asked.job_id) } =>
         queries::get_job(context, history, &asker, &asked);
     ListJobs(asked)       Clients Read Permission::AnyRole => queries::list_jobs(context, history, &asker, &asked);

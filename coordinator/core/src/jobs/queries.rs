@@ -15,7 +15,10 @@ use crate::{
     calls::Asker,
     core::context::Context,
     history::History,
-    jobs::{requests::select, rows, staging, submission},
+    jobs::{
+        requests::{self, select},
+        rows, staging, submission,
+    },
     limits,
     pools::{self, Needs},
     refusal::{self, invalid},
@@ -107,6 +110,7 @@ pub(crate) fn get_job(
         files.chain(rows).for_each(|blob| blob.chunk_hashes.clear());
         spec.env.values_mut().chain(spec.secrets.values_mut()).for_each(String::clear);
         spec.script.clear();
+        spec.archives.iter_mut().for_each(|archive| archive.hash.clear());
         spec.image.iter_mut().for_each(|image| image.secret.clear());
     }
     job.parent = job.spec.as_mut().and_then(|spec| spec.parent.take());
@@ -135,7 +139,8 @@ pub(crate) fn explain(
     Ok(Response::Explanation(explanation))
 }
 
-pub(crate) fn plan_jobs(context: &Context, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
+/// A dry run of a submit, with the same checks. Blobs and archives need not be stored.
+pub(crate) fn plan_jobs(context: &Context, asker: &Asker, request: v1::PlanJobsRequest) -> Result<Response, Refusal> {
     // The fixed cost of a job equals that of checking 500 workers.
     let most = (limits::PLAN_LOOKS / (context.state().sessions().len() + 500)).max(1);
     if request.specs.len() > most {
@@ -143,11 +148,14 @@ pub(crate) fn plan_jobs(context: &Context, request: v1::PlanJobsRequest) -> Resu
             format!("{} jobs in one request, {most} at most with this number of workers", request.specs.len());
         return Err(invalid("specs", message, "ask for some of them"));
     }
-    let (mut plans, mut effort) = (Vec::with_capacity(request.specs.len()), Effort::of_a_request());
-    for spec in request.specs {
-        let job = submission::read(spec, &context.settings().grid_prefix, None, &mut effort)?;
-        plans.push(context.state().plan_job(&job, &context.ceilings()));
+    let mut effort = Effort::of_a_request();
+    let admit = |spec| submission::admit_any_size(spec, context, Some(asker), &mut effort);
+    let mut jobs = request.specs.into_iter().map(admit).collect::<Result<Vec<_>, _>>()?;
+    requests::add_edges(&mut jobs, request.edges)?;
+    if !jobs.is_empty() {
+        context.state().check_submit(&asker.caller.name, &mut jobs)?;
     }
+    let plans = jobs.iter().map(|job| context.state().plan_job(job, &context.ceilings())).collect();
     Ok(Response::PlanJobs(v1::PlanJobsResponse { plans }))
 }
 

@@ -16,7 +16,7 @@ use crate::{
     auth::authorization::{Action, Permission, Rights},
     calls::Asker,
     core::context::Context,
-    jobs::{rate_limit::Paces, submission},
+    jobs::{archives, rate_limit::Paces, submission},
     limits,
     raft::{consistency::Marks, proposals::Waiter},
     refusal::{self, invalid},
@@ -96,16 +96,7 @@ fn submission(
     for spec in request.specs {
         jobs.push(submission::admit(spec, context, Some(asker), &mut effort)?);
     }
-    for edge in request.edges {
-        let known = edge.from < edge.to && (edge.to as usize) < jobs.len();
-        if !known {
-            let message = format!("the edge from {} to {} is not from an earlier job", edge.from, edge.to);
-            return Err(invalid("edges", message, "list each job after its dependencies"));
-        }
-        let on = Some(On::Position(edge.from));
-        let (condition, exit_codes) = (edge.condition, edge.exit_codes);
-        jobs[edge.to as usize].after.push(proto::internal::Dependency { on, condition, exit_codes });
-    }
+    add_edges(&mut jobs, request.edges)?;
     let command = SubmitJobs { request: stamp, jobs, parts: Vec::new() };
     let bytes = command.encoded_len();
     // A single job can't be split: it must fit into an entry.
@@ -128,6 +119,21 @@ fn submission(
     Ok(command)
 }
 
+/// Adds the dependencies among the jobs of one request.
+pub(crate) fn add_edges(jobs: &mut [JobSubmission], edges: Vec<v1::submit_jobs_request::Edge>) -> Result<(), Refusal> {
+    for edge in edges {
+        let known = edge.from < edge.to && (edge.to as usize) < jobs.len();
+        if !known {
+            let message = format!("the edge from {} to {} is not from an earlier job", edge.from, edge.to);
+            return Err(invalid("edges", message, "list each job after its dependencies"));
+        }
+        let on = Some(On::Position(edge.from));
+        let (condition, exit_codes) = (edge.condition, edge.exit_codes);
+        jobs[edge.to as usize].after.push(proto::internal::Dependency { on, condition, exit_codes });
+    }
+    Ok(())
+}
+
 /// Older rules know no owners of blobs.
 fn put_blob(state: &State, owner: &str, data: Bytes) -> Command {
     Command::PutBlob(PutBlob {
@@ -146,6 +152,9 @@ pub(crate) fn upload_blob(
     if request.data.is_empty() || request.data.len() > limits::BLOB_BYTES {
         let message = format!("{} bytes, 1 to {}", request.data.len(), limits::BLOB_BYTES);
         return Err(invalid("data", message, "split it into several blobs"));
+    }
+    if archives::is_pin(&request.data) {
+        return Err(invalid("data", "it begins with bytes that the grid reserves", "upload it as an archive"));
     }
     Ok(put_blob(context.state(), &asker.caller.name, request.data))
 }

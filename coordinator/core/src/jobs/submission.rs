@@ -1,6 +1,7 @@
 //! Converts a submitter's `JobSpec` to the scheduler's `JobSubmission`, and back.
 
 mod image;
+mod project;
 
 use std::collections::BTreeSet;
 
@@ -19,7 +20,7 @@ use crate::{
     auth::authorization,
     calls::Asker,
     core::context::Context,
-    jobs::reuse,
+    jobs::{archives, reuse},
     refusal::{self, invalid},
 };
 
@@ -28,6 +29,18 @@ const PLACEHOLDERS: [&str; 4] = ["index", "job", "attempt", proto::task_id::PLAC
 
 /// Like [`read`], and refuses what no worker could ever run.
 pub(crate) fn admit(
+    spec: JobSpec,
+    context: &Context,
+    asker: Option<&Asker>,
+    effort: &mut Effort,
+) -> Result<JobSubmission, Refusal> {
+    let job = admit_any_size(spec, context, asker, effort)?;
+    check_feasible(context, job.resources.as_ref(), &job.alternatives)?;
+    Ok(job)
+}
+
+/// Like [`admit`], but accepts a job that is too large for every pool.
+pub(crate) fn admit_any_size(
     spec: JobSpec,
     context: &Context,
     asker: Option<&Asker>,
@@ -42,13 +55,15 @@ pub(crate) fn admit(
         return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
     }
     let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
+    let pins = archives::pins(asker.map_or("", |asker| &asker.caller.name), &spec);
     let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
+    archives::hide_pins(context.state(), &mut job.blobs);
+    job.blobs.extend(pins);
     if needs_marker {
         let mut marked = job.spec.to_vec();
         legacy::mark_current(&mut marked);
         job.spec = marked.into();
     }
-    check_feasible(context, job.resources.as_ref(), &job.alternatives)?;
     Ok(job)
 }
 
@@ -102,6 +117,7 @@ pub(crate) fn read(
     check_texts(&spec)?;
     check_placeholders(&spec)?;
     let runs_images = image::check(&spec, grid_prefix)?;
+    project::check(&spec, grid_prefix)?;
     for input in &spec.inputs {
         check_input(input)?;
         check_place("inputs", &input.source, grid_prefix)?;
@@ -182,6 +198,7 @@ pub(crate) fn read(
             .iter()
             .cloned()
             .chain(runs_images)
+            .chain(project::worker_constraint(&spec))
             .chain(legacy::worker_constraint(&spec))
             .collect(),
         licenses: spec.licenses.clone(),

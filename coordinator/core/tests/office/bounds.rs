@@ -201,7 +201,10 @@ fn no_request_keeps_the_leader_busy_for_what_it_names() {
     assert_eq!(asked("columns", submit(columns)).as_deref(), Some("spec"));
 
     let specs = vec![JobSpec { resources: Some(Resources::default()), ..array(vec![range(0, 0, 1)]) }; 10_000];
-    assert_eq!(asked("plans", Request::PlanJobs(PlanJobsRequest { specs })).as_deref(), Some("specs"));
+    assert_eq!(
+        asked("plans", Request::PlanJobs(PlanJobsRequest { specs, edges: Vec::new() })).as_deref(),
+        Some("specs")
+    );
 
     // Each of many jobs waits for an array of many ranges.
     let singles: Vec<IndexRange> = (0..10_000).map(|at| range(2 * at, 2 * at, 1)).collect();

@@ -28,6 +28,15 @@ impl State {
         self.admit_jobs(submit.request.as_ref().map_or("", |request| &request.owner), &jobs)
     }
 
+    /// Refuses what a submit of these jobs would be refused for, except missing blobs, which it removes from them.
+    pub fn check_submit(&self, owner: &str, jobs: &mut [JobSubmission]) -> Result<(), Rejection> {
+        for job in jobs.iter_mut() {
+            admit_blob_count(job)?;
+            job.blobs.clear();
+        }
+        self.admit_jobs(owner, jobs)
+    }
+
     /// Validates all jobs of one submit.
     pub(super) fn admit_jobs(&self, owner: &str, jobs: &[JobSubmission]) -> Result<(), Rejection> {
         let count = jobs.len();
@@ -134,7 +143,7 @@ impl State {
             return Err(Rejection::invalid("array.ranges", "a job that isn't an array has the index 0 alone"));
         }
         self.admit_dependencies(job, tasks, sizes)?;
-        Rejection::at_most("array.rows", job.blobs.len(), limits::BLOBS_OF_A_JOB, "the job refers to {} blobs")?;
+        admit_blob_count(job)?;
         for hash in &job.blobs {
             let known = Hash::try_from(&hash[..]).is_ok_and(|hash| self.blobs.stored.contains_key(&hash));
             if !known {
@@ -228,6 +237,10 @@ impl State {
         }
         Ok(())
     }
+}
+
+fn admit_blob_count(job: &JobSubmission) -> Result<(), Rejection> {
+    Rejection::at_most("array.rows", job.blobs.len(), limits::BLOBS_OF_A_JOB, "the job refers to {} blobs")
 }
 
 /// Refuses a task-by-task dependency on a job in the history unless it succeeded: only its overall outcome is known.

@@ -146,6 +146,9 @@ impl State {
                 Some((proto::image::LABEL, "on")) => {
                     "an image needs a worker that runs as root, e.g. by `sudo millgrid dev` or `unshare -r millgrid dev`"
                 }
+                Some((proto::archives::LABEL, "on")) => {
+                    "upgrade the workers: their release is too old for this job's options"
+                }
                 _ => "add matching workers, or submit it without the constraint",
             };
             reasons.push(reason(WaitReason::Constraint, workers, detail, advice));

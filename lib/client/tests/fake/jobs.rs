@@ -92,6 +92,7 @@ impl JobService for Fake {
         submit_jobs(SubmitJobsRequest) -> SubmitJobsResponse,
         plan_jobs(PlanJobsRequest) -> PlanJobsResponse,
         upload_blob(UploadBlobRequest) -> UploadBlobResponse,
+        upload_archive(UploadArchiveRequest) -> UploadArchiveResponse,
         get_job(GetJobRequest) -> Job,
         list_jobs(ListJobsRequest) -> ListJobsResponse,
         list_tasks(ListTasksRequest) -> ListTasksResponse,

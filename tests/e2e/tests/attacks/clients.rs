@@ -237,7 +237,7 @@ async fn flows(jobs: &Jobs, victim: &Victim) {
     let after = (0..100_000).map(|job_id| Dependency { job_id, ..Dependency::default() }).collect();
     submit(jobs, "many dependencies", JobSpec { after, ..plain() }).await;
     let wide = array(vec![range(0, 99_999_999, 1)]);
-    answered("a plan", jobs.clone().plan_jobs(PlanJobsRequest { specs: vec![wide; 10_000] })).await;
+    answered("a plan", jobs.clone().plan_jobs(PlanJobsRequest { specs: vec![wide; 10_000], edges: Vec::new() })).await;
     victim.check("a plan of ten thousand arrays").await;
     for _ in 0..100 {
         let mut one = jobs.clone();

@@ -86,7 +86,7 @@ mod tests {
     fn the_jobs_of_a_large_request_are_counted_before_it_is_decoded() {
         for (count, is_allowed) in [(JOBS_IN_A_SUBMIT, true), (JOBS_IN_A_SUBMIT + 1, false)] {
             let specs = vec![JobSpec { name: "x".repeat(500), ..JobSpec::default() }; count];
-            let plan = PlanJobsRequest { specs: specs.clone() }.encode_to_vec();
+            let plan = PlanJobsRequest { specs: specs.clone(), edges: Vec::new() }.encode_to_vec();
             let submit = SubmitJobsRequest { specs, ..SubmitJobsRequest::default() }.encode_to_vec();
             assert_eq!(check_count(Method::PlanJobs, &plan.into()).is_ok(), is_allowed);
             assert_eq!(check_count(Method::SubmitJobs, &submit.into()).is_ok(), is_allowed);

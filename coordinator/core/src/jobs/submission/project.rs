@@ -1,0 +1,74 @@
+//! The archives and the Python environment of a job: checked at the submit, and unpacked and built by workers.
+
+use proto::{
+    archives::{LABEL, PROJECT_PATH},
+    internal::Refusal,
+    limits, task_id, template,
+    v1::{Archive, ArchiveFormat, Constraint, JobSpec, PythonEnvironment},
+};
+
+use super::check_path;
+use crate::{jobs::archives, refusal::invalid};
+
+/// The constraint that keeps a job from older workers, which would ignore its archives and its environment. The same
+/// workers don't know the placeholder `{task.id}`.
+pub(super) fn worker_constraint(spec: &JobSpec) -> Option<Constraint> {
+    let inputs = spec.inputs.iter().flat_map(|input| [&input.source, &input.path]);
+    let outputs = spec.outputs.iter().flat_map(|output| [&output.glob, &output.prefix]);
+    let mut templates = spec.command.iter().chain(spec.env.values()).chain(inputs).chain(outputs);
+    let is_too_new = !spec.archives.is_empty()
+        || spec.python_environment.is_some()
+        || templates.any(|text| template::placeholders(text).contains(&task_id::PLACEHOLDER));
+    is_too_new.then(|| Constraint { label: LABEL.to_owned(), values: vec!["on".to_owned()], ..Constraint::default() })
+}
+
+pub(super) fn check(spec: &JobSpec, grid_prefix: &str) -> Result<(), Refusal> {
+    if spec.archives.len() > limits::ARCHIVES_OF_A_JOB {
+        let message = format!("{} archives, {} at most", spec.archives.len(), limits::ARCHIVES_OF_A_JOB);
+        return Err(invalid("archives", message, "put the files into one directory, and pass that"));
+    }
+    for archive in &spec.archives {
+        archives::check_store(grid_prefix)?;
+        check_archive(archive)?;
+    }
+    if spec.archives.iter().filter(|archive| archive.path == PROJECT_PATH).count() > 1 {
+        return Err(invalid("archives", "a job has one project at most", "give the other archives a path"));
+    }
+    spec.python_environment.iter().try_for_each(|environment| check_environment(spec, environment))
+}
+
+fn check_archive(archive: &Archive) -> Result<(), Refusal> {
+    let path = &archive.path;
+    archives::check_content("archives", &archive.hash, archive.size)?;
+    check_path("archives", path)?;
+    if path.contains('\0') || !template::placeholders(path).is_empty() {
+        let message = format!("the path `{path}` has a placeholder or a zero byte");
+        return Err(invalid("archives", message, "give a fixed path; each task has its own directory"));
+    }
+    let format = archive.format();
+    if format == ArchiveFormat::Unspecified {
+        return Err(invalid("archives", format!("the archive at `{path}` has no known format"), "set its `format`"));
+    }
+    let is_root = path.split('/').all(|part| matches!(part, "" | "."));
+    if is_root && (path != PROJECT_PATH || format != ArchiveFormat::Tar) {
+        let message = format!("`{path}` is the task's directory, which only a project can fill");
+        return Err(invalid("archives", message, "give a path below it, or a tar archive with the path `.`"));
+    }
+    Ok(())
+}
+
+fn check_environment(spec: &JobSpec, environment: &PythonEnvironment) -> Result<(), Refusal> {
+    const FIELD: &str = "python_environment";
+    let PythonEnvironment { requirements, python } = environment;
+    if python.len() > limits::NAME_BYTES || python.chars().chain(requirements.chars()).any(char::is_control) {
+        return Err(invalid(FIELD, "a control character, or a version that is too long", "write e.g. `3.12`"));
+    }
+    if !requirements.is_empty() {
+        check_path(FIELD, requirements)?;
+    }
+    if spec.project().is_none() && !spec.files.iter().any(|file| file.path == *requirements) {
+        let message = "the job has neither a project nor its requirements file";
+        return Err(invalid(FIELD, message, "send the project with `--ship DIR`"));
+    }
+    Ok(())
+}
