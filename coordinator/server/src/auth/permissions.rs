@@ -33,6 +33,7 @@ const ISSUE_CERTIFICATE: &str = "/millgrid.v1.IdentityService/IssueCertificate";
 pub const METHODS: &[(&str, &[Role])] = &[
     (ISSUE_CERTIFICATE, CLIENTS_AND_WORKERS),
     ("/millgrid.v1.JobService/StreamJobs", CLIENTS),
+    ("/millgrid.v1.JobService/UploadArchive", CLIENTS),
     ("/millgrid.v1.WorkerSessionService/Session", WORKERS),
     ("/millgrid.v1.ClusterService/GetClusterStatus", CLIENTS),
     // A starting coordinator calls this to discover the members.
