@@ -1,39 +1,25 @@
-//! The few calls of EC2 that a machine makes for its volumes
-//! (docs.aws.amazon.com/AWSEC2/latest/APIReference).
-//!
-//! The calls are written by hand since AWS's own client for all of EC2 takes longer to compile than the rest of
-//! Millgrid (`docs/design/aws.md`).
+//! The calls of EC2 that a machine makes for its volumes.
 
-mod answers;
-
-use std::{collections::BTreeMap, time::Duration};
+use std::collections::BTreeMap;
 
 use aws_config::SdkConfig;
-use aws_smithy_xml::decode::XmlDecodeError;
-use millgrid_aws::NotProven;
+use aws_sdk_ec2::{
+    Client,
+    types::{self, Filter, ResourceType, Tag, TagSpecification, VolumeAttachmentState},
+};
 
-use crate::query::{self, Form};
+use crate::aws::AwsError;
 
-/// The version of the EC2 API.
-const VERSION: &str = "2016-11-15";
-const PATIENCE: Duration = Duration::from_secs(20);
-/// Transient error codes: throttling, server errors, and EC2's eventual consistency.
-const PASSING: [&str; 9] = [
-    "RequestLimitExceeded",
-    "Throttling",
-    "InternalError",
-    "Unavailable",
-    "ServiceUnavailable",
-    "RequestExpired",
-    "IncorrectState",
-    "VolumeInUse",
-    "InvalidVolume.NotFound",
-];
+/// The volumes in one page of an answer; EC2 allows 500.
+const PAGE_SIZE: i32 = 500;
+/// The error codes of a state that is about to change, or that EC2's eventual consistency shows.
+const NOT_YET: [&str; 5] =
+    ["IncorrectState", "IncorrectInstanceState", "VolumeInUse", "InvalidVolume.NotFound", "InvalidInstanceID.NotFound"];
 
 /// An EC2 client with this machine's credentials.
 #[derive(Debug, Clone)]
 pub struct Ec2 {
-    service: millgrid_aws::Service,
+    client: Client,
 }
 
 /// A volume of EBS.
@@ -100,62 +86,21 @@ pub struct NewVolume {
     pub throughput: Option<u32>,
     /// The KMS key for encryption; the account's default for EBS if absent.
     pub kms_key: Option<String>,
-    /// The tags by which the volume is found again.
-    pub tags: Vec<(String, String)>,
+    /// The volume's tags.
+    pub tags: BTreeMap<String, String>,
     /// The idempotency token: repeating it creates no second volume.
     pub token: String,
 }
 
-/// The reason why a call failed.
-#[derive(Debug, thiserror::Error)]
-pub enum Failure {
-    /// The request can't be signed, e.g. for lack of credentials.
-    #[error(transparent)]
-    NotProven(#[from] NotProven),
-    /// No answer.
-    #[error("can't reach AWS EC2: {0}; the machine needs a route to it, through NAT or a VPC endpoint")]
-    Unreachable(#[from] millgrid_http::Failure),
-    /// The response doesn't have the documented form.
-    #[error("unexpected response from AWS EC2 to {call}: {why}")]
-    Unreadable {
-        /// The call.
-        call: &'static str,
-        /// The parser's error.
-        why: XmlDecodeError,
-    },
-    /// EC2 rejected the call.
-    #[error("AWS EC2 refuses {call}: {message} ({code}){}", way_out(.code, .call))]
-    Refused {
-        /// The call.
-        call: &'static str,
-        /// EC2's error code.
-        code: String,
-        /// EC2's error message.
-        message: String,
-    },
-}
-
-fn way_out(code: &str, call: &str) -> String {
-    let denied = ["UnauthorizedOperation", "AccessDenied"].contains(&code);
-    if denied { format!("; allow ec2:{call} to the machine's role") } else { String::new() }
-}
-
-impl Failure {
-    /// Whether the same call may well succeed a little later.
-    pub fn passes(&self) -> bool {
-        match self {
-            Self::NotProven(why) => matches!(why, NotProven::Credentials { .. }),
-            Self::Unreachable(_) => true,
-            Self::Unreadable { .. } => false,
-            Self::Refused { code, .. } => PASSING.contains(&code.as_str()),
-        }
-    }
+/// Whether the same call may well succeed a little later.
+pub fn is_transient(error: &AwsError) -> bool {
+    error.is_transient() || NOT_YET.contains(&error.code())
 }
 
 impl Ec2 {
     /// EC2 in the region of this configuration.
-    pub fn new(shared: SdkConfig) -> Result<Self, Failure> {
-        Ok(Self { service: millgrid_aws::Service::new(shared, "ec2", "AWS_ENDPOINT_URL_EC2")? })
+    pub fn new(config: &SdkConfig) -> Self {
+        Self { client: Client::new(config) }
     }
 
     /// A client of a fake EC2, for tests.
@@ -163,98 +108,126 @@ impl Ec2 {
     pub async fn at(url: &str) -> Self {
         let credentials = Some(("of-the-role".to_owned(), "secret".to_owned()));
         let region = Some("eu-central-1".to_owned());
-        let shared =
+        let config =
             millgrid_aws::load(millgrid_aws::Access { region, credentials, ..millgrid_aws::Access::default() }).await;
-        Self { service: millgrid_aws::Service::at(shared, "ec2", url.to_owned()) }
+        Self::new(&config.into_builder().endpoint_url(url).build())
     }
 
     /// The volumes of a zone that have a tag.
-    pub async fn volumes(&self, zone: &str, tag: &str, value: &str) -> Result<Vec<Volume>, Failure> {
-        let mut form = Form::new(VERSION, "DescribeVolumes");
-        form.filter(1, "availability-zone", &[zone]).filter(2, &format!("tag:{tag}"), &[value]);
-        self.ask(form, answers::volumes).await
+    pub async fn volumes(&self, zone: &str, tag: &str, value: &str) -> Result<Vec<Volume>, AwsError> {
+        self.describe_volumes(vec![filter("availability-zone", &[zone]), filter(&format!("tag:{tag}"), &[value])]).await
     }
 
     /// The volumes of a zone that have a tag, with any value, and are attached nowhere.
-    pub async fn unattached_volumes(&self, zone: &str, tag: &str) -> Result<Vec<Volume>, Failure> {
-        let mut form = Form::new(VERSION, "DescribeVolumes");
-        form.filter(1, "availability-zone", &[zone]).filter(2, "tag-key", &[tag]).filter(3, "status", &["available"]);
-        self.ask(form, answers::volumes).await
+    pub async fn unattached_volumes(&self, zone: &str, tag: &str) -> Result<Vec<Volume>, AwsError> {
+        let filters = [("availability-zone", zone), ("tag-key", tag), ("status", "available")];
+        self.describe_volumes(filters.map(|(name, value)| filter(name, &[value])).to_vec()).await
+    }
+
+    async fn describe_volumes(&self, filters: Vec<Filter>) -> Result<Vec<Volume>, AwsError> {
+        let pages = self.client.describe_volumes().set_filters(Some(filters)).into_paginator().page_size(PAGE_SIZE);
+        let found = pages.items().send().try_collect().await;
+        Ok(found.map_err(|error| AwsError::new("ec2:DescribeVolumes", &error))?.iter().map(read_volume).collect())
     }
 
     /// Deletes a volume. EC2 refuses that while it is attached.
-    pub async fn delete_volume(&self, volume: &str) -> Result<(), Failure> {
-        let mut form = Form::new(VERSION, "DeleteVolume");
-        form.add("VolumeId", volume);
-        self.ask(form, answers::nothing).await
+    pub async fn delete_volume(&self, volume: &str) -> Result<(), AwsError> {
+        let answer = self.client.delete_volume().volume_id(volume).send().await;
+        answer.map(drop).map_err(|error| AwsError::new("ec2:DeleteVolume", &error))
     }
 
     /// Describes these instances, leaving out those that EC2 doesn't know.
-    pub async fn instances(&self, ids: &[&str]) -> Result<BTreeMap<String, Instance>, Failure> {
-        let mut form = Form::new(VERSION, "DescribeInstances");
-        form.filter(1, "instance-id", ids);
-        self.ask(form, answers::instances).await
+    pub async fn instances(&self, ids: &[&str]) -> Result<BTreeMap<String, Instance>, AwsError> {
+        let pages = self.client.describe_instances().filters(filter("instance-id", ids)).into_paginator();
+        let found = pages.items().send().try_collect().await;
+        let reservations = found.map_err(|error| AwsError::new("ec2:DescribeInstances", &error))?;
+        Ok(reservations.iter().flat_map(types::Reservation::instances).filter_map(read_instance).collect())
     }
 
     /// Creates a volume and returns its id.
-    pub async fn create_volume(&self, new: &NewVolume) -> Result<String, Failure> {
-        let mut form = Form::new(VERSION, "CreateVolume");
-        form.add("AvailabilityZone", &new.zone).add("Size", new.size_gib).add("VolumeType", &new.kind);
-        form.add("Encrypted", true).add("ClientToken", &new.token);
-        let options = [("Iops", new.iops), ("Throughput", new.throughput)];
-        for (key, value) in options.into_iter().filter_map(|(key, value)| Some((key, value?))) {
-            form.add(key, value);
-        }
-        if let Some(key) = &new.kms_key {
-            form.add("KmsKeyId", key);
-        }
-        form.add("TagSpecification.1.ResourceType", "volume");
-        for (index, (key, value)) in (1..).zip(&new.tags) {
-            form.add(&format!("TagSpecification.1.Tag.{index}.Key"), key);
-            form.add(&format!("TagSpecification.1.Tag.{index}.Value"), value);
-        }
-        self.ask(form, answers::volume_id).await
+    pub async fn create_volume(&self, new: &NewVolume) -> Result<String, AwsError> {
+        let signed = |number: u32| i32::try_from(number).unwrap_or(i32::MAX);
+        let tags = new.tags.iter().map(|(key, value)| Tag::builder().key(key).value(value).build()).collect();
+        let answer = self
+            .client
+            .create_volume()
+            .availability_zone(&new.zone)
+            .size(signed(new.size_gib))
+            .volume_type(new.kind.as_str().into())
+            .set_iops(new.iops.map(signed))
+            .set_throughput(new.throughput.map(signed))
+            .encrypted(true)
+            .set_kms_key_id(new.kms_key.clone())
+            .client_token(&new.token)
+            .tag_specifications(
+                TagSpecification::builder().resource_type(ResourceType::Volume).set_tags(Some(tags)).build(),
+            )
+            .send()
+            .await;
+        Ok(answer.map_err(|error| AwsError::new("ec2:CreateVolume", &error))?.volume_id.unwrap_or_default())
     }
 
     /// Attaches a volume to an instance.
-    pub async fn attach_volume(&self, volume: &str, instance: &str, device: &str) -> Result<(), Failure> {
-        let mut form = Form::new(VERSION, "AttachVolume");
-        form.add("VolumeId", volume).add("InstanceId", instance).add("Device", device);
-        self.ask(form, answers::nothing).await
+    pub async fn attach_volume(&self, volume: &str, instance: &str, device: &str) -> Result<(), AwsError> {
+        let answer = self.client.attach_volume().volume_id(volume).instance_id(instance).device(device).send().await;
+        answer.map(drop).map_err(|error| AwsError::new("ec2:AttachVolume", &error))
     }
 
     /// Detaches a volume from an instance, never by force.
-    pub async fn detach_volume(&self, volume: &str, instance: &str) -> Result<(), Failure> {
-        let mut form = Form::new(VERSION, "DetachVolume");
-        form.add("VolumeId", volume).add("InstanceId", instance);
-        self.ask(form, answers::nothing).await
+    pub async fn detach_volume(&self, volume: &str, instance: &str) -> Result<(), AwsError> {
+        let answer = self.client.detach_volume().volume_id(volume).instance_id(instance).send().await;
+        answer.map(drop).map_err(|error| AwsError::new("ec2:DetachVolume", &error))
     }
 
     /// Adds a tag to a volume.
-    pub async fn tag_volume(&self, volume: &str, key: &str, value: &str) -> Result<(), Failure> {
-        let mut form = Form::new(VERSION, "CreateTags");
-        form.add("ResourceId.1", volume).add("Tag.1.Key", key).add("Tag.1.Value", value);
-        self.ask(form, answers::nothing).await
+    pub async fn tag_volume(&self, volume: &str, key: &str, value: &str) -> Result<(), AwsError> {
+        let tag = Tag::builder().key(key).value(value).build();
+        let answer = self.client.create_tags().resources(volume).tags(tag).send().await;
+        answer.map(drop).map_err(|error| AwsError::new("ec2:CreateTags", &error))
     }
 
     /// Has a volume deleted with the instance that it is attached to.
-    pub async fn end_with_instance(&self, instance: &str, device: &str) -> Result<(), Failure> {
-        let mut form = Form::new(VERSION, "ModifyInstanceAttribute");
-        form.add("InstanceId", instance).add("BlockDeviceMapping.1.DeviceName", device);
-        form.add("BlockDeviceMapping.1.Ebs.DeleteOnTermination", true);
-        self.ask(form, answers::nothing).await
+    pub async fn end_with_instance(&self, instance: &str, device: &str) -> Result<(), AwsError> {
+        let ebs = types::EbsInstanceBlockDeviceSpecification::builder().delete_on_termination(true).build();
+        let mapping = types::InstanceBlockDeviceMappingSpecification::builder().device_name(device).ebs(ebs).build();
+        let answer =
+            self.client.modify_instance_attribute().instance_id(instance).block_device_mappings(mapping).send().await;
+        answer.map(drop).map_err(|error| AwsError::new("ec2:ModifyInstanceAttribute", &error))
     }
+}
 
-    async fn ask<T>(&self, form: Form, read: fn(&[u8]) -> Result<T, XmlDecodeError>) -> Result<T, Failure> {
-        let call = form.call;
-        let answer = query::send::<Failure>(&self.service, form, PATIENCE).await?;
-        if answer.status == millgrid_http::StatusCode::OK {
-            return read(&answer.body).map_err(|why| Failure::Unreadable { call, why });
+fn filter(name: &str, values: &[&str]) -> Filter {
+    values.iter().fold(Filter::builder().name(name), |filter, value| filter.values(*value)).build()
+}
+
+fn read_volume(volume: &types::Volume) -> Volume {
+    let text = |text: Option<&str>| text.unwrap_or_default().to_owned();
+    let state = match volume.state() {
+        Some(types::VolumeState::Available) => VolumeState::Available,
+        Some(types::VolumeState::InUse) => VolumeState::InUse,
+        Some(types::VolumeState::Deleting | types::VolumeState::Deleted | types::VolumeState::Error) => {
+            VolumeState::Gone
         }
-        match answers::refusal(&answer.body) {
-            Ok((code, message)) if !answer.status.is_server_error() => Err(Failure::Refused { call, code, message }),
-            // A server error, or a gateway's response that isn't EC2's XML, counts as unreachable.
-            Ok(_) | Err(_) => Err(answer.succeeded().expect_err("the status is not 200").into()),
-        }
+        // A volume in a state that isn't known here may hold data, so it is waited for.
+        _ => VolumeState::Creating,
+    };
+    // EC2 may still list the attachment to a previous machine after it has ended.
+    let attachment = volume.attachments().iter().find(|one| one.state() != Some(&VolumeAttachmentState::Detached));
+    Volume {
+        id: text(volume.volume_id()),
+        state,
+        attachment: attachment.map(|one| Attachment {
+            instance: text(one.instance_id()),
+            device: text(one.device()),
+            settled: one.state() == Some(&VolumeAttachmentState::Attached),
+            ends_with_it: one.delete_on_termination() == Some(true),
+        }),
+        tags: volume.tags().iter().map(|tag| (text(tag.key()), text(tag.value()))).collect(),
     }
+}
+
+fn read_instance(instance: &types::Instance) -> Option<(String, Instance)> {
+    let state = instance.state().and_then(|state| state.name()).map_or("unknown", |name| name.as_str()).to_owned();
+    let devices = instance.block_device_mappings().iter().filter_map(|mapping| mapping.device_name.clone()).collect();
+    Some((instance.instance_id.clone()?, Instance { state, devices }))
 }

@@ -3,13 +3,10 @@
 
 use std::time::Duration;
 
-use aws_sdk_autoscaling::{
-    Client,
-    error::{ProvideErrorMetadata, SdkError},
-};
+use aws_sdk_autoscaling::Client;
 use tokio::time::Instant;
 
-use crate::aws;
+use crate::aws::{self, AwsError};
 
 const GO_ON: &str = "CONTINUE";
 /// The number of heartbeats per heartbeat timeout.
@@ -46,14 +43,6 @@ pub struct Hooks {
     beat_at: Option<Instant>,
 }
 
-/// A call to AWS Auto Scaling failed.
-#[derive(Debug, thiserror::Error)]
-#[error("AWS Auto Scaling: {call} failed: {why}")]
-pub struct Failure {
-    call: &'static str,
-    why: String,
-}
-
 struct Hook {
     name: String,
     patience: Duration,
@@ -80,19 +69,19 @@ impl Passage {
 
 impl Hooks {
     /// A client for this instance's hooks; makes no call to Auto Scaling yet.
-    pub async fn new(instance: String) -> Self {
-        Self { client: Client::new(&aws::config().await), instance, beat_at: None }
+    pub async fn new(instance: String, region: &str) -> Self {
+        Self { client: Client::new(&aws::config(region).await), instance, beat_at: None }
     }
 
     /// Completes the life cycle actions if a hook holds the machine; returns where the machine was before.
-    pub async fn release(&self, passage: Passage) -> Result<LifeCycle, Failure> {
+    pub async fn release(&self, passage: Passage) -> Result<LifeCycle, AwsError> {
         let (group, place) = self.look(passage).await?;
         if place == LifeCycle::Held {
             for hook in self.of(&group, passage).await? {
                 let call = self.client.complete_lifecycle_action().auto_scaling_group_name(&group);
                 let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
                 let done = call.lifecycle_action_result(GO_ON).send().await;
-                done.map_err(|error| failure("CompleteLifecycleAction", &error))?;
+                done.map_err(|error| AwsError::new("autoscaling:CompleteLifecycleAction", &error))?;
                 tracing::info!("completed the lifecycle hook {} of {group}", hook.name);
             }
         }
@@ -100,7 +89,7 @@ impl Hooks {
     }
 
     /// Sends heartbeats while a hook holds the machine. May be called often: it sends only when one is due.
-    pub async fn hold(&mut self, passage: Passage) -> Result<(), Failure> {
+    pub async fn hold(&mut self, passage: Passage) -> Result<(), AwsError> {
         if self.beat_at.is_some_and(|at| Instant::now() < at) {
             return Ok(());
         }
@@ -112,7 +101,7 @@ impl Hooks {
         for hook in self.of(&group, passage).await? {
             let call = self.client.record_lifecycle_action_heartbeat().auto_scaling_group_name(&group);
             let call = call.instance_id(&self.instance).lifecycle_hook_name(&hook.name);
-            call.send().await.map_err(|error| failure("RecordLifecycleActionHeartbeat", &error))?;
+            call.send().await.map_err(|error| AwsError::new("autoscaling:RecordLifecycleActionHeartbeat", &error))?;
             patience = patience.min(hook.patience);
         }
         self.beat_at = Some(Instant::now() + patience / SHARE);
@@ -120,9 +109,9 @@ impl Hooks {
     }
 
     /// The machine's group, and where it is. Outside of any group nothing holds it.
-    async fn look(&self, passage: Passage) -> Result<(String, LifeCycle), Failure> {
+    async fn look(&self, passage: Passage) -> Result<(String, LifeCycle), AwsError> {
         let asked = self.client.describe_auto_scaling_instances().instance_ids(&self.instance).send().await;
-        let answer = asked.map_err(|error| failure("DescribeAutoScalingInstances", &error))?;
+        let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingInstances", &error))?;
         let found = answer.auto_scaling_instances().first();
         Ok(found.map_or((String::new(), LifeCycle::Behind), |found| {
             let group = found.auto_scaling_group_name().unwrap_or_default().to_owned();
@@ -130,9 +119,9 @@ impl Hooks {
         }))
     }
 
-    async fn of(&self, group: &str, passage: Passage) -> Result<Vec<Hook>, Failure> {
+    async fn of(&self, group: &str, passage: Passage) -> Result<Vec<Hook>, AwsError> {
         let asked = self.client.describe_lifecycle_hooks().auto_scaling_group_name(group).send().await;
-        let answer = asked.map_err(|error| failure("DescribeLifecycleHooks", &error))?;
+        let answer = asked.map_err(|error| AwsError::new("autoscaling:DescribeLifecycleHooks", &error))?;
         let own =
             answer.lifecycle_hooks().iter().filter(|hook| hook.lifecycle_transition() == Some(passage.transition()));
         let read = own.filter_map(|hook| {
@@ -144,10 +133,6 @@ impl Hooks {
         });
         Ok(read.collect())
     }
-}
-
-fn failure(call: &'static str, error: &SdkError<impl ProvideErrorMetadata + std::error::Error + 'static>) -> Failure {
-    Failure { call, why: aws::why(error) }
 }
 
 #[cfg(test)]

@@ -5,9 +5,11 @@
 #![deny(missing_docs)]
 
 mod aws;
+mod boot_log;
 mod config;
 mod disks;
 mod ec2;
+mod efs;
 mod files;
 mod fleet;
 mod hooks;
@@ -16,7 +18,6 @@ mod metadata;
 mod metrics;
 mod mounts;
 mod prepare;
-mod query;
 mod scratch;
 mod secrets;
 mod user_data;
@@ -54,7 +55,7 @@ struct Options {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Mount volumes and write the configuration from the instance's user data; run once at boot
+    /// Mount volumes and write the configuration from the user data; run once at boot
     Prepare(prepare::Options),
     /// Watch for Spot interruptions and termination, and stop the worker or coordinator in time
     Watch(watch::Options),

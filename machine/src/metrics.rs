@@ -3,20 +3,19 @@
 
 use std::{env, time::Duration};
 
-use anyhow::{Context, bail};
+use anyhow::Context;
 use aws_config::SdkConfig;
+use aws_sdk_cloudwatch::types::{Dimension, MetricDatum};
 
-use crate::query::{self, Form};
+use crate::aws::AwsError;
 
-/// The version of the CloudWatch API.
-const VERSION: &str = "2010-08-01";
 /// The metrics' namespace; `terraform/modules/pool` and `terraform/modules/iam` name it too.
 const NAMESPACE: &str = "Millgrid/Pools";
 /// The timeout of the request; by then the next values are due.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Publishes the figures that a coordinator has put into the environment.
-pub async fn publish(config: SdkConfig, group: &str) -> anyhow::Result<()> {
+pub async fn publish(config: &SdkConfig, group: &str) -> anyhow::Result<()> {
     let (needed, present, queued) = (figure("NEEDED")?, figure("PRESENT")?, figure("QUEUED")?);
     let values = [
         ("NeededInstances", needed as f64),
@@ -24,22 +23,22 @@ pub async fn publish(config: SdkConfig, group: &str) -> anyhow::Result<()> {
         ("CapacityReservation", reservation(needed, present)),
         ("BacklogPerInstance", queued as f64 / present.max(1) as f64),
     ];
-    let mut form = Form::new(VERSION, "PutMetricData");
-    form.add("Namespace", NAMESPACE);
-    for (number, (name, value)) in (1..).zip(values) {
-        let key = |field: &str| format!("MetricData.member.{number}.{field}");
-        form.add(&key("MetricName"), name).add(&key("Value"), value).add(&key("StorageResolution"), 1);
-        form.add(&key("Dimensions.member.1.Name"), "AutoScalingGroupName")
-            .add(&key("Dimensions.member.1.Value"), group);
-    }
-    let service = millgrid_aws::Service::new(config, "monitoring", "AWS_ENDPOINT_URL_CLOUDWATCH")?;
-    let answer = query::send::<anyhow::Error>(&service, form, PATIENCE).await.context("can't reach CloudWatch")?;
-    if answer.status == millgrid_http::StatusCode::FORBIDDEN {
-        bail!(
-            "CloudWatch refuses the call; allow cloudwatch:PutMetricData for `{NAMESPACE}` to the coordinators' roles"
-        );
-    }
-    answer.succeeded().map(drop).context("CloudWatch rejected the metrics")
+    let dimension = Dimension::builder().name("AutoScalingGroupName").value(group).build();
+    let data = values.map(|(name, value)| {
+        MetricDatum::builder()
+            .metric_name(name)
+            .value(value)
+            .storage_resolution(1)
+            .dimensions(dimension.clone())
+            .build()
+    });
+    let put = aws_sdk_cloudwatch::Client::new(config)
+        .put_metric_data()
+        .namespace(NAMESPACE)
+        .set_metric_data(Some(data.into()));
+    let answer = tokio::time::timeout(TIMEOUT, put.send()).await.context("CloudWatch timed out")?;
+    answer.map_err(|error| AwsError::new("cloudwatch:PutMetricData", &error))?;
+    Ok(())
 }
 
 fn figure(name: &str) -> anyhow::Result<u64> {

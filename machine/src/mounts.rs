@@ -89,26 +89,29 @@ fn calls(content: Content, device: &Path, format: Format, place: &Path) -> Resul
     }
 }
 
-/// Mounts an Elastic File System, where nothing is mounted yet. Its name leads to the mount target of the machine's own zone.
-pub async fn efs(host: &Host, efs: &Efs, region: &str) -> Result<(), NotMounted> {
+/// Mounts an Elastic File System, where nothing is mounted yet. Without the `address` of a mount target it uses the
+/// file system's name, which leads to the one in the machine's own zone.
+pub async fn efs(host: &Host, efs: &Efs, region: &str, address: Option<&str>) -> Result<(), NotMounted> {
     let place = prepare(host, &efs.mount)?;
     if find(&table()?, &place).is_none() {
-        efs_call(efs, region, &place).run().await?;
+        efs_call(efs, region, address, &place).run().await?;
     }
     Ok(())
 }
 
-fn efs_call(efs: &Efs, region: &str, place: &Path) -> Call {
+fn efs_call(efs: &Efs, region: &str, address: Option<&str>, place: &Path) -> Call {
     let id = &efs.file_system;
     match &efs.access_point {
         // Access points need TLS and IAM, which the kernel's NFS client lacks; `amazon-efs-utils` provides them.
         Some(point) => {
-            let options = format!("tls,iam,accesspoint={point}");
+            let target = address.map(|address| format!(",mounttargetip={address}")).unwrap_or_default();
+            let options = format!("tls,iam,accesspoint={point}{target}");
             Call::new("mount", ["-t", "efs", "-o", &options, &format!("{id}:/")]).with([place])
         }
         None => {
             let host = millgrid_aws::caller::host_of("efs", region).unwrap_or_default();
-            Call::new("mount", ["-t", "nfs4", "-o", NFS, &format!("{id}.{host}:/")]).with([place])
+            let server = address.map_or_else(|| format!("{id}.{host}"), str::to_owned);
+            Call::new("mount", ["-t", "nfs4", "-o", NFS, &format!("{server}:/")]).with([place])
         }
     }
 }
@@ -159,7 +162,7 @@ mod tests {
         let check = |access_point: Option<&str>, region: &str, expected: &str| {
             let access_point = access_point.map(str::to_owned);
             let efs = Efs { file_system: "fs-0a1b".to_owned(), access_point, mount: "/efs".into() };
-            assert_eq!(efs_call(&efs, region, Path::new("/efs")).to_string(), expected);
+            assert_eq!(efs_call(&efs, region, None, Path::new("/efs")).to_string(), expected);
         };
         let options = "nfsvers=4.1,rsize=1048576,wsize=1048576,hard,timeo=600,retrans=2,noresvport";
         let expected = format!("mount -t nfs4 -o {options} fs-0a1b.efs.eu-central-1.amazonaws.com:/ /efs");

@@ -1,21 +1,27 @@
 //! `millgrid-machine prepare`: sets a machine up from its user data, so that its worker or coordinator can start.
 //!
-//! Each step is idempotent, so that the command can run again after a reboot or a partial failure.
+//! Each step is idempotent, so that the command can run again after a reboot or a partial failure. It retries by itself,
+//! because systemd cancels the units that require a failed one, and doesn't start them after a successful restart.
 
-use std::{path::PathBuf, time::Duration};
+use std::{io, path::PathBuf, time::Duration};
 
+use aws_config::SdkConfig;
 use clap::Args;
+use tokio::time::{Instant, sleep};
 
 use crate::{
-    aws, config, disks,
-    ec2::{self, Ec2, NewVolume},
-    files::{self, Account, NotWritten, PUBLIC, SECRET},
+    aws,
+    boot_log::BootLog,
+    config, disks,
+    ec2::{Ec2, NewVolume},
+    efs::{self, EfsError},
+    files::{self, Account, NotWritten, PUBLIC},
     host::Host,
     metadata::{Facts, Metadata, NoMetadata},
     mounts::{self, Format, NotMounted},
     scratch,
     secrets::{self, NoSecret},
-    user_data::{Role, UserData, Wrong, parameter},
+    user_data::{Role, UserData, Wrong},
     volumes::{self, NoVolume, Patience, Purpose, SCRATCH, SLOT},
 };
 
@@ -25,11 +31,15 @@ const PERIOD_MS: u64 = 2_000;
 /// A new id for each start of the system.
 const BOOT: &str = "/proc/sys/kernel/random/boot_id";
 const SCRATCH_KIND: &str = "gp3";
+/// The settings of a machine whose instance user data is a script.
+const USER_DATA_FILE: &str = "/etc/millgrid/user-data.toml";
+/// The pause between two tries doubles up to this multiple of `--period`.
+const MAX_BACKOFF: u32 = 15;
 
 /// How it is called.
 #[derive(Debug, Args)]
 pub struct Options {
-    /// Read this file instead of the instance's user data
+    /// Read this file instead of /etc/millgrid/user-data.toml or the instance's user data
     #[arg(long)]
     user_data: Option<PathBuf>,
     /// Resolve all paths under this directory
@@ -38,7 +48,10 @@ pub struct Options {
     /// Seconds to wait for a volume that is still attached to a previous machine
     #[arg(long, default_value_t = 900)]
     patience: u64,
-    /// Milliseconds between checks for the volume
+    /// Seconds for which to try again after a failure
+    #[arg(long, default_value_t = 1200)]
+    retry_for: u64,
+    /// Milliseconds between checks for the volume, and before the first retry
     #[arg(long, default_value_t = PERIOD_MS)]
     period: u64,
 }
@@ -49,20 +62,17 @@ pub enum NotReady {
     /// The user data is invalid.
     #[error(transparent)]
     Wrong(#[from] Wrong),
-    /// The file of `--user-data` can't be read.
+    /// The file with the user data can't be read.
     #[error("can't read {path}: {error}")]
     NoUserData {
         /// The file.
         path: PathBuf,
         /// The operating system's error.
-        error: std::io::Error,
+        error: io::Error,
     },
     /// The instance metadata can't be read.
     #[error(transparent)]
     NoMetadata(#[from] NoMetadata),
-    /// EC2 can't be asked.
-    #[error(transparent)]
-    Ec2(#[from] ec2::Failure),
     /// There is no volume.
     #[error(transparent)]
     NoVolume(#[from] NoVolume),
@@ -72,6 +82,9 @@ pub enum NotReady {
     /// A file system can't be mounted.
     #[error(transparent)]
     NotMounted(#[from] NotMounted),
+    /// An Elastic File System can't be mounted.
+    #[error(transparent)]
+    Efs(#[from] EfsError),
     /// A secret can't be read.
     #[error(transparent)]
     NoSecret(#[from] NoSecret),
@@ -82,35 +95,118 @@ pub enum NotReady {
 
 /// Makes the machine ready.
 pub async fn run(options: Options) -> Result<(), NotReady> {
-    let metadata = Metadata::new();
-    let facts = metadata.facts().await?;
-    let text = match options.user_data {
-        Some(path) => std::fs::read_to_string(&path).map_err(|error| NotReady::NoUserData { path, error })?,
-        None => metadata.user_data().await?,
+    let host = Host::new(options.root.clone());
+    let mut retries = Retries::new(&options);
+    let file = read_file(&host, options.user_data)?;
+    let (facts, text) = loop {
+        match read_metadata(file.as_deref()).await {
+            Ok(found) => break found,
+            Err(error) => retries.wait(error.into()).await?,
+        }
     };
-    let told = UserData::parse(&text)?;
-    let patience =
-        Patience { limit: Duration::from_secs(options.patience), pause: Duration::from_millis(options.period) };
-    let machine = Preparation { host: Host::new(options.root), facts, told, patience };
-    let own = machine.told.role.config_file();
-    if let Err(error) = machine.mount().await {
-        // Without its disk the program would start on an empty folder; removing its configuration prevents the start.
-        files::remove(&machine.host, own)?;
-        return Err(error);
+    let aws = aws::config(&facts.region).await;
+    retries.log = BootLog::new(&aws, &facts.instance, &text);
+    let told = match UserData::parse(&text) {
+        Ok(told) => told,
+        Err(error) => return Err(retries.give_up(error.into()).await),
+    };
+    let patience = Patience { limit: Duration::from_secs(options.patience), pause: retries.period };
+    let mut machine = Preparation { aws, host, facts, told, patience, failed_searches: 0 };
+    while let Err(error) = machine.prepare().await {
+        machine.failed_searches += u32::from(matches!(error, NotReady::NoVolume(NoVolume::Failing(_))));
+        retries.wait(error).await?;
     }
-    machine.write().await?;
-    tracing::info!("this machine is ready: {own}");
+    let ready = format!("this machine is ready: {}", machine.told.role.config_file());
+    tracing::info!("{ready}");
+    if retries.backoff > 1 {
+        retries.report(&ready).await;
+    }
     Ok(())
 }
 
+/// The user data in the given file or in the usual one; `None` if the instance's own is to be used.
+fn read_file(host: &Host, given: Option<PathBuf>) -> Result<Option<String>, NotReady> {
+    let is_optional = given.is_none();
+    let path = given.unwrap_or_else(|| host.at(USER_DATA_FILE));
+    match std::fs::read_to_string(&path) {
+        Ok(text) => Ok(Some(text)),
+        Err(error) if is_optional && error.kind() == io::ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(NotReady::NoUserData { path, error }),
+    }
+}
+
+async fn read_metadata(file: Option<&str>) -> Result<(Facts, String), NoMetadata> {
+    let metadata = Metadata::new();
+    let facts = metadata.facts().await?;
+    match file {
+        Some(text) => Ok((facts, text.to_owned())),
+        None => Ok((facts, metadata.user_data().await?)),
+    }
+}
+
+/// Spaces the tries, and reports their failures.
+struct Retries {
+    began: Instant,
+    limit: Duration,
+    period: Duration,
+    /// The next pause in periods; 1 until a try has failed.
+    backoff: u32,
+    log: Option<BootLog>,
+}
+
+impl Retries {
+    fn new(options: &Options) -> Self {
+        let (limit, period) = (Duration::from_secs(options.retry_for), Duration::from_millis(options.period));
+        Self { began: Instant::now(), limit, period, backoff: 1, log: None }
+    }
+
+    /// Pauses before the next try, or returns the error if the time is up. Every error is worth a retry: a permission or a
+    /// parameter may be seconds away, and an operator may repair the rest.
+    async fn wait(&mut self, error: NotReady) -> Result<(), NotReady> {
+        if self.began.elapsed() >= self.limit {
+            return Err(self.give_up(error).await);
+        }
+        let message = format!("this machine isn't ready, trying again: {error}");
+        tracing::warn!("{message}");
+        self.report(&message).await;
+        sleep(self.period * self.backoff).await;
+        self.backoff = (2 * self.backoff).min(MAX_BACKOFF);
+        Ok(())
+    }
+
+    async fn give_up(&self, error: NotReady) -> NotReady {
+        self.report(&format!("this machine can't be prepared: {error}")).await;
+        error
+    }
+
+    /// Sends every message, also a repeated one, since the cause may have kept the earlier ones from arriving.
+    async fn report(&self, message: &str) {
+        if let Some(log) = &self.log {
+            log.send(message).await;
+        }
+    }
+}
+
 struct Preparation {
+    aws: SdkConfig,
     host: Host,
     facts: Facts,
     told: UserData,
     patience: Patience,
+    /// The searches for a volume in which every new one failed. The next search needs new idempotency tokens.
+    failed_searches: u32,
 }
 
 impl Preparation {
+    async fn prepare(&self) -> Result<(), NotReady> {
+        if let Err(error) = self.mount().await {
+            // Without its disk the program would start on an empty folder; removing its configuration prevents the start.
+            files::remove(&self.host, self.told.role.config_file())?;
+            return Err(error);
+        }
+        self.write().await
+    }
+
     async fn mount(&self) -> Result<(), NotReady> {
         if let Some(volume) = &self.told.volume {
             let purpose = Purpose { tag: SLOT, value: volume.slot.clone(), ends_with_machine: false };
@@ -120,6 +216,7 @@ impl Preparation {
                 iops: volume.iops,
                 throughput: volume.throughput,
                 kms_key: volume.kms_key.clone(),
+                tags: volume.tags.clone(),
                 ..NewVolume::default()
             };
             let device = self.volume(&purpose, new).await?;
@@ -134,19 +231,16 @@ impl Preparation {
                 None if wanted.size_gib == 0 => None,
                 None => {
                     let purpose = Purpose { tag: SCRATCH, value: self.facts.instance.clone(), ends_with_machine: true };
-                    let kind = SCRATCH_KIND.to_owned();
-                    Some(
-                        self.volume(&purpose, NewVolume { size_gib: wanted.size_gib, kind, ..NewVolume::default() })
-                            .await?,
-                    )
+                    let (size_gib, kind, tags) = (wanted.size_gib, SCRATCH_KIND.to_owned(), wanted.tags.clone());
+                    Some(self.volume(&purpose, NewVolume { size_gib, kind, tags, ..NewVolume::default() }).await?)
                 }
             };
             if let Some(device) = device {
                 mounts::device(&self.host, &device, Format::Xfs, &wanted.mount).await?;
             }
         }
-        for efs in &self.told.efs {
-            mounts::efs(&self.host, efs, &self.facts.region).await?;
+        for file_system in &self.told.efs {
+            efs::mount(&self.aws, &self.host, file_system, &self.facts).await?;
         }
         Ok(())
     }
@@ -162,10 +256,11 @@ impl Preparation {
         {
             return Ok(disk.path(&self.host));
         }
-        let ec2 = Ec2::new(aws::config().await)?;
+        let ec2 = Ec2::new(&self.aws);
         // The token is fixed for one boot, so that a rerun creates no second volume.
         let boot = std::fs::read_to_string(BOOT).unwrap_or_default();
-        let token = format!("{}-{}", self.facts.instance, boot.split('-').next().unwrap_or_default());
+        let token =
+            format!("{}-{}-{}", self.facts.instance, boot.split('-').next().unwrap_or_default(), self.failed_searches);
         let new = NewVolume { zone: self.facts.zone.clone(), token, ..new };
         let volume = volumes::settle(&ec2, &self.facts.instance, purpose, &new, self.patience).await?;
         if purpose.ends_with_machine {
@@ -181,11 +276,7 @@ impl Preparation {
         for (name, content) in &told.files {
             files::put(host, name, content, PUBLIC, None)?;
         }
-        for (name, source) in &told.secrets {
-            let parameter = parameter(source).expect("it was checked when it was read");
-            let value = secrets::read(&self.facts.region, parameter).await?;
-            files::put(host, name, &value, SECRET, self.owner())?;
-        }
+        secrets::install(&self.aws, (host, &self.facts.instance), &told.secrets, self.owner()).await?;
         for role in Role::ALL.into_iter().filter(|role| *role != told.role) {
             files::remove(host, role.config_file())?;
         }

@@ -1,85 +1,82 @@
 //! Secrets that a machine's own program needs: parameters of AWS Systems Manager, read by the machine's role.
 
-use std::time::Duration;
+use std::collections::BTreeMap;
 
-use millgrid_aws::NotProven;
-use serde::Deserialize;
-use tokio::time::{Instant, sleep};
+use aws_config::SdkConfig;
 
-/// The timeout of one request.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The time to retry in all; AWS throttles machines that start together.
-const IN_ALL: Duration = Duration::from_secs(120);
-const PAUSE: Duration = Duration::from_secs(2);
-/// A transient error, although AWS sends it with status 400.
-const THROTTLED: &str = "ThrottlingException";
+use crate::{
+    aws::AwsError,
+    files::{self, Account, NotWritten, PUBLIC, SECRET},
+    host::Host,
+    user_data::parameter,
+};
 
-/// A failure to read a secret.
+/// The file that records for which instance, and from which sources, a complete set of secrets was written.
+const RECORD: &str = "secrets.sources";
+
+/// A failure to install the secrets.
 #[derive(Debug, thiserror::Error)]
-#[error("the parameter `{name}` of AWS Systems Manager can't be read: {problem}")]
-pub struct NoSecret {
-    name: String,
-    problem: String,
+pub enum NoSecret {
+    /// A parameter can't be read.
+    #[error(
+        "can't read the parameter `{name}`: {error}; it must exist, and the machine's role must be able to decrypt it"
+    )]
+    Unreadable {
+        /// The parameter's name.
+        name: String,
+        /// The failed call.
+        error: AwsError,
+    },
+    /// A file can't be written.
+    #[error(transparent)]
+    NotWritten(#[from] NotWritten),
 }
 
-/// The response of `GetParameter`: either the parameter or an error type.
-#[derive(Deserialize)]
-struct Answer {
-    #[serde(rename = "Parameter")]
-    parameter: Option<Parameter>,
-    #[serde(rename = "__type")]
-    refused: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Parameter {
-    #[serde(rename = "Value")]
-    value: String,
-}
-
-struct Problem {
-    text: String,
-    passes: bool,
-}
-
-/// The value of a parameter.
-pub async fn read(region: &str, name: &str) -> Result<String, NoSecret> {
-    let since = Instant::now();
-    loop {
-        match ask(region, name).await {
-            Ok(value) => return Ok(value),
-            Err(problem) if problem.passes && since.elapsed() < IN_ALL => {
-                tracing::warn!("the parameter `{name}` isn't there yet: {}", problem.text);
-                sleep(PAUSE).await;
-            }
-            Err(problem) => return Err(NoSecret { name: name.to_owned(), problem: problem.text }),
-        }
+/// Writes each secret to its file. If one can't be read, the files of an earlier boot stay in use: all of them, since a new
+/// certificate doesn't match an old key.
+pub async fn install(
+    config: &SdkConfig,
+    (host, instance): (&Host, &str),
+    sources: &BTreeMap<String, String>,
+    owner: Option<Account>,
+) -> Result<(), NoSecret> {
+    if sources.is_empty() {
+        return Ok(());
     }
-}
-
-async fn ask(region: &str, name: &str) -> Result<String, Problem> {
-    let asked = millgrid_aws::ask_parameter(Some(region.to_owned()), name).await;
-    let asked = asked.map_err(|error| {
-        let passes = matches!(error, NotProven::Credentials { .. });
-        Problem { text: error.to_string(), passes }
-    })?;
-    let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-    let answer = async {
-        let service = millgrid_http::Service::at(&asked.url)?;
-        let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await?;
-        if answer.status.is_server_error() {
-            Err(answer.succeeded().expect_err("the status is not 200"))
-        } else {
-            answer.json()
+    let record: String =
+        sources.iter().map(|(name, source)| [instance, " ", name, " ", source, "\n"].concat()).collect();
+    let is_installed = files::read(host, RECORD).is_some_and(|text| text == record)
+        && sources.keys().all(|name| files::read(host, name).is_some());
+    let values = match read_all(config, sources).await {
+        Ok(values) => values,
+        Err(error) if is_installed => {
+            tracing::warn!("using the secrets of the last boot: {error}");
+            return Ok(());
         }
+        Err(error) => return Err(error),
     };
-    let answer: Answer = answer.await.map_err(|failure| Problem { text: failure.to_string(), passes: true })?;
-    if let Some(parameter) = answer.parameter {
-        return Ok(parameter.value);
+    if values.iter().any(|(name, value)| files::read(host, name).as_ref() != Some(value)) {
+        files::remove(host, RECORD)?;
     }
-    let refused = answer.refused.unwrap_or_default();
-    // Some services put a name space in front.
-    let word = refused.rsplit('#').next().unwrap_or_default();
-    let text = format!("{word}; it has to exist, and the machine's role needs ssm:GetParameter and kms:Decrypt for it");
-    Err(Problem { text, passes: word == THROTTLED })
+    for (name, value) in values {
+        files::put(host, name, &value, SECRET, owner)?;
+    }
+    files::put(host, RECORD, &record, PUBLIC, None)?;
+    Ok(())
+}
+
+async fn read_all<'a>(
+    config: &SdkConfig,
+    sources: &'a BTreeMap<String, String>,
+) -> Result<Vec<(&'a str, String)>, NoSecret> {
+    let client = aws_sdk_ssm::Client::new(config);
+    let mut values = Vec::new();
+    for (file, source) in sources {
+        let name = parameter(source).expect("the user data was validated");
+        let answer = client.get_parameter().name(name).with_decryption(true).send().await.map_err(|error| {
+            NoSecret::Unreadable { name: name.to_owned(), error: AwsError::new("ssm:GetParameter", &error) }
+        })?;
+        values.push((file.as_str(), answer.parameter.and_then(|parameter| parameter.value).unwrap_or_default()));
+    }
+    Ok(values)
 }

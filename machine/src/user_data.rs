@@ -10,6 +10,8 @@ use std::{
 use serde::Deserialize;
 use toml::Table;
 
+use crate::volumes::{SCRATCH, SLOT, USED};
+
 /// AWS's own bound, before base64.
 const MOST_BYTES: usize = 16 << 10;
 /// The prefix of a secret's source: a parameter of AWS Systems Manager.
@@ -21,6 +23,8 @@ const PARAMETER: &str = "ssm:";
 pub struct UserData {
     /// The program that runs here.
     pub role: Role,
+    /// The CloudWatch Logs group to which `prepare` sends its failures.
+    pub log_group: Option<String>,
     /// The volume of a coordinator's slot, which outlives its machines.
     pub volume: Option<SlotVolume>,
     /// A worker's own disk, which is gone with it.
@@ -68,6 +72,9 @@ pub struct SlotVolume {
     pub throughput: Option<u32>,
     /// The KMS key for encryption; the account's default for EBS if absent.
     pub kms_key: Option<String>,
+    /// Further tags of the volume, if one has to be created.
+    #[serde(default)]
+    pub tags: BTreeMap<String, String>,
 }
 
 /// The scratch space of tasks.
@@ -79,6 +86,9 @@ pub struct Scratch {
     /// The size of the volume that is created if the machine has no instance stores; 0: use the root disk.
     #[serde(default)]
     pub size_gib: u32,
+    /// Further tags of that volume.
+    #[serde(default)]
+    pub tags: BTreeMap<String, String>,
 }
 
 /// An Elastic File System.
@@ -126,6 +136,14 @@ impl UserData {
         }
         let told: Self = millgrid_config::from_toml(Path::new("user data"), text)?;
         let wrong = |key: String, value: &str, way_out| Err(Wrong::Value { key, value: value.to_owned(), way_out });
+        if let Some(group) = told.log_group.as_ref().filter(|group| !is_name(&group.replace('#', "-"))) {
+            return wrong("log_group".to_owned(), group, "give the name of a log group, such as /millgrid/lab/workers");
+        }
+        let tags =
+            told.volume.iter().map(|volume| &volume.tags).chain(told.scratch.iter().map(|scratch| &scratch.tags));
+        if let Some(key) = tags.flat_map(BTreeMap::keys).find(|key| [SLOT, SCRATCH, USED].contains(&key.as_str())) {
+            return wrong("a volume's tag".to_owned(), key, "`prepare` sets this tag itself; remove it");
+        }
         let mut mounts: Vec<(String, &Path)> = Vec::new();
         if let Some(volume) = &told.volume {
             if !is_name(&volume.slot) {
@@ -252,6 +270,8 @@ name = "c1"
             ("role = \"coordinator\"", "role = \"king\"", "invalid `role`: expected `worker` or `coordinator`"),
             ("role = \"coordinator\"", "", "role"),
             ("slot = \"lab/c1\"", "slot = \"lab c1\"", "volume.slot"),
+            ("role = \"coordinator\"", "role = \"coordinator\"\nlog_group = \"a b\"", "log_group"),
+            ("size_gib = 50", "size_gib = 50\ntags = { \"millgrid:used\" = \"true\" }", "millgrid:used"),
             ("size_gib = 50", "size_gib = 0", "volume.size_gib"),
             ("size_gib = 50", "size_gib = 50\nsize = 1", "unknown key `volume.size`"),
             ("\"/var/lib/millgrid\"", "\"var/lib\"", "volume.mount"),

@@ -6,14 +6,20 @@
 mod orphans;
 mod step;
 
-use std::{collections::BTreeSet, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use tokio::time::{Instant, sleep};
 
 pub use orphans::delete_orphans;
 pub use step::{Step, USED, next};
 
-use crate::ec2::{Ec2, Failure, NewVolume, Volume, VolumeState};
+use crate::{
+    aws::AwsError,
+    ec2::{self, Ec2, NewVolume, Volume, VolumeState},
+};
 
 /// The tag by which a slot's volume is found.
 pub const SLOT: &str = "millgrid:slot";
@@ -25,6 +31,8 @@ const NAME: &str = "Name";
 const MOST_MADE: usize = 3;
 /// EC2 may not list yet what it has just made; what it hasn't listed after so long was deleted.
 const UNLISTED: Duration = Duration::from_secs(60);
+/// While calls fail, the polling interval doubles up to this multiple.
+const MAX_BACKOFF: u32 = 16;
 /// Names that EC2 recommends for volumes of EBS: `/dev/sdf` to `/dev/sdp`.
 const DEVICES: std::ops::RangeInclusive<char> = 'f'..='p';
 
@@ -53,7 +61,7 @@ pub struct Patience {
 pub enum NoVolume {
     /// A call to EC2 failed.
     #[error(transparent)]
-    Failed(#[from] Failure),
+    Failed(#[from] AwsError),
     /// Several volumes may hold the data; an operator has to choose.
     #[error(
         "the volumes {} are both tagged {tag}={value} and both were in use; check which one has the newest files, and \
@@ -98,12 +106,14 @@ pub async fn settle(
     patience: Patience,
 ) -> Result<String, NoVolume> {
     let mut search = Search { ec2, me, purpose, new, made: Vec::new(), devices_tried: 0 };
-    let (since, mut said) = (Instant::now(), String::new());
+    let (since, mut said, mut backoff) = (Instant::now(), String::new(), 1);
     loop {
-        let reason = match search.advance().await {
+        let progress = search.advance().await;
+        backoff = if progress.is_ok() { 1 } else { (2 * backoff).min(MAX_BACKOFF) };
+        let reason = match progress {
             Ok(Progress::Found(volume)) => return Ok(volume),
             Ok(Progress::Waits(reason)) => reason,
-            Err(NoVolume::Failed(failure)) if failure.passes() => failure.to_string(),
+            Err(NoVolume::Failed(failure)) if ec2::is_transient(&failure) => failure.to_string(),
             Err(error) => return Err(error),
         };
         if reason != said {
@@ -114,7 +124,7 @@ pub async fn settle(
             let (tag, value) = (purpose.tag, purpose.value.clone());
             return Err(NoVolume::Late { tag, value, limit: patience.limit, reason });
         }
-        sleep(patience.pause).await;
+        sleep(patience.pause * backoff).await;
     }
 }
 
@@ -192,9 +202,11 @@ impl Search<'_> {
         Ok(Progress::Waits(reason))
     }
 
-    fn tags(&self) -> Vec<(String, String)> {
-        let name = (NAME.to_owned(), format!("millgrid {}", self.purpose.value));
-        vec![name, (self.purpose.tag.to_owned(), self.purpose.value.clone())]
+    fn tags(&self) -> BTreeMap<String, String> {
+        let mut tags = self.new.tags.clone();
+        tags.entry(NAME.to_owned()).or_insert_with(|| format!("millgrid {}", self.purpose.value));
+        tags.insert(self.purpose.tag.to_owned(), self.purpose.value.clone());
+        tags
     }
 }
 

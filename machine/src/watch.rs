@@ -87,21 +87,21 @@ pub async fn run(options: Options) -> Result<(), NotWatching> {
         Role::Worker => Occupant::Worker(Worker::open(&host, Duration::from_secs(options.drain))?),
         Role::Coordinator => Occupant::Coordinator { stopped: false },
     };
-    let mut hooks = Hooks::new(facts.instance).await;
+    let mut hooks = Hooks::new(facts.instance, &facts.region).await;
     let (mut is_in, mut is_out, mut said) = (false, false, String::new());
     let began = Instant::now();
     loop {
         let round = async {
             let end = read(&metadata).await?;
-            if !is_in && end == End::Unknown {
-                // This program runs only after `prepare`, so the machine may enter service.
-                is_in = hooks.release(Passage::In).await? == LifeCycle::Behind;
-            }
             if let (End::Unknown, Occupant::Worker(worker)) = (end, &mut occupant) {
                 let heeds_rebalance = began.elapsed().as_secs() >= options.rebalance_after;
                 if let Some(at) = warnings::read(&metadata, heeds_rebalance).await? {
                     worker.is_gone(End::At(at))?;
                 }
+            }
+            if !is_in && end == End::Unknown {
+                // This program runs only after `prepare`, so the machine may enter service.
+                is_in = hooks.release(Passage::In).await? == LifeCycle::Behind;
             }
             if end != End::Unknown && !is_out {
                 if occupant.is_gone(end).await? {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{SCRATCH, SLOT};
-use crate::ec2::{Ec2, Failure};
+use crate::{aws::AwsError, ec2::Ec2};
 
 /// Volumes that one machine looks at; the next machine takes the rest.
 const AT_ONCE: usize = 100;
@@ -19,7 +19,7 @@ pub async fn delete_orphans(ec2: &Ec2, zone: &str) {
     }
 }
 
-pub(super) async fn sweep(ec2: &Ec2, zone: &str) -> Result<(), Failure> {
+pub(super) async fn sweep(ec2: &Ec2, zone: &str) -> Result<(), AwsError> {
     let volumes = ec2.unattached_volumes(zone, SCRATCH).await?;
     let scratch = volumes.iter().filter(|volume| !volume.tags.contains_key(SLOT));
     let made = scratch.filter_map(|volume| Some((&*volume.id, &**volume.tags.get(SCRATCH)?)));

@@ -50,6 +50,19 @@ async fn a_former_machine_is_waited_for_and_never_robbed() {
 }
 
 #[tokio::test]
+async fn a_volume_is_taken_once_the_former_machine_has_terminated() {
+    let aws = Aws::start();
+    let mut volume = FakeVolume::new("vol-9", &[(SLOT, "lab/c1"), (USED, "true")]).of("i-old");
+    volume.attachment.as_mut().unwrap().2 = "detaching".to_owned();
+    aws.state().volumes.push(volume);
+    aws.state().instances.insert("i-old".to_owned(), "shutting-down".to_owned());
+    // More than the SDK retries by itself.
+    aws.state().throttled = 3;
+    assert_eq!(find(&aws, &of_slot(), Patience { limit: Duration::from_secs(60), ..PATIENCE }).await.unwrap(), "vol-9");
+    assert_eq!(aws.state().calls, ["AttachVolume"]);
+}
+
+#[tokio::test]
 async fn a_workers_own_volume_is_deleted_with_it() {
     let aws = Aws::start();
     let purpose = Purpose { tag: SCRATCH, value: ME.to_owned(), ends_with_machine: true };

@@ -1,4 +1,5 @@
-//! The program itself, on a machine whose EC2 is on loopback and whose root is a folder.
+//! The program itself, on a machine whose EC2 is on loopback and whose root is a folder. The tests that need Auto
+//! Scaling, EFS or CloudWatch are in `tests/emulated-aws/offline/`.
 #![allow(clippy::unwrap_used)]
 
 mod fake;
@@ -76,7 +77,7 @@ impl Machine {
     /// Runs `prepare`; returns whether it succeeded, and its messages.
     fn prepare(&self) -> (bool, String) {
         let Output { status, stderr, .. } =
-            self.command("prepare").args(["--patience", "20", "--period", "20"]).output().unwrap();
+            self.command("prepare").args(["--patience", "20", "--period", "20", "--retry-for", "0"]).output().unwrap();
         (status.success(), String::from_utf8(stderr).unwrap())
     }
 
@@ -157,11 +158,20 @@ fn a_worker_starts_with_what_its_machine_wrote() {
 }
 
 #[test]
+fn a_file_of_user_data_overrides_the_instances_script() {
+    let machine = Machine::new("#!/bin/bash\necho install");
+    fs::create_dir_all(machine.at("etc/millgrid")).unwrap();
+    fs::write(machine.at("etc/millgrid/user-data.toml"), WORKER).unwrap();
+    machine.prepared();
+    assert!(machine.read("etc/millgrid/worker.toml").contains("127.0.0.1:9"));
+}
+
+#[test]
 fn wrong_user_data_is_no_reason_to_try_again() {
     let machine = Machine::new("role = \"king\"");
     assert_eq!(machine.command("prepare").output().unwrap().status.code(), Some(2));
     machine.aws.state().metadata.remove("meta-data/instance-id");
-    assert_eq!(machine.command("prepare").output().unwrap().status.code(), Some(1));
+    assert_eq!(machine.command("prepare").args(["--retry-for", "0"]).output().unwrap().status.code(), Some(1));
 }
 
 #[test]
@@ -196,7 +206,8 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     fs::write(machine.at("var/lib/millgrid/log"), "entries").unwrap();
     machine.unmount();
     assert!(!machine.at("var/lib/millgrid/log").exists());
-    // A reboot while EC2 can't be asked.
+    // A reboot while neither EC2 nor Systems Manager can be asked.
+    machine.aws.state().parameters.clear();
     machine.aws.state().calls_left = Some(0);
     machine.prepared();
     assert_eq!(machine.read("var/lib/millgrid/log"), "entries");
@@ -207,30 +218,6 @@ fn a_coordinators_volume_comes_back_with_what_was_on_it() {
     let (success, said) = machine.prepare();
     assert!(!success && said.contains("ec2:DescribeVolumes"), "{said}");
     assert!(!machine.at("etc/millgrid/coordinator.toml").exists());
-}
-
-#[test]
-fn a_group_waits_until_its_worker_has_nothing_left() {
-    let mut machine = Machine::new(WORKER);
-    machine.prepared();
-    let state = machine.at("var/lib/millgrid-worker");
-    fs::create_dir_all(&state).unwrap();
-    let lock = fs::File::create(state.join("agent.lock")).unwrap();
-    lock.lock().unwrap();
-    machine.aws.state().lifecycle = "Pending:Wait".to_owned();
-    machine.running = Some(machine.command("watch").args(["--period", "20"]).spawn().unwrap());
-    let said = |call: &str| machine.aws.state().calls.iter().any(|known| known == call);
-    until("it is in service", SOON, || said("CompleteLifecycleAction ready"));
-    {
-        let mut aws = machine.aws.state();
-        aws.lifecycle = "Terminating:Wait".to_owned();
-        aws.metadata.insert("meta-data/autoscaling/target-lifecycle-state".to_owned(), "Terminated".to_owned());
-    }
-    until("the worker is told", SOON, || state.join("spot-notice.json").exists());
-    until("the hook is told to wait", SOON, || said("RecordLifecycleActionHeartbeat drain"));
-    assert!(!said("CompleteLifecycleAction drain"));
-    fs::write(state.join("spot-notice.done"), "").unwrap();
-    until("the machine may go", SOON, || said("CompleteLifecycleAction drain"));
 }
 
 #[test]
@@ -261,20 +248,4 @@ fn each_warning_of_ec2_shortens_the_workers_notice() {
         machine.aws.state().metadata.insert(format!("meta-data/{path}"), text.to_owned());
         until(path, SOON, || notice_seconds().is_some_and(|seconds| expected.contains(&seconds)));
     }
-}
-
-#[test]
-fn a_coordinator_is_stopped_before_its_machine_goes() {
-    let mut machine = Machine::new("role = \"coordinator\"");
-    machine.prepared();
-    let log = machine.folder.path().join("units");
-    machine.program("systemctl", &format!("echo \"$@\" >> {}", log.display()));
-    {
-        let mut aws = machine.aws.state();
-        aws.lifecycle = "Terminating:Wait".to_owned();
-        aws.metadata.insert("meta-data/autoscaling/target-lifecycle-state".to_owned(), "Terminated".to_owned());
-    }
-    machine.running = Some(machine.command("watch").args(["--period", "20"]).spawn().unwrap());
-    until("the machine may go", SOON, || machine.aws.state().lifecycle == "Terminating:Proceed");
-    assert_eq!(fs::read_to_string(log).unwrap(), "stop millgrid-coordinator.service\n");
 }

@@ -1,10 +1,9 @@
-//! A fake of AWS on loopback: a machine's metadata service, and the few calls of EC2, Auto Scaling and Systems Manager
-//! that it makes. As there, what was asked for takes a while: each look finds it one state further.
+//! A fake of AWS on loopback: a machine's metadata service, and the few calls of EC2 and Systems Manager that it makes
+//! for its volumes and secrets. As there, what was asked for takes a while: each look finds it one state further.
 //!
 //! The fake is shared by the tests inside of the program and by those that run it.
 #![allow(clippy::unwrap_used, dead_code, reason = "each of those who share it uses a part")]
 
-mod groups;
 mod metadata;
 mod volumes;
 
@@ -41,12 +40,12 @@ pub struct State {
     pub instances: BTreeMap<String, String>,
     /// Parameters of Systems Manager.
     pub parameters: BTreeMap<String, String>,
-    /// The machine's life cycle state in its group; empty if it is in none.
-    pub lifecycle: String,
     /// The actions that were carried out, except read-only ones.
     pub calls: Vec<String>,
     /// The number of further EC2 calls that succeed; later ones fail.
     pub calls_left: Option<usize>,
+    /// The number of further EC2 calls that are throttled.
+    pub throttled: usize,
     tokens: BTreeMap<String, String>,
 }
 
@@ -83,14 +82,8 @@ impl Aws {
     }
 
     /// The environment variables that point a program at the fake services.
-    pub fn variables(&self) -> [(&'static str, &str); 4] {
-        [
-            "AWS_EC2_METADATA_SERVICE_ENDPOINT",
-            "AWS_ENDPOINT_URL_EC2",
-            "AWS_ENDPOINT_URL_AUTO_SCALING",
-            "AWS_ENDPOINT_URL_SSM",
-        ]
-        .map(|name| (name, self.url.as_str()))
+    pub fn variables(&self) -> [(&'static str, &str); 2] {
+        ["AWS_EC2_METADATA_SERVICE_ENDPOINT", "AWS_ENDPOINT_URL"].map(|name| (name, self.url.as_str()))
     }
 }
 
@@ -140,7 +133,8 @@ fn answer(request: &Request, state: &mut State) -> Answer {
         return metadata::answer(request, state);
     }
     if request.header("x-amz-target") == Some("AmazonSSM.GetParameter") {
-        let name = request.body.split('"').nth(3).unwrap_or_default();
+        let body: serde_json::Value = serde_json::from_str(&request.body).unwrap();
+        let name = body["Name"].as_str().unwrap();
         return match state.parameters.get(name) {
             _ if !request.is_signed_for("ssm") => (400, r#"{"__type": "IncompleteSignature"}"#.to_owned()),
             Some(value) => (200, format!(r#"{{"Parameter": {{"Name": "{name}", "Value": "{value}"}}}}"#)),
@@ -152,7 +146,6 @@ fn answer(request: &Request, state: &mut State) -> Answer {
         .collect();
     match fields["Version"].as_str() {
         "2016-11-15" if request.is_signed_for("ec2") => volumes::answer(&fields, state),
-        "2011-01-01" if request.is_signed_for("autoscaling") => groups::answer(&fields, state),
         _ => volumes::refuse("AuthFailure"),
     }
 }

@@ -72,13 +72,17 @@ pub fn refuse(code: &str) -> Answer {
 }
 
 pub fn answer(fields: &Fields, state: &mut State) -> Answer {
-    let done = carry_out(fields, state);
+    if state.throttled > 0 {
+        state.throttled -= 1;
+        return refuse("RequestLimitExceeded");
+    }
+    let (action, done) = (&fields["Action"], carry_out(fields, state));
     match &mut state.calls_left {
         Some(0) => return refuse("UnauthorizedOperation"),
         Some(left) => *left -= 1,
         None => {}
     }
-    done.map_or_else(refuse, |body| (200, format!("<Response><requestId>1</requestId>{body}</Response>")))
+    done.map_or_else(refuse, |body| (200, format!("<{action}Response>{body}</{action}Response>")))
 }
 
 fn carry_out(fields: &Fields, state: &mut State) -> Result<String, &'static str> {
@@ -142,6 +146,10 @@ fn list(fields: &Fields, state: &mut State) -> String {
     if fields.values().any(|value| value == "tag-key") {
         let (tag, states) = (filter(fields, "tag-key")[0], filter(fields, "status"));
         let found = state.volumes.iter().filter(|one| one.tags.contains_key(tag) && states.contains(&&*one.state));
+        // As on EC2, a page may be empty although more follow.
+        if !fields.contains_key("NextToken") {
+            return "<volumeSet/><nextToken>2</nextToken>".to_owned();
+        }
         return format!("<volumeSet>{}</volumeSet>", found.map(FakeVolume::show).collect::<String>());
     }
     let tag = fields.values().find_map(|value| value.strip_prefix("tag:")).unwrap();

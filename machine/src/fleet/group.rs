@@ -1,0 +1,75 @@
+//! Reads the state of an Auto Scaling group.
+
+use anyhow::Context;
+use aws_config::SdkConfig;
+use aws_sdk_autoscaling::{
+    Client,
+    types::{AutoScalingGroup, Instance, ScalingActivityStatusCode},
+};
+
+use crate::aws::AwsError;
+
+/// The beginnings of the lifecycle states in which an instance is leaving its group, or is in its warm pool.
+const NOT_STAYING: [&str; 3] = ["Terminat", "Detach", "Warmed"];
+
+/// An Auto Scaling group.
+#[derive(Debug)]
+pub struct Group {
+    pub client: Client,
+    pub name: String,
+}
+
+impl Group {
+    pub fn new(config: &SdkConfig, name: String) -> Self {
+        Self { client: Client::new(config), name }
+    }
+
+    /// The group's description; `None` if there is no such group.
+    pub async fn describe(&self) -> Result<Option<AutoScalingGroup>, AwsError> {
+        let answer = self.client.describe_auto_scaling_groups().auto_scaling_group_names(&self.name).send().await;
+        let answer = answer.map_err(|error| AwsError::new("autoscaling:DescribeAutoScalingGroups", &error))?;
+        Ok(answer.auto_scaling_groups.unwrap_or_default().into_iter().next())
+    }
+
+    /// The description of a group that must exist.
+    pub async fn existing(&self) -> anyhow::Result<AutoScalingGroup> {
+        self.describe().await?.with_context(|| format!("there is no Auto Scaling group `{}` in this region", self.name))
+    }
+
+    /// The reason why the group lacks instances, such as a KMS key that ends each one right after its launch. AWS gives it
+    /// only in the group's activities, newest first, which the role may not be allowed to read.
+    pub async fn failed_launch(&self, described: &AutoScalingGroup) -> Option<String> {
+        if desired(described) <= staying(described).count() {
+            return None;
+        }
+        let newest = self.client.describe_scaling_activities().auto_scaling_group_name(&self.name).max_records(1);
+        let activity = newest.send().await.ok()?.activities?.into_iter().next()?;
+        let has_failed =
+            matches!(activity.status_code?, ScalingActivityStatusCode::Failed | ScalingActivityStatusCode::Cancelled);
+        activity.status_message.filter(|_| has_failed).map(|message| message.replace('\n', " "))
+    }
+}
+
+/// The ids of the instances that aren't leaving the group.
+pub fn staying(group: &AutoScalingGroup) -> impl Iterator<Item = &str> {
+    let stays = |instance: &&Instance| !NOT_STAYING.iter().any(|going| state(instance).starts_with(going));
+    group.instances().iter().filter(stays).filter_map(Instance::instance_id)
+}
+
+/// The number of instances that the desired capacity doesn't include although they stay.
+pub fn in_standby(group: &AutoScalingGroup) -> usize {
+    group.instances().iter().filter(|instance| state(instance).ends_with("Standby")).count()
+}
+
+pub fn desired(group: &AutoScalingGroup) -> usize {
+    usize::try_from(group.desired_capacity().unwrap_or_default()).unwrap_or_default()
+}
+
+/// The number of further instances that the group's maximum size allows.
+pub fn room(group: &AutoScalingGroup) -> usize {
+    usize::try_from(group.max_size().unwrap_or_default()).unwrap_or_default().saturating_sub(desired(group))
+}
+
+fn state(instance: &Instance) -> &str {
+    instance.lifecycle_state().map_or("", |state| state.as_str())
+}

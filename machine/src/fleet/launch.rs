@@ -1,0 +1,207 @@
+//! Launches instances with `LaunchInstances`, which takes one zone and up to 100 instances
+//! (docs.aws.amazon.com/autoscaling/ec2/userguide/launch-instances-synchronously.html).
+//!
+//! Each call's idempotency token follows from the request and from the earlier answers. A repeated request therefore makes
+//! the same calls, and gets the same instances.
+
+use std::{collections::BTreeMap, fmt, time::Duration};
+
+use anyhow::bail;
+use aws_sdk_autoscaling::{operation::launch_instances::LaunchInstancesOutput, types::RetryStrategy};
+use backon::{ConstantBuilder, Retryable};
+use sha2::{Digest, Sha256};
+
+use super::group::{self, Group};
+use crate::aws::{self, AwsError};
+
+/// The pause before another call, while a launch is under way or EC2 is throttling.
+const PAUSE: Duration = Duration::from_secs(2);
+/// The most passes over the zones.
+const MAX_ROUNDS: usize = 4;
+/// The length of an idempotency token; AWS allows 64 characters.
+const TOKEN_LENGTH: usize = 40;
+
+/// The reason why a group launched fewer instances than requested.
+#[derive(Debug, thiserror::Error)]
+pub struct Shortfall {
+    group: String,
+    /// The last refusal in each zone.
+    refusals: BTreeMap<String, Refusal>,
+}
+
+/// AWS's reason for not launching an instance.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct Refusal {
+    code: String,
+    message: String,
+}
+
+impl Shortfall {
+    /// Whether a zone may have capacity, and EC2 only limited the rate of calls.
+    pub fn is_throttled(&self) -> bool {
+        self.refusals.values().any(|refusal| aws::is_throttling(&refusal.code))
+    }
+}
+
+impl fmt::Display for Shortfall {
+    /// Names all codes before the long messages, since coordinators cut the text.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut by_code: BTreeMap<&str, (Vec<&str>, &str)> = BTreeMap::new();
+        for (zone, Refusal { code, message }) in &self.refusals {
+            by_code.entry(code).or_insert((Vec::new(), message.as_str())).0.push(zone);
+        }
+        let codes: Vec<String> =
+            by_code.iter().map(|(code, (zones, _))| format!("{code} in {}", zones.join(", "))).collect();
+        write!(f, "group `{}`: {}", self.group, codes.join("; "))?;
+        let mut messages = by_code.values().map(|(_, message)| message).filter(|message| !message.is_empty());
+        messages.try_for_each(|message| write!(f, ": {message}"))
+    }
+}
+
+/// Launches `count` instances, spread evenly over the zones that have capacity. `request` identifies the request.
+///
+/// After an error, instances may have been launched. They aren't returned, so that the caller repeats the same request.
+pub async fn launch(group: &Group, request: &str, count: usize) -> anyhow::Result<(Vec<String>, Option<Shortfall>)> {
+    let mut open = in_turn(group.existing().await?.availability_zones.unwrap_or_default(), request);
+    if open.is_empty() {
+        bail!("group `{}` has no zones", group.name);
+    }
+    let mut instances: Vec<String> = Vec::new();
+    let mut shortfall = Shortfall { group: group.name.clone(), refusals: BTreeMap::new() };
+    for round in 0..MAX_ROUNDS {
+        if shortfall.is_throttled() {
+            tokio::time::sleep(PAUSE).await;
+        }
+        let zones = std::mem::take(&mut open);
+        for (position, zone) in zones.iter().enumerate() {
+            let share = (count - instances.len()).div_ceil(zones.len() - position);
+            let (launched, refusal) = launch_in(group, (request, round), zone, share).await?;
+            instances.extend(launched.into_iter().take(share));
+            if instances.len() == count {
+                return Ok((instances, None));
+            }
+            if refusal.as_ref().is_none_or(|refusal| aws::is_throttling(&refusal.code)) {
+                open.push(zone.clone());
+            }
+            shortfall.refusals.remove(zone);
+            shortfall.refusals.extend(refusal.map(|refusal| (zone.clone(), refusal)));
+        }
+    }
+    Ok((instances, Some(shortfall)))
+}
+
+/// Launches up to `count` instances in a zone. Returns them and, if they are fewer, the reason.
+async fn launch_in(
+    group: &Group,
+    request: (&str, usize),
+    zone: &str,
+    count: usize,
+) -> anyhow::Result<(Vec<String>, Option<Refusal>)> {
+    let invalid = match call(group, request, zone, count).await {
+        Ok(answer) => return Ok(read(answer, count)),
+        Err(error) if error.code() == "ValidationError" => error,
+        Err(error) => return Err(error.into()),
+    };
+    // AWS refuses a whole call that would exceed the group's maximum size.
+    let described = group.existing().await?;
+    let room = group::room(&described);
+    if room >= count {
+        return Ok((Vec::new(), Some(Refusal { code: invalid.code().to_owned(), message: invalid.to_string() })));
+    }
+    let (launched, refusal) = match room {
+        0 => (Vec::new(), None),
+        _ => read(call(group, request, zone, room).await?, room),
+    };
+    let message = format!("the group's maximum size is {}", described.max_size().unwrap_or_default());
+    Ok((launched, refusal.or(Some(Refusal { code: "no room".to_owned(), message }))))
+}
+
+async fn call(
+    group: &Group,
+    (request, round): (&str, usize),
+    zone: &str,
+    count: usize,
+) -> Result<LaunchInstancesOutput, AwsError> {
+    let launch = group.client.launch_instances().auto_scaling_group_name(&group.name).availability_zones(zone);
+    let launch = launch.requested_capacity(count as i32).client_token(token(request, round, zone, count));
+    let launch = launch.retry_strategy(RetryStrategy::None);
+    let send =
+        || async { launch.clone().send().await.map_err(|error| AwsError::new("autoscaling:LaunchInstances", &error)) };
+    // A previous leader's launch with the same token may be under way; its result is awaited and used.
+    let polling = ConstantBuilder::default().with_delay(PAUSE).with_max_times(usize::MAX);
+    send.retry(polling).when(|error: &AwsError| error.code() == "IdempotentCallInProgress").await
+}
+
+fn read(answer: LaunchInstancesOutput, count: usize) -> (Vec<String>, Option<Refusal>) {
+    let collections = answer.instances.unwrap_or_default().into_iter();
+    let launched: Vec<String> = collections.filter_map(|collection| collection.instance_ids).flatten().collect();
+    let (code, message) = answer
+        .errors
+        .unwrap_or_default()
+        .into_iter()
+        .next()
+        .map(|error| (error.error_code, error.error_message))
+        .unwrap_or_default();
+    let refusal = Refusal {
+        code: code.unwrap_or_else(|| "no instance, and no reason".to_owned()),
+        message: message.unwrap_or_default().replace('\n', " "),
+    };
+    let is_short = launched.len() < count;
+    (launched, is_short.then_some(refusal))
+}
+
+/// All zones, beginning with one that depends on the request, so that single launches fill them evenly too.
+fn in_turn(mut zones: Vec<String>, request: &str) -> Vec<String> {
+    zones.sort();
+    let first = usize::from(Sha256::digest(request)[0]) % zones.len().max(1);
+    zones.rotate_left(first);
+    zones
+}
+
+fn token(request: &str, round: usize, zone: &str, count: usize) -> String {
+    let text = match (round, count) {
+        // Coordinators of all releases use this token for one machine, so they can take over from each other.
+        (0, 1) => format!("{request} {zone}"),
+        _ => format!("{request} {zone} {round} {count}"),
+    };
+    hex::encode(Sha256::digest(text))[..TOKEN_LENGTH].to_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn zones_take_turns() {
+        let zones = || ["c", "a", "b"].map(str::to_owned).to_vec();
+        let firsts: BTreeSet<String> =
+            (0..20).map(|number| in_turn(zones(), &format!("cpu-{number}")).remove(0)).collect();
+        assert_eq!(firsts.len(), 3);
+        assert_eq!(in_turn(zones(), "cpu-1").len(), 3);
+        assert!(in_turn(Vec::new(), "cpu-1").is_empty());
+    }
+
+    #[test]
+    fn calls_with_different_parameters_have_different_tokens() {
+        let calls = [("m1", 0, "a", 1), ("m2", 0, "a", 1), ("m1", 1, "a", 1), ("m1", 0, "b", 1), ("m1", 0, "a", 2)];
+        let tokens = calls.map(|(request, round, zone, count)| token(request, round, zone, count));
+        assert_eq!(tokens.iter().collect::<BTreeSet<_>>().len(), calls.len());
+    }
+
+    #[test]
+    fn a_shortfall_names_each_reason_once() {
+        let refusal = |(zone, code, message): (&str, &str, &str)| {
+            (zone.to_owned(), Refusal { code: code.to_owned(), message: message.to_owned() })
+        };
+        let refusals = [
+            ("a", "VcpuLimitExceeded", "over quota"),
+            ("b", "Unsupported", ""),
+            ("c", "VcpuLimitExceeded", "over quota"),
+        ];
+        let shortfall = Shortfall { group: "g".to_owned(), refusals: refusals.map(refusal).into() };
+        assert_eq!(shortfall.to_string(), "group `g`: Unsupported in b; VcpuLimitExceeded in a, c: over quota");
+        assert!(!shortfall.is_throttled());
+    }
+}
