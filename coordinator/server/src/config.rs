@@ -80,6 +80,8 @@ pub struct Config {
     /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`. Empty: none, then logs of ended
     /// tasks can't be read.
     pub grid_prefix: String,
+    /// The GiB of archives that each owner may have.
+    pub archive_quota_gib: u64,
     /// Interval between backups; absent: none are made.
     pub backup_interval: Option<Duration>,
     /// The S3 endpoint; absent: AWS.

@@ -116,6 +116,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         },
         election,
         grid_prefix,
+        archive_quota_gib: keys.archive_quota_gib,
         backup_interval: match keys.backup_interval.as_str() {
             "none" => None,
             text => match pause("backup_interval", text)? {

@@ -172,6 +172,9 @@ pub struct Keys {
     /// Bucket and prefix of the grid's own objects, e.g. s3://bucket/.millgrid/
     #[arg(long, value_name = "URL")]
     pub grid_prefix: Option<String>,
+    /// GiB of directories and large files (`--ship`, `--in`) that each owner may have stored under `grid_prefix`.
+    #[arg(long, value_name = "GIB", default_value = "256")]
+    pub archive_quota_gib: u64,
     /// Interval between backups under `grid_prefix`, made only if something changed; or `none`.
     #[arg(long, value_name = "TIME", default_value = "5m")]
     pub backup_interval: String,
