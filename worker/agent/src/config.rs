@@ -59,6 +59,8 @@ pub struct Config {
     pub s3_endpoint: Option<String>,
     /// Region of the buckets.
     pub s3_region: Option<String>,
+    /// The requester-pays buckets whose charges the worker's account accepts.
+    pub s3_requester_pays: Vec<String>,
     /// The log group of CloudWatch Logs that gets the tasks' output.
     pub task_log_group: Option<String>,
     /// Whether tasks get this worker's own credentials for `s3_endpoint`.

@@ -135,6 +135,16 @@ fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, P
     texts.into_iter().flatten().map(origin).collect()
 }
 
+fn bucket_names(names: Vec<String>) -> Result<Vec<String>, Problem> {
+    match names.iter().find(|name| name.is_empty() || name.contains(['/', ':', '*'])) {
+        None => Ok(names),
+        Some(name) => Err(Problem::Value {
+            key: "s3_requester_pays",
+            problem: format!("`{name}` is not a bucket's name; write it without `s3://`, a prefix or a wildcard"),
+        }),
+    }
+}
+
 /// Reads and checks everything that can be checked without the grid. Also returns the credentials with which the certificate
 /// was obtained; `None` if it was issued by hand.
 pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
@@ -230,6 +240,7 @@ fn check(written: Keys) -> Result<Config, Problem> {
         labels: with_known(written.labels),
         s3_endpoint: written.s3_endpoint,
         s3_region: written.s3_region,
+        s3_requester_pays: bucket_names(written.s3_requester_pays.unwrap_or_default())?,
         task_log_group: log_group(written.task_log_group)
             .map_err(|problem| Problem::Value { key: "task_log_group", problem })?,
         s3_share_credentials: written.s3_share_credentials.unwrap_or(false),

@@ -113,9 +113,13 @@ pub struct Keys {
     /// URL of an S3 service other than AWS.
     #[arg(long)]
     pub s3_endpoint: Option<String>,
-    /// Region of the buckets.
+    /// The S3 region that is asked first; buckets in other regions are found from there.
     #[arg(long)]
     pub s3_region: Option<String>,
+    /// Requester-pays buckets that jobs may use; the worker's AWS account pays for the requests and the transfer.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "millgrid_config::list::items")]
+    pub s3_requester_pays: Option<Vec<String>>,
     /// Whether tasks get this worker's own credentials for `s3_endpoint`, and so access to every user's data; false by default.
     #[arg(long)]
     pub s3_share_credentials: Option<bool>,
