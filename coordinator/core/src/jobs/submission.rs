@@ -41,7 +41,7 @@ pub(crate) fn admit(
 
 /// Like [`admit`], but accepts a job that is too large for every pool.
 pub(crate) fn admit_any_size(
-    spec: JobSpec,
+    mut spec: JobSpec,
     context: &Context,
     asker: Option<&Asker>,
     effort: &mut Effort,
@@ -54,6 +54,8 @@ pub(crate) fn admit_any_size(
     if let Some(message) = by_name.problem(context.state().rules_version()).filter(|_| names_worker) {
         return Err(refusal::refusal(refusal::Code::FailedPrecondition, NewField::REASON, message, NewField::HINT));
     }
+    spec.current_staging = context.state().has(scheduler::Feature::CompleteOutputs)
+        && (!spec.outputs.is_empty() || spec.checkpoint.is_some() || spec.image.is_some());
     let needs_marker = !context.state().has(scheduler::Feature::LiteralBraces) && legacy::is_ambiguous(&spec);
     let pins = archives::pins(asker.map_or("", |asker| &asker.caller.name), &spec);
     let mut job = read(spec, &context.settings().grid_prefix, asker, effort)?;
@@ -228,6 +230,7 @@ pub(crate) fn write(spec: &Bytes, view: &scheduler::JobSubmissionView) -> Option
         spec.array.get_or_insert_default().ranges = view.ranges.clone();
     }
     spec.grant = Bytes::new();
+    spec.current_staging = false;
     spec.reveal_reuse();
     spec.resources = terms.resources;
     spec.alternatives.clone_from(&terms.alternatives);

@@ -50,6 +50,8 @@ pub struct Ready {
     pub former: Vec<String>,
     /// The key under which the attempt's outputs are to be recorded for reuse; empty: they aren't.
     pub reuse_key: Bytes,
+    /// For a job with `reuse`: why the task runs.
+    pub not_reused: String,
 }
 
 impl From<Malformed> for Failure {
@@ -109,6 +111,7 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
         outputs: plan.outputs(&values)?,
         former: plan.former_prefixes(task)?,
         reuse_key: Bytes::new(),
+        not_reused: String::new(),
     })
 }
 

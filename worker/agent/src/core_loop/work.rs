@@ -138,7 +138,7 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, image, outputs, former, reuse_key } = result?;
+        let Ready { launch, image, outputs, former, reuse_key, .. } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
             return Err(prepare::system("run an image", &why));
