@@ -1,5 +1,7 @@
 //! The grid's own objects on S3, below `grid_prefix`. Keys are relative to it.
 
+mod uploads;
+
 use std::{
     sync::{
         Arc,
@@ -17,6 +19,7 @@ use bytes::Bytes;
 use millgrid_aws::{Access, connect};
 use tokio::{sync::OnceCell, time::timeout};
 
+pub use self::uploads::Upload;
 use crate::config::Config;
 
 /// The largest object or range that is read, whoever wrote it.

@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod config;
 pub mod exit;
 
+mod archives;
 mod backup;
 mod bucket;
 mod checkpoints;

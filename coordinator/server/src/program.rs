@@ -17,6 +17,7 @@ use crate::{
     api::serve::Listeners,
     api::services,
     auth::{issuing::Issuer, tls},
+    archives,
     backup::{
         self,
         restore::{self, Begun, NotBegun},
@@ -140,6 +141,7 @@ async fn serve(config: Config, peers: Handle) -> Result<Exit, Exit> {
     tokio::spawn(Arc::clone(&member).keep_founding());
     tokio::spawn(events::send(Arc::clone(&member)));
     tokio::spawn(cloudwatch::publish(Arc::clone(&member)));
+    tokio::spawn(archives::expire(Arc::clone(&member)));
     tokio::spawn(checkpoints::collect(Arc::clone(&member)));
     tokio::spawn(notify_systemd());
     tokio::spawn(backup::keep(Arc::clone(&member)));

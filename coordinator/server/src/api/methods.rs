@@ -56,7 +56,7 @@ impl Service<http::Request<Body>> for Methods {
 
     fn call(&mut self, request: http::Request<Body>) -> Self::Future {
         let Self { front, most_bytes } = self.clone();
-        // Each stream has a function of its own.
+        // Each stream, and each call that needs S3, has a function of its own.
         macro_rules! own {
             ($shape:ident $function:ident($asked:ty) -> $answer:ty) => {{
                 struct Handler(Front);
@@ -88,6 +88,9 @@ impl Service<http::Request<Body>> for Methods {
             }
             "/millgrid.v1.JobService/ReadLogs" => {
                 own!(server_streaming read_logs(v1::ReadLogsRequest) -> Answers<v1::ReadLogsResponse>)
+            }
+            "/millgrid.v1.JobService/UploadArchive" => {
+                own!(unary upload_archive(v1::UploadArchiveRequest) -> v1::UploadArchiveResponse)
             }
             "/millgrid.v1.WorkerSessionService/Session" => {
                 own!(streaming session(Streaming<v1::WorkerMessage>) -> Answers<v1::CoordinatorMessage>)
