@@ -22,6 +22,7 @@ mod failure;
 mod files;
 mod follow;
 mod frames;
+mod getopt;
 mod globals;
 mod grammar;
 mod identity;

@@ -18,7 +18,6 @@ mod pattern;
 mod queue;
 mod state;
 mod step;
-mod words;
 mod wrapper;
 
 use std::{ffi::OsString, path::Path, process::ExitCode};
@@ -65,7 +64,7 @@ fn report(name: &str, failure: &Failure) {
 
 fn run(name: &str, words: Vec<String>) -> Result<u8, Failure> {
     let all = [
-        batch::SYNTAX,
+        crate::submission::sbatch::SYNTAX,
         step::SYNTAX,
         queue::SYNTAX,
         accounting::SYNTAX,

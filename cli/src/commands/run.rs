@@ -48,7 +48,7 @@ pub async fn run(args: Args, context: &Context) -> Result<u8, Failure> {
     let reads_stdin = args.script.first().is_some_and(|script| script == "-") || args.options.reads_stdin();
     let words = Words { script: args.script, command: args.command };
     let mut built = build::build(args.options, words, context.config.queue.as_deref())?;
-    send::choose_partition(&mut built, context).await?;
+    send::place(&mut built, context).await?;
     built.notes.iter().for_each(|note| context.note(note));
     let spec = &mut built.spec;
     // Staged files are in the attempt's own directory, so a task that has any starts there.

@@ -1,9 +1,13 @@
 //! Parsers for the values of Slurm's options, where they differ from Millgrid's (see `sbatch(1)`).
 
+mod features;
+mod hosts;
+
 use std::time::Duration;
 
-use proto::{limits::LABEL_BYTES, v1::Constraint};
+use proto::{limits::LABEL_BYTES, task_id, v1::IndexRange};
 
+pub use self::{features::constraints, hosts::hosts};
 use super::{
     Malformed, array, needs, numbers, resources,
     selector::{JobRef, Selector},
@@ -42,26 +46,49 @@ pub fn time_limit(text: &str) -> Result<Option<Duration>, Malformed> {
 
 /// Memory in MiB; without a unit it is in megabytes. `None`: zero is all that a machine has.
 pub fn mib(text: &str) -> Result<Option<u64>, Malformed> {
-    if text.is_empty() || !text.bytes().all(|byte| byte.is_ascii_digit()) {
-        return resources::mib(text).map(Some);
+    let digits = text.trim_end_matches(|letter: char| letter.is_ascii_alphabetic());
+    if !digits.is_empty() && digits.bytes().all(|byte| byte == b'0') {
+        return Ok(None);
     }
-    if text.bytes().all(|byte| byte == b'0') { Ok(None) } else { resources::mib(&format!("{text}M")).map(Some) }
+    let unit = if numbers::whole::<u64>(text).is_some() { "M" } else { "" };
+    resources::mib(&format!("{text}{unit}")).map(Some)
 }
 
-/// Gpus: `2`, `gpu:2`, `gpu:a100:2`, `a100:2`. Which kind is a matter of the worker's labels here.
-pub fn gpus(text: &str) -> Result<u32, Malformed> {
-    let mut parts = text.split(':').collect::<Vec<_>>();
-    let count = match parts.last().and_then(|last| numbers::whole::<u32>(last)) {
-        Some(count) => {
-            parts.pop();
-            count
-        }
-        None => 1,
+/// A request for GPUs.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Gpus {
+    /// The number of GPUs.
+    pub count: u32,
+    /// The model, in lower case as in the label `gpu_model`; `None`: any.
+    pub model: Option<String>,
+}
+
+/// The value of `--gpus` and its relatives: `2` or `a100:2`.
+pub fn gpus(text: &str) -> Result<Gpus, Malformed> {
+    let text = text.strip_prefix("gpu:").unwrap_or(text);
+    let (model, count) = match (text.split_once(':'), numbers::whole(text)) {
+        (Some((model, count)), _) => (Some(model), numbers::whole(count)),
+        (None, Some(count)) => (None, Some(count)),
+        (None, None) => (Some(text).filter(|model| *model != "gpu"), Some(1)),
     };
-    match parts.as_slice() {
-        [] | ["gpu"] => Ok(count),
-        _ => Err(Malformed::new(format!(
-            "`{text}` is not a number of GPUs; select a GPU type by label, with `--constraint=LABEL=VALUE`"
+    let is_name = |model: &str| !model.is_empty() && !model.contains([',', ' ']) && !model.starts_with('-');
+    match count.filter(|_| model.is_none_or(is_name)) {
+        Some(count) => Ok(Gpus { count, model: model.map(str::to_ascii_lowercase) }),
+        None => Err(Malformed::new(format!("`{text}` is not a number of GPUs of one model; write `2` or `a100:2`"))),
+    }
+}
+
+/// The value of `--gres`: `gpu`, `gpu:2`, `gpu:a100:2` or `none`.
+pub fn generic_resources(text: &str) -> Result<Gpus, Malformed> {
+    let text = text.strip_prefix("gres:").or(text.strip_prefix("gres/")).unwrap_or(text);
+    if text.eq_ignore_ascii_case("none") {
+        return Ok(Gpus::default());
+    }
+    match text.split(',').map(|part| part.split(':').next().unwrap_or_default()).find(|name| *name != "gpu") {
+        None => gpus(text),
+        Some(name) => Err(Malformed::new(format!(
+            "`{name}` is not a resource of this grid, which counts only `gpu`; request disk space with `--tmp`, and \
+             shared resources with `--licenses`"
         ))),
     }
 }
@@ -77,11 +104,6 @@ pub fn count(text: &str) -> Result<u64, Malformed> {
 /// Whether one machine satisfies this value of `--nodes`: `1`, or `1-MAX`.
 pub fn allows_one_node(text: &str) -> bool {
     text == "1" || text.strip_prefix("1-").is_some_and(|most| count(most).is_ok())
-}
-
-/// Features joined by `&`, which are labels of workers here.
-pub fn constraints(text: &str) -> Result<Vec<Constraint>, Malformed> {
-    text.split('&').filter(|part| !part.is_empty()).map(needs::constraint).collect()
 }
 
 /// Licenses, e.g. `matlab:2,solver`.
@@ -110,7 +132,8 @@ pub fn signal(text: &str) -> Result<Signal, Malformed> {
     let malformed = || Malformed::new(format!("`{text}` is not a signal; write e.g. `USR2@90`, or `B:USR2@90`"));
     let (flags, rest) = text.rsplit_once(':').unwrap_or(("", text));
     let (name, seconds) = rest.split_once('@').unwrap_or((rest, "60"));
-    let name = name.strip_prefix("SIG").unwrap_or(name);
+    let name = name.to_ascii_uppercase();
+    let name = name.strip_prefix("SIG").unwrap_or(&name);
     let known = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_uppercase() || byte.is_ascii_digit());
     let flagged = flags.bytes().all(|flag| matches!(flag, b'B' | b'R'));
     let seconds = numbers::whole(seconds).filter(|seconds| *seconds <= 65_535).ok_or_else(malformed)?;
@@ -120,9 +143,12 @@ pub fn signal(text: &str) -> Result<Signal, Malformed> {
     Ok(Signal { batch: flags.contains('B'), name: name.to_owned(), seconds })
 }
 
-/// `42`, `42_7`, `42_[0-3,5]`: a job, or some of its tasks.
+/// `42`, `42_7`, `42_[0-3,5]` or a task's own number: a job, or some of its tasks.
 pub fn selector(text: &str) -> Result<Selector, Malformed> {
     let malformed = || Malformed::new(format!("Invalid job id {text}"));
+    if let Some((job, index)) = numbers::whole(text).and_then(task_id::decode) {
+        return Ok(Selector { job: JobRef::Id(job), tasks: vec![IndexRange { first: index, last: index, step: 1 }] });
+    }
     let (job, tasks) = text.split_once('_').map_or((text, None), |(job, tasks)| (job, Some(tasks)));
     let job = numbers::whole(job).filter(|job| *job > 0).map(JobRef::Id).ok_or_else(malformed)?;
     let ranges = |tasks: &str| {
@@ -146,13 +172,26 @@ pub enum After {
     Element,
 }
 
-/// `afterok:41:42,afterany:43`: all of them must hold.
-pub fn dependencies(text: &str) -> Result<Vec<(After, JobRef)>, Malformed> {
+/// The value of `--dependency`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Dependencies {
+    /// The jobs to wait for.
+    pub jobs: Vec<(After, JobRef)>,
+    /// Whether to wait for the owner's earlier jobs of the same name.
+    pub singleton: bool,
+}
+
+/// `afterok:41:42,afterany:43,singleton`: all of them must hold.
+pub fn dependencies(text: &str) -> Result<Dependencies, Malformed> {
     if text.contains('?') {
         return Err(Malformed::new("`?` (any one of several jobs) is not supported; use `,` to wait for all of them"));
     }
-    let mut all = Vec::new();
+    let mut all = Dependencies::default();
     for part in text.split(',') {
+        if part.eq_ignore_ascii_case("singleton") {
+            all.singleton = true;
+            continue;
+        }
         let (kind, jobs) = part.split_once(':').unwrap_or(match numbers::whole::<u64>(part) {
             // A bare number is the old form of `afterany`.
             Some(_) => ("afterany", part),
@@ -164,13 +203,17 @@ pub fn dependencies(text: &str) -> Result<Vec<(After, JobRef)>, Malformed> {
             "afternotok" => After::Failure,
             "aftercorr" => After::Element,
             _ => {
-                let known = "the supported types are afterok, afterany, afternotok and aftercorr";
+                let known = "the supported types are afterok, afterany, afternotok, aftercorr and singleton";
                 return Err(Malformed::new(format!("`{part}` is not a supported dependency; {known}")));
             }
         };
         for job in jobs.split(':') {
+            if selector(job).is_ok_and(|selector| !selector.tasks.is_empty()) {
+                let way_out = "wait for the whole array, or task by task with aftercorr";
+                return Err(Malformed::new(format!("`{job}` is one element of an array; {way_out}")));
+            }
             let job = job.parse().map_err(|problem| Malformed::new(format!("`{part}`: {problem}")))?;
-            all.push((kind, job));
+            all.jobs.push((kind, job));
         }
     }
     Ok(all)
@@ -218,6 +261,7 @@ mod tests {
             ("954M", Some(Some(954))),
             ("2048K", Some(Some(2))),
             ("0", Some(None)),
+            ("0G", Some(None)),
             ("", None),
             ("much", None),
         ] {
@@ -227,10 +271,20 @@ mod tests {
 
     #[test]
     fn gpus_and_signals_are_read_as_there() {
-        for (text, expected) in [("2", Some(2)), ("gpu:3", Some(3)), ("gpu", Some(1)), ("gpu:a100:2", None), ("", None)]
-        {
-            assert_eq!(gpus(text).ok(), expected, "{text:?}");
+        let words = |gpus: Gpus| format!("{} {}", gpus.count, gpus.model.as_deref().unwrap_or("any"));
+        for (text, expected) in [
+            ("gpu", Some("1 any")),
+            ("gpu:3", Some("3 any")),
+            ("gpu:A100:2", Some("2 a100")),
+            ("gres:gpu:a100", Some("1 a100")),
+            ("none", Some("0 any")),
+            ("gpu:1,lscratch:10", None),
+            ("gpu:a100:1,gpu:v100:1", None),
+            ("gpu:", None),
+        ] {
+            assert_eq!(generic_resources(text).ok().map(words).as_deref(), expected, "{text:?}");
         }
+        assert_eq!(gpus("v100:2").ok().map(words).as_deref(), Some("2 v100"));
         let signal = |text| signal(text).ok().map(|signal| (signal.batch, signal.name, signal.seconds));
         assert_eq!(signal("USR2@90"), Some((false, "USR2".to_owned(), 90)));
         assert_eq!(signal("B:SIGUSR1"), Some((true, "USR1".to_owned(), 60)));
@@ -248,6 +302,7 @@ mod tests {
         for (text, expected) in [
             ("42", Some("42")),
             ("42_7", Some("42.7")),
+            ("1000000420015925", Some("42.7")),
             ("42_[0-3,5%2]", Some("42.0-3,5")),
             ("42_", None),
             ("42_[1", None),
@@ -269,8 +324,11 @@ mod tests {
             (After::Failure, id(44)),
             (After::Element, id(45)),
         ];
-        assert_eq!(jobs, expected);
-        for text in ["singleton", "after:41", "afterok:41?afterok:42", "afterok", "afterok:41_3", "afterok:", ""] {
+        assert_eq!(jobs.jobs, expected);
+        assert!(!jobs.singleton && dependencies("afterok:41,singleton").unwrap().singleton);
+        for text in
+            ["afterok:1000000420015925", "after:41", "afterok:41?afterok:42", "afterok", "afterok:41_3", "afterok:", ""]
+        {
             assert!(dependencies(text).is_err(), "{text:?}");
         }
     }

@@ -7,9 +7,8 @@ use super::{
     layout::{self, Cell},
     listing::{self, Filter, Line},
     state::{self, States},
-    words::Syntax,
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{context::Context, failure::Failure, getopt::Syntax, output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sacct",
@@ -110,8 +109,18 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
 fn step(line: &Line, column: Column) -> String {
     match column {
         Column::Id => format!("{}.batch", line.id()),
+        Column::Number => format!("{}.batch", line.number()),
+        Column::TresAllocated => {
+            columns::tres(line.job.spec.as_ref().and_then(|spec| spec.resources).unwrap_or_default())
+        }
         Column::Name => "batch".to_owned(),
-        Column::Partition | Column::User | Column::TimeLimit | Column::Memory => String::new(),
+        Column::Partition
+        | Column::User
+        | Column::TimeLimit
+        | Column::TimeLimitMinutes
+        | Column::Memory
+        | Column::TresRequested
+        | Column::Features => String::new(),
         _ => columns::value(line, column, Manner::Accounting),
     }
 }

@@ -14,11 +14,7 @@ use proto::{
     v1::{IndexRange, Job, JobSpec, JobState, LocalFile, PlanJobsRequest},
 };
 
-use super::{
-    environment, listing,
-    words::{Given, Syntax},
-    wrapper,
-};
+use super::{environment, listing, wrapper};
 use crate::{
     commands::wait,
     context::Context,
@@ -27,25 +23,10 @@ use crate::{
     output,
     submission::{
         build::{self, Built, Words},
-        sbatch, send,
+        sbatch::{self, Header, SYNTAX},
+        send,
     },
     terminal::tell,
-};
-
-/// The options of `sbatch(1)`.
-pub const SYNTAX: Syntax = Syntax {
-    program: "sbatch",
-    command_follows: true,
-    options: "account,A= acctg-freq= array,a= batch= bb= bbf= begin,b= chdir,D= cluster-constraint= clusters,M= comment= \
-        constraint,C= container= contiguous core-spec,S= cores-per-socket= cpu-freq= cpus-per-gpu= cpus-per-task,c= deadline= \
-        delay-boot= dependency,d= distribution,m= error,e= exclude,x= exclusive? export= export-file= extra-node-info,B= \
-        get-user-env? gid= gpu-bind= gpu-freq= gpus,G= gpus-per-node= gpus-per-socket= gpus-per-task= gres= gres-flags= hint= \
-        hold,H ignore-pbs input,i= job-name,J= kill-on-invalid-dep= licenses,L= mail-type= mail-user= mcs-label= mem= \
-        mem-bind= mem-per-cpu= mem-per-gpu= mincpus= network= nice? no-kill,k? no-requeue nodefile,F= nodelist,w= nodes,N= \
-        ntasks,n= ntasks-per-core= ntasks-per-gpu= ntasks-per-node= ntasks-per-socket= open-mode= output,o= overcommit,O \
-        oversubscribe,s parsable partition,p= power= prefer= priority= profile= propagate? qos,q= quiet,Q reboot requeue \
-        reservation= signal= sockets-per-node= spread-job switches= test-only thread-spec= threads-per-core= time,t= time-min= \
-        tmp= tres-bind= tres-per-task= uid= use-min-nodes verbose,v wait,W wait-all-nodes= wckey= wrap=",
 };
 
 /// The exit code for an option that can't be read.
@@ -56,14 +37,16 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     let report = |failure: Failure| super::report(SYNTAX.program, &failure);
     let Ok(mut given) = SYNTAX.parse(words).map_err(report) else { return Ok(BAD_OPTION) };
     let script = script::read(&mut given)?;
-    let Ok(lines) = lines(&script).map_err(report) else { return Ok(BAD_OPTION) };
+    let text = String::from_utf8_lossy(&script.body);
+    let Ok(header) = Header::read(&script.name, &text).map_err(report) else { return Ok(BAD_OPTION) };
+    let lines = header.map(|header| header.given).unwrap_or_default();
     let (parsable, quiet) = (given.flag("parsable"), given.flag("quiet"));
     let mut given = given.over(SYNTAX.environment("SBATCH_")).over(lines);
     let (waits, tests) = (given.flag("wait"), given.flag("test-only"));
     let quiet = quiet | given.flag("quiet");
     let parsable = parsable | given.flag("parsable");
     // In Slurm the controller reads the array, so a wrong one is a refusal and not a bad option.
-    if let Some(Err(problem)) = given.clone().take("array").as_deref().map(array::parse) {
+    if let Some(Err(problem)) = given.clone().take("array").map(|text| array::parse(&sbatch::without_brackets(&text))) {
         return Err(Failure::usage(
             "",
             format!("Batch job submission failed: Invalid job array specification: {problem}"),
@@ -73,7 +56,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     if let Some(remark) = given.remark().filter(|_| !quiet) {
         tell!("sbatch: {remark}");
     }
-    let built = build(asked, script, context)?;
+    let built = build(asked, script, context).await?;
+    built.notes.iter().filter(|_| !quiet).for_each(|note| tell!("sbatch: {note}"));
     let grid = context.grid()?;
     if tests {
         return test(built.spec, &grid).await;
@@ -105,24 +89,8 @@ fn exit_code(job: &Job) -> u8 {
     if job.state() == JobState::Succeeded { 0 } else { codes.map(|code| code as u8).fold(1, u8::max) }
 }
 
-/// The options of the script's own lines.
-fn lines(script: &Script) -> Result<Given, Failure> {
-    let text = String::from_utf8_lossy(&script.body);
-    let mut given = Given::default();
-    for (number, words) in sbatch::lines(&text) {
-        let at = |failure: Failure| Failure::usage("", format!("{}:{number}: {failure}", script.name));
-        let words = words.ok_or_else(|| at(Failure::usage("", "a quote is not closed")))?;
-        // A later line overrides an earlier one.
-        given = SYNTAX.parse(words).map_err(at)?.over(given);
-        if let Some(word) = given.words.first() {
-            return Err(at(Failure::usage("", format!("Invalid directive found in batch script: {word}"))));
-        }
-    }
-    Ok(given)
-}
-
 /// Builds the job, with the files that are uploaded with it.
-pub fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, Failure> {
+pub async fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, Failure> {
     let words = Words { script: Vec::new(), command: vec![wrapper::SCRIPT.to_owned()] };
     let mut options = asked.options;
     if options.array.as_ref().is_some_and(|array| array.ranges.iter().map(IndexRange::count).sum::<u64>() == 1) {
@@ -144,6 +112,8 @@ pub fn build(asked: Asked, script: Script, context: &Context) -> Result<Built, F
         let blob = Some(built.chunks.add_all(&content)?);
         spec.files.push(LocalFile { path: path.to_owned(), blob, executable });
     }
+    built.placement = Some(asked.placement);
+    send::place(&mut built, context).await?;
     Ok(built)
 }
 

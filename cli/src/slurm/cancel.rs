@@ -7,11 +7,11 @@ use tonic::Code;
 use super::{
     listing::{self, Filter, Line},
     state::States,
-    words::Syntax,
 };
 use crate::{
     context::Context,
     failure::Failure,
+    getopt::Syntax,
     grammar::selector::{JobRef, Selector},
     terminal::tell,
 };

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use jiff::{Timestamp, tz::TimeZone};
-use proto::v1::{Cause, Resources};
+use proto::{
+    constraint::WORKER_LABEL,
+    v1::{Cause, Constraint, Resources},
+};
 
 use super::{
     layout::Field,
@@ -12,6 +15,7 @@ use super::{
 };
 use crate::{
     grammar::needs::DEFAULT_CPU_MILLI,
+    submission::sbatch::GPU_MODEL_LABEL,
     view::times::{Moment, between, moment},
 };
 
@@ -31,6 +35,8 @@ pub enum Column {
     ElapsedSeconds,
     End,
     ExitCode,
+    Features,
+    Gpus,
     Id,
     Memory,
     MemoryUsed,
@@ -38,6 +44,7 @@ pub enum Column {
     Nodes,
     NodeCount,
     NodesOrReason,
+    Number,
     Partition,
     Priority,
     Reason,
@@ -47,6 +54,9 @@ pub enum Column {
     Submit,
     TimeLeft,
     TimeLimit,
+    TimeLimitMinutes,
+    TresAllocated,
+    TresRequested,
     Nothing,
     Cluster,
     User,
@@ -55,19 +65,31 @@ pub enum Column {
 
 impl Field for Column {
     fn is_free_text(self) -> bool {
-        matches!(self, Self::Account | Self::Comment | Self::Name | Self::Partition | Self::User | Self::WorkDir)
+        matches!(
+            self,
+            Self::Account
+                | Self::Comment
+                | Self::Features
+                | Self::Gpus
+                | Self::Name
+                | Self::Partition
+                | Self::User
+                | Self::WorkDir
+        )
     }
 }
 
 /// The letters and the long names of `squeue`, with their headers.
-pub const QUEUE: [(char, &str, &str, Column); 28] = [
+pub const QUEUE: [(char, &str, &str, Column); 30] = [
     ('a', "account", "ACCOUNT", Column::Account),
-    ('A', "jobid", "JOBID", Column::Id),
-    ('b', "tres-per-node", "TRES_PER_NODE", Column::Nothing),
+    ('A', "jobid", "JOBID", Column::Number),
+    ('b', "tres-per-node", "TRES_PER_NODE", Column::Gpus),
+    ('c', "mincpus", "MIN_CPUS", Column::Cpus),
     ('C', "numcpus", "CPUS", Column::Cpus),
     ('D', "numnodes", "NODES", Column::NodeCount),
     ('e', "endtime", "END_TIME", Column::End),
     ('E', "dependency", "DEPENDENCY", Column::Dependency),
+    ('f', "feature", "FEATURES", Column::Features),
     ('F', "arrayjobid", "ARRAY_JOB_ID", Column::ArrayJob),
     ('i', "jobarrayid", "JOBID", Column::Id),
     ('j', "name", "NAME", Column::Name),
@@ -92,12 +114,16 @@ pub const QUEUE: [(char, &str, &str, Column); 28] = [
 ];
 
 /// The fields of `sacct`, with their widths.
-pub const ACCOUNTING: [(&str, usize, Column); 37] = [
+pub const ACCOUNTING: [(&str, usize, Column); 49] = [
     ("Account", 10, Column::Account),
     ("AllocCPUS", 10, Column::Cpus),
     ("AllocNodes", 10, Column::NodeCount),
+    ("AllocTRES", 10, Column::TresAllocated),
+    ("AveCPU", 10, Column::Nothing),
+    ("AveRSS", 10, Column::Nothing),
     ("Cluster", 10, Column::Cluster),
     ("Comment", 14, Column::Comment),
+    ("Constraints", 19, Column::Features),
     ("CPUTime", 10, Column::CpuTime),
     ("CPUTimeRAW", 10, Column::CpuSeconds),
     ("DerivedExitCode", 15, Column::ExitCode),
@@ -106,10 +132,14 @@ pub const ACCOUNTING: [(&str, usize, Column); 37] = [
     ("Eligible", 19, Column::Submit),
     ("End", 19, Column::End),
     ("ExitCode", 8, Column::ExitCode),
+    ("Group", 9, Column::Nothing),
     ("JobID", 12, Column::Id),
-    ("JobIDRaw", 12, Column::Id),
+    ("JobIDRaw", 12, Column::Number),
     ("JobName", 10, Column::Name),
+    ("MaxDiskRead", 12, Column::Nothing),
+    ("MaxDiskWrite", 12, Column::Nothing),
     ("MaxRSS", 10, Column::MemoryUsed),
+    ("MaxVMSize", 10, Column::Nothing),
     ("NCPUS", 10, Column::Cpus),
     ("NNodes", 8, Column::NodeCount),
     ("NodeList", 15, Column::Nodes),
@@ -121,13 +151,17 @@ pub const ACCOUNTING: [(&str, usize, Column); 37] = [
     ("ReqCPUS", 8, Column::Cpus),
     ("ReqMem", 10, Column::Memory),
     ("ReqNodes", 8, Column::NodeCount),
+    ("ReqTRES", 10, Column::TresRequested),
     ("Reservation", 20, Column::Nothing),
     ("Start", 19, Column::Start),
     ("State", 10, Column::State),
     ("Submit", 19, Column::Submit),
+    ("SystemCPU", 10, Column::Nothing),
     ("Timelimit", 10, Column::TimeLimit),
+    ("TimelimitRaw", 10, Column::TimeLimitMinutes),
     ("TotalCPU", 10, Column::CpuUsed),
     ("User", 9, Column::User),
+    ("UserCPU", 10, Column::Nothing),
     ("WCKey", 10, Column::Nothing),
     ("WorkDir", 20, Column::WorkDir),
 ];
@@ -148,6 +182,7 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
     let task = line.task();
     let state = line.state();
     let resources = spec.and_then(|spec| spec.resources).unwrap_or_default();
+    let constraints = spec.map(|spec| spec.constraints.as_slice()).unwrap_or_default();
     let label = |name: &str| job.labels.get(name).cloned();
     let span = |time| span(time, manner);
     let nodes = || task.map(|task| task.worker.clone()).filter(|worker| !worker.is_empty());
@@ -179,10 +214,18 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::ElapsedSeconds => elapsed(line).as_secs().to_string(),
         Column::End => time(times(line).1, manner),
         Column::ExitCode => exit_code(line),
+        Column::Features => {
+            let is_feature =
+                |one: &&Constraint| !one.preferred && ![GPU_MODEL_LABEL, WORKER_LABEL].contains(&&*one.label);
+            or_null(constraints.iter().filter(is_feature).map(Constraint::text).collect::<Vec<_>>().join("&"))
+        }
+        Column::Gpus if resources.gpus == 0 => "N/A".to_owned(),
+        Column::Gpus => {
+            let model = constraints.iter().find(|one| one.label == GPU_MODEL_LABEL).and_then(|one| one.values.first());
+            format!("gres:gpu:{}{}", model.map(|model| format!("{model}:")).unwrap_or_default(), resources.gpus)
+        }
         Column::Id => line.id(),
-        Column::Memory if resources.memory_mib == 0 => "0".to_owned(),
-        Column::Memory if resources.memory_mib.is_multiple_of(1024) => format!("{}G", resources.memory_mib >> 10),
-        Column::Memory => format!("{}M", resources.memory_mib),
+        Column::Memory => memory(resources.memory_mib),
         Column::MemoryUsed => task.map(|task| format!("{}K", task.max_memory_mib << 10)).unwrap_or_default(),
         Column::Name => job.name.clone(),
         Column::Nodes => nodes().unwrap_or_else(|| match manner {
@@ -193,6 +236,7 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::NodesOrReason if state == state::RUNNING => nodes().unwrap_or_default(),
         Column::NodesOrReason => format!("({reason})"),
         Column::Nothing => String::new(),
+        Column::Number => line.number(),
         Column::Partition => job.queue.clone(),
         Column::Priority => job.priority.to_string(),
         Column::Reason => reason.to_owned(),
@@ -202,12 +246,33 @@ pub fn value(line: &Line, column: Column, manner: Manner) -> String {
         Column::Submit => time(moment(job.create_time), manner),
         Column::TimeLeft => limit.map_or("UNLIMITED".to_owned(), |limit| span(limit.saturating_sub(elapsed(line)))),
         Column::TimeLimit => limit.map_or("UNLIMITED".to_owned(), span),
+        Column::TimeLimitMinutes => {
+            limit.map_or("UNLIMITED".to_owned(), |limit| limit.as_secs().div_ceil(60).to_string())
+        }
+        Column::TresAllocated if nodes().is_none() => String::new(),
+        Column::TresAllocated | Column::TresRequested => format!("billing={},{}", cpus(resources), tres(resources)),
         Column::User => line.user.clone(),
         Column::WorkDir => {
             let directory = spec.and_then(|spec| spec.env.get("SLURM_SUBMIT_DIR").or(Some(&spec.chdir)));
             directory.cloned().unwrap_or_default()
         }
     }
+}
+
+fn memory(mib: u64) -> String {
+    match mib {
+        0 => "0".to_owned(),
+        _ if mib.is_multiple_of(1024) => format!("{}G", mib >> 10),
+        _ => format!("{mib}M"),
+    }
+}
+
+/// Resources as Slurm's trackable resources (TRES): `cpu=2,gres/gpu=1,mem=4G,node=1`.
+pub fn tres(resources: Resources) -> String {
+    let gpus = if resources.gpus > 0 { format!("gres/gpu={},", resources.gpus) } else { String::new() };
+    let memory =
+        if resources.memory_mib > 0 { format!("mem={},", memory(resources.memory_mib)) } else { String::new() };
+    format!("cpu={},{gpus}{memory}node=1", cpus(resources))
 }
 
 /// Whole cpus, as Slurm counts them.

@@ -5,10 +5,11 @@ mod show;
 use proto::v1::{HoldJobRequest, ReleaseJobRequest, RetryJobRequest, SetJobRequest};
 use tonic::Code;
 
-use super::{words::Syntax, wrapper::REQUEUE};
+use super::wrapper::REQUEUE;
 use crate::{
     context::Context,
     failure::Failure,
+    getopt::Syntax,
     grammar::{
         selector::{JobRef, Selector},
         slurm,
@@ -58,7 +59,7 @@ async fn change(verb: &str, jobs: &[String], context: &Context) -> Result<u8, Fa
     let mut code = 0;
     for text in jobs.iter().flat_map(|list| list.split(',')) {
         let selector = slurm::selector(text).map_err(|problem| Failure::usage("", problem))?;
-        if verb == "requeue" && is_self(text) {
+        if verb == "requeue" && is_self(&selector) {
             ask_for_requeue()?;
             continue;
         }
@@ -94,8 +95,9 @@ async fn change_one(verb: &str, selector: &Selector, context: &Context) -> Resul
 }
 
 /// Whether this is called within the job that it names.
-fn is_self(text: &str) -> bool {
-    ["SLURM_JOB_ID", "SLURM_JOBID"].iter().any(|name| std::env::var(name).is_ok_and(|id| id == text))
+fn is_self(selector: &Selector) -> bool {
+    let own = ["SLURM_JOB_ID", "SLURM_JOBID"].into_iter().filter_map(|name| std::env::var(name).ok());
+    own.filter_map(|id| slurm::selector(&id).ok()).any(|own| own.to_string() == selector.to_string())
 }
 
 /// Asks the wrapper script to have the job restarted once the batch script has ended.

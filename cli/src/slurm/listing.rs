@@ -94,6 +94,14 @@ impl Line {
         }
     }
 
+    /// The id as a plain number, which is the `SLURM_JOB_ID` of an element.
+    pub fn number(&self) -> String {
+        match &self.part {
+            Part::Element(task) => proto::task_id::text(self.job.id, task.index),
+            Part::Whole(_) | Part::Waiting(_) => self.job.id.to_string(),
+        }
+    }
+
     /// The line's task, if it shows exactly one.
     pub fn task(&self) -> Option<&Task> {
         match &self.part {

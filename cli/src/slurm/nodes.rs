@@ -4,11 +4,8 @@ use std::collections::BTreeMap;
 
 use proto::v1::{Queue, Worker, WorkerState};
 
-use super::{
-    layout::{Field, Letters},
-    words::Syntax,
-};
-use crate::{context::Context, failure::Failure};
+use super::layout::{self, Cell, Field, Letters};
+use crate::{context::Context, failure::Failure, getopt::Syntax, submission::sbatch::GPU_MODEL_LABEL};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "sinfo",
@@ -40,7 +37,8 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     } else {
         FORMAT
     };
-    let format = given.take("format").or_else(|| std::env::var("SINFO_FORMAT").ok());
+    let named = given.take("Format").map(|names| as_letters(&names)).transpose()?;
+    let format = given.take("format").or(named).or_else(|| std::env::var("SINFO_FORMAT").ok());
     let headers = !given.flag("noheader");
     let partitions = given.take("partition");
     let states = given.take("states").map(|states| states.to_ascii_lowercase());
@@ -65,16 +63,18 @@ pub async fn run(words: Vec<String>, context: &Context) -> Result<u8, Failure> {
     // A summary, or a format without per-node columns, does not split a queue's workers by state.
     let whole =
         letters.columns().all(|letter| !matches!(letter, 't' | 'T' | 'N' | 'n' | 'c' | 'm' | 'C' | 'O')) || summary;
+    let shows = |wanted: &str| letters.columns().any(|letter| wanted.contains(letter));
     for queue in queues.iter().filter(|queue| among(&partitions, &queue.name)) {
-        let mut groups: BTreeMap<(&str, &str), Vec<&Worker>> = BTreeMap::new();
+        let mut groups: BTreeMap<_, Vec<&Worker>> = BTreeMap::new();
         for worker in workers.iter().filter(|worker| among(&nodes, &worker.name) && in_state(worker)) {
             let name = if by_node { worker.name.as_str() } else { "" };
-            groups.entry((if whole { "" } else { state(worker) }, name)).or_default().push(worker);
+            let kind = (gpus(worker).filter(|_| shows("G")), features(worker).filter(|_| shows("fb")));
+            groups.entry((if whole { "" } else { state(worker) }, name, kind)).or_default().push(worker);
         }
         if groups.is_empty() {
-            groups.insert(("n/a", ""), Vec::new());
+            groups.insert(("n/a", "", (None, None)), Vec::new());
         }
-        for ((state, _), workers) in groups {
+        for ((state, ..), workers) in groups {
             let row = Row { queue, state, workers };
             letters.line(|letter| row.value(letter))?;
         }
@@ -96,30 +96,71 @@ pub fn state(worker: &Worker) -> &'static str {
 
 impl Field for char {
     fn is_free_text(self) -> bool {
-        matches!(self, 'N' | 'n')
+        matches!(self, 'N' | 'n' | 'G' | 'f' | 'b' | 'E')
     }
 }
 
+/// The letters and the long names of the columns, with their headers.
+const COLUMNS: [(char, &str, &str); 30] = [
+    ('a', "available", "AVAIL"),
+    ('A', "nodeai", "NODES(A/I)"),
+    ('b', "features_act", "ACTIVE_FEATURES"),
+    ('c', "cpus", "CPUS"),
+    ('C', "cpusstate", "CPUS(A/I/O/T)"),
+    ('d', "disk", "TMP_DISK"),
+    ('D', "nodes", "NODES"),
+    ('e', "freemem", "FREE_MEM"),
+    ('E', "reason", "REASON"),
+    ('f', "features", "AVAIL_FEATURES"),
+    ('F', "nodeaiot", "NODES(A/I/O/T)"),
+    ('g', "groups", "GROUPS"),
+    ('G', "gres", "GRES"),
+    ('l', "time", "TIMELIMIT"),
+    ('L', "defaulttime", "DEFAULTTIME"),
+    ('m', "memory", "MEMORY"),
+    ('n', "nodehost", "HOSTNAMES"),
+    ('N', "nodelist", "NODELIST"),
+    ('O', "cpusload", "CPU_LOAD"),
+    ('p', "prioritytier", "PRIO_TIER"),
+    ('P', "partition", "PARTITION"),
+    ('R', "partitionname", "PARTITION"),
+    ('s', "size", "JOB_SIZE"),
+    ('t', "statecompact", "STATE"),
+    ('T', "statelong", "STATE"),
+    ('w', "weight", "WEIGHT"),
+    ('X', "sockets", "SOCKETS"),
+    ('Y', "cores", "CORES"),
+    ('z', "socketcorethread", "S:C:T"),
+    ('Z', "threads", "THREADS"),
+];
+
 fn column(letter: char) -> Option<char> {
-    "PRaAlDtTNncmCFO".contains(letter).then_some(letter)
+    COLUMNS.iter().any(|(known, ..)| *known == letter).then_some(letter)
 }
 
 fn header(letter: char) -> &'static str {
-    match letter {
-        'P' | 'R' => "PARTITION",
-        'a' => "AVAIL",
-        'A' => "NODES(A/I)",
-        'l' => "TIMELIMIT",
-        'D' => "NODES",
-        't' | 'T' => "STATE",
-        'N' => "NODELIST",
-        'n' => "HOSTNAMES",
-        'c' => "CPUS",
-        'm' => "MEMORY",
-        'C' => "CPUS(A/I/O/T)",
-        'F' => "NODES(A/I/O/T)",
-        _ => "CPU_LOAD",
-    }
+    COLUMNS.iter().find(|(known, ..)| *known == letter).map_or("", |(.., header)| header)
+}
+
+/// The letters that say the same as the long names of `--Format`.
+fn as_letters(names: &str) -> Result<String, Failure> {
+    let find = |name: &str| {
+        COLUMNS.iter().find(|(_, known, _)| known.eq_ignore_ascii_case(name)).map(|(letter, ..)| (*letter, 20, false))
+    };
+    let letters = |cell: Cell<char>| format!("%{}{}{}", if cell.right { "." } else { "" }, cell.width, cell.column);
+    Ok(layout::list(names, find)?.into_iter().map(letters).collect())
+}
+
+/// `gpu:a100:4`.
+fn gpus(worker: &Worker) -> Option<String> {
+    let model = worker.labels.get(GPU_MODEL_LABEL).map(|model| format!("{model}:")).unwrap_or_default();
+    worker.capacity.filter(|capacity| capacity.gpus > 0).map(|capacity| format!("gpu:{model}{}", capacity.gpus))
+}
+
+/// The labels that `--constraint` can name.
+fn features(worker: &Worker) -> Option<String> {
+    let names: Vec<&str> = worker.labels.keys().map(String::as_str).collect();
+    (!names.is_empty()).then(|| names.join(","))
 }
 
 impl Row<'_> {
@@ -129,6 +170,9 @@ impl Row<'_> {
         let total = self.workers.len();
         let least = |of: fn(&proto::v1::Capacity) -> u64| {
             self.workers.iter().map(|worker| of(&worker.capacity.unwrap_or_default())).min().unwrap_or(0)
+        };
+        let first = |of: fn(&Worker) -> Option<String>, none: &str| {
+            self.workers.first().and_then(|worker| of(worker)).unwrap_or_else(|| none.to_owned())
         };
         match letter {
             // The asterisk marks the default partition.
@@ -149,7 +193,7 @@ impl Row<'_> {
                 other => other.to_owned(),
             },
             'N' | 'n' => self.workers.iter().map(|worker| worker.name.as_str()).collect::<Vec<_>>().join(","),
-            'c' => (least(|capacity| capacity.cpu_milli) / 1000).to_string(),
+            'c' | 'X' => (least(|capacity| capacity.cpu_milli) / 1000).to_string(),
             'm' => least(|capacity| capacity.memory_mib).to_string(),
             'C' => {
                 let sum = |of: fn(&Worker) -> u64| self.workers.iter().map(|worker| of(worker)).sum::<u64>() / 1000;
@@ -157,6 +201,21 @@ impl Row<'_> {
                 let free = sum(|worker| worker.free.unwrap_or_default().cpu_milli);
                 format!("{}/{free}/0/{all}", all.saturating_sub(free))
             }
+            'z' => format!("{}:1:1", self.value('X')),
+            'Y' | 'Z' | 'p' | 's' | 'w' => "1".to_owned(),
+            'd' => (least(|capacity| capacity.scratch_gib) * 1024).to_string(),
+            'e' => self
+                .workers
+                .iter()
+                .map(|worker| worker.free.unwrap_or_default().memory_mib)
+                .min()
+                .unwrap_or(0)
+                .to_string(),
+            'E' => first(|worker| Some(worker.reason.clone()).filter(|reason| !reason.is_empty()), "none"),
+            'f' | 'b' => first(features, "(null)"),
+            'G' => first(gpus, "(null)"),
+            'g' => "all".to_owned(),
+            'L' => "n/a".to_owned(),
             'F' => format!("{busy}/{idle}/{}/{total}", total - busy - idle),
             _ => "N/A".to_owned(),
         }

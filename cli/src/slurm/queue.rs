@@ -9,9 +9,8 @@ use super::{
     layout::{self, Letters},
     listing::{self, Filter, Line},
     state::{self, States},
-    words::Syntax,
 };
-use crate::{context::Context, failure::Failure, output};
+use crate::{context::Context, failure::Failure, getopt::Syntax, output};
 
 pub(super) const SYNTAX: Syntax = Syntax {
     program: "squeue",

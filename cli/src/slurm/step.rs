@@ -7,9 +7,15 @@ use std::{ffi::OsString, process::Command};
 use super::{
     batch::{self, Asked, Script, Streams},
     pattern,
-    words::{Given, Syntax},
 };
-use crate::{commands::run, context::Context, failure::Failure, grammar::slurm};
+use crate::{
+    commands::run,
+    context::Context,
+    failure::Failure,
+    getopt::{Given, Syntax},
+    grammar::slurm,
+    terminal::tell,
+};
 
 /// The signal that steps get before the time limit, and how long before: `USR2@90`.
 pub const SIGNAL: &str = "SLURM_STEP_SIGNAL";
@@ -174,7 +180,8 @@ pub async fn outside(words: Vec<String>, context: &Context) -> Result<u8, Failur
         1 if !label => "#!/bin/sh\nexport SLURM_NTASKS=1 SLURM_NPROCS=1\nexec \"$@\"\n".to_owned(),
         count => format!("#!/bin/sh\nexec srun --ntasks={count} {} \"$@\"\n", if label { "--label" } else { "" }),
     };
-    let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context)?;
+    let built = batch::build(asked, Script { name, body: body.into_bytes(), arguments }, context).await?;
+    built.notes.iter().for_each(|note| tell!("srun: {note}"));
     run::mirror(built, None, true, context).await
 }
 

@@ -130,7 +130,7 @@ fn file(name: &str) -> String {
             let value = if letter == 'A' { "${SLURM_ARRAY_JOB_ID:-$SLURM_JOB_ID}" } else { value };
             let number = matches!(letter, 'A' | 'a' | 'n' | 't');
             if width > 1 && matches!(letter, 'j' | 'J') {
-                // In an array the job id is no number, but `42_7`.
+                // An element whose index is too large for a number has the id `42_7`.
                 return format!("\"$(printf %{width}s \"{value}\" | tr ' ' 0)\"");
             }
             if width > 1 && number { format!("\"$(printf %0{width}d \"{value}\")\"") } else { format!("\"{value}\"") }

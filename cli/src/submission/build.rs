@@ -11,6 +11,7 @@ use super::{
     options::Options,
     placeholders,
     rows::{self, source::Source},
+    sbatch,
     script::{self, Script},
 };
 use crate::{
@@ -38,8 +39,8 @@ pub struct Built {
     pub after_last: Vec<Dependency>,
     /// Rows and files that are reused from earlier jobs.
     pub former: Former,
-    /// The partition that its script names; see [`super::send::choose_partition`].
-    pub partition: Option<String>,
+    /// The Slurm options that are still to be resolved; see [`super::send::place`].
+    pub placement: Option<sbatch::Placement>,
     /// The first rows, as JSON, if it has such.
     pub first_rows: Vec<String>,
     /// Notes for the submitter.
@@ -79,13 +80,10 @@ pub fn assemble(
     command: Vec<String>,
     queue: Option<&str>,
 ) -> Result<Built, Failure> {
-    let (mut notes, mut partition) = (Vec::new(), None);
+    let (mut notes, mut placement) = (Vec::new(), None);
     if let Some(script) = &mut script {
         options = options.over(std::mem::take(&mut script.options));
-        if let Some(rest) = &script.slurm {
-            options = rest.complete(options);
-            partition = rest.partition.clone().filter(|_| options.queue.is_none());
-        }
+        placement = script.slurm.take().map(|(shape, placement)| sbatch::complete(&mut options, shape, placement));
         notes = std::mem::take(&mut script.notes);
     }
     add_marked_outputs(&mut options)?;
@@ -192,7 +190,7 @@ pub fn assemble(
     if let Some(name) = script_name.filter(|_| spec.encoded_len() > proto::limits::SPEC_BYTES) {
         return Err(script::too_large(&name));
     }
-    Ok(Built { spec, chunks, after_last, former, partition, first_rows, notes })
+    Ok(Built { spec, chunks, after_last, former, placement, first_rows, notes })
 }
 
 fn check(spec: &JobSpec) -> Result<(), Failure> {

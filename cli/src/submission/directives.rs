@@ -16,7 +16,7 @@ pub struct Asked {
     /// The options; `#MILLGRID` lines override `#SBATCH` lines.
     pub options: Options,
     /// The `#SBATCH` settings that depend on the final options, if there are such lines.
-    pub slurm: Option<sbatch::Rest>,
+    pub slurm: Option<(sbatch::Shape, sbatch::Placement)>,
     /// A warning about `#SBATCH` options that are ignored.
     pub note: Option<String>,
 }
@@ -25,8 +25,8 @@ pub struct Asked {
 pub fn read(name: &str, body: &[u8]) -> Result<Asked, Failure> {
     let head = String::from_utf8_lossy(&body[..body.len().min(DIRECTIVES_BYTES)]);
     let own = parse(name, &head)?;
-    let (options, slurm, note) = match sbatch::read(name, &head)? {
-        Some(theirs) => (own.over(theirs.options), Some(theirs.rest), theirs.note),
+    let (options, slurm, note) = match sbatch::of_script(name, &head)? {
+        Some((theirs, note)) => (own.over(theirs.options), Some((theirs.shape, theirs.placement)), note),
         None => (own, None, None),
     };
     Ok(Asked { options, slurm, note })

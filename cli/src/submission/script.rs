@@ -18,7 +18,7 @@ pub struct Script {
     /// The options from the script's directives.
     pub options: Options,
     /// Present if the script has `#SBATCH` lines.
-    pub slurm: Option<sbatch::Rest>,
+    pub slurm: Option<(sbatch::Shape, sbatch::Placement)>,
     /// Notes for the submitter.
     pub notes: Vec<String>,
 }

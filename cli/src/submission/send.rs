@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, btree_map};
 
-use proto::v1::{
-    Dependency, GetQueueRequest, Job, JobSpec, SubmitJobRequest, SubmitJobsRequest, submit_jobs_request::Edge,
-};
+use proto::v1::{Dependency, Job, JobSpec, SubmitJobRequest, SubmitJobsRequest, submit_jobs_request::Edge};
 
 use super::{build::Built, placeholders, upload};
 use crate::{context, failure::Failure, grammar::selector::JobRef};
@@ -34,16 +32,10 @@ pub async fn send_all(
     Ok(grid.jobs().submit_all(SubmitJobsRequest { request_id, specs, edges }).await?.jobs)
 }
 
-/// Puts a job into the queue that its script names as a partition. A script from another cluster may name one that this grid
-/// doesn't have: then the job keeps its queue, and gets a note.
-pub async fn choose_partition(built: &mut Built, context: &context::Context) -> Result<(), Failure> {
-    let Some(name) = built.partition.take() else { return Ok(()) };
-    match context.grid()?.queues().get(GetQueueRequest { name: name.clone() }).await {
-        Ok(_) => built.spec.queue = name,
-        Err(client::Error::Refused(answer)) => {
-            built.notes.push(format!("`#SBATCH --partition={name}` is ignored: {}", answer.message));
-        }
-        Err(error) => return Err(error.into()),
+/// Resolves the Slurm options of a job that depend on the grid: partitions, nodes, `--exclusive` and `singleton`.
+pub async fn place(built: &mut Built, context: &context::Context) -> Result<(), Failure> {
+    if let Some(placement) = built.placement.take() {
+        built.notes.extend(placement.resolve(&mut built.spec, &context.grid()?).await?);
     }
     Ok(())
 }

@@ -18,6 +18,7 @@
 //!   Owners have shares of the unpublished tasks, and the entries and ETags of a publication are bounded.
 //! - **8**: tokens with names, and a quarantine that needs evidence, is capped and expires. Constraints with alternative
 //!   labels, or on the names of workers. Declared pools. Directories as outputs, and a count of overwritten outputs.
+//!   Archives and Python environments.
 
 use proto::internal::RaiseRules;
 

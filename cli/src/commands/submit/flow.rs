@@ -29,7 +29,7 @@ pub async fn run(file: &Path, args: Args, context: &Context) -> Result<u8, Failu
     let flow = job_file::read(file, &args.given.set, &args.options, context.config.queue.as_deref())?;
     let Flow { mut jobs, edges, positions, request_id } = flow;
     for built in &mut jobs {
-        send::choose_partition(built, context).await?;
+        send::place(built, context).await?;
     }
     positions.iter().flat_map(|position| &jobs[*position].notes).for_each(|note| context.note(note));
     let several = jobs.len() > 1;

@@ -1,4 +1,4 @@
-//! Translates the options of `sbatch` and `srun` into Millgrid's.
+//! The options that only `sbatch` and `srun` apply: directory, files, environment and signals.
 
 use proto::{
     template,
@@ -8,20 +8,16 @@ use proto::{
 use super::super::{
     environment::Export,
     step,
-    words::Given,
     wrapper::{REQUEUE_CODE, REQUEUES, Surroundings},
 };
 use crate::{
     failure::Failure,
-    grammar::{
-        Malformed, array,
-        needs::DEFAULT_CPU_MILLI,
-        pairs::Variable,
-        resources,
-        retrying::RetryOn,
-        slurm::{self, count},
+    getopt::Given,
+    grammar::{needs::DEFAULT_CPU_MILLI, pairs::Variable, retrying::RetryOn, slurm},
+    submission::{
+        options::Options,
+        sbatch::{Invalid, Placement, Request, read, variables},
     },
-    submission::{options::Options, sbatch},
 };
 
 /// A job as it was asked for.
@@ -35,6 +31,8 @@ pub struct Asked {
     pub export: Export,
     /// The number of processes, if one was requested.
     pub processes: Option<u64>,
+    /// The options that only the grid can resolve.
+    pub placement: Placement,
 }
 
 /// The default destination of the output.
@@ -56,14 +54,14 @@ impl Asked {
             .into_os_string()
             .into_string()
             .map_err(|path| Failure::local(format!("the path {path:?} is not UTF-8 text")))?;
-        let name = given.take("job-name").unwrap_or_else(|| name.to_owned());
-        let mut options = Options { name: Some(template::literal(&name).into_owned()), ..Options::default() };
-        let processes = shape(given, &mut options)?;
-        order(given, &mut options)?;
-        options.label = labels(given);
-        options.env = sbatch::surroundings(&options, processes, &directory);
+        let Request { mut options, shape, placement } = Request::take(given).map_err(invalid)?;
+        let placement = Placement { needs_partition: true, shape, ..placement };
+        options.name.get_or_insert_with(|| template::literal(name).into_owned());
+        let scaled = shape.memory(options.cpus.unwrap_or(DEFAULT_CPU_MILLI), options.gpus.unwrap_or_default());
+        options.mem = options.mem.or(scaled);
+        options.env = variables::surroundings(&options, &shape, &directory);
         let (surroundings, warning) = surroundings(given, &options, directory, streams)?;
-        let export = read(given, "export", Export::parse)?.unwrap_or_default();
+        let export = read(given, "export", Export::parse).map_err(invalid)?.unwrap_or_default();
         if surroundings.requeue {
             let rule =
                 RetryRule { cause: Cause::ExitCode.into(), exit_codes: vec![REQUEUE_CODE], ..RetryRule::default() };
@@ -76,77 +74,12 @@ impl Asked {
         if let Some(warning) = warning {
             options.env.push(Variable::Given(step::SIGNAL.to_owned(), warning));
         }
-        Ok(Self { options, surroundings, export, processes })
+        Ok(Self { options, surroundings, export, processes: shape.processes, placement })
     }
 }
 
-/// The value of an option, if it was given.
-fn read<T>(given: &mut Given, name: &str, parse: impl Fn(&str) -> Result<T, Malformed>) -> Result<Option<T>, Failure> {
-    let value = given.take(name).map(|text| parse(&text)).transpose();
-    value.map_err(|problem| Failure::usage("", format!("Invalid --{name} specification: {problem}")))
-}
-
-/// Sets the task's resources: all processes of a job are on one machine. Returns their number, if one was given.
-fn shape(given: &mut Given, options: &mut Options) -> Result<Option<u64>, Failure> {
-    if let Some(nodes) = given.take("nodes").filter(|nodes| !slurm::allows_one_node(nodes)) {
-        return Err(Failure::usage("", format!("--nodes={nodes}: Millgrid runs each job on a single node"))
-            .hint("request CPUs with --ntasks and --cpus-per-task, or use an array for independent work"));
-    }
-    let per_node = read(given, "ntasks-per-node", count)?;
-    let tasks = read(given, "ntasks", count)?.or(per_node);
-    let cpus = read(given, "cpus-per-task", resources::cpu_milli)?;
-    if cpus.is_some() || tasks.is_some() {
-        options.cpus = Some(cpus.unwrap_or(DEFAULT_CPU_MILLI).saturating_mul(tasks.unwrap_or(1)));
-    }
-    let per_cpu = read(given, "mem-per-cpu", slurm::mib)?.flatten();
-    options.mem = match read(given, "mem", slurm::mib)? {
-        Some(None) => {
-            given.decline("mem=0");
-            None
-        }
-        // No shell fits into 1 MiB. Snakemake asks for it for arrays whose rules name no memory.
-        Some(Some(1)) => {
-            given.decline("mem=1");
-            None
-        }
-        Some(mib) => mib,
-        None => per_cpu.map(|mib| mib.saturating_mul(options.cpus.unwrap_or(DEFAULT_CPU_MILLI)).div_ceil(1000)),
-    };
-    for name in ["gpus", "gpus-per-node", "gres"] {
-        options.gpus = read(given, name, slurm::gpus)?.or(options.gpus);
-    }
-    if let Some(each) = read(given, "gpus-per-task", slurm::gpus)? {
-        let tasks = u32::try_from(tasks.unwrap_or(1)).unwrap_or(u32::MAX);
-        options.gpus = options.gpus.or(Some(each.saturating_mul(tasks)));
-    }
-    options.scratch = read(given, "tmp", slurm::mib)?.flatten().map(|mib| mib.div_ceil(1024));
-    Ok(tasks)
-}
-
-/// Sets the options that decide when and where tasks run.
-fn order(given: &mut Given, options: &mut Options) -> Result<(), Failure> {
-    if let Some(begin) = given.take("begin").filter(|begin| begin != "now") {
-        return Err(Failure::usage("", format!("--begin={begin}: Millgrid doesn't support delayed starts"))
-            .hint("submit it with --hold, and start it with `scontrol release`"));
-    }
-    options.array = read(given, "array", array::parse)?;
-    options.time = read(given, "time", slurm::time_limit)?.flatten();
-    options.hold = given.flag("hold");
-    // A job with `--no-requeue` never starts twice, even if its machine is lost.
-    options.at_most_once = given.flag("no-requeue");
-    options.queue = given.take("partition");
-    if let Some(dependencies) = read(given, "dependency", slurm::dependencies)? {
-        sbatch::wait_for(options, &dependencies);
-    }
-    options.needs.constraint = read(given, "constraint", slurm::constraints)?.unwrap_or_default();
-    options.needs.license = read(given, "licenses", slurm::licenses)?.unwrap_or_default();
-    Ok(())
-}
-
-/// Turns options that are only metadata into labels.
-fn labels(given: &mut Given) -> Vec<(String, String)> {
-    let label = |name: &str| slurm::label(name, &given.take(name)?);
-    ["account", "comment", "wckey"].into_iter().filter_map(label).collect()
+fn invalid(Invalid { option, problem }: Invalid) -> Failure {
+    Failure::usage("", format!("Invalid --{option} specification: {problem}"))
 }
 
 /// The script's surroundings, and the signal that steps are to get before the time limit.
@@ -172,7 +105,7 @@ fn surroundings(
         Some("append" | "a") => true,
         Some(other) => return Err(Failure::usage("", format!("Invalid --open-mode specification: {other}"))),
     };
-    let signal = read(given, "signal", slurm::signal)?;
+    let signal = read(given, "signal", slurm::signal).map_err(invalid)?;
     // `--signal` implies `--requeue`: a warned script typically saves its work and asks to be restarted.
     let requeue = (given.flag("requeue") | signal.is_some()) && !options.at_most_once;
     let (warning, steps) = match signal {

@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use super::super::{words::Given, wrapper};
-use crate::{failure::Failure, files};
+use super::super::wrapper;
+use crate::{failure::Failure, files, getopt::Given};
 
 /// A script, and the default name of its job.
 #[derive(Debug)]

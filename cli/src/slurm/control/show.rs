@@ -9,10 +9,7 @@ use super::super::{
     nodes, queue,
     state::{self, States},
 };
-use crate::{context::Context, failure::Failure, output, view::times::moment};
-
-/// Names that one list of hosts may stand for.
-const MAX_HOSTS: usize = 65_536;
+use crate::{context::Context, failure::Failure, grammar::slurm::hosts, output, view::times::moment};
 
 /// Runs `scontrol show`.
 pub async fn run(words: &[String], one_line: bool, context: &Context) -> Result<u8, Failure> {
@@ -85,7 +82,7 @@ fn job(line: &Line) -> String {
         Part::Element(task) => format!(" ArrayJobId={} ArrayTaskId={}", job.id, task.index),
         Part::Waiting(indexes) => format!(" ArrayJobId={} ArrayTaskId={indexes}", job.id),
     };
-    let id = if let Part::Waiting(_) = line.part { job.id.to_string() } else { line.id() };
+    let id = line.number();
     let cpus = tell(Column::Cpus);
     let restarts = line.task().map_or(0, |task| task.attempt.saturating_sub(1));
     let requeue = u8::from(!spec.is_some_and(|spec| spec.at_most_once));
@@ -167,40 +164,6 @@ async fn all_nodes(name: Option<&str>, context: &Context) -> Result<u8, Failure>
     Ok(0)
 }
 
-/// The names that `a[1-3,5],b` stands for; `None` if it can't be read, or stands for too many.
-fn hosts(list: &str) -> Option<Vec<String>> {
-    let mut hosts = Vec::new();
-    let mut rest = list;
-    while !rest.is_empty() {
-        let end = rest.find([',', '[']).unwrap_or(rest.len());
-        let (prefix, behind) = rest.split_at(end);
-        rest = match behind.strip_prefix('[') {
-            None => {
-                hosts.push(prefix.to_owned());
-                behind.strip_prefix(',').unwrap_or(behind)
-            }
-            Some(behind) => {
-                let (ranges, behind) = behind.split_once(']')?;
-                for range in ranges.split(',') {
-                    let (first, last) = range.split_once('-').unwrap_or((range, range));
-                    let (low, high) = (first.parse::<usize>().ok()?, last.parse::<usize>().ok()?);
-                    if low > high || high - low >= MAX_HOSTS - hosts.len() {
-                        return None;
-                    }
-                    // `[01-10]` keeps its zeros.
-                    hosts.extend((low..=high).map(|number| format!("{prefix}{number:0width$}", width = first.len())));
-                }
-                // Slurm takes nothing behind the bracket either.
-                if behind.is_empty() { behind } else { behind.strip_prefix(',')? }
-            }
-        };
-        if hosts.len() >= MAX_HOSTS {
-            return None;
-        }
-    }
-    Some(hosts)
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -225,20 +188,5 @@ mod tests {
         assert!(ours.contains("JobState=COMPLETED Reason=None Dependency=(null)\n"), "{ours}");
         let strange: Vec<String> = keys(&ours).into_iter().filter(|key| !theirs.contains(key)).collect();
         assert_eq!(strange, Vec::<String>::new());
-    }
-
-    #[test]
-    fn lists_of_hosts_are_those_of_slurm() {
-        for (list, expected) in [
-            ("a[1-3,5],b", Some("a1 a2 a3 a5 b")),
-            ("node1", Some("node1")),
-            ("n[08-11]", Some("n08 n09 n10 n11")),
-            ("a[01-03]x,b", None),
-            ("a[1", None),
-            ("a[0-99999999]", None),
-            ("", Some("")),
-        ] {
-            assert_eq!(hosts(list).map(|hosts| hosts.join(" ")).as_deref(), expected, "{list}");
-        }
     }
 }

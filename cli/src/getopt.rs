@@ -1,4 +1,4 @@
-//! The options of a command, as Slurm's manual has them, and what a caller gave.
+//! The options of Slurm's commands and of `#SBATCH` lines, read as `getopt_long` reads them.
 
 use std::collections::BTreeMap;
 
@@ -18,6 +18,14 @@ pub struct Syntax {
 
 /// The clap id of the positional arguments.
 const WORDS: &str = " words";
+
+/// Former names of options that Slurm's users still write, and their current names.
+const ALIASES: [(&str, &str); 4] =
+    [("tasks-per-node", "ntasks-per-node"), ("workdir", "chdir"), ("cpu_bind", "cpu-bind"), ("mem_bind", "mem-bind")];
+
+/// Sets of options of which one replaces the others.
+const RIVALS: [&[&str]; 3] =
+    [&["mem", "mem-per-cpu", "mem-per-gpu"], &["cpus-per-task", "cpus-per-gpu"], &["requeue", "no-requeue"]];
 
 /// The parsed arguments; the last value of a repeated option counts.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -56,13 +64,21 @@ impl Given {
         }
     }
 
+    /// The options that were given and not taken yet.
+    pub fn names(&self) -> impl Iterator<Item = &'static str> {
+        self.values.keys().copied()
+    }
+
     /// Adds an option to those that [`Given::remark`] names.
     pub fn decline(&mut self, option: &'static str) {
         self.values.insert(option, String::new());
     }
 
     /// Merges these options with `others`; these take precedence.
-    pub fn over(mut self, others: Self) -> Self {
+    pub fn over(mut self, mut others: Self) -> Self {
+        for rivals in RIVALS.into_iter().filter(|rivals| self.names().any(|name| rivals.contains(&name))) {
+            others.values.retain(|name, _| !rivals.contains(name));
+        }
         for (name, value) in others.values {
             self.values.entry(name).or_insert(value);
         }
@@ -141,7 +157,8 @@ impl Syntax {
 }
 
 fn argument(name: &'static str, letter: Option<char>, takes: Option<char>) -> Arg {
-    let argument = Arg::new(name).long(name);
+    let former = ALIASES.into_iter().filter(|(_, current)| *current == name).map(|(former, _)| former);
+    let argument = Arg::new(name).long(name).aliases(former);
     // Lists of jobs grow with each `-j`; of all else the last one counts.
     let argument = if name == "jobs" { argument.action(ArgAction::Append) } else { argument.overrides_with(name) };
     let argument = match letter {
@@ -182,5 +199,7 @@ mod tests {
     fn what_stands_above_wins() {
         let mut given = parse("--mem 1").unwrap().over(parse("--mem 2 -c 3").unwrap());
         assert_eq!((given.take("mem").as_deref(), given.take("cpus").as_deref()), (Some("1"), Some("3")));
+        let given = parse("--mem-per-cpu 1").unwrap().over(parse("--mem 2").unwrap());
+        assert_eq!(given.names().collect::<Vec<_>>(), ["mem-per-cpu"]);
     }
 }
