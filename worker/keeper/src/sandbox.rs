@@ -89,7 +89,8 @@ impl Sandboxes {
 
     /// Keeps the cell of a task that has ended, unless the next task could find something in it.
     pub fn give_back(&self, cell: Arc<Sandbox>) {
-        if cell.tenant() == Tenant::Task && cell.is_clean() {
+        let is_of_one_task = cell.sandbox().mounts.iter().any(|mount| mount.writable);
+        if cell.tenant() == Tenant::Task && !is_of_one_task && cell.is_clean() {
             self.idle().push((cell, Instant::now()));
         }
     }

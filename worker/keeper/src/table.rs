@@ -183,6 +183,7 @@ impl ProcessTable {
             rooms: true,
             images: true,
             sandboxes: true,
+            mounts: true,
         }));
         self.feed_on();
     }

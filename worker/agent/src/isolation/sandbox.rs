@@ -154,6 +154,7 @@ fn describe(config: &Config, users: Range) -> protocol::Sandbox {
         max_processes: wanted.processes,
         root: String::new(),
         gpus: Vec::new(),
+        mounts: Vec::new(),
     }
 }
 

@@ -168,7 +168,9 @@ fn confine(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<(Init, Tra
 /// Takes the rights of the calling thread, which is in the cell's namespaces.
 fn restrict(sandbox: &protocol::Sandbox, tenant: Tenant) -> io::Result<()> {
     bound_capabilities().map_err(during("drop capabilities"))?;
-    let writable = sandbox.writable.iter().map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
+    let mounted = sandbox.mounts.iter().filter(|mount| mount.writable).map(|mount| &mount.target);
+    let writable =
+        sandbox.writable.iter().chain(mounted).map(String::as_str).chain(mounts::TEMPORARY).chain(["/dev", "/proc"]);
     landlock::restrict(writable).map_err(during("apply Landlock"))?;
     seccomp::install(tenant == Tenant::Server, !sandbox.root.is_empty()).map_err(during("install the seccomp filter"))
 }

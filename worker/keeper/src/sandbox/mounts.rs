@@ -69,6 +69,11 @@ pub(super) fn arrange(sandbox: &protocol::Sandbox) -> io::Result<File> {
     if !sandbox.root.is_empty() {
         change_root(Path::new(&sandbox.root)).map_err(during("enter the image"))?;
     }
+    let targets = sandbox.mounts.iter().map(|mount| Path::new(&mount.target));
+    let missing: Vec<&Path> = targets.filter(|path| path.parent() == Some(Path::new("/")) && !path.exists()).collect();
+    if !missing.is_empty() {
+        extend_root(&missing).map_err(during("add a directory to the root"))?;
+    }
     restrict(&File::open("/")?, READ_ONLY | NO_SETUID | NO_DEVICES).map_err(during("make the root read-only"))?;
     make_dev()?;
     let temporary = make_temporary()?;
@@ -104,6 +109,12 @@ fn layers(sandbox: &protocol::Sandbox) -> io::Result<Vec<(PathBuf, Layer)>> {
             Err(error) => return Err(during(format!("share `{}`", path.display()))(error)),
         }
     }
+    for protocol::Mount { source, target, writable } in &sandbox.mounts {
+        let access = if *writable { 0 } else { READ_ONLY };
+        let tree =
+            copy(Path::new(source), access | NO_SETUID | NO_DEVICES).map_err(during(format!("share `{source}`")))?;
+        layers.push((target.into(), Layer::Tree(tree)));
+    }
     layers.sort_by(|(one, _), (other, _)| one.cmp(other));
     Ok(layers)
 }
@@ -118,6 +129,35 @@ fn change_root(root: &Path) -> io::Result<()> {
     // SAFETY: a null-terminated string.
     checked(unsafe { libc::umount2(c".".as_ptr(), libc::MNT_DETACH) })?;
     Ok(rustix::process::chdir("/")?)
+}
+
+/// Replaces the root by a tmpfs that has the same entries and these directories. The root itself must not be changed: it
+/// is the machine's or an image's.
+fn extend_root(directories: &[&Path]) -> io::Result<()> {
+    use io::ErrorKind::{NotConnected, NotFound, PermissionDenied, StaleNetworkFileHandle};
+    let (mut trees, mut links) = (Vec::new(), Vec::new());
+    for entry in fs::read_dir("/")? {
+        let entry = entry?;
+        let place = Path::new("/tmp").join(entry.file_name());
+        if entry.file_type()?.is_symlink() {
+            links.push((fs::read_link(entry.path())?, place));
+            continue;
+        }
+        match copy(&entry.path(), READ_ONLY) {
+            Ok(tree) => trees.push((tree, place)),
+            // A broken mount must not fail the tasks that don't need it.
+            Err(error)
+                if matches!(error.kind(), NotConnected | NotFound | PermissionDenied | StaleNetworkFileHandle) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    mount(c"tmpfs", "/tmp", libc::MS_NOSUID | libc::MS_NODEV, c"mode=755")?;
+    trees.iter().try_for_each(|(tree, place)| attach(tree, place))?;
+    links.iter().try_for_each(|(target, place)| symlink(target, place))?;
+    for name in directories.iter().filter_map(|path| path.file_name()) {
+        fs::create_dir_all(Path::new("/tmp").join(name))?;
+    }
+    change_root(Path::new("/tmp"))
 }
 
 fn make_dev() -> io::Result<()> {
