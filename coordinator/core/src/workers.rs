@@ -3,6 +3,7 @@
 pub(crate) mod execs;
 pub(crate) mod grants;
 pub(crate) mod locality;
+mod old_outputs;
 pub(crate) mod planning;
 pub(crate) mod sessions;
 pub(crate) mod task_calls;

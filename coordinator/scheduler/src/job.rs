@@ -10,6 +10,7 @@ mod attempt_records;
 mod failures;
 mod jobs;
 mod moment;
+mod published_keys;
 mod record;
 mod settings;
 mod span;
@@ -28,6 +29,7 @@ pub(crate) use self::{
     failures::{Failures, Group},
     jobs::Jobs,
     moment::Moment,
+    published_keys::PublishedKeys,
     record::{Kill, Lease, Phase, Publication, Published, Record},
     settings::{Asked, JobSettings, Rule, admit_terms, admit_time_limit, backoff_of},
     span::Span,
@@ -175,6 +177,8 @@ pub(crate) struct Extra {
     pub overwritten_outputs: u64,
     /// The ordinals of two tasks that published the same key.
     pub overwriting: Option<[u32; 2]>,
+    /// Derived: the keys among `outputs`; empty for a job of one task.
+    pub keys: PublishedKeys,
 }
 
 /// One dependency.

@@ -16,8 +16,8 @@ use tracing::{error, info, warn};
 use crate::{
     api::serve::Listeners,
     api::services,
-    auth::{issuing::Issuer, tls},
     archives,
+    auth::{issuing::Issuer, tls},
     backup::{
         self,
         restore::{self, Begun, NotBegun},

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use proto::{
     internal::Refusal,
+    limits,
     v1::{Ended, JobSpec, Report, report_item::Item},
 };
 use scheduler::{Feature, State};
@@ -33,6 +34,11 @@ pub(crate) fn fit_report(state: &State, session: u64, report: &mut Report) {
     let asks = |job| state.spec(job).and_then(|spec| JobSpec::decode(spec).ok()).is_some_and(|spec| spec.wants_reuse());
     for item in &mut report.items {
         let Some(Item::Ended(Ended { manifest: Some(manifest), detail, .. })) = &mut item.item else { continue };
+        if state.has(Feature::CompleteOutputs) {
+            manifest.not_reused.truncate(manifest.not_reused.floor_char_boundary(limits::DETAIL_BYTES));
+        } else {
+            (manifest.not_reused, manifest.key_fingerprints) = Default::default();
+        }
         if !state.has(Feature::Reuse) {
             (manifest.reuse_key, manifest.reused_job_id) = Default::default();
         } else if manifest.entry_count > 0

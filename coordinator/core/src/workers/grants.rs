@@ -75,6 +75,9 @@ impl Spec {
     /// The job in a syntax that a worker of this release reads correctly.
     fn for_worker(&self, release: WorkerRelease) -> GrantedJob {
         let mut job = self.job.clone();
+        if let Some(spec) = job.spec.as_mut().filter(|spec| spec.current_staging && release != WorkerRelease::Current) {
+            super::old_outputs::spell_out_directories(spec);
+        }
         match (&mut job.spec, release, job.legacy_syntax) {
             (Some(spec), WorkerRelease::First, false) => legacy::to_legacy_syntax(spec),
             (Some(spec), WorkerRelease::Second, true) => legacy::to_current_syntax(spec),

@@ -11,7 +11,7 @@ use proto::{
 use super::{Step, cancel::cut, ends::Ending};
 use crate::{
     Event, Feature, Outcome, State,
-    job::{Fact, Phase, Publication, Published, TaskPhase},
+    job::{Extra, Fact, Phase, Publication, Published, TaskPhase},
     limits,
 };
 
@@ -74,8 +74,11 @@ impl Step<'_> {
             entry.upload_id = String::new();
             entry.part_etags = Vec::new();
         }
-        let wall_ms = self.state.wall_ms;
+        let (wall_ms, counts_overwrites) = (self.state.wall_ms, self.state.has(Feature::CompleteOutputs));
         let job = self.state.jobs.get_mut(key.job_id).expect("a publication is of a job");
+        if job.tasks.count() > 1 {
+            compare_keys(job.extra_mut(), key.ordinal, &manifest, counts_overwrites);
+        }
         let published = Published { attempt: key.attempt, manifest, etags: etags.to_vec() };
         let extra = job.extra_mut();
         let replaced = extra.outputs.insert(key.ordinal, Arc::new(published));
@@ -99,5 +102,16 @@ impl Step<'_> {
         let fact = Fact { cause: Cause::StageOut, exit_code: 0, detail, place: TaskPhase::Failed, ..publication.fact };
         self.conclude(Ending { key: *key, fact, killed: None, retryable, manifest: None });
         true
+    }
+}
+
+/// Replaces the keys that a task has published, and counts those that other tasks of its job have published too.
+fn compare_keys(extra: &mut Extra, ordinal: u32, manifest: &Manifest, counts_overwrites: bool) {
+    let withdrawn = extra.outputs.get(&ordinal).map_or(0, |former| extra.keys.remove(ordinal, &former.manifest));
+    let others = extra.keys.insert(ordinal, manifest);
+    if counts_overwrites {
+        extra.overwritten_outputs = extra.overwritten_outputs.saturating_sub(withdrawn) + others.len() as u64;
+        let newest = others.first().map(|other| [ordinal.min(*other), ordinal.max(*other)]);
+        extra.overwriting = newest.or(extra.overwriting).filter(|_| extra.overwritten_outputs > 0);
     }
 }

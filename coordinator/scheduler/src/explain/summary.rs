@@ -4,12 +4,15 @@ use proto::v1::{self, Cause, JobState, Reason, TaskState};
 
 use crate::{State, job::Job, view::state_of};
 
+/// The most tasks among which a job's summary looks for one that wasn't reused.
+const MAX_SCANNED_OUTPUTS: usize = 10_000;
+
 impl State {
     pub(super) fn job_summary(&self, id: u64, job: &Job, reasons: &[Reason]) -> String {
         let counts = &job.counts;
         let total = job.tasks.count();
         let reason = job.extra.as_deref().and_then(|extra| extra.reason.as_deref()).unwrap_or_default();
-        match job.state() {
+        let summary = match job.state() {
             JobState::Unspecified => String::new(),
             JobState::Waiting => format!("job {id} waits for other jobs{}", because(reasons)),
             JobState::Queued => format!("job {id} is queued{}", because(reasons)),
@@ -39,7 +42,8 @@ impl State {
             JobState::Cancelled if reason.is_empty() => format!("job {id} was cancelled"),
             JobState::Cancelled => format!("job {id} was cancelled: {reason}"),
             JobState::Skipped => format!("job {id} was skipped: {reason}"),
-        }
+        };
+        summary + &remarks_on_outputs(id, job)
     }
 
     pub(super) fn task_summary(&self, id: u64, job: &Job, ordinal: u32, reasons: &[Reason]) -> String {
@@ -55,7 +59,10 @@ impl State {
                 format!("{name} has exited with 0 and its outputs are being published")
             }
             TaskState::Running => format!("{name} runs on worker `{}` as attempt {}", task.worker, task.attempt),
-            TaskState::Succeeded => format!("{name} succeeded on worker `{}`, attempt {}", task.worker, task.attempt),
+            TaskState::Succeeded => {
+                let more = if task.detail.is_empty() { "" } else { "; " };
+                format!("{name} succeeded on worker `{}`, attempt {}{more}{}", task.worker, task.attempt, task.detail)
+            }
             TaskState::Failed => {
                 let end = describe_end(cause, task.exit_code, task.signal, &task.detail);
                 let place =
@@ -69,6 +76,23 @@ impl State {
             }
         }
     }
+}
+
+/// Further clauses for a job's summary: outputs that were overwritten, and the first task that wasn't reused.
+fn remarks_on_outputs(id: u64, job: &Job) -> String {
+    let Some(extra) = job.extra.as_deref() else { return String::new() };
+    let name = |ordinal: u32| format!("{id}.{}", job.index_of(ordinal).unwrap_or_default());
+    let mut remarks = String::new();
+    if let Some([one, other]) = extra.overwriting.map(|ordinals| ordinals.map(name)) {
+        let count = extra.overwritten_outputs;
+        remarks +=
+            &format!("; {count} of its outputs were overwritten: tasks {one} and {other} published the same key");
+    }
+    let mut outputs = extra.outputs.iter().take(MAX_SCANNED_OUTPUTS);
+    if let Some((ordinal, run)) = outputs.find(|(_, published)| !published.manifest.not_reused.is_empty()) {
+        remarks += &format!("; task {} was not reused: {}", name(*ordinal), run.manifest.not_reused);
+    }
+    remarks
 }
 
 /// The first reason, as a part of a sentence.

@@ -325,6 +325,9 @@ impl Reader {
         }
         for output in piece.outputs {
             let (ordinal, published) = read_published(output)?;
+            if count > 1 {
+                job.extra_mut().keys.insert(ordinal, &published.manifest);
+            }
             job.extra_mut().outputs.insert(ordinal, published);
         }
         Ok(())

@@ -97,6 +97,7 @@ fn read_extra(extra: state_jobs::Extra) -> Result<Extra, Malformed> {
         stopped_cause: Cause::try_from(extra.stopped_cause).unwrap_or_default(),
         released_ms: extra.released_ms,
         armed: [None; 2],
+        keys: Default::default(),
         fired: [extra.fired_limits & 1 != 0, extra.fired_limits & 2 != 0],
         cost_nanos: extra.cost_nanos,
         reused_tasks: extra.reused_tasks,

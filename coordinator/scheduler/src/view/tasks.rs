@@ -181,6 +181,11 @@ impl State {
                 let outputs = outputs.filter(|outputs| outputs.attempt == fact.attempt);
                 if let Some(earlier @ 1..) = outputs.map(|outputs| outputs.manifest.reused_job_id) {
                     task.detail = format!("reused the outputs of task {earlier}.{}", task.index);
+                } else if let Some(why) =
+                    outputs.map(|outputs| &outputs.manifest.not_reused).filter(|why| !why.is_empty())
+                {
+                    let more = if task.detail.is_empty() { "" } else { "; " };
+                    task.detail = format!("not reused: {why}{more}{}", task.detail);
                 }
                 task.worker = attempt.worker;
                 task.start_time = attempt.start_time;

@@ -82,3 +82,23 @@ fn a_short_manifest_of_too_many_entries_is_refused() {
         assert_eq!(grid.try_apply(report(1, 1, &keys, &success(entries))).outcomes[0].is_ok(), is_accepted);
     }
 }
+
+#[test]
+fn outputs_that_tasks_overwrite_are_counted_from_rules_8_on() {
+    let entry = |key: &str| ManifestEntry { key: key.to_owned(), ..ManifestEntry::default() };
+    let inline = |keys: [&str; 2]| Manifest { entries: keys.map(entry).into(), ..Manifest::default() };
+    let key_fingerprints = proto::outputs::sample_fingerprints(&[entry("all"), entry("b")]);
+    let stored = Manifest { hash: vec![1; 32].into(), key_fingerprints, ..Manifest::default() };
+    for (rules, expected) in [(7, (0, vec![])), (8, (3, vec![0, 3]))] {
+        let mut grid = roomy(rules);
+        let keys = grid.start("ann", 4);
+        let manifests = [inline(["all", "a"]), inline(["own", "b"]), inline(["all", "c"]), stored.clone()];
+        for ((key, manifest), sequence) in keys.chunks(1).zip(manifests).zip((1..).step_by(2)) {
+            let ended = Ended { cause: Cause::ExitCode as i32, manifest: Some(manifest), ..Ended::default() };
+            grid.apply(report(1, sequence, key, &Item::Ended(ended)));
+            grid.apply(report(1, sequence + 1, key, &Item::Published(Published::default())));
+        }
+        let job = grid.state.job(1).unwrap();
+        assert_eq!((job.overwritten_outputs, job.overwriting_indexes), expected);
+    }
+}
