@@ -90,6 +90,10 @@ pub struct Config {
     pub pools: Vec<Pool>,
     /// The shell command that starts and stops machines of pools.
     pub fleet_command: Option<String>,
+    /// The most machines in one call of that command, if configured.
+    pub fleet_batch: Option<usize>,
+    /// The path in Parameter Store below which pools are declared. It implies [`Self::aws`].
+    pub declared_pools: Option<String>,
     /// Connections served at one time on each port.
     pub max_connections: usize,
     /// Applied commands between two snapshots, so that a restart is bounded.

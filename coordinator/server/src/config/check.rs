@@ -63,6 +63,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
             hint: "give each a separate prefix, as in home/{owner}/ and teams/{queue}/",
         });
     }
+    let has_region = keys.aws_region.as_ref().is_some_and(|region| !region.is_empty());
     Ok(Config {
         bootstrap: bootstrap(&keys.bootstrap.unwrap_or_default(), &name, &grid_prefix)?,
         name,
@@ -130,6 +131,15 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         },
         pools: pools(keys.pool)?,
         fleet_command: keys.fleet_command.filter(|command| !command.trim().is_empty()),
+        fleet_batch: match keys.fleet_batch {
+            Some(size @ (0 | 101..)) => return Err(word("fleet_batch", &size.to_string(), "write 1 to 100")),
+            size => size,
+        },
+        declared_pools: keys
+            .declared_pools
+            .filter(|text| !text.is_empty())
+            .map(|text| declared_pools(&text, has_region))
+            .transpose()?,
         max_connections: match keys.max_connections {
             0 => return Err(word("max_connections", "0", "write at least 1")),
             count => count.min(tokio::sync::Semaphore::MAX_PERMITS),
@@ -349,6 +359,21 @@ fn newest_rules(field: &'static str, version: u32) -> Result<u32, Invalid> {
             problem: format!("this release doesn't support rules version {newer}, only up to {NEWEST_RULES}"),
             hint: "leave it out to follow the newest",
         }),
+    }
+}
+
+fn declared_pools(source: &str, has_region: bool) -> Result<String, Invalid> {
+    let is_part = |part: &str| {
+        !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"_.-".contains(&byte))
+    };
+    match source
+        .strip_prefix("ssm:/")
+        .map(|path| path.trim_end_matches('/'))
+        .filter(|path| path.split('/').all(is_part))
+    {
+        None => Err(word("declared_pools", source, "write a path in Parameter Store, such as ssm:/lab/pools")),
+        Some(_) if !has_region => Err(word("declared_pools", source, "set `aws_region` too")),
+        Some(path) => Ok(format!("/{path}")),
     }
 }
 

@@ -188,6 +188,12 @@ pub struct Keys {
     /// Starts and stops the machines of pools: a shell command, called with `start POOL MACHINE` or `stop POOL MACHINE`.
     #[arg(long, value_name = "COMMAND")]
     pub fleet_command: Option<String>,
+    /// The most machines in one call of `fleet_command`, 1 to 100; by default 1, and 100 for `millgrid-machine fleet`.
+    #[arg(long, value_name = "N")]
+    pub fleet_batch: Option<usize>,
+    /// A path in Parameter Store with one declaration for each pool, such as `ssm:/lab/pools`; needs `aws_region`.
+    #[arg(long, value_name = "SOURCE")]
+    pub declared_pools: Option<String>,
     /// Connections served at one time on each port.
     #[arg(long, value_name = "N", default_value = "20000")]
     pub max_connections: usize,
