@@ -2,43 +2,34 @@
 //!
 //! *Invariant*: a connection goes to a public address alone, so that a user reaches neither this machine, nor its metadata
 //! service, nor its private network. The address that is checked is the one that is connected to, for each redirect anew.
-//! The only exceptions are the [`Origin`]s that an operator has named.
+//! The only exceptions are the [`Origin`]s that an operator has named. A [`Proxy`] is used only if the operator names one.
 
 mod origin;
+mod route;
 
-use std::{io, net::IpAddr, sync::Arc, time::Duration};
+use std::{io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Empty};
-use hyper::{
-    Request, Response, StatusCode, Uri,
-    body::{Body, Incoming},
-    client::conn::http1::{self, SendRequest},
+use reqwest::{
+    Method, Response, StatusCode,
     header::{
-        ACCEPT, AUTHORIZATION, CONTENT_RANGE, ETAG, HOST, HeaderValue, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
-        USER_AGENT, WWW_AUTHENTICATE,
+        ACCEPT, AUTHORIZATION, CONTENT_RANGE, ETAG, HeaderMap, HeaderValue, IF_RANGE, LAST_MODIFIED, LOCATION, RANGE,
+        WWW_AUTHENTICATE,
     },
 };
-use hyper_rustls::ConfigBuilderExt;
-use hyper_util::rt::TokioIo;
-use rustls::{ClientConfig, crypto::ring, pki_types::ServerName};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, lookup_host},
-    time::{Instant, sleep, timeout, timeout_at},
-};
-use tokio_rustls::TlsConnector;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
+use url::Url;
 
-use crate::innermost;
+use crate::transport;
 pub use origin::Origin;
+pub use route::Proxy;
+use route::{NotPublic, Routes};
 
 const REDIRECTS: usize = 5;
 /// The most consecutive tries to resume a broken body without receiving a byte.
 const RESUMES: u32 = 4;
 /// The pause before the first of these tries; each further one is four times as long.
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
-/// Timeout for connecting to one of a host's addresses.
-const CONNECT: Duration = Duration::from_secs(10);
 /// Timeout for a response's headers, and between two pieces of its body.
 const SILENCE: Duration = Duration::from_secs(60);
 /// Bytes a second below which, on average, a server is given up.
@@ -76,12 +67,23 @@ pub enum Failure {
     /// The server is silent, or sends too slowly.
     #[error("the server is too slow")]
     Slow,
-    /// The name lookup, the connection or TLS failed.
+    /// The name lookup, the connection or TLS failed, or the server broke off or speaks no HTTP.
     #[error("{0}")]
     Network(#[from] io::Error),
-    /// The server broke off, or speaks no HTTP.
-    #[error("{}", innermost(.0))]
-    Http(#[from] hyper::Error),
+}
+
+impl From<reqwest::Error> for Failure {
+    fn from(error: reqwest::Error) -> Self {
+        if let Some(NotPublic(host)) = transport::causes(&error).find_map(|cause| cause.downcast_ref::<NotPublic>()) {
+            return Self::NotPublic(host.clone());
+        }
+        if error.is_builder() {
+            return Self::Address;
+        }
+        let is_tls = error.is_connect() && transport::causes(&error).any(|cause| cause.is::<rustls::Error>());
+        let kind = if is_tls { io::ErrorKind::InvalidData } else { io::ErrorKind::Other };
+        Self::Network(io::Error::new(kind, transport::root_cause(error)))
+    }
 }
 
 impl Failure {
@@ -92,7 +94,7 @@ impl Failure {
             Self::Status(status) => status.is_server_error() || matches!(status.as_u16(), 408 | 429),
             // TLS reports a certificate that it doesn't trust as invalid data.
             Self::Network(error) => error.kind() != io::ErrorKind::InvalidData,
-            Self::Slow | Self::Http(_) => true,
+            Self::Slow => true,
         }
     }
 
@@ -107,7 +109,7 @@ impl Failure {
 /// after a break.
 pub struct Download {
     way: Way,
-    body: Incoming,
+    response: Response,
     /// The value of `If-Range`.
     version: Option<HeaderValue>,
     length: Option<u64>,
@@ -124,36 +126,56 @@ pub struct Options {
     pub accept: Option<&'static str>,
     /// The value of `Authorization`; it follows no redirect to another server.
     pub authorization: Option<String>,
-    /// Servers that may have private addresses, or do without TLS.
-    pub private: Vec<Origin>,
+}
+
+/// Starts downloads under one operator's rules. Its clones share their connections.
+#[derive(Debug, Clone, Default)]
+pub struct Downloader {
+    routes: Arc<Routes>,
 }
 
 struct Way {
-    url: String,
+    url: Url,
     options: Options,
-    /// The TLS connector; without one, this machine's certificate authorities are trusted.
-    tls: Option<TlsConnector>,
-    admits: fn(IpAddr) -> bool,
+    routes: Arc<Routes>,
 }
 
-impl Download {
-    /// Asks for a file of at most `most_bytes`, trusting this machine's certificate authorities.
-    pub async fn begin_with(url: &str, most_bytes: u64, options: Options) -> Result<Self, Failure> {
-        Self::by(Way { url: url.to_owned(), options, tls: None, admits: is_public }, most_bytes).await
+impl Downloader {
+    /// `private` are the servers that may have private addresses, or do without TLS.
+    pub fn new(private: Vec<Origin>, proxy: Option<Proxy>) -> Self {
+        Self { routes: Arc::new(Routes::new(private, proxy)) }
     }
 
-    async fn by(way: Way, most_bytes: u64) -> Result<Self, Failure> {
-        let (head, body) = way.open(0, None).await?.into_parts();
+    /// Whether the server of this URL may have a private address or do without TLS.
+    pub fn is_private(&self, url: &str) -> bool {
+        crate::parse(url).is_some_and(|url| self.routes.is_private(&url))
+    }
+
+    /// Asks for a file of at most `most_bytes`.
+    pub async fn get(&self, url: &str, most_bytes: u64, options: Options) -> Result<Download, Failure> {
+        let way = self.way(url, options)?;
+        let response = way.open(Method::GET, 0, None).await?;
         // A weak tag allows no condition, not even one by date (RFC 9110, 13.1.5).
-        let version = head.headers.get(ETAG).or(head.headers.get(LAST_MODIFIED));
+        let version = response.headers().get(ETAG).or(response.headers().get(LAST_MODIFIED));
         let version = version.filter(|version| !version.as_bytes().starts_with(b"W/")).cloned();
-        let length = body.size_hint().exact();
+        let length = response.content_length();
         if length.is_some_and(|length| length > most_bytes) {
             return Err(Failure::Long(most_bytes));
         }
-        Ok(Self { way, body, version, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
+        Ok(Download { way, response, version, length, received: 0, most_bytes, resumes: 0, began: Instant::now() })
     }
 
+    /// Asks for a file's headers alone.
+    pub async fn head(&self, url: &str, options: Options) -> Result<HeaderMap, Failure> {
+        Ok(self.way(url, options)?.open(Method::HEAD, 0, None).await?.headers().clone())
+    }
+
+    fn way(&self, url: &str, options: Options) -> Result<Way, Failure> {
+        Ok(Way { url: crate::parse(url).ok_or(Failure::Address)?, options, routes: Arc::clone(&self.routes) })
+    }
+}
+
+impl Download {
     /// The file's size in bytes, if the server announced it.
     pub fn length(&self) -> Option<u64> {
         self.length
@@ -162,10 +184,9 @@ impl Download {
     /// The next bytes; `None` at the end.
     pub async fn more(&mut self) -> Result<Option<Bytes>, Failure> {
         loop {
-            let broken = match timeout_at(self.earned().min(Instant::now()) + SILENCE, self.body.frame()).await {
-                Ok(None) => return Ok(None),
-                Ok(Some(Ok(frame))) => {
-                    let Ok(bytes) = frame.into_data() else { continue };
+            let broken = match timeout_at(self.earned().min(Instant::now()) + SILENCE, self.response.chunk()).await {
+                Ok(Ok(None)) => return Ok(None),
+                Ok(Ok(Some(bytes))) => {
                     self.received += bytes.len() as u64;
                     self.resumes = 0;
                     return if self.received > self.most_bytes {
@@ -174,10 +195,10 @@ impl Download {
                         Ok(Some(bytes))
                     };
                 }
-                Ok(Some(Err(error))) => Failure::Http(error),
+                Ok(Err(error)) => error.into(),
                 Err(_) => Failure::Slow,
             };
-            self.body = self.resume().await.ok_or(broken)?;
+            self.response = self.resume().await.ok_or(broken)?;
         }
     }
 
@@ -187,12 +208,12 @@ impl Download {
     }
 
     /// The rest of the same file; `None` if the server stays away, is too slow, knows no ranges or has another file by now.
-    async fn resume(&mut self) -> Option<Incoming> {
+    async fn resume(&mut self) -> Option<Response> {
         while self.resumes < RESUMES && Instant::now() < self.earned() + SILENCE {
             sleep(FIRST_PAUSE * 4_u32.pow(self.resumes)).await;
             self.resumes += 1;
-            match self.way.open(self.received, self.version.as_ref()).await {
-                Ok(response) => return Some(response.into_body()),
+            match self.way.open(Method::GET, self.received, self.version.as_ref()).await {
+                Ok(response) => return Some(response),
                 Err(failure) if failure.may_pass() => {}
                 Err(_) => break,
             }
@@ -202,21 +223,22 @@ impl Download {
 }
 
 impl Way {
-    /// Requests this version of the file from byte `from` on, following redirects.
-    async fn open(&self, from: u64, version: Option<&HeaderValue>) -> Result<Response<Incoming>, Failure> {
+    /// Requests this version of the file from byte `from` on. Redirects are followed here, so that each is checked as the
+    /// first URL is.
+    async fn open(&self, method: Method, from: u64, version: Option<&HeaderValue>) -> Result<Response, Failure> {
         let mut url = self.url.clone();
         for _ in 0..=REDIRECTS {
-            let is_private = self.options.private.iter().any(|origin| origin.covers(&url));
-            let uri = crate::parse(&url).ok().filter(|uri| is_private || has_tls(uri)).ok_or(Failure::Address)?;
             let response =
-                timeout(SILENCE, self.get(&uri, from, version, is_private)).await.map_err(|_| Failure::Slow)??;
+                timeout(SILENCE, self.send(method.clone(), &url, from, version)).await.map_err(|_| Failure::Slow)??;
             let header = |name| response.headers().get(name).and_then(|value| value.to_str().ok());
             let resumed = header(CONTENT_RANGE).is_some_and(|range| range.starts_with(&format!("bytes {from}-")));
             match (response.status(), header(LOCATION)) {
                 (StatusCode::OK, _) if from == 0 => return Ok(response),
                 (StatusCode::PARTIAL_CONTENT, _) if resumed => return Ok(response),
-                (status, Some(location)) if status.is_redirection() => url = joined(&uri, location),
-                (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&uri) => {
+                (status, Some(location)) if status.is_redirection() => {
+                    url = url.join(location).ok().filter(crate::is_usable).ok_or(Failure::Address)?;
+                }
+                (StatusCode::UNAUTHORIZED, _) if self.is_first_server(&url) => {
                     return Err(Failure::Unauthorized {
                         challenge: header(WWW_AUTHENTICATE).unwrap_or_default().to_owned(),
                     });
@@ -227,33 +249,23 @@ impl Way {
         Err(Failure::Redirects)
     }
 
-    fn is_first_server(&self, uri: &Uri) -> bool {
-        crate::parse(&self.url)
-            .is_ok_and(|first| first.scheme() == uri.scheme() && first.authority() == uri.authority())
+    fn is_first_server(&self, url: &Url) -> bool {
+        url.origin() == self.url.origin()
     }
 
-    async fn get(
+    async fn send(
         &self,
-        uri: &Uri,
+        method: Method,
+        url: &Url,
         from: u64,
         version: Option<&HeaderValue>,
-        is_private: bool,
-    ) -> Result<Response<Incoming>, Failure> {
-        let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-        let stream = self.connect(host, port(uri), is_private).await?;
-        let mut sender = if has_tls(uri) {
-            let name = ServerName::try_from(host.to_owned()).map_err(|_| Failure::Address)?;
-            handshake(self.tls.clone().map_or_else(native_tls, Ok)?.connect(name, stream).await?).await?
-        } else {
-            handshake(stream).await?
-        };
-        let mut request = Request::get(uri.path_and_query().map_or("/", |path| path.as_str()))
-            .header(HOST, authority(uri))
-            .header(USER_AGENT, "millgrid");
+    ) -> Result<Response, Failure> {
+        let client = self.routes.client(url).await?;
+        let mut request = client.request(method, url.clone());
         if let Some(accept) = self.options.accept {
             request = request.header(ACCEPT, accept);
         }
-        if let Some(authorization) = self.options.authorization.as_ref().filter(|_| self.is_first_server(uri)) {
+        if let Some(authorization) = self.options.authorization.as_ref().filter(|_| self.is_first_server(url)) {
             request = request.header(AUTHORIZATION, authorization);
         }
         if from > 0 {
@@ -262,82 +274,11 @@ impl Way {
                 request = request.header(IF_RANGE, version.clone());
             }
         }
-        Ok(sender.send_request(request.body(Empty::<Bytes>::new()).map_err(|_| Failure::Address)?).await?)
-    }
-
-    async fn connect(&self, host: &str, port: u16, is_private: bool) -> Result<TcpStream, Failure> {
-        let mut failure = Failure::NotPublic(host.to_owned());
-        for address in lookup_host((host, port)).await?.filter(|address| is_private || (self.admits)(address.ip())) {
-            failure = match timeout(CONNECT, TcpStream::connect(address)).await {
-                Ok(Ok(stream)) => return Ok(stream),
-                Ok(Err(error)) => error.into(),
-                Err(_) => io::Error::from(io::ErrorKind::TimedOut).into(),
-            };
+        let response = transport::execute(&client, request.build()?).await.map_err(Failure::from);
+        if matches!(&response, Err(Failure::Network(error)) if error.kind() == io::ErrorKind::InvalidData) {
+            self.routes.reload_authorities();
         }
-        Err(failure)
-    }
-}
-
-fn native_tls() -> io::Result<TlsConnector> {
-    let config = ClientConfig::builder_with_provider(ring::default_provider().into())
-        .with_safe_default_protocol_versions()
-        .expect("the provider has ciphers for these versions");
-    Ok(Arc::new(config.with_native_roots()?.with_no_client_auth()).into())
-}
-
-async fn handshake(
-    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-) -> hyper::Result<SendRequest<Empty<Bytes>>> {
-    let (sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // The connection's task ends with the response's body.
-    tokio::spawn(connection);
-    Ok(sender)
-}
-
-fn has_tls(uri: &Uri) -> bool {
-    uri.scheme_str() == Some("https")
-}
-
-fn port(uri: &Uri) -> u16 {
-    uri.port_u16().unwrap_or(if has_tls(uri) { 443 } else { 80 })
-}
-
-fn authority(uri: &Uri) -> &str {
-    uri.authority().map_or("", |authority| authority.as_str())
-}
-
-/// The target URL of a redirect from `base`.
-fn joined(base: &Uri, location: &str) -> String {
-    let scheme = base.scheme_str().unwrap_or("https");
-    if location.split(['/', '?']).next().is_some_and(|first| first.contains(':')) {
-        location.to_owned()
-    } else if location.starts_with("//") {
-        format!("{scheme}:{location}")
-    } else if location.starts_with('/') {
-        format!("{scheme}://{}{location}", authority(base))
-    } else {
-        format!("{scheme}://{}{}/{location}", authority(base), base.path().rsplit_once('/').unwrap_or_default().0)
-    }
-}
-
-/// Whether an address is public. This excludes IANA's special-purpose addresses for one machine or network (RFC 6890),
-/// and all forms of IPv6 that carry an IPv4 address.
-fn is_public(address: IpAddr) -> bool {
-    match address {
-        IpAddr::V4(address) => !matches!(
-            address.octets(),
-            [0 | 10 | 127 | 224..=255, ..]
-                | [100, 64..=127, ..]
-                | [169, 254, ..]
-                | [172, 16..=31, ..]
-                | [192, 168, ..]
-                | [192, 0, 0, _]
-                | [198, 18 | 19, ..]
-        ),
-        IpAddr::V6(address) => match address.segments() {
-            [0x2001, 0..0x200, ..] | [0x2002, ..] => false,
-            [first, ..] => (0x2000..0x4000).contains(&first),
-        },
+        response
     }
 }
 

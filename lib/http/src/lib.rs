@@ -1,28 +1,25 @@
 //! Small HTTP requests to external services, such as identity providers.
 //!
 //! *Invariant*: a response is bounded in time and size, and no redirect is followed. All requests use TLS, except those
-//! to services on this machine.
+//! to services on this machine. `HTTPS_PROXY` and `NO_PROXY` apply, except to this machine and its link.
 //!
 //! Files that users name are another matter, with rules of their own: [`download`].
 
 pub mod download;
 
+mod transport;
+
 use std::{io, net::IpAddr, time::Duration};
 
 use bytes::Bytes;
-use http_body_util::{BodyExt, Full, LengthLimitError, Limited};
-pub use hyper::StatusCode;
-use hyper::{
-    Method, Request, Uri,
-    header::{ACCEPT, CONTENT_TYPE, USER_AGENT},
+pub use reqwest::StatusCode;
+use reqwest::{
+    Client, Request,
+    header::{ACCEPT, HeaderMap},
 };
-use hyper_rustls::{ConfigBuilderExt, HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::{
-    client::legacy::{Client, connect::HttpConnector},
-    rt::TokioExecutor,
-};
-use rustls::{ClientConfig, RootCertStore, crypto::ring};
+use rustls::{ClientConfig, RootCertStore};
 use serde::de::DeserializeOwned;
+use url::{Host, Url};
 
 /// The default timeout of a whole request, including the response's body.
 pub const DEADLINE: Duration = Duration::from_secs(5);
@@ -35,7 +32,10 @@ pub const MOST_BYTES: usize = 256 << 10;
 /// An HTTP client for one service.
 #[derive(Debug, Clone)]
 pub struct Service {
-    client: Client<HttpsConnector<HttpConnector>, Full<Bytes>>,
+    /// The client for addresses of this machine and its link, which a proxy can't reach.
+    direct: Client,
+    /// The client for all other addresses.
+    proxied: Client,
     /// The service is reached over plain HTTP on loopback.
     local: bool,
     /// The service's own address is on this machine or its link.
@@ -49,6 +49,7 @@ pub struct Answer {
     pub status: StatusCode,
     /// The complete body.
     pub body: Bytes,
+    headers: HeaderMap,
     host: String,
 }
 
@@ -104,52 +105,31 @@ pub enum Failure {
 impl Service {
     /// A client for the service at `url`, which must be `https`, or `http` on this machine.
     pub fn at(url: &str) -> Result<Self, Failure> {
-        let uri = parse(url)?;
-        let local = uri.scheme_str() == Some("http");
-        if local && !is_local(&uri) {
-            return Err(Failure::Address(url.to_owned()));
-        }
-        let config = ClientConfig::builder_with_provider(ring::default_provider().into())
-            .with_safe_default_protocol_versions()
-            .expect("the provider has ciphers for these versions");
-        let config = if local {
-            config.with_root_certificates(RootCertStore::empty())
-        } else {
-            config.with_native_roots().map_err(Failure::Authorities)?
-        };
-        let connector = HttpsConnectorBuilder::new().with_tls_config(config.with_no_client_auth());
-        let connector = connector.https_or_http().enable_http1().build();
-        // Connections aren't pooled: requests may be minutes apart, and an idle connection would be dead by then.
-        let client = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
-        Ok(Self { client, local, near: is_near(&uri) })
+        let (url, tls) = checked(url)?;
+        Ok(Self {
+            direct: transport::build(transport::builder(&tls).no_proxy()),
+            proxied: transport::build(transport::builder(&tls)),
+            local: !has_tls(&url),
+            near: is_near(&url),
+        })
     }
 
     /// Checks a URL that the service names. Plain HTTP is allowed only if both the service and the URL are on this
     /// machine. A distant service may name no address of this machine or its link. Host names aren't resolved for that:
     /// a server that is reached by a name has to show a certificate for it.
-    pub fn admits(&self, url: &str) -> Result<Uri, Failure> {
-        let uri = parse(url)?;
-        let clear = uri.scheme_str() == Some("http");
-        if clear && !(self.local && is_local(&uri)) {
-            return Err(Failure::Address(url.to_owned()));
-        }
-        if is_near(&uri) && !self.near { Err(Failure::Inward(url.to_owned())) } else { Ok(uri) }
+    pub fn admits(&self, text: &str) -> Result<Url, Failure> {
+        let url = parse(text).filter(|url| has_tls(url) || (self.local && is_local(url)));
+        let url = url.ok_or_else(|| Failure::Address(text.to_owned()))?;
+        if is_near(&url) && !self.near { Err(Failure::Inward(text.to_owned())) } else { Ok(url) }
     }
 
     /// Sends a `GET` that accepts JSON.
     pub async fn get(&self, url: &str) -> Result<Answer, Failure> {
-        self.ask(url, Request::get(self.admits(url)?).header(ACCEPT, JSON), Bytes::new(), DEADLINE).await
+        let request = self.direct.get(self.admits(url)?).header(ACCEPT, JSON).build();
+        self.ask(request.map_err(|_| Failure::Address(url.to_owned()))?, DEADLINE).await
     }
 
-    /// Sends the fields of a form.
-    pub async fn post(&self, url: &str, fields: &[(&str, &str)]) -> Result<Answer, Failure> {
-        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-        let request = Request::builder().method(Method::POST).uri(self.admits(url)?);
-        let request = request.header(ACCEPT, JSON).header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-        self.ask(url, request, form.into(), DEADLINE).await
-    }
-
-    /// Sends a body with these headers, which may be signed, and waits so long for the answer.
+    /// Sends a `POST` with these headers, which may be signed, and waits so long for the answer.
     pub async fn send(
         &self,
         url: &str,
@@ -157,36 +137,56 @@ impl Service {
         body: Bytes,
         patience: Duration,
     ) -> Result<Answer, Failure> {
-        let request = Request::builder().method(Method::POST).uri(self.admits(url)?);
+        let request = self.direct.post(self.admits(url)?).body(body);
         let request = headers.iter().fold(request, |request, (name, value)| request.header(*name, *value));
-        self.ask(url, request, body, patience).await
+        self.ask(request.build().map_err(|_| Failure::Address(url.to_owned()))?, patience).await
     }
 
-    async fn ask(
-        &self,
-        url: &str,
-        request: http::request::Builder,
-        body: Bytes,
-        patience: Duration,
-    ) -> Result<Answer, Failure> {
-        let request = request.header(USER_AGENT, "millgrid");
-        let request = request.body(Full::new(body)).map_err(|_| Failure::Address(url.to_owned()))?;
-        let host = request.uri().host().unwrap_or_default().to_owned();
+    /// Sends a request that a library has built.
+    pub async fn call(&self, request: http::Request<Vec<u8>>) -> Result<http::Response<Vec<u8>>, Failure> {
+        let url = request.uri().to_string();
+        self.admits(&url)?;
+        let answer = self.ask(request.try_into().map_err(|_| Failure::Address(url))?, DEADLINE).await?;
+        let mut response = http::Response::new(answer.body.to_vec());
+        (*response.status_mut(), *response.headers_mut()) = (answer.status, answer.headers);
+        Ok(response)
+    }
+
+    async fn ask(&self, request: Request, patience: Duration) -> Result<Answer, Failure> {
+        let host = request.url().host_str().unwrap_or_default().to_owned();
+        let client = if is_near(request.url()) { &self.direct } else { &self.proxied };
         let answer = async {
-            let unreachable = |why: String| Failure::Unreachable { host: host.clone(), why };
-            let response = self.client.request(request).await.map_err(|error| unreachable(innermost(&error)))?;
-            let status = response.status();
-            let body = Limited::new(response.into_body(), MOST_BYTES).collect().await.map_err(|error| {
-                if error.is::<LengthLimitError>() {
-                    Failure::Long(host.clone())
-                } else {
-                    unreachable(innermost(&*error))
+            let unreachable = |error| Failure::Unreachable { host: host.clone(), why: transport::root_cause(error) };
+            let mut response = transport::execute(client, request).await.map_err(unreachable)?;
+            let mut body = Vec::new();
+            while let Some(bytes) = response.chunk().await.map_err(unreachable)? {
+                if body.len() + bytes.len() > MOST_BYTES {
+                    return Err(Failure::Long(host.clone()));
                 }
-            })?;
-            Ok(Answer { status, body: body.to_bytes(), host: host.clone() })
+                body.extend_from_slice(&bytes);
+            }
+            let headers = std::mem::take(response.headers_mut());
+            Ok(Answer { status: response.status(), body: body.into(), headers, host: host.clone() })
         };
         let slow = Failure::Slow { host: host.clone(), patience };
         tokio::time::timeout(patience, answer).await.unwrap_or(Err(slow))
+    }
+}
+
+/// A reqwest client for a library that sends its own requests to `url`, under the rules of a [`Service`]. The library has
+/// to bound the size of a response.
+pub fn client_for(url: &str, timeout: Duration) -> Result<Client, Failure> {
+    let (url, tls) = checked(url)?;
+    let builder = transport::builder(&tls).timeout(timeout);
+    Ok(transport::build(if is_near(&url) { builder.no_proxy() } else { builder }))
+}
+
+/// A service's URL, and the TLS settings for it. A service without TLS needs no certificate authorities.
+fn checked(text: &str) -> Result<(Url, ClientConfig), Failure> {
+    match parse(text) {
+        Some(url) if has_tls(&url) => Ok((url, transport::native_tls().map_err(Failure::Authorities)?)),
+        Some(url) if is_local(&url) => Ok((url, transport::tls_with(RootCertStore::empty()))),
+        _ => Err(Failure::Address(text.to_owned())),
     }
 }
 
@@ -206,31 +206,40 @@ impl Answer {
     }
 }
 
-fn parse(url: &str) -> Result<Uri, Failure> {
-    let uri = url.parse::<Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("https" | "http")));
-    // User info is refused: the part before an `@` can be made to look like the host.
-    let uri =
-        uri.filter(|uri| uri.host().is_some() && !uri.authority().is_some_and(|place| place.as_str().contains('@')));
-    uri.ok_or_else(|| Failure::Address(url.to_owned()))
+fn parse(text: &str) -> Option<Url> {
+    Url::parse(text).ok().filter(is_usable)
 }
 
-fn is_local(uri: &Uri) -> bool {
-    let host = uri.host().unwrap_or_default();
-    host == "localhost" || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+/// User info is refused: the part before an `@` can be made to look like the host.
+fn is_usable(url: &Url) -> bool {
+    matches!(url.scheme(), "https" | "http") && url.username().is_empty() && url.password().is_none()
 }
 
-fn is_near(uri: &Uri) -> bool {
-    let host = uri.host().unwrap_or_default().trim_matches(['[', ']', '.']);
-    match host.parse::<IpAddr>().map(|address| address.to_canonical()) {
-        Ok(IpAddr::V4(address)) => address.is_loopback() || address.is_unspecified() || address.is_link_local(),
-        Ok(IpAddr::V6(address)) => address.is_loopback() || address.is_unspecified() || address.is_unicast_link_local(),
-        Err(_) => host.rsplit('.').next().is_some_and(|last| last.eq_ignore_ascii_case("localhost")),
+fn has_tls(url: &Url) -> bool {
+    url.scheme() == "https"
+}
+
+/// The URL's host, if that is an IP address in any spelling.
+fn address_of(url: &Url) -> Option<IpAddr> {
+    match url.host()? {
+        Host::Ipv4(address) => Some(address.into()),
+        Host::Ipv6(address) => Some(address.into()),
+        Host::Domain(_) => None,
     }
 }
 
-/// The root cause's message; hyper's own message says only that the request failed.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| error.source()).last().unwrap_or(error).to_string()
+fn is_local(url: &Url) -> bool {
+    url.domain() == Some("localhost") || address_of(url).is_some_and(|address| address.is_loopback())
+}
+
+fn is_near(url: &Url) -> bool {
+    match address_of(url).map(|address| address.to_canonical()) {
+        Some(IpAddr::V4(address)) => address.is_loopback() || address.is_unspecified() || address.is_link_local(),
+        Some(IpAddr::V6(address)) => {
+            address.is_loopback() || address.is_unspecified() || address.is_unicast_link_local()
+        }
+        None => url.domain().is_some_and(|name| name.trim_end_matches('.').rsplit('.').next() == Some("localhost")),
+    }
 }
 
 #[cfg(test)]

@@ -13,17 +13,16 @@ async fn answer_of(bytes: Vec<u8>, stays: bool) -> Result<Answer, Failure> {
     let url = format!("http://{}/there", listener.local_addr().unwrap());
     let served = tokio::spawn(async move {
         let (mut stream, _) = listener.accept().await.unwrap();
-        let mut request = vec![0; 4096];
-        let length = stream.read(&mut request).await.unwrap();
+        let mut request = Vec::new();
+        while !request.ends_with(b"%26d") && stream.read_buf(&mut request).await.unwrap() > 0 {}
         // The client stops reading an oversized response, so this write may fail.
         let _ = stream.write_all(&bytes).await;
         if stays {
             std::future::pending::<()>().await;
         }
-        request.truncate(length);
         request
     });
-    let answer = Service::at(&url).unwrap().post(&url, &[("a b", "c&d")]).await;
+    let answer = Service::at(&url).unwrap().send(&url, &[], "a+b=c%26d".into(), DEADLINE).await;
     if !stays {
         let request = String::from_utf8(served.await.unwrap()).unwrap();
         assert!(request.starts_with("POST /there HTTP/1.1\r\n") && request.ends_with("\r\n\r\na+b=c%26d"), "{request}");
@@ -64,6 +63,29 @@ async fn who_says_nothing_is_given_up() {
     ));
 }
 
+#[tokio::test]
+async fn a_connection_is_reused_and_replaced_when_the_server_closes_it() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let url = format!("http://{}/", listener.local_addr().unwrap());
+    tokio::spawn(async move {
+        for connection in 0.. {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            // The third request of a connection gets no response.
+            for number in 0..3 {
+                let mut request = Vec::new();
+                while !request.ends_with(b"\r\n\r\n") && stream.read_buf(&mut request).await.unwrap() > 0 {}
+                if number < 2 {
+                    let _ = stream.write_all(&response("200 OK", "", &connection.to_string())).await;
+                }
+            }
+        }
+    });
+    let service = Service::at(&url).unwrap();
+    for connection in ["0", "0", "1"] {
+        assert_eq!(service.get(&url).await.unwrap().body, connection);
+    }
+}
+
 #[test]
 fn only_this_machine_is_asked_in_the_clear() {
     for url in ["http://127.0.0.1:80/a", "http://[::1]/", "http://localhost"] {
@@ -83,7 +105,8 @@ fn only_this_machine_is_asked_in_the_clear() {
     let local = Service::at("http://localhost").unwrap();
     assert!(local.admits("https://example.org/").is_ok() && local.admits("http://example.org/").is_err());
     let distant = Service { local: false, near: false, ..local.clone() };
-    for host in ["127.0.0.1", "LocalHost.", "0.0.0.0", "169.254.169.254", "[::1]", "[::ffff:127.0.0.1]", "[fe80::1]"] {
+    let near = "127.0.0.1 0x7f.1 2130706433 LocalHost. 0.0.0.0 169.254.169.254 [::1] [::ffff:127.0.0.1] [fe80::1]";
+    for host in near.split(' ') {
         let url = format!("https://{host}/");
         assert!(local.admits(&url).is_ok() && matches!(distant.admits(&url), Err(Failure::Inward(_))), "{url}");
     }

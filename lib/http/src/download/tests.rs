@@ -1,13 +1,19 @@
 //! Downloads from a server on 127.0.0.1, which stands for the public internet here.
 #![allow(clippy::unwrap_used)]
 
-use rustls::{RootCertStore, ServerConfig, pki_types::PrivatePkcs8KeyDer};
+use std::{net::IpAddr, sync::LazyLock};
+
+use rustls::{ClientConfig, RootCertStore, ServerConfig, crypto::ring, pki_types::PrivatePkcs8KeyDer};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt, copy_bidirectional},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
 };
 
-use super::*;
+use super::{route::is_public, *};
+
+static IDENTITY: LazyLock<rcgen::CertifiedKey<rcgen::KeyPair>> =
+    LazyLock::new(|| rcgen::generate_simple_self_signed(["localhost".to_owned(), "127.0.0.1".to_owned()]).unwrap());
 
 /// The response to the server's request of this number, counted from 0.
 fn answer(request: &str, number: u32) -> &'static str {
@@ -31,45 +37,62 @@ fn answer(request: &str, number: u32) -> &'static str {
         },
         "/circle" => "302 Found\r\nlocation: /circle\r\n\r\n",
         "/inward" => "302 Found\r\nlocation: https://127.0.0.2/\r\n\r\n",
+        "/inward-as-a-number" => "302 Found\r\nlocation: https://0x7f000002/\r\n\r\n",
         "/clear" => "302 Found\r\nlocation: http://127.0.0.1/\r\n\r\n",
         "/endless" => "200 OK\r\n\r\nmore than ten bytes",
         _ => "404 Not Found\r\n\r\n",
     }
 }
 
-async fn get(path: &str, admits: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure> {
-    let key = rcgen::KeyPair::generate().unwrap();
-    let certificate = rcgen::CertificateParams::new(["localhost".to_owned()]).unwrap().self_signed(&key).unwrap();
+async fn head_of(stream: &mut (impl AsyncRead + Unpin)) -> String {
+    let mut request = String::new();
+    while !request.ends_with("\r\n\r\n") {
+        request.push(stream.read_u8().await.unwrap().into());
+    }
+    request
+}
+
+/// Starts a server with TLS, and returns its port.
+async fn start_server() -> u16 {
+    let key = PrivatePkcs8KeyDer::from(IDENTITY.signing_key.serialize_der());
     let server = ServerConfig::builder_with_provider(ring::default_provider().into())
         .with_safe_default_protocol_versions()
         .unwrap()
         .with_no_client_auth()
-        .with_single_cert(vec![certificate.der().clone()], PrivatePkcs8KeyDer::from(key.serialize_der()).into());
+        .with_single_cert(vec![IDENTITY.cert.der().clone()], key.into());
     let acceptor = tokio_rustls::TlsAcceptor::from(Arc::new(server.unwrap()));
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let url = format!("https://localhost:{}{path}", listener.local_addr().unwrap().port());
+    let port = listener.local_addr().unwrap().port();
     tokio::spawn(async move {
         for number in 0.. {
             let mut stream = acceptor.accept(listener.accept().await.unwrap().0).await.unwrap();
-            let mut request = String::new();
-            while !request.ends_with("\r\n\r\n") {
-                request.push(stream.read_u8().await.unwrap().into());
-            }
+            let request = head_of(&mut stream).await;
             stream.write_all(format!("HTTP/1.1 {}", answer(&request, number)).as_bytes()).await.unwrap();
             let _ = stream.shutdown().await;
         }
     });
+    port
+}
+
+fn trusting_the_server() -> io::Result<ClientConfig> {
     let mut roots = RootCertStore::empty();
-    roots.add(certificate.der().clone()).unwrap();
-    let client = ClientConfig::builder_with_provider(ring::default_provider().into());
-    let client = client.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
-    let tls = Some(Arc::new(client.with_no_client_auth()).into());
-    let mut download = Download::by(Way { url, options: Options::default(), tls, admits }, 10).await?;
+    roots.add(IDENTITY.cert.der().clone()).map_err(io::Error::other)?;
+    Ok(transport::tls_with(roots))
+}
+
+async fn fetch(mut routes: Routes, url: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure> {
+    routes.is_public = is_public;
+    routes.load_tls = trusting_the_server;
+    let mut download = Downloader { routes: Arc::new(routes) }.get(url, 10, Options::default()).await?;
     let mut content = Vec::new();
     while let Some(bytes) = download.more().await? {
         content.extend(bytes);
     }
     Ok(content)
+}
+
+async fn get(path: &str, is_public: fn(IpAddr) -> bool) -> Result<Vec<u8>, Failure> {
+    fetch(Routes::default(), &format!("https://localhost:{}{path}", start_server().await), is_public).await
 }
 
 fn the_server(address: IpAddr) -> bool {
@@ -90,6 +113,7 @@ async fn a_file_arrives_through_redirects_and_breaks() {
 async fn a_server_leads_neither_inward_nor_on_for_ever() {
     let cases = [
         ("/inward", "public"),
+        ("/inward-as-a-number", "public"),
         ("/clear", "https://"),
         ("/circle", "5 redirects"),
         ("/endless", "room"),
@@ -100,6 +124,36 @@ async fn a_server_leads_neither_inward_nor_on_for_ever() {
         assert!(!failure.may_pass() && failure.to_string().contains(word), "{path}: {failure}");
     }
     assert!(matches!(get("/a/file", is_public).await, Err(Failure::NotPublic(_))));
+}
+
+#[tokio::test]
+async fn a_proxy_is_asked_for_public_servers_only() {
+    let (port, listener) = (start_server().await, TcpListener::bind("127.0.0.1:0").await.unwrap());
+    let proxy = Proxy::parse(&format!("http://{}", listener.local_addr().unwrap()));
+    let (sender, mut tunnels) = mpsc::unbounded_channel();
+    tokio::spawn(async move {
+        loop {
+            let (mut client, _) = listener.accept().await.unwrap();
+            sender.send(head_of(&mut client).await).unwrap();
+            client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
+            let mut server = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+            tokio::spawn(async move { copy_bidirectional(&mut client, &mut server).await });
+        }
+    });
+    let (by_address, by_name) = (format!("https://127.0.0.1:{port}"), format!("https://localhost:{port}"));
+    let routes = |private| Routes::new(private, proxy.clone());
+
+    let redirected = fetch(routes(Vec::new()), &format!("{by_address}/inward"), the_server).await;
+    assert!(matches!(redirected, Err(Failure::NotPublic(_))));
+    assert!(tunnels.try_recv().unwrap().starts_with(&format!("CONNECT 127.0.0.1:{port} ")));
+    for server in [by_address, by_name] {
+        let url = format!("{server}/a/file");
+        assert!(matches!(fetch(routes(Vec::new()), &url, is_public).await, Err(Failure::NotPublic(_))), "{url}");
+        let listed = routes(vec![Origin::parse(&server).unwrap()]);
+        assert_eq!(fetch(listed, &url, is_public).await.unwrap(), b"abcdef");
+    }
+    assert!(tunnels.try_recv().is_err());
+    assert!(Proxy::parse("proxy:3128").or(Proxy::parse("socks5://proxy")).is_none());
 }
 
 #[test]
