@@ -5,12 +5,14 @@ use std::time::SystemTime;
 
 use aws_config::SdkConfig;
 use aws_sdk_s3::config::{Credentials, ProvideCredentials};
+use aws_sdk_sts::config::endpoint::{DefaultResolver, Params, ResolveEndpoint};
 use aws_sigv4::{
     http_request::{SignableBody, SignableRequest, SigningError, SigningSettings, sign},
     sign::v4,
 };
+use futures::FutureExt;
 
-use crate::client::{Access, load};
+use crate::client::{Access, configured_endpoint, load};
 
 /// The body of the request, which is a `POST` to `/`.
 pub const BODY: &str = "Action=GetCallerIdentity&Version=2011-06-15";
@@ -18,16 +20,6 @@ pub const BODY: &str = "Action=GetCallerIdentity&Version=2011-06-15";
 pub const CONTENT_TYPE: &str = "application/x-www-form-urlencoded";
 /// The header that says for whom and for what the request was signed. AWS reads nothing in it.
 pub const BINDING: &str = "x-millgrid-binding";
-
-/// Domains of AWS other than `amazonaws.com`, by how the names of their regions begin; as the AWS SDK has them.
-const DOMAINS: [(&str, &str); 6] = [
-    ("cn-", "amazonaws.com.cn"),
-    ("eusc-", "amazonaws.eu"),
-    ("us-iso-", "c2s.ic.gov"),
-    ("us-isob-", "sc2s.sgov.gov"),
-    ("eu-isoe-", "cloud.adc-e.uk"),
-    ("us-isof-", "csp.hci.ic.gov"),
-];
 
 /// The parts of a signed request that only its signer can supply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -38,6 +30,19 @@ pub struct CallerProof {
     pub authorization: String,
     /// `X-Amz-Security-Token`; empty with credentials that have none.
     pub session_token: String,
+    /// The `Host` that was signed; empty for the region's standard host.
+    pub host: String,
+}
+
+/// Where this machine's AWS configuration says that STS is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum StsEndpoint {
+    /// The host of [`sts_host`].
+    Standard,
+    /// The host of a FIPS or dual-stack endpoint.
+    Variant(String),
+    /// A URL from the environment or the profile.
+    Configured(String),
 }
 
 /// The failure to make a proof.
@@ -51,8 +56,8 @@ pub enum NotProven {
     },
     /// No source in the AWS SDK's chain has credentials.
     #[error(
-        "no AWS credentials: {problem}; on EC2, give the machine an instance profile; elsewhere, set AWS_PROFILE, or \
-         export those of a login with `eval \"$(aws configure export-credentials --format env)\"`"
+        "no AWS credentials: {problem}; on EC2, give the machine an instance profile; elsewhere, set AWS_PROFILE and \
+         sign in with `aws login` or `aws sso login`"
     )]
     Credentials {
         /// The last source's error.
@@ -63,26 +68,49 @@ pub enum NotProven {
     Unsigned(#[from] SigningError),
 }
 
-/// The host name of AWS STS in a region; `None` if the region's name is malformed.
-pub fn sts_host(region: &str) -> Option<String> {
-    host_of("sts", region)
+/// Whether a text has the form of a region's name, and so can be part of a host name.
+pub fn is_region(text: &str) -> bool {
+    let letters = text.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
+    letters && (1..=32).contains(&text.len()) && !text.starts_with('-') && !text.ends_with('-')
 }
 
-/// The host name of an AWS service in a region; `None` if the region's name is malformed.
-pub fn host_of(service: &str, region: &str) -> Option<String> {
-    let letters = region.bytes().all(|byte| byte.is_ascii_lowercase() || byte.is_ascii_digit() || byte == b'-');
-    if !letters || !(1..=32).contains(&region.len()) || region.starts_with('-') || region.ends_with('-') {
-        return None;
+/// The standard host name of AWS STS in a region; `None` if the region's name is malformed.
+pub fn sts_host(region: &str) -> Option<String> {
+    resolve_host(region, false, false)
+}
+
+/// The STS endpoint that the AWS SDK would use for a region; `None` if the region has none with the configured settings.
+pub async fn sts_endpoint(region: &str) -> Option<StsEndpoint> {
+    let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
+    if let Some(url) = configured_endpoint(&shared, "STS") {
+        return Some(StsEndpoint::Configured(url));
     }
-    let domain = DOMAINS.iter().find(|(beginning, _)| region.starts_with(beginning));
-    Some(format!("{service}.{region}.{}", domain.map_or("amazonaws.com", |(_, domain)| domain)))
+    match (shared.use_fips().unwrap_or_default(), shared.use_dual_stack().unwrap_or_default()) {
+        (false, false) => Some(StsEndpoint::Standard),
+        (fips, dual_stack) => resolve_host(region, fips, dual_stack).map(StsEndpoint::Variant),
+    }
+}
+
+fn resolve_host(region: &str, fips: bool, dual_stack: bool) -> Option<String> {
+    let region = Some(region).filter(|region| is_region(region))?;
+    let params = Params::builder().region(region).use_fips(fips).use_dual_stack(dual_stack).build().ok()?;
+    let resolver = DefaultResolver::new();
+    // The resolver evaluates rules that are built in, so its future is always ready.
+    let endpoint = ResolveEndpoint::resolve_endpoint(&resolver, &params).now_or_never()?.ok()?;
+    endpoint.url().strip_prefix("https://").map(str::to_owned)
+}
+
+/// `SERVICE.REGION.DOMAIN`, with the domain of the region's partition; `None` if the region's name is malformed.
+pub fn host_of(service: &str, region: &str) -> Option<String> {
+    Some(format!("{service}.{}", sts_host(region)?.strip_prefix("sts.")?))
 }
 
 /// Makes a proof of this program's AWS identity that is valid only for `binding`. The credentials come from the first
-/// of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata.
-pub async fn prove_caller(region: &str, binding: &str) -> Result<CallerProof, NotProven> {
+/// of these that has any: the environment, the profile (`~/.aws/config`), the instance's metadata. `host` is the
+/// STS host that the verifier uses; empty for the standard one.
+pub async fn prove_caller(region: &str, host: &str, binding: &str) -> Result<CallerProof, NotProven> {
     let shared = load(Access { region: Some(region.to_owned()), ..Access::default() }).await;
-    sign_caller(credentials_of(&shared).await?, region, binding, SystemTime::now())
+    sign_caller(credentials_of(&shared).await?, region, host, binding, SystemTime::now())
 }
 
 /// Resolves this program's AWS credentials.
@@ -97,45 +125,33 @@ pub(crate) async fn credentials_of(shared: &SdkConfig) -> Result<Credentials, No
 pub fn sign_caller(
     credentials: Credentials,
     region: &str,
+    host: &str,
     binding: &str,
     now: SystemTime,
 ) -> Result<CallerProof, NotProven> {
-    let host = sts_host(region).ok_or_else(|| NotProven::Region { region: region.to_owned() })?;
+    let standard = sts_host(region).ok_or_else(|| NotProven::Region { region: region.to_owned() })?;
+    let url = format!("https://{}/", if host.is_empty() { &standard } else { host });
     let headers = [("content-type", CONTENT_TYPE), (BINDING, binding)];
-    let signed = signature(credentials, ("sts", region), &format!("https://{host}/"), &headers, BODY, now)?;
-    let header = |name: &str| {
-        let value = signed.iter().find(|(header, _)| header == name).map(|(_, value)| value.clone());
-        value.unwrap_or_default()
-    };
-    Ok(CallerProof {
-        date: header("x-amz-date"),
-        authorization: header("authorization"),
-        session_token: header("x-amz-security-token"),
-    })
-}
-
-/// The Signature Version 4 headers for a `POST` to a service in a region.
-pub(crate) fn signature(
-    credentials: Credentials,
-    (service, region): (&str, &str),
-    url: &str,
-    headers: &[(&str, &str)],
-    body: &str,
-    now: SystemTime,
-) -> Result<Vec<(String, String)>, SigningError> {
-    let body = SignableBody::Bytes(body.as_bytes());
-    let request = SignableRequest::new("POST", url, headers.iter().copied(), body)?;
+    let request = SignableRequest::new("POST", &url, headers.into_iter(), SignableBody::Bytes(BODY.as_bytes()))?;
     let identity = credentials.into();
     let parameters = v4::SigningParams::builder()
         .identity(&identity)
         .region(region)
-        .name(service)
+        .name("sts")
         .time(now)
         .settings(SigningSettings::default())
         .build()
         .expect("every parameter is given");
     let (signed, _) = sign(request, &parameters.into())?.into_parts();
-    Ok(signed.headers().map(|(name, value)| (name.to_owned(), value.to_owned())).collect())
+    let header = |name: &str| {
+        signed.headers().find(|(header, _)| *header == name).map(|(_, value)| value.to_owned()).unwrap_or_default()
+    };
+    Ok(CallerProof {
+        date: header("x-amz-date"),
+        authorization: header("authorization"),
+        session_token: header("x-amz-security-token"),
+        host: host.to_owned(),
+    })
 }
 
 #[cfg(test)]

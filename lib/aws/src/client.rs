@@ -1,4 +1,4 @@
-//! Builds S3 clients: endpoint, region and credentials.
+//! The SDK's shared configuration, and S3 clients: endpoint, region and credentials.
 
 use std::{env, time::Duration};
 
@@ -6,13 +6,10 @@ use aws_config::{
     BehaviorVersion, Region, SdkConfig, environment::EnvironmentVariableRegionProvider,
     meta::region::RegionProviderChain, profile::ProfileFileRegionProvider, retry::RetryConfig, timeout::TimeoutConfig,
 };
-use aws_sdk_s3::{
-    Client,
-    config::{Credentials, SharedHttpClient},
-};
-use aws_smithy_http_client::tls::{Provider, rustls_provider::CryptoMode};
+use aws_sdk_s3::{Client, config::Credentials};
+use aws_types::service_config::ServiceConfigKey;
 
-use crate::trouble::Tell;
+use crate::{network, trouble::Tell};
 
 /// The default region, which S3-compatible services also assume.
 const REGION: &str = "us-east-1";
@@ -40,14 +37,16 @@ pub struct Access {
 /// Builds an S3 client. Region and credentials come from the first of these that has them: `access`, the environment,
 /// the profile (`~/.aws/config`), the instance's metadata.
 pub async fn connect(access: Access) -> Client {
-    let (endpoint, foreign) = (access.endpoint.clone(), access.endpoint.is_some() || named().is_some());
-    let on_try = access.on_try;
-    let mut config = aws_sdk_s3::config::Builder::from(&load(access).await).force_path_style(foreign);
+    let (endpoint, on_try) = (access.endpoint.clone(), access.on_try);
+    let shared = load(access).await;
+    let is_foreign = endpoint.is_some() || configured_endpoint(&shared, "S3").is_some();
+    let mut config = aws_sdk_s3::config::Builder::from(&shared).force_path_style(is_foreign);
     if let Some(on_try) = on_try {
         config = config.interceptor(Tell(on_try));
     }
     if let Some(url) = endpoint {
-        config = config.endpoint_url(url);
+        // The SDK refuses to combine an endpoint with these two settings, which are meant for the other services.
+        config = config.endpoint_url(url).use_fips(false).use_dual_stack(false);
     }
     Client::from_conf(config.build())
 }
@@ -56,9 +55,11 @@ fn named() -> Option<String> {
     ENDPOINTS.iter().find_map(|name| env::var(name).ok())
 }
 
-/// The HTTP client for the AWS SDK. It uses `ring`; the SDK's default would link a second crypto library.
-pub fn network() -> SharedHttpClient {
-    aws_smithy_http_client::Builder::new().tls_provider(Provider::Rustls(CryptoMode::Ring)).build_https()
+/// The endpoint that the environment or the profile sets for a service, which is named by its SDK id, such as `STS`.
+pub fn configured_endpoint(shared: &SdkConfig, service_id: &str) -> Option<String> {
+    let key = ServiceConfigKey::builder().service_id(service_id).env("AWS_ENDPOINT_URL").profile("endpoint_url");
+    let own = shared.service_config().zip(key.build().ok()).and_then(|(services, key)| services.load_config(key));
+    own.or_else(|| shared.endpoint_url().map(str::to_owned))
 }
 
 /// The shared configuration of AWS SDK clients: region, credentials and HTTP client.

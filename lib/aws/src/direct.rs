@@ -2,7 +2,7 @@
 //! small object does (`docs/design/staging.md`).
 //!
 //! *Invariant*: only a success is returned. After anything else the caller repeats the request through the SDK, so retries and
-//! the meaning of errors stay the SDK's.
+//! the meaning of errors stay the SDK's. That includes the correction of a skewed clock.
 
 use std::{
     collections::HashMap,
@@ -24,18 +24,14 @@ use aws_sigv4::{
     sign::v4,
 };
 use aws_smithy_http::{label, query};
-use aws_smithy_http_client::{
-    Connector,
-    tls::{Provider, rustls_provider::CryptoMode},
-};
 use aws_smithy_runtime_api::client::{
-    http::{HttpConnector, HttpConnectorSettings},
+    http::{HttpConnector, HttpConnectorSettings, SharedHttpConnector},
     identity::Identity,
 };
 use bytes::Bytes;
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::{Access, caller::credentials_of, load};
+use crate::{Access, caller::credentials_of, load, network::connector};
 
 /// A bucket's route is used so long. Temporary credentials are replaced minutes before they expire.
 const FRESH: Duration = Duration::from_secs(60);
@@ -50,7 +46,7 @@ pub struct Direct {
     access: Access,
     shared: SdkConfig,
     client: Client,
-    connector: Connector,
+    connector: SharedHttpConnector,
     buckets: Mutex<HashMap<String, Known>>,
 }
 
@@ -87,9 +83,7 @@ struct Route {
 impl Direct {
     /// Speaks to the same service as `client`, which was connected with `access`.
     pub async fn new(access: Access, client: Client) -> Self {
-        let settings = HttpConnectorSettings::builder().connect_timeout(CONNECT_TIMEOUT).build();
-        let connector = Connector::builder().connector_settings(settings).enable_tcp_nodelay(true);
-        let connector = connector.tls_provider(Provider::Rustls(CryptoMode::Ring)).build();
+        let connector = connector(&HttpConnectorSettings::builder().connect_timeout(CONNECT_TIMEOUT).build());
         let region = client.config().region().map(ToString::to_string);
         let shared = load(Access { region, ..access.clone() }).await;
         Self { access, shared, client, connector, buckets: Mutex::default() }

@@ -1,20 +1,22 @@
-//! Access to AWS for all of Millgrid's programs: S3 clients ([`connect`]), proofs of AWS identity ([`prove_caller`]),
-//! and signed requests for secrets ([`ask_parameter`]) and to other services ([`Service`]).
+//! Access to AWS for all of Millgrid's programs: the SDK's shared configuration ([`load`]), S3 clients ([`connect`]), and
+//! proofs of AWS identity ([`prove_caller`]).
 
 #![deny(missing_docs)]
 
 pub mod caller;
 pub mod direct;
 
+mod absent;
 mod client;
-mod parameter;
+mod error;
+mod network;
 mod role;
-mod service;
 mod trouble;
 
+pub use absent::is_absent;
 pub use caller::{CallerProof, NotProven, prove_caller};
-pub use client::{Access, connect, load, network};
-pub use parameter::ask_parameter;
-pub use role::{NotAssumed, Role};
-pub use service::{Service, SignedRequest};
+pub use client::{Access, configured_endpoint, connect, load};
+pub use error::CallError;
+pub use network::network;
+pub use role::Role;
 pub use trouble::root_cause;

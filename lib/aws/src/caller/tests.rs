@@ -10,7 +10,7 @@ const NOON: u64 = 1_797_768_000;
 
 fn signed(token: Option<&str>, region: &str) -> Result<CallerProof, NotProven> {
     let credentials = Credentials::new("AKIDEXAMPLE", "secret", token.map(str::to_owned), None, "test");
-    sign_caller(credentials, region, "00ff", UNIX_EPOCH + Duration::from_secs(NOON))
+    sign_caller(credentials, region, "", "00ff", UNIX_EPOCH + Duration::from_secs(NOON))
 }
 
 #[test]
