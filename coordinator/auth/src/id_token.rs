@@ -9,7 +9,11 @@
 use std::str::FromStr;
 
 pub use jsonwebtoken::Algorithm;
-use jsonwebtoken::{DecodingKey, Header, Validation, decode, decode_header, errors::ErrorKind, get_current_timestamp};
+use jsonwebtoken::{
+    DecodingKey, Header, Validation, dangerous::insecure_decode_claims, decode, decode_header, errors::ErrorKind,
+    get_current_timestamp,
+};
+use serde::Deserialize;
 
 use crate::proven::{Proven, Refused, refused};
 
@@ -62,6 +66,16 @@ pub fn algorithm(name: &str) -> Option<Algorithm> {
     Algorithm::from_str(name).ok().filter(|&algorithm| signature::is_known(algorithm))
 }
 
+/// The issuer that a token names, unverified. It only selects the provider that verifies the token.
+pub fn claimed_issuer(id_token: &str) -> Option<String> {
+    #[derive(Deserialize)]
+    struct Claimed {
+        iss: String,
+    }
+    let id_token = Some(id_token).filter(|text| text.len() <= MOST_TOKEN_BYTES)?;
+    insecure_decode_claims::<Claimed>(id_token).ok().map(|claims| claims.iss)
+}
+
 impl Settings {
     /// Refuses settings that would admit no caller, or every caller.
     pub fn check(&self) -> Result<(), Unusable> {
@@ -71,7 +85,7 @@ impl Settings {
             return unusable("alias", "it has to be 1 to 16 lower case letters, digits and `-`");
         }
         if self.client_id.is_empty() && self.audience.is_none() {
-            return unusable("client_id", "nobody can log in unless it or `oidc_audience` is set");
+            return unusable("client_id", "nobody can log in unless it or the audience is set");
         }
         if self.audience.as_ref().is_some_and(|audience| audience.is_empty() || *audience == self.client_id) {
             return unusable("audience", "it must be non-empty and differ from the client id");

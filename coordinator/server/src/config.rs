@@ -3,6 +3,7 @@
 mod check;
 pub mod keys;
 mod logged;
+mod providers;
 
 use std::{
     net::{IpAddr, Ipv4Addr, SocketAddr},
@@ -65,8 +66,8 @@ pub struct Config {
     pub issuer_cert: Option<PathBuf>,
     /// PEM file of the private key of `issuer_cert`.
     pub issuer_key: Secret<Option<PathBuf>>,
-    /// The OpenID Connect provider whose users are admitted; absent: no such logins.
-    pub oidc: Option<oidc::Settings>,
+    /// The OpenID Connect providers whose users are admitted, the default one first.
+    pub oidc: Vec<oidc::Trusted>,
     /// The AWS roles and accounts that are admitted; absent: no logins by AWS.
     pub aws: Option<aws::Settings>,
     /// The folders of S3 that jobs may use.
@@ -134,8 +135,8 @@ pub struct EventBus {
     pub arn: String,
     /// The region in the ARN.
     pub region: String,
-    /// The EventBridge endpoint.
-    pub url: String,
+    /// The EventBridge endpoint; absent: the AWS SDK finds it.
+    pub endpoint: Option<String>,
 }
 
 /// An invalid configuration. The message names the key and the way out.

@@ -147,14 +147,15 @@ impl Identities {
     ) -> Result<IssuedCertificate, Status> {
         let running = self.member.running()?;
         let Some(proof) = proof else {
-            let config = &self.member.config;
-            let (oidc_issuer, oidc_client_id) =
-                config.oidc.as_ref().map(|oidc| (oidc.issuer.clone(), oidc.client_id.clone())).unwrap_or_default();
+            let Member { config, providers, sts, .. } = &*self.member;
+            let (oidc_issuer, oidc_client_id) = providers.as_ref().map(|all| all.default_login()).unwrap_or_default();
             let door = Door {
                 cluster_id: running.cluster_id().to_owned(),
                 aws_region: config.aws.as_ref().map(|aws| aws.region.clone()).unwrap_or_default(),
+                aws_sts_host: if let Some(sts) = sts { sts.variant_host().await } else { String::new() },
                 oidc_issuer,
                 oidc_client_id,
+                oidc_providers: providers.as_ref().map(|all| all.for_people()).unwrap_or_default(),
             };
             return Ok(IssuedCertificate { door: Some(door), ..IssuedCertificate::default() });
         };
@@ -176,9 +177,9 @@ impl Identities {
                 self.welcome(&address_of(extensions), proven).await?
             }
             asked::Proof::Oidc(proof) => {
-                let provider = self.member.provider.as_ref().ok_or_else(no_such_door)?;
+                let providers = self.member.providers.as_ref().ok_or_else(no_such_door)?;
                 let nonce = binding(running.cluster_id(), &public_key);
-                let proven = provider.verify(&proof.id_token, &nonce).await.map_err(not_proven)?;
+                let proven = providers.verify(&proof.id_token, &nonce).await.map_err(not_proven)?;
                 self.welcome(&address_of(extensions), proven).await?
             }
         };

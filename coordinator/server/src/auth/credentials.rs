@@ -5,10 +5,10 @@
 use std::{
     collections::{BTreeMap, HashMap},
     sync::{Arc, Mutex, PoisonError},
-    time::Duration,
+    time::{Duration, SystemTime},
 };
 
-use millgrid_aws::{Access, Role};
+use millgrid_aws::{Access, CallError, Role};
 use proto::{
     folders::Use,
     v1::{Folders, folders::Credentials},
@@ -89,22 +89,28 @@ impl Broker {
     async fn assume(&self, owner: &str, policy: &str) -> Result<Credentials, Status> {
         let assumed = async {
             let role = self.role.get_or_init(|| Role::new(self.arn.clone(), self.access.clone())).await;
-            role.assume(&session_name(owner), policy).await.map_err(|why| unavailable(&why.to_string()))
+            role.assume(&session_name(owner), policy).await.map_err(|error| not_assumed(&error))
         };
-        let assumed = timeout(PATIENCE, assumed).await.map_err(|_| unavailable("no answer in time"))??;
+        let assumed =
+            timeout(PATIENCE, assumed).await.map_err(|_| no_credentials(Code::Unavailable, "no answer in time"))??;
         Ok(Credentials {
-            access_key_id: assumed.access_key_id().to_owned(),
-            secret_access_key: assumed.secret_access_key().to_owned(),
-            session_token: assumed.session_token().unwrap_or_default().to_owned(),
-            expire_time: assumed.expiry().map(Into::into),
+            access_key_id: assumed.access_key_id,
+            secret_access_key: assumed.secret_access_key,
+            session_token: assumed.session_token,
+            expire_time: SystemTime::try_from(assumed.expiration).ok().map(Into::into),
         })
     }
 }
 
-fn unavailable(why: &str) -> Status {
+/// Callers wait while STS is unavailable. Waiting can't cure a denial, so that fails at once.
+fn not_assumed(error: &CallError) -> Status {
+    no_credentials(if error.is_transient { Code::Unavailable } else { Code::FailedPrecondition }, &error.to_string())
+}
+
+fn no_credentials(code: Code, why: &str) -> Status {
     let message = format!("AWS STS gives no credentials for `data_role`: {why}");
     tracing::warn!(target: "coordinator::credentials", "{message}");
-    status::refused(Code::Unavailable, "NO_CREDENTIALS", &message, "the coordinators need sts:AssumeRole for it", "")
+    status::refused(code, "NO_CREDENTIALS", &message, "the coordinators need sts:AssumeRole for it", "")
 }
 
 /// The owner as CloudTrail shows it.

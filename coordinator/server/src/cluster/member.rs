@@ -29,7 +29,7 @@ pub use start::{HISTORY, NotStarted, draw_cluster_id, draw_id, random};
 use crate::{
     api::status,
     auth::{
-        issuing::{Issuer, aws::Sts, oidc::Provider},
+        issuing::{Issuer, aws::Sts, oidc::Providers},
         tls::Tls,
     },
     bucket::{Bucket, Patience},
@@ -46,8 +46,8 @@ pub struct Member {
     pub config: Config,
     /// This member's TLS configuration.
     pub tls: Arc<Tls>,
-    /// The OpenID Connect provider, if configured.
-    pub provider: Option<Provider>,
+    /// The OpenID Connect providers, if any are configured.
+    pub providers: Option<Providers>,
     /// The verifier of AWS identities, if configured.
     pub sts: Option<Sts>,
     /// The revocations, as far as this member has applied them.
@@ -84,7 +84,7 @@ impl Member {
         let directory = start::open_directory(&config)?;
         let bucket = Bucket::new(&config, Patience::Background);
         let member = Arc::new(Self {
-            provider: config.oidc.clone().map(|oidc| Provider::new(oidc).expect("its settings were looked at")),
+            providers: Providers::new(&config.oidc),
             sts: config.aws.clone().map(Sts::new),
             lease: Arc::new(ActiveLease::new(&config)),
             backed_up_cluster: watch::Sender::new(None),

@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, ffi::OsString, net::SocketAddr, time::Duration};
 
 use crate::{
-    auth::issuing::{aws, oidc},
+    auth::issuing::aws,
     config::{
         Config, Election, EventBus, Invalid, LogFormat, Secret, SecretUrl,
         keys::{Keys, LargestWorker, Task, missing},
@@ -50,6 +50,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
         "fast" => Election::Fast,
         other => return Err(word("election", other, "write `default` or `fast`")),
     };
+    let oidc = super::providers::check(&keys)?;
     let name = name("name", given("name", keys.name)?)?;
     let grid_prefix = grid_prefix(keys.grid_prefix.unwrap_or_default())?;
     let folders = Patterns {
@@ -87,17 +88,7 @@ fn check(keys: Keys) -> Result<Config, Invalid> {
             (_, key) => Secret(key),
         },
         issuer_cert: keys.issuer_cert,
-        oidc: match keys.oidc_issuer.filter(|issuer| !issuer.is_empty()) {
-            None => None,
-            Some(issuer) => Some(oidc(oidc::Settings {
-                alias: keys.oidc_alias,
-                issuer,
-                client_id: keys.oidc_client_id.unwrap_or_default(),
-                audience: keys.oidc_audience,
-                groups_claim: keys.oidc_groups_claim,
-                algorithms: algorithms(&keys.oidc_algorithms)?,
-            })?),
-        },
+        oidc,
         aws: aws(keys.aws_region, keys.aws_sts_endpoint, keys.aws_accounts, keys.aws_role)?,
         data_role: keys.data_role.filter(|arn| !arn.is_empty()).map(|arn| data_role(arn, &folders)).transpose()?,
         folders,
@@ -178,22 +169,6 @@ fn listed(text: &str) -> impl Iterator<Item = &str> {
 fn subnets(text: &str) -> Result<Vec<Subnet>, Invalid> {
     let hint = "write each subnet of the load balancer by its first address and a length above 0, e.g. `10.0.8.0/26`";
     listed(text).map(|one| Subnet::read(one).ok_or_else(|| word("proxy_subnets", one, hint))).collect()
-}
-
-fn algorithms(text: &str) -> Result<Vec<oidc::Algorithm>, Invalid> {
-    let read = |name: &str| oidc::algorithm(name.trim());
-    text.split(',')
-        .map(|name| read(name).ok_or_else(|| word("oidc_algorithms", name, "write e.g. `RS256,ES256`")))
-        .collect()
-}
-
-fn oidc(settings: oidc::Settings) -> Result<oidc::Settings, Invalid> {
-    let checked = oidc::Provider::new(settings.clone());
-    checked.map_err(|oidc::Unusable { field, problem }| Invalid::Authentication {
-        key: format!("oidc_{field}"),
-        problem,
-    })?;
-    Ok(settings)
 }
 
 fn aws(
@@ -320,10 +295,9 @@ fn event_bus(arn: Option<String>, endpoint: Option<String>) -> Result<Option<Eve
     };
     if let ["arn", _, "events", region, _, bus] = arn.split(':').collect::<Vec<_>>()[..]
         && bus.strip_prefix("event-bus/").is_some_and(|name| (1..=256).contains(&name.len()))
-        && let Some(host) = millgrid_aws::caller::host_of("events", region)
+        && millgrid_aws::caller::is_region(region)
     {
-        let url = endpoint.unwrap_or_else(|| format!("https://{host}/"));
-        return Ok(Some(EventBus { region: region.to_owned(), url, arn }));
+        return Ok(Some(EventBus { region: region.to_owned(), endpoint, arn }));
     }
     Err(word("event_bus", &arn, "write it as arn:aws:events:REGION:ACCOUNT:event-bus/NAME"))
 }
@@ -337,7 +311,7 @@ fn cloudwatch_grid(name: Option<String>) -> Result<Option<String>, Invalid> {
     }
 }
 
-/// The URL of a service that [`fetch`] will agree to ask.
+/// The URL of a service that [`millgrid_http::Service`] will agree to ask.
 fn service(field: &'static str, url: Option<String>) -> Result<Option<String>, Invalid> {
     let Some(url) = url.filter(|url| !url.is_empty()) else { return Ok(None) };
     match millgrid_http::Service::at(&url) {

@@ -10,6 +10,8 @@ use std::{collections::BTreeMap, path::PathBuf};
 use clap::{Parser, Subcommand};
 use serde::{Deserialize, Serialize};
 
+use super::providers::OidcProvider;
+
 pub use self::sources::{Task, missing, read};
 
 /// The command line.
@@ -55,7 +57,7 @@ enum Verb {
 #[serde(default, deny_unknown_fields)]
 #[command(name = "millgrid-coordinator", version = env!("BUILD_RELEASE"), about, max_term_width = 110)]
 pub struct Keys {
-    /// TOML file with the keys below, written with `_`; also `[[pool]]` and `[[aws_role]]`.
+    /// TOML file with the keys below, written with `_`; also `[[pool]]`, `[[aws_role]]` and `[[oidc_provider]]`.
     #[arg(long, value_name = "FILE", env = "MILLGRID_COORDINATOR_CONFIG")]
     #[serde(skip)]
     pub config: Option<PathBuf>,
@@ -129,9 +131,16 @@ pub struct Keys {
     /// Short name of the provider, used in user names: oidc:ALIAS/SUBJECT.
     #[arg(long, value_name = "ALIAS", default_value = "sso")]
     pub oidc_alias: String,
-    /// Client id for `millgrid login`: a public client that may redirect to http://127.0.0.1 at any port.
+    /// Client id for `millgrid login`: a native app that may redirect to http://127.0.0.1:PORT/callback.
     #[arg(long, value_name = "ID")]
     pub oidc_client_id: Option<String>,
+    /// Secret of that client, if the provider requires one of native apps, as Google does. Any caller can read it.
+    #[arg(long, value_name = "TEXT")]
+    pub oidc_client_secret: Option<String>,
+    /// Ports registered for the redirect, if the provider needs fixed ones, as Okta does [default: any free port].
+    #[arg(long, value_name = "PORT,...")]
+    #[serde(deserialize_with = "super::providers::ports")]
+    pub oidc_redirect_ports: Option<String>,
     /// Audience of CI tokens, which have no nonce; unique to this grid. Without it they are refused.
     #[arg(long, value_name = "NAME")]
     pub oidc_audience: Option<String>,
@@ -141,6 +150,10 @@ pub struct Keys {
     /// Signature algorithms allowed for ID tokens.
     #[arg(long, value_name = "NAME,...", default_value = "RS256,ES256")]
     pub oidc_algorithms: String,
+    /// Further OpenID Connect providers.
+    #[arg(skip)]
+    #[serde(skip_serializing)]
+    pub oidc_provider: Vec<OidcProvider>,
     /// Region of the AWS STS endpoint that verifies callers. Without it, AWS authentication is off.
     #[arg(long, value_name = "REGION")]
     pub aws_region: Option<String>,

@@ -14,7 +14,11 @@ use coordinator_core::Input;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
-use self::{bridge::Bridge, ends::Reader, traces::Collector};
+use self::{
+    bridge::{Bridge, Entry},
+    ends::Reader,
+    traces::Collector,
+};
 use crate::cluster::member::{Member, Running};
 
 /// The pause after finding the outbox empty, and after a first failure.
@@ -25,10 +29,8 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 /// The failure of a round. Every failure is retried.
 #[derive(Debug, thiserror::Error)]
 enum NotSent {
-    #[error(transparent)]
-    Unsigned(#[from] millgrid_aws::NotProven),
-    #[error(transparent)]
-    Unanswered(#[from] millgrid_http::Failure),
+    #[error("the call to EventBridge failed: {0}")]
+    Call(#[from] millgrid_aws::CallError),
     #[error("EventBridge refuses with {code}: {message}")]
     Refused { code: String, message: String },
     #[error("job {job} has moved to the history, and no coordinator that can be reached has its segment")]
@@ -81,7 +83,7 @@ struct Sender {
     collector: Option<Collector>,
     reader: Reader,
     /// The entries of the present round that EventBridge has not taken yet.
-    unsent: Vec<String>,
+    unsent: Vec<Entry>,
 }
 
 impl Sender {

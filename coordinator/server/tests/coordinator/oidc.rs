@@ -94,7 +94,10 @@ impl Certified {
             ("code_verifier", VERIFIER),
         ];
         let service = Service::at(&self.issuer).unwrap();
-        let answer = service.post(&format!("{}/token", self.issuer), &fields).await.unwrap();
+        let form = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
+        let headers = [("content-type", "application/x-www-form-urlencoded")];
+        let url = format!("{}/token", self.issuer);
+        let answer = service.send(&url, &headers, form.into(), millgrid_http::DEADLINE).await.unwrap();
         answer.json::<Value>().unwrap()["id_token"].as_str().expect("there is an id token").to_owned()
     }
 }

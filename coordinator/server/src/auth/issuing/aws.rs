@@ -17,7 +17,9 @@ use std::{
 pub use crate::config::keys::AwsRole;
 use coordinator_auth::signed::Signed;
 use hyper::Uri;
+use millgrid_aws::caller::{StsEndpoint, sts_endpoint};
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
+use tokio::sync::OnceCell;
 
 use self::{callers::Callers, service::Service, used::Used};
 use super::proven::{Proven, Refused, refused};
@@ -77,10 +79,14 @@ impl Settings {
     fn place(&self) -> Result<(String, Uri), Unusable> {
         let host = millgrid_aws::caller::sts_host(&self.region).ok_or_else(|| Unusable::Region(self.region.clone()))?;
         let url = self.endpoint.clone().unwrap_or_else(|| format!("https://{host}"));
-        match url.parse::<Uri>() {
-            Ok(uri) if is_safe(&uri) && uri.path() == "/" && uri.query().is_none() => Ok((host, uri)),
-            _ => Err(Unusable::Endpoint(url)),
-        }
+        Ok((host, checked(url)?))
+    }
+}
+
+fn checked(url: String) -> Result<Uri, Unusable> {
+    match url.parse::<Uri>() {
+        Ok(uri) if is_safe(&uri) && uri.path() == "/" && uri.query().is_none() => Ok(uri),
+        _ => Err(Unusable::Endpoint(url)),
     }
 }
 
@@ -100,7 +106,10 @@ fn is_safe(uri: &Uri) -> bool {
 pub struct Sts {
     region: String,
     callers: Callers,
-    service: Service,
+    /// The region's standard host, and the URL that is asked unless the AWS configuration names another.
+    standard: (String, Uri),
+    has_endpoint: bool,
+    service: OnceCell<Result<Service, Unusable>>,
     used: Used,
 }
 
@@ -111,15 +120,49 @@ impl Sts {
     ///
     /// If [`Settings::check`] refuses the settings.
     pub fn new(settings: Settings) -> Self {
-        let (host, uri) = settings.place().expect("the settings are checked");
+        let standard = settings.place().expect("the settings are checked");
         let callers = Callers::new(&settings).expect("the settings are checked");
-        Self { region: settings.region, callers, service: Service::new(host, uri, PATIENCE), used: Used::default() }
+        let has_endpoint = settings.endpoint.is_some();
+        Self {
+            region: settings.region,
+            callers,
+            standard,
+            has_endpoint,
+            service: OnceCell::new(),
+            used: Used::default(),
+        }
+    }
+
+    /// The host that callers should sign for if it is a FIPS or dual-stack one; otherwise empty.
+    pub async fn variant_host(&self) -> String {
+        self.service().await.map(|service| service.variant_host().to_owned()).unwrap_or_default()
+    }
+
+    async fn service(&self) -> Result<&Service, Refused> {
+        let service = self.service.get_or_init(|| self.find_service()).await;
+        service
+            .as_ref()
+            .map_err(|unusable| refused(unusable.to_string(), "correct the coordinators' AWS configuration"))
+    }
+
+    /// `aws_sts_endpoint` takes precedence over the standard AWS configuration.
+    async fn find_service(&self) -> Result<Service, Unusable> {
+        let (host, uri) = self.standard.clone();
+        let endpoint = if self.has_endpoint { Some(StsEndpoint::Standard) } else { sts_endpoint(&self.region).await };
+        Ok(match endpoint.ok_or_else(|| Unusable::Region(self.region.clone()))? {
+            StsEndpoint::Standard => Service::new(host, uri, PATIENCE),
+            StsEndpoint::Configured(url) => Service::new(host, checked(url)?, PATIENCE),
+            StsEndpoint::Variant(variant) => {
+                Service::new(host, checked(format!("https://{variant}"))?, PATIENCE).with_variant(variant)
+            }
+        })
     }
 
     /// The identity that `proof` establishes. The proof must be signed for `binding`, which is hexadecimal.
     pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, Refused> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
-        let proven = self.callers.find(&self.service.who_signed(&signed, binding).await?)?;
+        let caller = self.service().await?.who_signed(&signed, &proof.host, binding).await?;
+        let proven = self.callers.find(&caller)?;
         // AWS already enforces this, since the binding is signed; a substitute endpoint may be less strict.
         if !self.used.claim(&signed.signature, binding, SystemTime::now()) {
             return Err(refused("the AWS proof was used for another key", "sign a new one for each key"));

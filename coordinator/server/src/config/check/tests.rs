@@ -67,7 +67,7 @@ fn the_history_has_a_pause_and_the_newest_rules_unless_something_else_is_said() 
 fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
     assert!(!check(GOOD, &[]).unwrap().sends_ends());
     let config = check(GOOD, &["--event-bus", "arn:aws:events:eu-west-3:123456789012:event-bus/lab"]).unwrap();
-    assert_eq!(config.event_bus.unwrap().url, "https://events.eu-west-3.amazonaws.com/");
+    assert_eq!(config.event_bus.unwrap().region, "eu-west-3");
     refused(GOOD, &["--event-bus", "default"], &["event_bus", "arn:aws:events:REGION"]);
     refused(GOOD, &["--event-endpoint", "http://127.0.0.1:1"], &["set `event_bus`"]);
     refused(GOOD, &["--cloudwatch-grid", "my lab"], &["cloudwatch_grid", "without blanks"]);

@@ -1,9 +1,13 @@
 //! `PutEvents` of Amazon EventBridge, which may take some entries of a request and refuse the others.
 
+use std::time::Duration;
+
+use aws_sdk_eventbridge::{
+    Client, config,
+    types::{PutEventsRequestEntry, PutEventsResultEntry},
+};
 use futures::{StreamExt, stream};
-use millgrid_aws::Access;
-use serde::Deserialize;
-use serde_json::json;
+use millgrid_aws::{Access, CallError};
 use tokio::sync::OnceCell;
 use tracing::error;
 
@@ -18,44 +22,34 @@ const REQUEST_BYTES: usize = 250_000;
 const AT_ONCE: usize = 8;
 /// Characters of a refusal that are logged.
 const MESSAGE_CHARS: usize = 500;
-const HEADERS: [(&str, &str); 2] =
-    [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", "AWSEvents.PutEvents")];
+/// Timeout of a request. The sender repeats failed ones, so the SDK doesn't.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+/// Bytes that EventBridge counts for an entry besides its detail, at most.
+const ENTRY_OVERHEAD: usize = 100;
+
+/// One event of a request.
+pub type Entry = PutEventsRequestEntry;
 
 /// A client for one event bus.
 pub struct Bridge {
     bus: EventBus,
-    services: OnceCell<(millgrid_aws::Service, millgrid_http::Service)>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Response {
-    entries: Vec<Receipt>,
-}
-
-/// EventBridge's result for one entry.
-#[derive(Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Receipt {
-    event_id: Option<String>,
-    error_code: Option<String>,
-    error_message: Option<String>,
+    client: OnceCell<Client>,
 }
 
 impl Bridge {
     pub fn new(bus: EventBus) -> Self {
-        Self { bus, services: OnceCell::new() }
+        Self { bus, client: OnceCell::new() }
     }
 
-    /// An end as an entry of a request, in JSON.
-    pub fn entry(&self, grid: &str, end: &End) -> String {
+    /// An end as an entry of a request.
+    pub fn entry(&self, grid: &str, end: &End) -> Entry {
         let kind = if end.task.is_some() { "Millgrid Task Ended" } else { "Millgrid Job Ended" };
-        let detail = detail(grid, end).to_string();
-        json!({"EventBusName": self.bus.arn, "Source": "millgrid", "DetailType": kind, "Detail": detail}).to_string()
+        let entry = Entry::builder().event_bus_name(&self.bus.arn).source("millgrid").detail_type(kind);
+        entry.detail(detail(grid, end).to_string()).build()
     }
 
     /// Sends each entry once. Entries that were not taken stay in `entries`, and the error says why for one of them.
-    pub async fn put(&self, entries: &mut Vec<String>) -> Result<(), NotSent> {
+    pub async fn put(&self, entries: &mut Vec<Entry>) -> Result<(), NotSent> {
         let requests = stream::iter(batches(std::mem::take(entries)));
         let mut answers = requests.map(|batch| async move { (self.request(&batch).await, batch) }).buffered(AT_ONCE);
         let mut result = Ok(());
@@ -69,11 +63,13 @@ impl Bridge {
                 }
             };
             for entry in batch {
-                let receipt = receipts.next().unwrap_or_default();
+                let receipt = receipts.next().unwrap_or_else(|| PutEventsResultEntry::builder().build());
                 match receipt.error_code.as_deref() {
                     None if receipt.event_id.is_some() => {}
                     // A retry would fail too, and one job's labels would block all events.
-                    Some("MalformedDetail") => error!(entry, "EventBridge can't read this event; it is left out"),
+                    Some("MalformedDetail") => {
+                        error!(detail = entry.detail(), "EventBridge can't read this event; it is left out")
+                    }
                     code => {
                         result = Err(refused(code.unwrap_or("no receipt"), &receipt.error_message.unwrap_or_default()));
                         entries.push(entry);
@@ -84,23 +80,20 @@ impl Bridge {
         result
     }
 
-    async fn request(&self, batch: &[String]) -> Result<Vec<Receipt>, NotSent> {
-        let (signer, http) = self.services.get_or_try_init(|| self.connect()).await?;
-        let signed = signer.sign(&HEADERS, format!("{{\"Entries\":[{}]}}", batch.join(","))).await?;
-        let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let answer = http.send(&signed.url, &headers, signed.body.into(), millgrid_http::DEADLINE).await?;
-        if !answer.status.is_success() {
-            return Err(refused(answer.status.as_str(), &String::from_utf8_lossy(&answer.body)));
-        }
-        Ok(answer.json::<Response>()?.entries)
+    async fn request(&self, batch: &[Entry]) -> Result<Vec<PutEventsResultEntry>, NotSent> {
+        let client = self.client.get_or_init(|| self.connect()).await;
+        let answer = client.put_events().set_entries(Some(batch.to_vec())).send().await.map_err(CallError::from)?;
+        Ok(answer.entries.unwrap_or_default())
     }
 
-    async fn connect(&self) -> Result<(millgrid_aws::Service, millgrid_http::Service), NotSent> {
-        let shared = millgrid_aws::load(Access { region: Some(self.bus.region.clone()), ..Access::default() }).await;
-        Ok((
-            millgrid_aws::Service::at(shared, "events", self.bus.url.clone()),
-            millgrid_http::Service::at(&self.bus.url)?,
-        ))
+    async fn connect(&self) -> Client {
+        let region = Some(self.bus.region.clone());
+        let access = Access { region, attempts: 1, attempt_timeout: Some(REQUEST_TIMEOUT), ..Access::default() };
+        let mut config = config::Builder::from(&millgrid_aws::load(access).await);
+        if let Some(url) = &self.bus.endpoint {
+            config = config.endpoint_url(url).use_fips(false).use_dual_stack(false);
+        }
+        Client::from_conf(config.build())
     }
 }
 
@@ -109,11 +102,12 @@ fn refused(code: &str, message: &str) -> NotSent {
     NotSent::Refused { code: cut(code), message: cut(message) }
 }
 
-fn batches(entries: Vec<String>) -> Vec<Vec<String>> {
-    let mut batches: Vec<Vec<String>> = Vec::new();
+fn batches(entries: Vec<Entry>) -> Vec<Vec<Entry>> {
+    let size = |entry: &Entry| entry.detail().map_or(0, str::len) + ENTRY_OVERHEAD;
+    let mut batches: Vec<Vec<Entry>> = Vec::new();
     for entry in entries {
-        let fits = |batch: &[String]| {
-            batch.len() < REQUEST_ENTRIES && batch.iter().map(String::len).sum::<usize>() + entry.len() <= REQUEST_BYTES
+        let fits = |batch: &[Entry]| {
+            batch.len() < REQUEST_ENTRIES && batch.iter().map(size).sum::<usize>() + size(&entry) <= REQUEST_BYTES
         };
         match batches.last_mut() {
             Some(batch) if fits(batch) => batch.push(entry),
@@ -129,7 +123,8 @@ mod tests {
 
     #[test]
     fn a_request_is_bounded_by_entries_and_by_bytes() {
-        let sizes = |count, bytes| batches(vec!["x".repeat(bytes); count]).iter().map(Vec::len).collect::<Vec<_>>();
+        let entry = |bytes| Entry::builder().detail("x".repeat(bytes)).build();
+        let sizes = |count, bytes| batches(vec![entry(bytes); count]).iter().map(Vec::len).collect::<Vec<_>>();
         assert_eq!(sizes(21, 500), [10, 10, 1]);
         assert_eq!(sizes(5, 100_000), [2, 2, 1]);
     }

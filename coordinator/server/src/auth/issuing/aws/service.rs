@@ -6,7 +6,10 @@ use aws_smithy_xml::decode::{Document, try_data};
 use bytes::Bytes;
 use hyper::{StatusCode, Uri};
 use millgrid_aws::caller;
-use tokio::{sync::Semaphore, time::timeout};
+use tokio::{
+    sync::{OnceCell, Semaphore},
+    time::timeout,
+};
 
 use super::{Refused, Signed, refused};
 
@@ -17,7 +20,10 @@ const MOST_QUESTIONS: usize = 64;
 pub struct Service {
     /// The `Host` header that callers sign, which may differ from the host of `url`.
     host: String,
+    /// The FIPS or dual-stack host that callers may sign instead; empty if there is none.
+    variant_host: String,
     url: String,
+    http: OnceCell<millgrid_http::Service>,
     patience: Duration,
     places: Semaphore,
 }
@@ -34,13 +40,32 @@ pub struct Caller {
 impl Service {
     /// A client for the endpoint at `uri`, addressed as `host`. Nothing is sent yet.
     pub fn new(host: String, uri: Uri, patience: Duration) -> Self {
-        Self { host, url: uri.to_string(), patience, places: Semaphore::new(MOST_QUESTIONS) }
+        let (url, places) = (uri.to_string(), Semaphore::new(MOST_QUESTIONS));
+        Self { host, variant_host: String::new(), url, http: OnceCell::new(), patience, places }
     }
 
-    /// The AWS identity that made this signature for `binding`.
-    pub async fn who_signed(&self, signed: &Signed, binding: &str) -> Result<Caller, Refused> {
+    /// Also accepts proofs that are signed for this host. Older clients know only the standard one.
+    pub fn with_variant(self, variant_host: String) -> Self {
+        Self { variant_host, ..self }
+    }
+
+    /// The host that was given to [`Self::with_variant`], or an empty text.
+    pub fn variant_host(&self) -> &str {
+        &self.variant_host
+    }
+
+    /// The AWS identity that made this signature for `binding` and `host`. An empty host is the standard one.
+    pub async fn who_signed(&self, signed: &Signed, host: &str, binding: &str) -> Result<Caller, Refused> {
+        let host = match host {
+            "" => &self.host,
+            host if host == self.variant_host => &self.variant_host,
+            _ => {
+                let hint = "give all coordinators the same FIPS and dual-stack settings, and try again";
+                return Err(Refused { passing: true, ..refused("the AWS proof is signed for another STS host", hint) });
+            }
+        };
         let mut headers = vec![
-            ("host", &*self.host),
+            ("host", host.as_str()),
             ("content-type", caller::CONTENT_TYPE),
             ("x-amz-date", &signed.date),
             (caller::BINDING, binding),
@@ -51,7 +76,7 @@ impl Service {
         }
         let answer = async {
             let _place = self.places.acquire().await.expect("it is never closed");
-            let service = millgrid_http::Service::at(&self.url)?;
+            let service = self.http.get_or_try_init(|| async { millgrid_http::Service::at(&self.url) }).await?;
             service.send(&self.url, &headers, Bytes::from_static(caller::BODY.as_bytes()), self.patience).await
         };
         let slow = |_| self.unreachable(&format!("no answer within {} s", self.patience.as_secs_f32()));

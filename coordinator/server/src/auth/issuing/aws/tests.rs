@@ -40,7 +40,7 @@ fn settings(endpoint: String) -> Settings {
 /// The proof of the holder of `key`, signed as workers and people do.
 fn proof(key: &Key) -> AwsProof {
     let credentials = Credentials::new(key.id, key.secret, Some(key.token.to_owned()), None, "test");
-    let signed = sign_caller(credentials, REGION, BINDING, SystemTime::now()).unwrap();
+    let signed = sign_caller(credentials, REGION, "", BINDING, SystemTime::now()).unwrap();
     AwsProof { date: signed.date, authorization: signed.authorization, session_token: signed.session_token }
 }
 
@@ -137,7 +137,7 @@ async fn nothing_but_an_identity_lets_anybody_in() {
         let (host, uri) = settings.place().unwrap();
         let mut sts = Sts::new(settings);
         if expected.contains("within") {
-            sts.service = Service::new(host, uri, Duration::from_millis(500));
+            sts.service = OnceCell::from(Ok(Service::new(host, uri, Duration::from_millis(500))));
         }
         let message = sts.verify(&proof(&key(WORKER)), BINDING).await.unwrap_err().message;
         assert!(message.contains(expected), "{message}, expected: {expected}");
