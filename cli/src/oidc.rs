@@ -1,13 +1,18 @@
 //! Signing in at a provider of identities (OpenID Connect): in a browser of this machine, or of another.
 //!
-//! The result is an id token whose nonce names the key to be certified. Both flows take two requests, and are written
-//! out here: the existing crates bring their own URL, date and random-number dependencies, and still leave the delicate
-//! part, the local listener, to their users.
+//! The result is an id token whose nonce names the key to be certified. The coordinators verify it, so this side needs no
+//! keys of the provider.
 
-use std::{env, ffi::OsString};
+use std::{env, ffi::OsString, fmt::Display};
 
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use millgrid_http::Service;
+use openidconnect::{
+    AuthType, AuthUrl, ClientId, ClientSecret, DeviceAuthorizationUrl, EndpointNotSet, EndpointSet, ErrorResponseType,
+    IssuerUrl, JsonWebKeySet, RequestTokenError, Scope, StandardErrorResponse, TokenResponse, TokenUrl,
+    core::{CoreClient, CoreTokenResponse},
+};
+use proto::v1::IdentityProvider;
 use serde::Deserialize;
 
 use crate::{
@@ -47,23 +52,22 @@ impl Browser {
     }
 }
 
-/// Has somebody sign in as a user of `client_id`, and returns an id token with this nonce. What they have to do is written
-/// to stderr; they have a few minutes.
-pub async fn id_token(issuer: &str, client_id: &str, nonce: &str, browser: Browser) -> Result<String, Failure> {
-    sign_in(issuer, client_id, nonce, browser, &|line| tell!("{}", terminal::one_line(line))).await
+/// Has somebody sign in at a provider, and returns an id token with this nonce. What they have to do is written to stderr;
+/// they have a few minutes.
+pub async fn id_token(provider: &IdentityProvider, nonce: &str, browser: Browser) -> Result<String, Failure> {
+    sign_in(provider, nonce, browser, &|line| tell!("{}", terminal::one_line(line))).await
 }
 
 type Tell<'a> = &'a (dyn Fn(&str) + Sync);
 
 async fn sign_in(
-    issuer: &str,
-    client_id: &str,
+    provider: &IdentityProvider,
     nonce: &str,
     browser: Browser,
     tell: Tell<'_>,
 ) -> Result<String, Failure> {
-    let login = Login::begin(issuer, client_id, nonce, tell).await?;
-    if let (Browser::Elsewhere, Some(endpoint)) = (&browser, &login.provider.device_authorization_endpoint)
+    let login = Login::begin(provider, nonce, tell).await?;
+    if let (Browser::Elsewhere, Some(endpoint)) = (&browser, &login.device_endpoint)
         && let Some(token) = device::token(&login, endpoint).await?
     {
         if has_nonce(&token, nonce) {
@@ -75,76 +79,77 @@ async fn sign_in(
     code::token(&login, &browser).await
 }
 
-/// A provider's metadata: OpenID Connect Discovery 1.0, section 3, and RFC 8628, section 4.
+/// Google's documentation requires `email` or `profile` beside the scope `openid`.
+const GOOGLE: &str = "https://accounts.google.com";
+
+/// The part of a provider's metadata that a login needs: OpenID Connect Discovery 1.0, section 3, and RFC 8628, section 4.
 #[derive(Debug, Deserialize)]
-struct Provider {
-    issuer: String,
-    authorization_endpoint: String,
-    token_endpoint: String,
-    device_authorization_endpoint: Option<String>,
+struct Metadata {
+    issuer: IssuerUrl,
+    authorization_endpoint: AuthUrl,
+    token_endpoint: TokenUrl,
+    device_authorization_endpoint: Option<DeviceAuthorizationUrl>,
     #[serde(default)]
     scopes_supported: Vec<String>,
+    #[serde(default)]
+    token_endpoint_auth_methods_supported: Vec<String>,
 }
 
 /// A sign-in in progress.
 struct Login<'a> {
     service: Service,
-    provider: Provider,
-    client_id: &'a str,
+    /// A client with the endpoints for authorization and for tokens.
+    client: CoreClient<EndpointSet, EndpointNotSet, EndpointNotSet, EndpointNotSet, EndpointSet>,
+    device_endpoint: Option<DeviceAuthorizationUrl>,
+    /// The scopes to request besides `openid`.
+    scopes: Vec<Scope>,
+    provider: &'a IdentityProvider,
     nonce: &'a str,
     tell: Tell<'a>,
 }
 
-/// The reason why the provider gave no token.
-#[derive(Debug)]
-enum NoToken {
-    Said(Problem),
-    Failed(millgrid_http::Failure),
-}
-
 /// An error as OAuth has it: RFC 6749, sections 4.1.2.1 and 5.2.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 struct Problem {
     error: String,
-    #[serde(default)]
     error_description: String,
 }
 
-#[derive(Deserialize)]
-struct Tokens {
-    id_token: Option<String>,
-}
-
 impl<'a> Login<'a> {
-    async fn begin(issuer: &str, client_id: &'a str, nonce: &'a str, tell: Tell<'a>) -> Result<Self, Failure> {
+    async fn begin(provider: &'a IdentityProvider, nonce: &'a str, tell: Tell<'a>) -> Result<Self, Failure> {
+        let issuer = provider.issuer.as_str();
         let service = Service::at(issuer)?;
         let url = format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'));
-        let provider: Provider = service.get(&url).await?.succeeded()?.json()?;
-        if provider.issuer != issuer {
+        let metadata: Metadata = service.get(&url).await?.succeeded()?.json()?;
+        if metadata.issuer.as_str() != issuer {
             let message = format!(
                 "`{issuer}` reports its issuer as `{}`: it isn't the provider that the grid trusts",
-                provider.issuer
+                metadata.issuer.as_str()
             );
             return Err(Failure::denied(message)
                 .hint("the issuer in the coordinator configuration must match the provider's exactly"));
         }
-        Ok(Self { service, provider, client_id, nonce, tell })
-    }
-
-    /// The OAuth scopes to request: `openid`, and `groups` if the provider supports it.
-    fn scope(&self) -> &'static str {
-        if self.provider.scopes_supported.iter().any(|scope| scope == "groups") { "openid groups" } else { "openid" }
-    }
-
-    async fn exchange(&self, fields: &[(&str, &str)]) -> Result<String, NoToken> {
-        let answer = self.service.post(&self.provider.token_endpoint, fields).await.map_err(NoToken::Failed)?;
-        if let Ok(problem) = answer.json() {
-            return Err(NoToken::Said(problem));
+        service.admits(&metadata.authorization_endpoint)?;
+        service.admits(&metadata.token_endpoint)?;
+        let takes_form = metadata.token_endpoint_auth_methods_supported.iter().any(|one| one == "client_secret_post");
+        let mut client =
+            CoreClient::new(ClientId::new(provider.client_id.clone()), metadata.issuer, JsonWebKeySet::default())
+                .set_auth_uri(metadata.authorization_endpoint)
+                .set_token_uri(metadata.token_endpoint)
+                .set_auth_type(if takes_form { AuthType::RequestBody } else { AuthType::BasicAuth });
+        if !provider.client_secret.is_empty() {
+            client = client.set_client_secret(ClientSecret::new(provider.client_secret.clone()));
         }
-        let tokens: Tokens = answer.succeeded().and_then(|answer| answer.json()).map_err(NoToken::Failed)?;
-        let missing = || Problem { error: "no id token".to_owned(), error_description: String::new() };
-        tokens.id_token.ok_or_else(|| NoToken::Said(missing()))
+        let is_wanted = |scope: &String| scope == "groups" || (scope == "email" && issuer == GOOGLE);
+        let scopes = metadata.scopes_supported.into_iter().filter(is_wanted).map(Scope::new).collect();
+        let device_endpoint = metadata.device_authorization_endpoint;
+        Ok(Self { service, client, device_endpoint, scopes, provider, nonce, tell })
     }
+}
+
+fn id_token_of(response: &CoreTokenResponse) -> Result<String, Failure> {
+    let missing = || Problem { error: "no id token".to_owned(), error_description: String::new() };
+    Ok(response.id_token().ok_or_else(missing)?.to_string())
 }
 
 /// Whether a token is good for our key; who has signed it is the coordinators' business.
@@ -168,15 +173,33 @@ impl From<Problem> for Failure {
     fn from(problem: Problem) -> Self {
         let Problem { error, error_description } = problem;
         let more = if error_description.is_empty() { String::new() } else { format!(" ({error_description})") };
-        Self::denied(format!("the identity provider refused the login: {error}{more}"))
+        let failure = Self::denied(format!("the identity provider refused the login: {error}{more}"));
+        if error == "invalid_client" || error_description.contains("client_secret") {
+            return failure.hint("an admin has to check `oidc_client_id` and `oidc_client_secret` on the coordinators");
+        }
+        failure
     }
 }
 
-impl From<NoToken> for Failure {
-    fn from(reason: NoToken) -> Self {
-        match reason {
-            NoToken::Said(problem) => problem.into(),
-            NoToken::Failed(error) => error.into(),
+impl<T> From<RequestTokenError<millgrid_http::Failure, StandardErrorResponse<T>>> for Failure
+where
+    T: ErrorResponseType + Display + 'static,
+{
+    fn from(error: RequestTokenError<millgrid_http::Failure, StandardErrorResponse<T>>) -> Self {
+        let unexpected =
+            |why: String| Self::unavailable(format!("the identity provider sent an unexpected response: {why}"));
+        match error {
+            RequestTokenError::ServerResponse(said) => match said.error().to_string() {
+                error if error == "expired_token" => {
+                    Self::timed_out("the code expired before the login was completed").hint("run the command again")
+                }
+                error => {
+                    Problem { error, error_description: said.error_description().cloned().unwrap_or_default() }.into()
+                }
+            },
+            RequestTokenError::Request(error) => error.into(),
+            RequestTokenError::Parse(error, _) => unexpected(error.to_string()),
+            RequestTokenError::Other(why) => unexpected(why),
         }
     }
 }

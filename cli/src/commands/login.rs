@@ -7,7 +7,7 @@ use std::{
 
 use client::JoinToken;
 use proto::v1::{
-    GetCallerRequest,
+    Door, GetCallerRequest, IdentityProvider,
     issue_certificate_request::{AwsProof, OidcProof, Proof},
 };
 
@@ -39,6 +39,9 @@ pub struct Args {
     /// Log in with your AWS credentials; specify the grid with --endpoint and --ca, or with a context
     #[arg(long, conflicts_with_all = ["token", "token_file"])]
     aws: bool,
+    /// Sign in at this identity provider, if the grid has several
+    #[arg(long, value_name = "ALIAS", conflicts_with_all = ["token", "token_file", "aws"])]
+    provider: Option<String>,
 }
 
 /// The default name of the context that `login` writes.
@@ -128,8 +131,8 @@ enum Shown {
     /// An id token that a CI system issued for this grid.
     IdToken(String),
     Aws,
-    /// No credential: the user signs in at the grid's identity provider.
-    Nothing,
+    /// No credential: the user signs in at the identity provider of this alias, or at the grid's default one.
+    Nothing(Option<String>),
 }
 
 impl Shown {
@@ -138,7 +141,7 @@ impl Shown {
             (Some(token), _) => token,
             (None, Some(path)) if path == Path::new("-") => std::io::read_to_string(std::io::stdin())?,
             (None, Some(path)) => fs::read_to_string(&path).map_err(|error| Failure::file("read", &path, &error))?,
-            (None, None) => return Ok(if args.aws { Self::Aws } else { Self::Nothing }),
+            (None, None) => return Ok(if args.aws { Self::Aws } else { Self::Nothing(args.provider) }),
         };
         match JoinToken::read(&text) {
             Ok(token) => Ok(Self::Token(token)),
@@ -176,20 +179,45 @@ async fn by_others(
         Shown::IdToken(id_token) => Proof::Oidc(OidcProof { id_token: id_token.clone() }),
         Shown::Aws if door.aws_region.is_empty() => return Err(closed("AWS")),
         Shown::Aws => {
-            let signed = millgrid_aws::prove_caller(&door.aws_region, &binding).await;
-            let millgrid_aws::CallerProof { date, authorization, session_token } = signed.map_err(|not_proven| {
-                Failure::denied(not_proven.to_string())
-                    .hint("check your credentials with `aws sts get-caller-identity`")
-            })?;
-            Proof::Aws(AwsProof { date, authorization, session_token })
+            let signed = millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &binding).await;
+            let millgrid_aws::CallerProof { date, authorization, session_token, host } =
+                signed.map_err(|not_proven| {
+                    Failure::denied(not_proven.to_string())
+                        .hint("check your credentials with `aws sts get-caller-identity`")
+                })?;
+            Proof::Aws(AwsProof { date, authorization, session_token, host })
         }
         _ if door.oidc_client_id.is_empty() => return Err(closed("signing in")),
         _ => {
-            let id_token = oidc::id_token(&door.oidc_issuer, &door.oidc_client_id, &binding, Browser::find()).await?;
+            let alias = if let Shown::Nothing(alias) = shown { alias.as_deref() } else { None };
+            let id_token = oidc::id_token(&provider_of(&door, alias)?, &binding, Browser::find()).await?;
             Proof::Oidc(OidcProof { id_token })
         }
     };
     Ok(Way { endpoints, ca_pem, proof })
+}
+
+/// The identity provider of this alias, or the default one.
+fn provider_of(door: &Door, alias: Option<&str>) -> Result<IdentityProvider, Failure> {
+    let found = door.oidc_providers.iter().find(|provider| alias.is_none_or(|alias| alias == provider.alias));
+    match (found, alias) {
+        (Some(provider), _) => Ok(provider.clone()),
+        // Older coordinators have one provider, and don't list it.
+        (None, None) => Ok(IdentityProvider {
+            issuer: door.oidc_issuer.clone(),
+            client_id: door.oidc_client_id.clone(),
+            ..IdentityProvider::default()
+        }),
+        (None, Some(alias)) => {
+            let aliases: Vec<&str> = door.oidc_providers.iter().map(|provider| provider.alias.as_str()).collect();
+            let hint = match aliases.as_slice() {
+                [] => "leave out --provider".to_owned(),
+                aliases => format!("choose one of: {}", aliases.join(", ")),
+            };
+            Err(Failure::usage("provider", format!("this grid has no identity provider `{alias}` to sign in at"))
+                .hint(hint))
+        }
+    }
 }
 
 /// Forgets the certificate of a context, and the context.

@@ -11,11 +11,12 @@ use std::{
     time::Duration,
 };
 
-use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use http_body_util::Full;
 use hyper::{Method, Request, Response, StatusCode, body::Incoming, header, server::conn::http1, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
-use sha2::{Digest, Sha256};
+use openidconnect::{
+    AuthorizationCode, CsrfToken, HttpRequest, Nonce, PkceCodeChallenge, RedirectUrl, core::CoreAuthenticationFlow,
+};
 use tokio::{
     net::{TcpListener, TcpStream},
     process::Command,
@@ -23,7 +24,7 @@ use tokio::{
     task::JoinSet,
 };
 
-use super::{Browser, Login, Problem};
+use super::{Browser, Login, Problem, id_token_of};
 use crate::failure::Failure;
 
 /// The time that the user has to sign in.
@@ -46,21 +47,20 @@ type Answer = Result<String, Problem>;
 
 /// Shows the address, and waits until somebody has signed in there.
 pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failure> {
-    let unheard = |error| {
-        Failure::local(format!("can't listen on 127.0.0.1 for the provider's answer: {error}"))
-            .hint("log in with a token instead: `millgrid login --token-file FILE`")
-    };
-    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unheard)?;
+    let listener = bind(&login.provider.redirect_ports).await?;
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(unheard)?);
-    let (verifier, state) = (random(), random());
-    let url = address(login, &redirect, &state, &challenge(&verifier))?;
-    let expected = Arc::new(Expected { state, issuer: login.provider.issuer.clone() });
+    let client =
+        login.client.clone().set_redirect_uri(RedirectUrl::new(redirect).expect("an address and a path are a URL"));
+    let ((challenge, verifier), nonce) = (PkceCodeChallenge::new_random_sha256(), Nonce::new(login.nonce.to_owned()));
+    let request = client.authorize_url(CoreAuthenticationFlow::AuthorizationCode, CsrfToken::new_random, || nonce);
+    let (url, state, _) = request.add_scopes(login.scopes.clone()).set_pkce_challenge(challenge).url();
+    let expected = Arc::new(Expected { state: state.secret().clone(), issuer: login.provider.issuer.clone() });
     match browser {
         Browser::Here(program) => {
             (login.tell)(&format!("Sign in with your browser. If it doesn't open, go to {url}"));
             // If the browser doesn't start, the user can still open the address by hand.
             let quiet = || Stdio::null();
-            let _ = Command::new(program).arg(&url).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
+            let _ = Command::new(program).arg(url.as_str()).stdin(quiet()).stdout(quiet()).stderr(quiet()).spawn();
         }
         Browser::Elsewhere => {
             (login.tell)(&format!("Sign in with a browser on any device: {url}"));
@@ -76,42 +76,29 @@ pub async fn token(login: &Login<'_>, browser: &Browser) -> Result<String, Failu
     };
     let late = |_| Failure::timed_out("the login was not completed within 5 minutes").hint("run the command again");
     let code = tokio::time::timeout(PATIENCE, answer).await.map_err(late)???;
-    let fields = [
-        ("grant_type", "authorization_code"),
-        ("code", code.as_str()),
-        ("redirect_uri", &redirect),
-        ("client_id", login.client_id),
-        ("code_verifier", &verifier),
-    ];
-    Ok(login.exchange(&fields).await?)
+    let http = |request: HttpRequest| login.service.call(request);
+    let request = client.exchange_code(AuthorizationCode::new(code)).set_pkce_verifier(verifier);
+    id_token_of(&request.request_async(&http).await?)
 }
 
-fn random() -> String {
-    let mut random = [0; 32];
-    getrandom::fill(&mut random).expect("the operating system has randomness once it has booted");
-    BASE64.encode(random)
+/// Listens at the first free one of the ports that are registered with the provider; without any, at any port.
+async fn bind(ports: &[u32]) -> Result<TcpListener, Failure> {
+    if ports.is_empty() {
+        return TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.map_err(unheard);
+    }
+    for port in ports.iter().filter_map(|port| u16::try_from(*port).ok()) {
+        if let Ok(listener) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await {
+            return Ok(listener);
+        }
+    }
+    let ports: Vec<String> = ports.iter().map(u32::to_string).collect();
+    Err(Failure::local(format!("no port that the provider redirects to is free on 127.0.0.1: {}", ports.join(", ")))
+        .hint("stop the program that listens there, or ask an admin to add a port to `oidc_redirect_ports`"))
 }
 
-/// The PKCE challenge (S256), which binds the code to the holder of the verifier.
-pub fn challenge(verifier: &str) -> String {
-    BASE64.encode(Sha256::digest(verifier))
-}
-
-fn address(login: &Login<'_>, redirect: &str, state: &str, challenge: &str) -> Result<String, Failure> {
-    let endpoint = &login.provider.authorization_endpoint;
-    login.service.admits(endpoint)?;
-    let fields = [
-        ("response_type", "code"),
-        ("client_id", login.client_id),
-        ("redirect_uri", redirect),
-        ("scope", login.scope()),
-        ("nonce", login.nonce),
-        ("state", state),
-        ("code_challenge", challenge),
-        ("code_challenge_method", "S256"),
-    ];
-    let query = form_urlencoded::Serializer::new(String::new()).extend_pairs(fields).finish();
-    Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
+fn unheard(error: io::Error) -> Failure {
+    Failure::local(format!("can't listen on 127.0.0.1 for the provider's answer: {error}"))
+        .hint("log in with a token instead: `millgrid login --token-file FILE`")
 }
 
 impl Expected {

@@ -2,72 +2,34 @@
 
 use std::time::Duration;
 
-use serde::Deserialize;
+use openidconnect::{DeviceAuthorizationUrl, HttpRequest, RequestTokenError, core::CoreDeviceAuthorizationResponse};
 use tokio::time::sleep;
 
-use super::{Login, NoToken};
+use super::{Login, id_token_of};
 use crate::failure::Failure;
 
 /// The longest wait for a sign-in, even if the code is valid for longer.
 const PATIENCE: Duration = Duration::from_secs(900);
-
-/// The polling interval, unless the provider names another.
-const INTERVAL_S: u64 = 5;
-
-const GRANT: &str = "urn:ietf:params:oauth:grant-type:device_code";
-
-#[derive(Deserialize)]
-struct Code {
-    device_code: String,
-    user_code: String,
-    #[serde(alias = "verification_url")]
-    verification_uri: String,
-    /// The verification address with the user code included.
-    verification_uri_complete: Option<String>,
-    expires_in: u64,
-    interval: Option<u64>,
-}
+/// The shortest polling interval, whatever the provider names.
+const MIN_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Shows a code, and asks until somebody has signed in with it. Nothing if the provider has codes, but not for this
 /// client.
-pub async fn token(login: &Login<'_>, endpoint: &str) -> Result<Option<String>, Failure> {
-    let fields = [("client_id", login.client_id), ("scope", login.scope()), ("nonce", login.nonce)];
-    let Ok(answer) = login.service.post(endpoint, &fields).await?.succeeded() else { return Ok(None) };
-    let code: Code = answer.json()?;
-    (login.tell)(&format!("Sign in with a browser on any device: {}", code.verification_uri));
-    (login.tell)(&format!("Your code: {}", code.user_code));
-    if let Some(url) = &code.verification_uri_complete {
-        (login.tell)(&format!("Or open this link, which includes the code: {url}"));
+pub async fn token(login: &Login<'_>, endpoint: &DeviceAuthorizationUrl) -> Result<Option<String>, Failure> {
+    let client = login.client.clone().set_device_authorization_url(endpoint.clone());
+    let http = |request: HttpRequest| login.service.call(request);
+    let request = client.exchange_device_code().add_scopes(login.scopes.clone()).add_extra_param("nonce", login.nonce);
+    let code: CoreDeviceAuthorizationResponse = match request.request_async(&http).await {
+        Ok(code) => code,
+        Err(RequestTokenError::Request(error)) => return Err(error.into()),
+        Err(_) => return Ok(None),
+    };
+    (login.tell)(&format!("Sign in with a browser on any device: {}", code.verification_uri().as_str()));
+    (login.tell)(&format!("Your code: {}", code.user_code().secret()));
+    if let Some(url) = code.verification_uri_complete() {
+        (login.tell)(&format!("Or open this link, which includes the code: {}", url.secret()));
     }
-    let patience = Duration::from_secs(code.expires_in).min(PATIENCE);
-    let late = |_| Failure::timed_out("the code expired before the login was completed").hint("run the command again");
-    tokio::time::timeout(patience, ask(login, &code)).await.map_err(late)?.map(Some)
-}
-
-async fn ask(login: &Login<'_>, code: &Code) -> Result<String, Failure> {
-    let fields = [("grant_type", GRANT), ("device_code", &code.device_code), ("client_id", login.client_id)];
-    let mut interval = Duration::from_secs(code.interval.unwrap_or(INTERVAL_S)).clamp(Duration::from_secs(1), PATIENCE);
-    loop {
-        sleep(interval).await;
-        match login.exchange(&fields).await {
-            Ok(token) => return Ok(token),
-            Err(reason) => interval = next(interval, reason)?,
-        }
-    }
-}
-
-/// The interval until the next poll (RFC 8628, section 3.5); an error if polling should stop.
-pub fn next(interval: Duration, reason: NoToken) -> Result<Duration, Failure> {
-    match reason {
-        NoToken::Said(problem) => match problem.error.as_str() {
-            "authorization_pending" => Ok(interval),
-            "slow_down" => Ok(interval + Duration::from_secs(5)),
-            "expired_token" => Err(Failure::timed_out("the code has expired").hint("run the command again")),
-            _ => Err(problem.into()),
-        },
-        NoToken::Failed(millgrid_http::Failure::Unreachable { .. } | millgrid_http::Failure::Slow { .. }) => {
-            Ok((interval * 2).min(PATIENCE))
-        }
-        NoToken::Failed(error) => Err(error.into()),
-    }
+    let pause = |interval: Duration| sleep(interval.clamp(MIN_INTERVAL, PATIENCE));
+    let patience = Some(code.expires_in().min(PATIENCE));
+    id_token_of(&client.exchange_device_access_token(&code).request_async(&http, pause, patience).await?).map(Some)
 }

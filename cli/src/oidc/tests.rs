@@ -1,9 +1,9 @@
 use std::{
     env,
     io::{BufRead, BufReader, ErrorKind},
+    net::TcpListener,
     process::{Child, Command, Stdio},
     thread,
-    time::Duration,
 };
 
 use super::*;
@@ -50,36 +50,17 @@ fn only_the_answer_to_our_question_is_heard() {
     }
 }
 
-/// RFC 7636, appendix B.
-#[test]
-fn a_challenge_is_the_hash_of_its_verifier() {
-    let verifier = "dBjftJeZ4CVP-mB92K27uhbUJU1p1r_wW1gFWFOEjXk";
-    assert_eq!(code::challenge(verifier), "E9Melhoa2OwvFrEMTJguCHaoeK1t8URWbuGJSstw-cM");
-}
-
-#[test]
-fn a_device_asks_as_often_as_it_may() {
-    let said = |error: &str| NoToken::Said(Problem { error: error.to_owned(), error_description: String::new() });
-    let next = |reason| device::next(Duration::from_secs(5), reason).map(|interval| interval.as_secs());
-    assert_eq!(next(said("authorization_pending")).unwrap(), 5);
-    assert_eq!(next(said("slow_down")).unwrap(), 10);
-    assert_eq!(
-        next(NoToken::Failed(millgrid_http::Failure::Slow { host: "a".to_owned(), patience: millgrid_http::DEADLINE }))
-            .unwrap(),
-        10
-    );
-    for (error, code) in [("access_denied", 4), ("expired_token", 124), ("invalid_client", 4)] {
-        assert_eq!(next(said(error)).unwrap_err().exit_code(), code, "{error}");
-    }
-}
-
 #[tokio::test]
 async fn people_sign_in_at_a_certified_provider() {
     let Some(provider) = Certified::start() else { return };
-    let issuer = provider.issuer.as_str();
+    let of = |client_id: &str| IdentityProvider {
+        issuer: provider.issuer.clone(),
+        client_id: client_id.to_owned(),
+        ..IdentityProvider::default()
+    };
     let quiet: Tell<'_> = &|_| ();
     let browser = Browser::Here(BROWSER.into());
-    let token = sign_in(issuer, "millgrid", "5f2d", browser.clone(), quiet).await.unwrap();
+    let token = sign_in(&of("millgrid"), "5f2d", browser.clone(), quiet).await.unwrap();
     assert!(has_nonce(&token, "5f2d") && !has_nonce(&token, "5f2e"));
 
     // The simulated user opens the printed address on another device.
@@ -90,12 +71,29 @@ async fn people_sign_in_at_a_certified_provider() {
         }
     };
     for client in ["millgrid", "forgetful"] {
-        let token = sign_in(issuer, client, "5f2d", Browser::Elsewhere, telephone).await.unwrap();
+        let token = sign_in(&of(client), "5f2d", Browser::Elsewhere, telephone).await.unwrap();
         assert!(has_nonce(&token, "5f2d"), "{client}: {token}");
     }
 
-    let other = format!("{issuer}/");
-    let refused = sign_in(&other, "millgrid", "5f2d", browser, quiet).await.unwrap_err();
+    // This client needs a secret and has no device flow, as at Google.
+    let refused = sign_in(&of("desktop"), "5f2d", browser.clone(), quiet).await.unwrap_err();
+    assert!(refused.exit_code() == 4 && refused.to_string().contains("invalid_client"), "{refused}");
+    let desktop = IdentityProvider { client_secret: "not confidential".to_owned(), ..of("desktop") };
+    assert!(has_nonce(&sign_in(&desktop, "5f2d", Browser::Elsewhere, telephone).await.unwrap(), "5f2d"));
+
+    // Only registered ports are used, as Okta requires.
+    let listeners = [(); 2].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());
+    let ports = listeners.each_ref().map(|listener| u32::from(listener.local_addr().unwrap().port()));
+    let fixed = IdentityProvider { redirect_ports: ports.to_vec(), ..of("millgrid") };
+    let refused = sign_in(&fixed, "5f2d", browser.clone(), quiet).await.unwrap_err();
+    assert!(refused.to_string().contains(&format!("{}, {}", ports[0], ports[1])), "{refused}");
+    let [_taken, freed] = listeners;
+    drop(freed);
+    let shown: Tell<'_> = &|line| assert!(line.contains(&format!("127.0.0.1%3A{}%2Fcallback", ports[1])), "{line}");
+    sign_in(&fixed, "5f2d", browser.clone(), shown).await.unwrap();
+
+    let other = IdentityProvider { issuer: format!("{}/", provider.issuer), ..of("millgrid") };
+    let refused = sign_in(&other, "5f2d", browser, quiet).await.unwrap_err();
     assert!(refused.to_string().contains("reports its issuer as"), "{refused}");
 }
 

@@ -2,8 +2,8 @@
 //
 // The provider itself is the certified one of the npm registry; it is installed below FOLDER the first time. It has one
 // client, `millgrid`, and one user, `ada`, who is always signed in and agrees to everything. Another client, `forgetful`,
-// is treated as most providers do: a token that was got by a device's code has no nonce. The issuer is the first line of
-// the output; the provider ends with its input.
+// is treated as most providers do: a token that was got by a device's code has no nonce. The client `desktop` needs a
+// secret and has no device flow. The issuer is the first line of the output; the provider ends with its input.
 
 import { execFileSync } from 'node:child_process';
 import { copyFileSync, existsSync, mkdirSync, renameSync, rmSync } from 'node:fs';
@@ -47,12 +47,17 @@ async function installed(folder) {
 
 function answers(issuer) {
   const provider = new Provider(issuer, {
-    clients: ['millgrid', 'forgetful'].map((client_id) => ({
+    clients: ['millgrid', 'forgetful', 'desktop'].map((client_id) => ({
       client_id,
       application_type: 'native',
       token_endpoint_auth_method: 'none',
       grant_types: ['authorization_code', 'urn:ietf:params:oauth:grant-type:device_code'],
       redirect_uris: ['http://127.0.0.1/callback'],
+      ...(client_id === 'desktop' && {
+        client_secret: 'not confidential',
+        token_endpoint_auth_method: 'client_secret_post',
+        grant_types: ['authorization_code'],
+      }),
     })),
     claims: { openid: ['sub'], groups: ['groups'] },
     // Who has only an id token finds the groups in it.

@@ -5,8 +5,8 @@
 use std::{env, error::Error, fs};
 
 use aws_config::{imds, provider_config::ProviderConfig};
-use aws_smithy_xml::decode::{Document, try_data};
-use millgrid_aws::{NotProven, caller};
+use aws_sdk_sts::config::ProvideCredentials;
+use millgrid_aws::{Access, CallError, root_cause};
 use tokio::time::timeout;
 
 use super::PATIENCE;
@@ -65,39 +65,21 @@ async fn identity(applies: bool) -> Finding {
     if !applies {
         return Finding::good(name, NOT_AWS);
     }
-    match ask_sts().await {
-        Ok(Ok(arn)) => Finding::good(name, format!("authenticated as {arn}")),
-        Ok(Err(code)) => {
-            let advice = "get new credentials, and check this machine's clock";
-            Finding::doubtful(name, format!("AWS refuses the credentials: {code}"), advice)
-        }
-        Err(error) if matches!(error.downcast_ref(), Some(NotProven::Credentials { .. })) => {
-            let advice = "`cp` and `login --aws` need some: set AWS_PROFILE, or give the instance a profile";
-            Finding::doubtful(name, "there are no AWS credentials", advice)
-        }
-        Err(error) => Finding::doubtful(name, error.to_string(), NETWORK),
+    let shared = millgrid_aws::load(Access { attempts: 2, attempt_timeout: Some(PATIENCE), ..Access::default() }).await;
+    if let Some(provider) = shared.credentials_provider()
+        && let Err(error) = provider.provide_credentials().await
+    {
+        let advice = "`cp` and `login --aws` need some: set AWS_PROFILE and sign in, or give the instance a profile";
+        return Finding::doubtful(name, format!("there are no AWS credentials: {:.300}", root_cause(&error)), advice);
     }
-}
-
-/// The caller's ARN, or the code with which STS refuses.
-async fn ask_sts() -> Result<Result<String, String>, Box<dyn Error>> {
-    let service =
-        millgrid_aws::Service::new(millgrid_aws::load(millgrid_aws::Access::default()).await, "sts", STS_VARIABLE)?;
-    let signed = service.sign(&[("content-type", caller::CONTENT_TYPE)], caller::BODY.to_owned()).await?;
-    let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-    let answer =
-        millgrid_http::Service::at(&signed.url)?.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
-    let said = element(&answer.body, "Arn").map(Ok).or_else(|| element(&answer.body, "Code").map(Err));
-    said.ok_or_else(|| {
-        format!("{} answers with status {} and a body that isn't from STS", signed.url, answer.status).into()
-    })
-}
-
-/// The text of the first element of this name.
-fn element(xml: &[u8], name: &str) -> Option<String> {
-    let mut document = Document::try_from(xml).ok()?;
-    while document.next_start_element()?.local() != name {}
-    Some(format!("{:.300}", try_data(&mut document).ok()?))
+    match aws_sdk_sts::Client::new(&shared).get_caller_identity().send().await.map_err(CallError::from) {
+        Ok(caller) => Finding::good(name, format!("authenticated as {:.300}", caller.arn().unwrap_or_default())),
+        Err(CallError { code: Some(code), .. }) => {
+            let advice = "get new credentials, and check this machine's clock";
+            Finding::doubtful(name, format!("AWS refuses the credentials: {code:.300}"), advice)
+        }
+        Err(error) => Finding::doubtful(name, format!("AWS STS can't be reached: {error}"), NETWORK),
+    }
 }
 
 async fn s3(context: &Context, prefix: Option<&Location>) -> Finding {
