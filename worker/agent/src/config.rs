@@ -1,23 +1,25 @@
 //! The worker's configuration: its keys, the checks of their values, and the checked result.
 
 pub mod check;
+mod downloads;
 pub(crate) mod keys;
 
-use std::{collections::BTreeMap, path::PathBuf, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, sync::Arc, time::Duration};
 
 use client::CertificateFiles;
 use millgrid_config::log::LogFormat;
-use millgrid_http::download::Origin;
+use millgrid_http::download::Downloader;
 use proto::v1::Capacity;
 
 pub use crate::{
-    image::Settings as ImageSettings,
+    image::{EcrRule, Mirror, Settings as ImageSettings},
     isolation::{
         sandbox::{Mode as SandboxMode, Wanted as SandboxSettings},
         task_user::closed_above,
         users::TaskUsers,
     },
     logs::cloudwatch::group as log_group,
+    parameters::Parameters,
 };
 
 /// A configuration that can be used.
@@ -47,10 +49,12 @@ pub struct Config {
     pub sandbox: SandboxSettings,
     /// The allowed registries and the size of the image store.
     pub images: ImageSettings,
-    /// Servers of inputs that may have private addresses.
-    pub input_servers: Vec<Origin>,
+    /// The way to the servers of inputs: the proxy, and the servers that may have private addresses.
+    pub input_servers: Downloader,
     /// The directory of the files of secrets.
     pub secrets_dir: PathBuf,
+    /// The source of `ssm:` secrets, whose cache all tasks share.
+    pub parameters: Arc<Parameters>,
     /// The total resources available to tasks.
     pub capacity: Capacity,
     /// The worker's labels, for display and for constraints.

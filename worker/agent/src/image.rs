@@ -5,9 +5,12 @@
 //! [`process`] says what starts there. Only the [`unpacker`] parses an [`archive`].
 
 mod archive;
+mod ecr;
 mod failure;
+mod known;
 mod layer;
 mod manifest;
+mod mirror;
 mod process;
 mod pull;
 mod registry;
@@ -25,14 +28,17 @@ use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
-use millgrid_http::download::Origin;
+use millgrid_http::download::Downloader;
 use proto::image::{Digest, LABEL};
 use tokio::sync::{OwnedMutexGuard, Semaphore};
 use worker_keeper::protocol;
 
 use crate::{config::Config, isolation::sandbox};
+pub use ecr::EcrRule;
 use failure::Failure;
-use manifest::Resolved;
+use known::Known;
+pub use mirror::Mirror;
+use registry::Registries;
 pub use store::Entry;
 use store::Store;
 pub use unpacker::serve as unpack;
@@ -42,12 +48,16 @@ pub use wanted::Wanted;
 const UNPACKING: usize = 2;
 
 /// The configuration of images.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Settings {
     /// The bound of the store; absent: a third of its disk.
     pub store_mib: Option<u64>,
-    /// Registries that may be reached at private addresses, or without TLS.
-    pub registries: Vec<Origin>,
+    /// The way to registries: the proxy, and those that may be reached at private addresses or without TLS.
+    pub downloader: Downloader,
+    /// The mirrors of registries.
+    pub mirrors: Vec<Mirror>,
+    /// The repositories that jobs may pull with the worker's IAM role.
+    pub ecr_rules: Vec<EcrRule>,
 }
 
 /// The images of this worker.
@@ -58,9 +68,9 @@ pub struct Images {
     plain: Option<protocol::Sandbox>,
     /// The sandbox's mount points in a root, each with whether it is a folder.
     mount_points: Vec<(PathBuf, bool)>,
-    registries: Vec<Origin>,
+    registries: Registries,
     store: Arc<Store>,
-    resolved: Mutex<HashMap<String, Arc<Resolved>>>,
+    resolved: Known,
     flights: Mutex<HashMap<String, Weak<tokio::sync::Mutex<()>>>>,
     unpacking: Arc<Semaphore>,
 }
@@ -89,9 +99,9 @@ impl Images {
             mount_points: sandbox.as_ref().map(worker_keeper::mount_points).unwrap_or_default(),
             sandbox,
             plain: plain.cloned(),
-            registries: config.images.registries.clone(),
+            registries: Registries::new(&config.images, config.s3_region.clone()),
             store: Store::open(config.state_dir.join("images"), config.images.store_mib)?,
-            resolved: Mutex::default(),
+            resolved: Known::default(),
             flights: Mutex::default(),
             unpacking: Arc::new(Semaphore::new(UNPACKING)),
         })

@@ -50,7 +50,7 @@ use aws_sdk_s3::{
 };
 use bytes::Bytes;
 use millgrid_aws::Access;
-use millgrid_http::download::Origin;
+use millgrid_http::download::Downloader;
 use tokio::sync::{OnceCell, Semaphore};
 
 use self::progress::tried;
@@ -89,8 +89,8 @@ pub struct Settings {
     pub region: Option<String>,
     /// The folder for cached objects and temporary files; best on the file system of the tasks' directories.
     pub cache_dir: PathBuf,
-    /// Web servers that may have private addresses.
-    pub input_servers: Vec<Origin>,
+    /// The way to web servers, including those that may have private addresses.
+    pub input_servers: Downloader,
 }
 
 /// An object, or all objects below a prefix, that a task finds in its directory.
@@ -144,7 +144,7 @@ struct Inner {
     placer: place::Placer,
     cache: cache::Cache,
     cache_dir: PathBuf,
-    input_servers: Vec<Origin>,
+    input_servers: Downloader,
     transfers: Semaphore,
     requests: Semaphore,
     web: connections::Connections,
@@ -173,7 +173,7 @@ impl Stage {
         access: Access,
         client: OnceCell<Client>,
         cache_dir: PathBuf,
-        input_servers: Vec<Origin>,
+        input_servers: Downloader,
     ) -> std::io::Result<Stage> {
         let cache = cache::Cache::open(&cache_dir)?;
         let (transfers, requests) = (Semaphore::new(TRANSFER_MIB as usize), Semaphore::new(WORKER_REQUESTS));

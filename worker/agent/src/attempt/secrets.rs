@@ -1,36 +1,27 @@
-//! Secrets that jobs name and tasks get: looked up when a task starts, and kept nowhere.
+//! Secrets that jobs name and tasks get: looked up when a task starts, and never stored on disk.
 //!
 //! *Invariant*: a value goes into the environment of its task, or to the registry of its image; no message, log or
-//! file of the grid has it.
+//! file of the grid has it. The grid is asked for each task whether it may have its secrets, before any cache is read.
 
-use std::{path::PathBuf, time::Duration};
+use std::{path::PathBuf, sync::Arc};
 
 use bytes::Bytes;
-use millgrid_aws::NotProven;
-use millgrid_http::StatusCode;
 use proto::{
     secrets::Source,
     v1::{Cause, CheckSecretsRequest, JobSpec, worker_session_service_client::WorkerSessionServiceClient},
 };
-use serde::Deserialize;
 use worker_core::{Failure, Key};
 
-use crate::{config::Config, files, outage, session::connection::Coordinators};
+use crate::{config::Config, files, outage, parameters::Parameters, session::connection::Coordinators};
 
 /// The most bytes of a value; the kernel limits the size of a process's environment.
 const MOST_BYTES: usize = 64 << 10;
-/// Transient errors, although AWS sends them with a status of 4xx.
-const TRANSIENT: [&str; 4] = ["ThrottlingException", "ExpiredTokenException", "RequestExpired", "InternalServerError"];
-/// The timeout of a request to AWS.
-const PATIENCE: Duration = Duration::from_secs(10);
-/// The timeout for loading the worker's credentials.
-const CREDENTIALS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The sources of this worker's secrets.
 #[derive(Debug, Clone)]
 pub struct Vault {
     directory: PathBuf,
-    region: Option<String>,
+    parameters: Arc<Parameters>,
 }
 
 /// The secrets of one task.
@@ -42,25 +33,10 @@ pub struct Opened {
     pub registry: Option<String>,
 }
 
-/// The response of `GetParameter`: either the parameter or an error type.
-#[derive(Deserialize)]
-struct Answer {
-    #[serde(rename = "Parameter")]
-    parameter: Option<Parameter>,
-    #[serde(rename = "__type")]
-    refused: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Parameter {
-    #[serde(rename = "Value")]
-    value: String,
-}
-
 impl Vault {
-    /// A vault with the configured directory and region.
+    /// A vault with the configured sources.
     pub fn new(config: &Config) -> Self {
-        Self { directory: config.secrets_dir.clone(), region: config.s3_region.clone() }
+        Self { directory: config.secrets_dir.clone(), parameters: Arc::clone(&config.parameters) }
     }
 
     /// The secrets of a task, if the grid says that it may have them.
@@ -94,7 +70,7 @@ impl Vault {
             Some(Source::Parameter(name)) => {
                 let is_outage =
                     |(why, passes): &(String, bool)| passes.then(|| format!("the secret `{source}`: {why}"));
-                outage::retry(|| self.ask(name), is_outage).await
+                outage::retry(|| self.parameters.get(name), is_outage).await
             }
             None => Err(("this worker doesn't support the source; upgrade the worker".to_owned(), false)),
         };
@@ -107,34 +83,6 @@ impl Vault {
         // Editors and `echo` add a final newline that is no part of the value.
         let value = read.map(|text| text.strip_suffix('\n').map(str::to_owned).unwrap_or(text));
         value.map_err(|error| format!("can't read `{}` on this worker: {error}", path.display()))
-    }
-
-    /// Reads a parameter from AWS Systems Manager. The error is a message and whether a retry may help.
-    async fn ask(&self, name: &str) -> Result<String, (String, bool)> {
-        let asked =
-            tokio::time::timeout(CREDENTIALS_TIMEOUT, millgrid_aws::ask_parameter(self.region.clone(), name)).await;
-        let asked = asked.map_err(|_| ("timed out loading the worker's AWS credentials".to_owned(), true))?;
-        // Credentials may be late when the instance metadata is slow; an invalid region stays invalid.
-        let asked = asked.map_err(|error| (error.to_string(), matches!(error, NotProven::Credentials { .. })))?;
-        let headers: Vec<(&str, &str)> = asked.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
-        let failed = |failure: millgrid_http::Failure, passes| (format!("AWS Systems Manager: {failure}"), passes);
-        let service = millgrid_http::Service::at(&asked.url).map_err(|failure| failed(failure, false))?;
-        let answer = service.send(&asked.url, &headers, asked.body.clone().into(), PATIENCE).await;
-        let answer = answer.map_err(|failure| failed(failure, true))?;
-        let status = answer.status;
-        if status.is_server_error() || matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS) {
-            return Err((format!("AWS Systems Manager answers with status {status}"), true));
-        }
-        let answer = answer.json::<Answer>().map_err(|failure| failed(failure, !status.is_client_error()))?;
-        match (answer.parameter, answer.refused) {
-            (Some(parameter), _) => Ok(parameter.value),
-            (None, refused) => {
-                let refused = refused.unwrap_or_default();
-                // Some services put a name space in front.
-                let word = refused.rsplit('#').next().unwrap_or_default();
-                Err((format!("AWS Systems Manager answers with {word}"), TRANSIENT.contains(&word)))
-            }
-        }
     }
 }
 

@@ -3,16 +3,16 @@
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    sync::Arc,
     time::Duration,
 };
 
 use client::JoinToken;
-use millgrid_http::download::Origin;
 use proto::{sizes, v1::Capacity};
 
 use crate::{
     config::{
-        Config, ImageSettings, SandboxMode, SandboxSettings, TaskUsers, closed_above,
+        Config, Parameters, SandboxMode, SandboxSettings, TaskUsers, closed_above, downloads,
         keys::{Identity, Keys},
         log_group,
     },
@@ -82,13 +82,6 @@ fn check_sandbox(keys: &Keys) -> Result<SandboxSettings, Problem> {
     Err(Problem::Value { key, problem })
 }
 
-fn check_images(keys: &Keys) -> Result<ImageSettings, Problem> {
-    Ok(ImageSettings {
-        store_mib: keys.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?,
-        registries: origins("image_registries", keys.image_registries.as_deref())?,
-    })
-}
-
 /// Obtains a certificate, if a token or an AWS role is configured in place of one.
 fn come_in(keys: &mut Keys) -> Result<Option<joining::Grounds>, Problem> {
     let text = match (&keys.token, &keys.token_file) {
@@ -125,26 +118,6 @@ fn read_text(path: &Path) -> Result<String, Problem> {
     files::read_named(path).and_then(files::text).map_err(|error| Problem::NoFile { path: path.to_owned(), error })
 }
 
-fn origins(key: &'static str, texts: Option<&[String]>) -> Result<Vec<Origin>, Problem> {
-    let origin = |text: &String| {
-        Origin::parse(text).ok_or_else(|| Problem::Value {
-            key,
-            problem: format!("`{text}` is not a server's URL; write `https://HOST[:PORT]` or `http://HOST[:PORT]`"),
-        })
-    };
-    texts.into_iter().flatten().map(origin).collect()
-}
-
-fn bucket_names(names: Vec<String>) -> Result<Vec<String>, Problem> {
-    match names.iter().find(|name| name.is_empty() || name.contains(['/', ':', '*'])) {
-        None => Ok(names),
-        Some(name) => Err(Problem::Value {
-            key: "s3_requester_pays",
-            problem: format!("`{name}` is not a bucket's name; write it without `s3://`, a prefix or a wildcard"),
-        }),
-    }
-}
-
 /// Reads and checks everything that can be checked without the grid. Also returns the credentials with which the certificate
 /// was obtained; `None` if it was issued by hand.
 pub fn read(flags: &Keys) -> Result<(Config, Option<joining::Grounds>), Problem> {
@@ -173,7 +146,8 @@ fn outage_timeout(text: Option<&str>) -> Result<Duration, Problem> {
 
 fn check(written: Keys) -> Result<Config, Problem> {
     let sandbox = check_sandbox(&written)?;
-    let images = check_images(&written)?;
+    let store_mib = written.image_store_size.as_deref().map(|text| mib("image_store_size", text)).transpose()?;
+    let (images, input_servers) = (downloads::images(&written, store_mib)?, downloads::inputs(&written)?);
     let outage_timeout = outage_timeout(written.outage_timeout.as_deref())?;
     let endpoints = written.endpoints.filter(|all| !all.is_empty()).ok_or(Problem::Missing("endpoints"))?;
     if let Some(odd) = endpoints.iter().find(|url| !url.starts_with("https://")) {
@@ -229,8 +203,9 @@ fn check(written: Keys) -> Result<Config, Problem> {
         task_users,
         sandbox,
         images,
-        input_servers: origins("input_servers", written.input_servers.as_deref())?,
+        input_servers,
         secrets_dir: written.secrets_dir.unwrap_or_else(|| SECRETS.into()),
+        parameters: Arc::new(Parameters::new(written.s3_region.clone())),
         capacity: Capacity {
             cpu_milli: (cpus * 1000.0).round() as u64,
             memory_mib,

@@ -96,6 +96,18 @@ pub struct Keys {
     #[arg(long, value_delimiter = ',')]
     #[serde(deserialize_with = "millgrid_config::list::items")]
     pub image_registries: Option<Vec<String>>,
+    /// Mirrors that are asked before a registry, as `REGISTRY=URL`, e.g. `docker.io=https://mirror.lab/hub`.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "millgrid_config::list::items")]
+    pub image_mirrors: Option<Vec<String>>,
+    /// Repositories of Amazon ECR that jobs may pull with the worker's IAM role, as `HOST/NAME`. `NAME` may end in `*`, and
+    /// `=queue:NAME` or `=owner:NAME` after it limits an entry to those jobs; none by default.
+    #[arg(long, value_delimiter = ',')]
+    #[serde(deserialize_with = "millgrid_config::list::items")]
+    pub ecr_repositories: Option<Vec<String>>,
+    /// The HTTP proxy for registries and `https://` inputs, to which `HTTPS_PROXY` doesn't apply; none by default.
+    #[arg(long, value_name = "URL")]
+    pub download_proxy: Option<String>,
     /// The CloudWatch Logs group that receives a copy of task logs; none by default.
     #[arg(long)]
     pub task_log_group: Option<String>,

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use millgrid_aws::CallError;
 use millgrid_http::download;
 use proto::image::Digest;
 
@@ -18,6 +19,12 @@ pub enum Failure {
     NotFound,
     #[error("the registry denies access; check the name, and give valid credentials with --image-secret")]
     Denied,
+    #[error("ECR needs a login; an operator can let this job use the worker's role with `ecr_repositories`")]
+    NoRole,
+    #[error("ECR denies the worker's role; check the name, and allow ecr:BatchGetImage and ecr:GetDownloadUrlForLayer")]
+    RoleDenied,
+    #[error("the worker can't log in to ECR: {0}")]
+    Ecr(CallError),
     #[error("{host} is not on the public internet; an operator can allow it in the worker's `image_registries`")]
     NotPublic { host: String },
     #[error("can't pull from its registry: {0}")]
@@ -57,6 +64,7 @@ impl Failure {
     pub fn may_pass(&self) -> bool {
         match self {
             Self::Registry(failure) => failure.may_pass(),
+            Self::Ecr(error) => error.is_transient,
             Self::S3(failure) => failure.retryable,
             other => matches!(other, Self::Unable | Self::Full | Self::Io(_)),
         }
@@ -66,6 +74,7 @@ impl Failure {
     pub fn outage(&self) -> Option<String> {
         match self {
             Self::Registry(failure) if failure.is_outage() => Some(format!("the image's registry: {failure}")),
+            Self::Ecr(error) if error.is_transient => Some(format!("the login to ECR: {error}")),
             Self::S3(failure) if failure.retryable => Some(failure.detail.clone()),
             _ => None,
         }

@@ -1,8 +1,9 @@
 //! Resolves a reference to layers and a configuration. The documents are those of the OCI image specification; Docker's
 //! schema 2 has the same fields.
 
+use oci_spec::image::{ANNOTATION_REF_NAME, Descriptor};
 use proto::image::{Digest, Reference};
-use serde::{Deserialize, Deserializer, de};
+use serde::{Deserialize, de};
 use sha2::{Digest as _, Sha256};
 
 use super::{Failure, source::Source};
@@ -35,33 +36,12 @@ pub struct Config {
     working_dir: Option<String>,
 }
 
-/// A manifest or, without `config`, an index.
+/// A manifest or, without `config`, an index. Registries don't always say which of the two they send.
 #[derive(Deserialize)]
 struct Manifest {
     manifests: Option<Vec<Descriptor>>,
     config: Option<Descriptor>,
     layers: Option<Vec<Descriptor>>,
-}
-
-#[derive(Deserialize)]
-struct Descriptor {
-    #[serde(deserialize_with = "digest")]
-    digest: Digest,
-    size: u64,
-    platform: Option<Platform>,
-    annotations: Option<Annotations>,
-}
-
-#[derive(Deserialize)]
-struct Annotations {
-    #[serde(rename = "org.opencontainers.image.ref.name")]
-    name: Option<String>,
-}
-
-#[derive(Deserialize)]
-struct Platform {
-    os: String,
-    architecture: String,
 }
 
 #[derive(Deserialize)]
@@ -89,11 +69,12 @@ pub async fn resolve(source: &Source<'_>, reference: &Reference) -> Result<Resol
     for _ in 0..=MAX_NESTED_INDEXES {
         match parse("manifest", &content)? {
             Manifest { config: Some(config), layers, .. } => {
-                let layers: Vec<_> = layers.into_iter().flatten().map(|layer| (layer.digest, layer.size)).collect();
+                let layers = layers.iter().flatten().map(|layer| Ok((digest_of(layer)?, layer.size())));
+                let layers = layers.collect::<Result<Vec<_>, Failure>>()?;
                 if layers.len() > MAX_LAYERS {
                     return Err(Failure::Invalid { why: "it has more than 256 layers" });
                 }
-                let config = Config::read(&verified(source, "blobs", config.digest).await?)?;
+                let config = Config::read(&verified(source, "blobs", digest_of(&config)?).await?)?;
                 return Ok(Resolved { digest, layers, config });
             }
             Manifest { manifests: Some(listed), .. } => {
@@ -112,20 +93,19 @@ async fn verified(source: &Source<'_>, kind: &str, digest: Digest) -> Result<Vec
 
 /// The entries of a layout's index with this tag. A layout with a single tag, or none, needs none in the reference.
 fn tagged(mut listed: Vec<Descriptor>, tag: Option<&str>) -> Result<Vec<Descriptor>, Failure> {
-    if tag.is_none() && listed.iter().all(|one| one.tag() == listed[0].tag()) {
+    if tag.is_none() && listed.iter().all(|one| tag_of(one) == tag_of(&listed[0])) {
         return Ok(listed);
     }
-    let (tag, found) =
-        (tag.unwrap_or("latest"), listed.iter().filter_map(Descriptor::tag).collect::<Vec<_>>().join(", "));
-    listed.retain(|one| one.tag() == Some(tag));
+    let (tag, found) = (tag.unwrap_or("latest"), listed.iter().filter_map(tag_of).collect::<Vec<_>>().join(", "));
+    listed.retain(|one| tag_of(one) == Some(tag));
     if listed.is_empty() { Err(Failure::NoMatch { wanted: format!("the tag `{tag}`"), found }) } else { Ok(listed) }
 }
 
 fn for_this_machine(listed: &[Descriptor]) -> Result<Digest, Failure> {
     let wanted = this_machine();
-    let platform = |one: &Descriptor| one.platform.as_ref().map(Platform::name);
+    let platform = |one: &Descriptor| one.platform().as_ref().map(|its| format!("{}/{}", its.os(), its.architecture()));
     match listed.iter().find(|one| platform(one).is_none_or(|name| name == wanted)) {
-        Some(one) => Ok(one.digest),
+        Some(one) => digest_of(one),
         None => {
             Err(Failure::NoMatch { wanted, found: listed.iter().filter_map(platform).collect::<Vec<_>>().join(", ") })
         }
@@ -137,23 +117,19 @@ fn this_machine() -> String {
     if cfg!(target_arch = "aarch64") { "linux/arm64" } else { "linux/amd64" }.to_owned()
 }
 
-impl Descriptor {
-    /// Some tools write the whole reference into the annotation.
-    fn tag(&self) -> Option<&str> {
-        self.annotations.as_ref()?.name.as_ref()?.rsplit(':').next()
-    }
+/// Some tools write the whole reference into the annotation.
+fn tag_of(descriptor: &Descriptor) -> Option<&str> {
+    descriptor.annotations().as_ref()?.get(ANNOTATION_REF_NAME)?.rsplit(':').next()
 }
 
-impl Platform {
-    fn name(&self) -> String {
-        format!("{}/{}", self.os, self.architecture)
-    }
+fn digest_of(descriptor: &Descriptor) -> Result<Digest, Failure> {
+    Digest::parse(descriptor.digest().as_ref()).ok_or(Failure::Invalid { why: "it has a digest that is not a SHA-256" })
 }
 
 impl Config {
     fn read(content: &[u8]) -> Result<Self, Failure> {
         let Configuration { os, architecture, config } = parse("configuration", content)?;
-        let (wanted, found) = (this_machine(), Platform { os, architecture }.name());
+        let (wanted, found) = (this_machine(), format!("{os}/{architecture}"));
         if found != wanted {
             return Err(Failure::NoMatch { wanted, found });
         }
@@ -183,8 +159,4 @@ pub fn parse<T: de::DeserializeOwned>(what: &'static str, content: &[u8]) -> Res
         line: error.line(),
         column: error.column(),
     })
-}
-
-fn digest<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Digest, D::Error> {
-    Digest::parse(&String::deserialize(deserializer)?).ok_or_else(|| de::Error::custom("no SHA-256"))
 }

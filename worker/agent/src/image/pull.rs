@@ -15,7 +15,7 @@ use proto::image::{Digest, Location, Reference};
 use sha2::{Digest as _, Sha256};
 
 use super::{
-    Entry, Failure, Images, blocking, lock,
+    Entry, Failure, Images, blocking,
     manifest::{self, Resolved},
     root,
     source::Source,
@@ -29,8 +29,6 @@ use crate::{
 
 /// Layers of one image that are downloaded at a time.
 const DOWNLOADS: usize = 3;
-/// Resolved references that are kept in memory.
-const REMEMBERED: usize = 256;
 /// The name of the downloaded archive in a layer's folder, while it is unpacked.
 const ARCHIVE: &str = "archive";
 /// The empty file that marks a layer which came without credentials.
@@ -45,6 +43,7 @@ pub struct Pull<'a> {
     owner: &'a str,
     /// The task's user, who unpacks the layers.
     user: u32,
+    /// The job's secret, or a mark for the worker's role; `None` for an anonymous pull.
     credentials: Option<&'a str>,
     /// Bytes that the image takes in the store. Work on other threads stops when this is dropped.
     bytes: Arc<AtomicU64>,
@@ -60,34 +59,56 @@ impl<'a> Pull<'a> {
         user: u32,
         credentials: Option<&'a str>,
     ) -> Self {
+        // A secret always has a colon, so none equals this.
+        let credentials = credentials.or(matches!(&source, Source::Registry(one) if one.uses_role()).then_some("role"));
         Self { images, source, connections, reference, owner, user, credentials, bytes: Arc::default() }
     }
 
     /// Asks the source once for each job, which also checks the job's credentials. While the source is down, its last answer
-    /// to the same owner with the same credentials holds.
+    /// holds. A registry is not asked again for a digest that it has served with the same access.
     pub async fn resolve(&self, job: u64) -> Result<Arc<Resolved>, Failure> {
-        let of_owner = hashed(&(self.reference, self.owner, self.credentials));
-        let of_job = format!("{of_owner}-{job}");
-        let known = |name: &str| lock(&self.images.resolved).get(name).cloned();
-        let _flight = self.images.single_flight(of_job.clone()).await;
-        if let Some(image) = known(&of_job) {
+        let (known, latest) = (&self.images.resolved, self.answer_name(self.reference.digest));
+        let is_final = self.reference.digest.is_some() && matches!(self.source, Source::Registry(_));
+        let current = if is_final { latest.clone() } else { format!("{latest}-{job}") };
+        if let Some(image) = known.find(&current) {
+            return Ok(image);
+        }
+        // The flight is the owner's, because its holder may wait for one of the owner's connections.
+        let _flight = self.images.single_flight(format!("{latest}-{}", self.owner)).await;
+        if let Some(image) = known.find(&current) {
             return Ok(image);
         }
         let _connection = self.connections.acquire().await;
-        let image = match manifest::resolve(&self.source, self.reference).await {
-            Ok(image) => Arc::new(image),
-            Err(failure) if failure.may_pass() => known(&of_owner).ok_or(failure)?,
+        let image = match self.ask(known.find(&latest)).await {
+            Ok(image) => image,
+            Err(failure) if failure.may_pass() => known.find(&latest).ok_or(failure)?,
             Err(failure) => {
-                lock(&self.images.resolved).remove(&of_owner);
+                known.forget(&latest);
                 return Err(failure);
             }
         };
-        let mut resolved = lock(&self.images.resolved);
-        if resolved.len() >= REMEMBERED {
-            resolved.clear();
+        for name in [self.answer_name(Some(image.digest)), latest, current] {
+            known.insert(name, &image);
         }
-        resolved.extend([(of_owner, Arc::clone(&image)), (of_job, Arc::clone(&image))]);
         Ok(image)
+    }
+
+    /// The name under which the image with this digest, or else with the reference's tag, is remembered. Owners share only
+    /// what a registry gives to everybody.
+    fn answer_name(&self, digest: Option<Digest>) -> String {
+        let is_public = self.credentials.is_none() && matches!(self.source, Source::Registry(_));
+        let access = (!is_public).then_some((self.owner, self.credentials));
+        hashed(&(&self.reference.location, digest.ok_or(&self.reference.tag), access))
+    }
+
+    /// Reads the image's documents, unless the registry says that its tag hasn't moved since the `latest` answer.
+    async fn ask(&self, latest: Option<Arc<Resolved>>) -> Result<Arc<Resolved>, Failure> {
+        if let (Source::Registry(registry), None, Some(latest)) = (&self.source, self.reference.digest, latest)
+            && registry.digest_of(self.reference.tag.as_deref().unwrap_or("latest")).await? == Some(latest.digest)
+        {
+            return Ok(latest);
+        }
+        manifest::resolve(&self.source, self.reference).await.map(Arc::new)
     }
 
     /// The root file system of an image.
@@ -195,7 +216,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        image::{registry::Registry, store::Store},
+        image::{Settings, ecr::Requester, known::Known, registry::Registries, store::Store},
         stage::connections::Connections,
     };
 
@@ -206,16 +227,18 @@ mod tests {
             sandbox: None,
             plain: None,
             mount_points: Vec::new(),
-            registries: Vec::new(),
+            registries: Registries::new(&Settings::default(), None),
             store: Store::open(folder.path().join("images"), Some(1)).unwrap(),
-            resolved: Mutex::default(),
+            resolved: Known::default(),
             flights: Mutex::default(),
             unpacking: Arc::new(Semaphore::new(1)),
         };
         let (connections, reference) = (Connections::default(), Reference::parse("tool").unwrap());
         let [ann, eve] = ["ann", "eve"].map(|owner| {
             // A request to this host fails without waiting, so a pull that waits has made none.
-            let source = Source::Registry(Registry::new("no host", "tool", None, &[]).unwrap());
+            let source = Source::Registry(
+                images.registries.open("no host", "tool", None, Requester { owner, queue: "" }).unwrap(),
+            );
             Pull::new(&images, source, connections.allowance(owner), &reference, owner, 0, None)
         });
         let other_attempts = ["eve"; 100].map(|owner| connections.allowance(owner));

@@ -8,10 +8,11 @@ use std::{
     os::unix::fs::MetadataExt,
 };
 
+use millgrid_http::download::Origin;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use tar::{EntryType, Header};
 
-use super::{registry::Registry, *};
+use super::{ecr::Requester, *};
 
 /// Entries are `FOLDER/`, `FILE=CONTENT`, `SYMBOLIC>TARGET`, `HARD~TARGET` and `DEVICE!`, all setuid and open to all.
 fn archive(entries: &str) -> Vec<u8> {
@@ -214,7 +215,10 @@ async fn credentials_buy_a_token_that_follows_no_redirect() {
     let host = format!("127.0.0.1:{port}");
     let private = ["http://127.0.0.1:*", "http://localhost:*"].map(|text| Origin::parse(text).unwrap());
     let get = async |credentials, private: &[Origin], path| {
-        Registry::new(&host, "a", Some(credentials), private)?.get(path).await?.document().await
+        let settings = Settings { downloader: Downloader::new(private.to_vec(), None), ..Settings::default() };
+        let (registries, requester) = (Registries::new(&settings, None), Requester { owner: "ann", queue: "" });
+        let registry = registries.open(&host, "a", Some(credentials), requester)?;
+        registry.get(path).await?.document().await
     };
     assert_eq!(get("a:b", &private, "blob").await.unwrap(), b"bytes");
     assert!(matches!(get("a:c", &private, "blob").await, Err(Failure::Denied)));

@@ -11,7 +11,7 @@ use worker_core::Task;
 use worker_keeper::protocol;
 
 use super::{
-    Entry, Failure, Images, Pulled, failure::brief, manifest::Resolved, process, pull::Pull, registry::Registry, root,
+    Entry, Failure, Images, Pulled, ecr::Requester, failure::brief, manifest::Resolved, process, pull::Pull, root,
     source::Source,
 };
 use crate::{
@@ -112,7 +112,9 @@ impl Wanted {
         let Self { images, task, places, stage, grid, .. } = self;
         let source = match &reference.location {
             Location::Registry { host, name } => {
-                Source::Registry(Registry::new(host, name, credentials, &images.registries)?)
+                let queue = task.job.spec.as_ref().map_or("", |spec| spec.queue.as_str());
+                let requester = Requester { owner: &task.job.owner, queue };
+                Source::Registry(images.registries.open(host, name, credentials, requester)?)
             }
             Location::S3(folder) => {
                 let stage = stage.for_owner(grid, &places.grounds, task.key).await?;

@@ -76,9 +76,10 @@ impl Grounds {
             return Ok(token.proof(name));
         }
         let door = client::door(self.nobody()).await?;
-        let signed = millgrid_aws::prove_caller(&door.aws_region, &client::binding(&door, key)?).await?;
-        let millgrid_aws::CallerProof { date, authorization, session_token } = signed;
-        Ok(Proof::Aws(AwsProof { date, authorization, session_token }))
+        let signed =
+            millgrid_aws::prove_caller(&door.aws_region, &door.aws_sts_host, &client::binding(&door, key)?).await?;
+        let millgrid_aws::CallerProof { date, authorization, session_token, host } = signed;
+        Ok(Proof::Aws(AwsProof { date, authorization, session_token, host }))
     }
 }
 

@@ -77,7 +77,7 @@ impl Grid {
 const PREFIX: &str = "s3://dev/.grid/";
 
 fn stage(endpoint: &str, cache_dir: PathBuf) -> Stage {
-    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir, Vec::new()).unwrap()
+    Stage::open(access(), OnceCell::from(client(endpoint)), cache_dir, Downloader::default()).unwrap()
 }
 
 fn access() -> Access {
@@ -168,7 +168,8 @@ async fn an_endpoint_that_is_away_is_retried() {
     fails_after_waiting(stage.get_object("s3://dev/x", 1)).await;
 
     let server = format!("http://{address}");
-    let servers = vec![Origin::parse(&server.replace("http", "https")).unwrap()];
+    let servers =
+        Downloader::new(vec![millgrid_http::download::Origin::parse(&server.replace("http", "https")).unwrap()], None);
     let stage = Stage::open(access(), client(&server).into(), directory.path().into(), servers).unwrap();
     let source = format!("https://{address}/x#sha256={}", "0".repeat(64));
     let inputs = [ResolvedInput { source, path: "x".into(), etag: None }];

@@ -4,7 +4,7 @@ use std::{io, os::unix::fs::FileExt, path::PathBuf, sync::Arc};
 
 use aws_smithy_checksums::ChecksumAlgorithm;
 use futures::FutureExt;
-use millgrid_http::download::{Download, Failure, Options};
+use millgrid_http::download::{Failure, Options};
 
 use super::{
     Stage, StageFailure,
@@ -66,8 +66,7 @@ impl Stage {
             connection
         };
         let disk = |error: io::Error| StageFailure::of_disk(name, &error);
-        let options = Options { private: self.inner.input_servers.clone(), ..Options::default() };
-        let mut download = Download::begin_with(url, self.inner.cache.limit, options).await?;
+        let mut download = self.inner.input_servers.get(url, self.inner.cache.limit, Options::default()).await?;
         let mut transfer = Transfer::start(download.length().unwrap_or_default());
         // Space is reserved for the bytes that arrive, since the announced length can't be trusted.
         let (file, mut size) = (Arc::new(claim.create(0).map_err(disk)?), 0);

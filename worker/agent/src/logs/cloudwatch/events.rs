@@ -3,7 +3,7 @@
 
 use std::collections::VecDeque;
 
-use serde::Serialize;
+pub use aws_sdk_cloudwatchlogs::types::InputLogEvent as Event;
 use serde_json::json;
 use worker_core::Key;
 
@@ -26,13 +26,6 @@ pub struct Piece {
     /// Bytes before the piece that are left out.
     pub skipped: u64,
     pub bytes: Vec<u8>,
-}
-
-/// CloudWatch's `InputLogEvent`.
-#[derive(Serialize)]
-pub struct Event {
-    timestamp: i64,
-    message: String,
 }
 
 /// Events that wait for a batch.
@@ -59,7 +52,8 @@ impl Events {
             }
             let message = fields.to_string();
             self.bytes += message.len() + EVENT_OVERHEAD;
-            self.waiting.push_back(Event { timestamp: piece.time_ms, message });
+            let event = Event::builder().timestamp(piece.time_ms).message(message).build();
+            self.waiting.push_back(event.expect("both required fields are set"));
         }
     }
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use anyhow::{bail, ensure};
-use serde_json::{Value, json};
+use aws_sdk_cloudwatchlogs::Client;
+use millgrid_aws::{Access, CallError};
 use tokio::{sync::mpsc, time::sleep};
 
 use super::{
@@ -19,14 +19,12 @@ const PATIENCE: Duration = Duration::from_secs(15);
 
 /// Sends until the queue is closed.
 pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiver<Queued>) {
-    let shared = millgrid_aws::load(millgrid_aws::Access::default()).await;
-    let signer = match millgrid_aws::Service::new(shared, "logs", "AWS_ENDPOINT_URL_CLOUDWATCH_LOGS") {
-        Ok(signer) => signer,
-        Err(error) => return tracing::error!(%error, "nothing is sent to CloudWatch Logs"),
-    };
+    // Failed calls are repeated below, so the SDK doesn't repeat them.
+    let access = Access { attempts: 1, attempt_timeout: Some(PATIENCE), ..Access::default() };
+    let client = Client::new(&millgrid_aws::load(access).await);
     // CloudWatch allows any other character in a stream's name.
-    let names = json!({"logGroupName": group, "logStreamName": worker.replace([':', '*'], "_")});
-    let (mut stream, mut events) = (Stream { signer, http: None, names, exists: false }, Events::default());
+    let name = worker.replace([':', '*'], "_");
+    let (mut stream, mut events) = (Stream { client, group, name, exists: false }, Events::default());
     loop {
         if events.is_empty() {
             let Some((piece, _room)) = queue.recv().await else { return };
@@ -42,7 +40,10 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
         for number in 0..TRIES {
             let Err(trouble) = stream.put(&batch).await else { break };
             if number == 0 {
-                tracing::warn!(group, "can't send to CloudWatch Logs, retrying for two minutes: {trouble:#}");
+                tracing::warn!(
+                    group = stream.group,
+                    "can't send to CloudWatch Logs, retrying for two minutes: {trouble}"
+                );
             }
             sleep(PAUSE * (1 << number)).await;
         }
@@ -50,40 +51,24 @@ pub async fn run(group: String, worker: String, mut queue: mpsc::UnboundedReceiv
 }
 
 struct Stream {
-    signer: millgrid_aws::Service,
-    http: Option<millgrid_http::Service>,
-    /// The fields that name the stream in a request.
-    names: Value,
+    client: Client,
+    group: String,
+    name: String,
     exists: bool,
 }
 
 impl Stream {
-    async fn put(&mut self, batch: &[Event]) -> anyhow::Result<()> {
+    async fn put(&mut self, batch: &[Event]) -> Result<(), CallError> {
         if !self.exists
-            && let Some(refusal) = self.call("CreateLogStream", self.names.clone()).await?
+            && let Err(error) =
+                self.client.create_log_stream().log_group_name(&self.group).log_stream_name(&self.name).send().await
+            && !error.as_service_error().is_some_and(|error| error.is_resource_already_exists_exception())
         {
-            ensure!(refusal.contains("ResourceAlreadyExistsException"), refusal);
+            return Err(error.into());
         }
-        self.exists = true;
-        let mut request = self.names.clone();
-        request["logEvents"] = json!(batch);
-        let Some(refusal) = self.call("PutLogEvents", request).await? else { return Ok(()) };
-        self.exists = !refusal.contains("ResourceNotFoundException");
-        bail!(refusal)
-    }
-
-    /// Makes one call; the refusal, if it was refused.
-    async fn call(&mut self, action: &str, request: Value) -> anyhow::Result<Option<String>> {
-        let target = format!("Logs_20140328.{action}");
-        let headers = [("content-type", "application/x-amz-json-1.1"), ("x-amz-target", &target)];
-        let signed = self.signer.sign(&headers, request.to_string()).await?;
-        let headers: Vec<_> = signed.headers.iter().map(|(name, value)| (name.as_str(), value.as_str())).collect();
-        let http = match &self.http {
-            Some(http) => http,
-            None => self.http.insert(millgrid_http::Service::at(&signed.url)?),
-        };
-        let answer = http.send(&signed.url, &headers, signed.body.into(), PATIENCE).await?;
-        let refusal = || format!("{action}: {}: {:.500}", answer.status, String::from_utf8_lossy(&answer.body));
-        Ok((!answer.status.is_success()).then(refusal))
+        let request = self.client.put_log_events().log_group_name(&self.group).log_stream_name(&self.name);
+        let sent = request.set_log_events(Some(batch.to_vec())).send().await.map_err(CallError::from);
+        self.exists = !sent.as_ref().is_err_and(|error| error.code.as_deref() == Some("ResourceNotFoundException"));
+        sent.map(drop)
     }
 }

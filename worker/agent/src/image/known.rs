@@ -1,0 +1,38 @@
+//! The images that were resolved lately, by the name of the question that they answer.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex},
+};
+
+use super::{lock, manifest::Resolved};
+
+/// Answers that are kept in memory.
+const MAX_ANSWERS: usize = 256;
+
+/// The least recently used answer is first, and is the next to be forgotten.
+#[derive(Default)]
+pub struct Known(Mutex<VecDeque<(String, Arc<Resolved>)>>);
+
+impl Known {
+    pub fn find(&self, name: &str) -> Option<Arc<Resolved>> {
+        let mut answers = lock(&self.0);
+        let place = answers.iter().rposition(|(known, _)| known == name)?;
+        let (name, image) = answers.remove(place)?;
+        answers.push_back((name, Arc::clone(&image)));
+        Some(image)
+    }
+
+    pub fn insert(&self, name: String, image: &Arc<Resolved>) {
+        let mut answers = lock(&self.0);
+        answers.retain(|(known, _)| *known != name);
+        if answers.len() == MAX_ANSWERS {
+            answers.pop_front();
+        }
+        answers.push_back((name, Arc::clone(image)));
+    }
+
+    pub fn forget(&self, name: &str) {
+        lock(&self.0).retain(|(known, _)| known != name);
+    }
+}
