@@ -1,5 +1,6 @@
 //! The loop around the core: feeds it inputs, and carries out its effects.
 
+mod builds;
 mod checkpoints;
 mod contact;
 mod copies;
@@ -25,7 +26,7 @@ use tokio::{
     task::AbortHandle,
     time::{MissedTickBehavior, sleep},
 };
-use worker_core::{Core, Effect, Failure, Input, Key, Settings};
+use worker_core::{Core, Effect, Exit, Failure, Input, Key, Settings};
 use worker_keeper::{
     boottime_ms,
     protocol::{self, Welcome, from_agent},
@@ -36,6 +37,7 @@ use crate::{
         cleanup::Sweeper, exec::Execs, fork_server, launch::Launcher, prepare::Ready, record::Record, task_proxy,
     },
     config::Config,
+    environment::Environments,
     files,
     image::Images,
     isolation::{
@@ -111,6 +113,8 @@ struct Agent {
     /// `None`: tasks run without a sandbox.
     sandbox: Option<protocol::Sandbox>,
     images: Arc<Images>,
+    environments: Arc<Environments>,
+    builds: builds::Builds,
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
     old_keeper: contact::OldKeeper,
@@ -158,6 +162,8 @@ pub async fn run(
     files::keep_private(&config.state_dir, users.is_some()).context("can't restrict access to the state directory")?;
     let sandbox = sandbox::open(&mut config, users.as_ref().map(Users::range))
         .context("this machine doesn't allow the sandbox that `sandbox` or `sandbox_network` requires")?;
+    let (environments, mut build_steps) =
+        Environments::open(&mut config, sandbox.clone()).context("can't open the store of Python environments")?;
     let images = Images::open(&mut config, sandbox.as_ref()).context("can't open the image store")?;
     users.iter_mut().for_each(|users| users.survey(sandbox.as_ref().map(|sandbox| sandbox.writable.as_slice())));
     let jitter = u64::from_le_bytes(*blake3::hash(config.name.as_bytes()).as_bytes().first_chunk().unwrap_or(&[0; 8]));
@@ -209,6 +215,8 @@ pub async fn run(
         users,
         sandbox,
         images: Arc::new(images),
+        environments: Arc::new(environments),
+        builds: HashMap::new(),
         keeper_knows_images: false,
         old_keeper: contact::OldKeeper::None,
         servers_told: HashSet::new(),
@@ -244,11 +252,13 @@ pub async fn run(
                 anyhow::ensure!(count > 0, "the agent's event channel was closed");
                 batch.drain(..).for_each(|event| agent.event(event));
             }
+            Some(step) = build_steps.recv() => agent.start_build(step),
             ready = keeper_ready(agent.keeper.as_ref()) => agent.hear_keeper(ready),
             () = sleep_until_ms(timer) => agent.step(Input::Tick),
             _ = disks.tick() => {
                 agent.look_at_disks();
                 agent.sweep_homes();
+                agent.stop_abandoned_builds();
                 agent.replace_old_keeper();
                 agent.works.give_up(|key| agent.core.is_cancelled(key));
                 agent.step(Input::Staging { staging: agent.works.lasting() });
@@ -259,6 +269,10 @@ pub async fn run(
                 agent.step(Input::FreeMemory { mib: machine::free_memory_mib() });
                 agent.begin_copies();
                 agent.execs.expire();
+                // Without its keeper the agent doesn't know which environments are in use.
+                if agent.keeper.is_some() {
+                    agent.environments.evict();
+                }
                 agent.upgrade_idle_keeper();
                 if let Some(logs) = &mut agent.task_logs {
                     logs.forward_running(&mut agent.records);
@@ -312,8 +326,13 @@ impl Agent {
                 if result.is_err() {
                     self.look_at_disks();
                 }
-                let result = self.keep_ready(key, result);
-                self.step(Input::Prepared { key, result });
+                let input = match self.keep_ready(key, result) {
+                    Err(failure) if self.has_build_output(key) => {
+                        Input::BuildFailed { key, failure, logs: self.measured(key, Exit::default(), None) }
+                    }
+                    result => Input::Prepared { key, result },
+                };
+                self.step(input);
             }
             Event::Keeper(keeper, welcome) => {
                 self.keeper = Some(keeper);

@@ -31,6 +31,7 @@ mod reading;
 mod requests;
 mod reuse;
 mod select;
+mod shipped;
 mod sparse;
 mod stale_uploads;
 pub mod streaming;

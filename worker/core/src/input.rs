@@ -82,6 +82,15 @@ pub enum Input {
         /// `Err`: the attempt ends with this failure.
         result: Result<(), Failure>,
     },
+    /// `Effect::Prepare` has failed in the build of an environment, whose output is the attempt's log.
+    BuildFailed {
+        /// The attempt.
+        key: Key,
+        /// The attempt ends with this failure.
+        failure: Failure,
+        /// The length, bundle and proof of the log; its other fields are ignored.
+        logs: Exit,
+    },
     /// `Effect::StageOut` is done.
     StagedOut {
         /// The attempt.

@@ -135,6 +135,7 @@ impl Core {
             }
             Input::Received { stream, message } => self.received(stream, message),
             Input::Prepared { key, result } => self.prepared(key, result),
+            Input::BuildFailed { key, failure, logs } => self.build_failed(key, failure, logs),
             Input::Reused { key, manifest } => self.reused(key, manifest),
             Input::Cached { inputs, cache_mib } => self.inputs_cached(inputs, cache_mib),
             Input::StagedOut { key, result } => self.staged_out(key, result),

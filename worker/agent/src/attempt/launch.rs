@@ -24,6 +24,7 @@ use crate::{
         task_proxy::{self, Secrets},
     },
     config::Config,
+    environment::PROJECT_VARIABLE,
     isolation::{task_user::TaskUser, users::TaskUsers},
     machine,
 };
@@ -218,6 +219,9 @@ impl Plan {
         if let Some(checkpoint) = &self.spec().checkpoint {
             env.push(entry("MILLGRID_CHECKPOINT", work.join(&checkpoint.path).as_os_str().as_bytes()));
         }
+        if self.spec().project().is_some() {
+            env.push(entry(PROJECT_VARIABLE, work.as_os_str().as_bytes()));
+        }
         // The user's variables come last, so that they win.
         env.extend(own);
         let chdir = &self.spec().chdir;
@@ -283,6 +287,11 @@ impl Launch {
     /// Adds variables, which take the place of others of their name.
     pub fn add(&mut self, variables: Vec<Bytes>) {
         self.env = last_of_each(self.env.drain(..).chain(variables).collect());
+    }
+
+    /// The value of a variable.
+    pub fn variable(&self, name: &str) -> Option<&[u8]> {
+        self.env.iter().find_map(|entry| entry.strip_prefix(name.as_bytes())?.strip_prefix(b"="))
     }
 
     /// Takes the environment at the moment of the start: a task with a time limit learns when it is over, in seconds since

@@ -7,7 +7,11 @@ use std::{
 };
 
 use bytes::Bytes;
-use proto::v1::{Cause, Output};
+use proto::{
+    archives::PROJECT_PATH,
+    v1::{Cause, Output},
+};
+use rustix::fs::{AtFlags, unlinkat};
 use worker_core::{Failure, Task};
 
 use crate::{
@@ -17,6 +21,7 @@ use crate::{
         job_outputs,
         launch::{Launch, Malformed, Plan, Values},
     },
+    environment::{Environment, Environments, Request},
     files,
     image::Pulled,
     isolation::task_user::TaskUser,
@@ -44,6 +49,8 @@ pub struct Ready {
     pub launch: Launch,
     /// The attempt's image, if its job has one.
     pub image: Option<Box<Pulled>>,
+    /// The attempt's Python environment, if its job has one.
+    pub environment: Option<Arc<Environment>>,
     /// The attempt's outputs, with their placeholders replaced.
     pub outputs: Vec<Output>,
     /// See [`Plan::former_prefixes`].
@@ -65,6 +72,8 @@ pub fn is_plain(plan: &Plan) -> bool {
     plan.spec().inputs.is_empty()
         && !plan.spec().wants_reuse()
         && plan.spec().files.is_empty()
+        && plan.spec().archives.is_empty()
+        && plan.spec().python_environment.is_none()
         && plan.spec().image.is_none()
         && plan.spec().secrets.is_empty()
         && plan.spec().checkpoint.is_none()
@@ -108,6 +117,7 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
     Ok(Ready {
         launch,
         image: None,
+        environment: None,
         outputs: plan.outputs(&values)?,
         former: plan.former_prefixes(task)?,
         reuse_key: Bytes::new(),
@@ -115,8 +125,8 @@ pub fn make(task: &Task, plan: &Plan, places: &AttemptPaths, sweeper: &Sweeper) 
     })
 }
 
-/// Brings what comes from elsewhere into the directory: local files, inputs, the checkpoint. The files of its fork server go
-/// into the state directory.
+/// Brings what comes from elsewhere into the directory: the project, local files, other archives, inputs and the checkpoint,
+/// each over those before it. The files of its fork server go into the state directory.
 pub async fn fetch(
     task: &Task,
     plan: &Plan,
@@ -130,29 +140,65 @@ pub async fn fetch(
     if let Some((server, state_dir)) = server {
         server.settle(state_dir, blobs).await?;
     }
+    let (grid_prefix, owner) = (&places.grounds.grid_prefix, &task.job.owner);
+    if let Some(project) = plan.spec().project() {
+        stage.unpack(&work, project, grid_prefix, owner).await.map_err(|failure| staging(Cause::StageIn, failure))?;
+    }
     for file in &plan.spec().files {
+        if !plan.spec().archives.is_empty() {
+            make_way(&work, &file.path);
+        }
         if !server.is_some_and(|(server, state_dir)| server.share(state_dir, &work, file)) {
             blobs.place(&work, file).await?;
         }
+    }
+    for archive in plan.spec().archives.iter().filter(|archive| archive.path != PROJECT_PATH) {
+        stage.unpack(&work, archive, grid_prefix, owner).await.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     let inputs = job_outputs::resolve(grid, stage, task.key, plan.inputs(&Values::new(task)?)?).await?;
     if !inputs.is_empty() {
         let stage = stage.for_owner(grid, &places.grounds, task.key).await;
         let stage = stage.map_err(|failure| staging(Cause::StageIn, failure))?;
-        let staged = stage.stage_in(&work, &inputs, &places.grounds.grid_prefix, &task.job.owner).await;
+        let staged = stage.stage_in(&work, &inputs, grid_prefix, owner).await;
         staged.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
     if let Some(checkpoint) = &plan.spec().checkpoint {
         let restored = stage.checkpoints(&places.grounds, task.key).restore(&work, &checkpoint.path).await;
         restored.map_err(|failure| staging(Cause::StageIn, failure))?;
     }
-    if (inputs.is_empty() && plan.spec().checkpoint.is_none()) || places.room.is_none() {
+    let is_small = inputs.is_empty() && plan.spec().archives.is_empty() && plan.spec().checkpoint.is_none();
+    if is_small || places.room.is_none() {
         return places.hand_over(task);
     }
     // Inputs may be any number of files, so their owner is changed on a blocking thread.
     let (places, task) = (places.clone(), task.clone());
     let handed_over = tokio::task::spawn_blocking(move || places.hand_over(&task)).await;
     handed_over.map_err(|stopped| system("give the task its directory", &io::Error::other(stopped)))?
+}
+
+/// Removes the project's own file or link at a path, if there is one. What can't be removed fails the write that follows.
+fn make_way(work: &Path, path: &str) {
+    let path = work.join(path);
+    if let Some((Ok(parent), name)) = path.parent().map(files::directory).zip(path.file_name()) {
+        let _ = unlinkat(parent, name, AtFlags::empty());
+    }
+}
+
+/// Puts the attempt into its Python environment, if its job has one. Call it last: a build needs the image and the secrets.
+pub async fn environment(
+    task: &Task,
+    plan: &Plan,
+    places: &AttemptPaths,
+    stage: &Stage,
+    blobs: &Blobs,
+    environments: &Environments,
+    ready: &mut Ready,
+) -> Result<(), Failure> {
+    let (spec, image) = (plan.spec(), ready.image.as_deref());
+    let Some(wanted) = &spec.python_environment else { return Ok(()) };
+    let request = Request { task, spec, wanted, places, image, stage, blobs };
+    ready.environment = Some(Box::pin(environments.provide(request, &mut ready.launch)).await?);
+    Ok(())
 }
 
 /// A failure of staging as the cause of an attempt's end.

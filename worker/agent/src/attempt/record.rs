@@ -10,6 +10,7 @@ use worker_keeper::protocol;
 
 use crate::{
     attempt::{launch::Launch, saver::Saver, task_proxy},
+    environment::Environment,
     image,
     stage::streaming::Streamer,
 };
@@ -27,6 +28,8 @@ pub struct Record {
     pub room: Option<Box<protocol::Room>>,
     /// Keeps the attempt's image from being evicted.
     pub image: Option<Arc<image::Entry>>,
+    /// Keeps the attempt's Python environment from being evicted.
+    pub environment: Option<Arc<Environment>>,
     /// The preparation or the stage-out that is under way.
     pub working: Option<AbortHandle>,
     /// Saves the attempt's checkpoint while its process runs.
@@ -68,6 +71,7 @@ impl Record {
             launch: None,
             room: None,
             image: None,
+            environment: None,
             working: None,
             saver: None,
             streamer: None,
@@ -118,6 +122,9 @@ pub struct Memo {
     /// The name of that image's root in the store.
     #[prost(string, tag = "301")]
     pub image_root: String,
+    /// The name of the attempt's Python environment in the store; empty without one.
+    #[prost(string, tag = "500")]
+    pub environment: String,
     /// The outputs, with their placeholders replaced.
     #[prost(message, repeated, tag = "3")]
     pub outputs: Vec<v1::Output>,

@@ -8,7 +8,7 @@ use std::{
 use worker_core::{Adopted, Checkpointing, End, Exit, Input, KeptSession, Key, OVER_LIMIT};
 use worker_keeper::protocol::{Welcome, from_agent, from_keeper};
 
-use super::{Agent, Event};
+use super::{Agent, Event, builds::is_build};
 use crate::{
     attempt::record::{Memo, Record},
     isolation::sandbox,
@@ -113,7 +113,7 @@ impl Agent {
         match message {
             from_keeper::Message::Welcome(welcome) => self.welcome(welcome),
             from_keeper::Message::Started(started) => {
-                if let Some(key) = keeper::core_key(started.key) {
+                if let Some(key) = keeper::core_key(started.key).filter(|key| !is_build(*key)) {
                     self.begin_saves(key);
                     self.begin_streaming(key);
                     self.step(Input::Started { key, start_time_ms: started.start_time_ms });
@@ -121,6 +121,9 @@ impl Agent {
             }
             from_keeper::Message::Exited(exited) => {
                 if let Some(key) = keeper::core_key(exited.key) {
+                    if is_build(key) {
+                        return self.build_exited(key, exited.into());
+                    }
                     // The core decides whether a last checkpoint is saved.
                     if let Some(saver) = self.records.get(&key).and_then(|record| record.saver.as_ref()) {
                         saver.stop();
@@ -153,7 +156,8 @@ impl Agent {
         }
     }
 
-    pub(super) fn welcome(&mut self, welcome: Welcome) {
+    pub(super) fn welcome(&mut self, mut welcome: Welcome) {
+        self.drop_former_builds(&mut welcome.processes);
         let standing = (welcome.session != 0).then_some(KeptSession {
             session: welcome.session,
             connection: welcome.connection,
@@ -198,8 +202,9 @@ impl Agent {
                 exit: None,
             };
             let directory = self.spools.directory(key);
-            let image = self.images.adopt(&memo.image_root);
-            self.records.entry(key).or_insert_with(|| Record { image, ..Record::new(directory, memo) });
+            let (image, environment) =
+                (self.images.adopt(&memo.image_root), self.environments.adopt(&memo.environment));
+            self.records.entry(key).or_insert_with(|| Record { image, environment, ..Record::new(directory, memo) });
             self.spools.open(key);
             let left = self.take_left(key);
             let exit = process.exited.map(|exited| self.measured(key, exited.into(), left));

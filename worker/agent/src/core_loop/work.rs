@@ -37,8 +37,9 @@ impl Agent {
         let key = task.key;
         let plan = self.launcher.plan(&task.job);
         let directory = self.spools.directory(key);
-        let is_forked = plan.spec().fork_server.is_some();
-        let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_forked, &directory)).transpose();
+        // A fork server and a Python environment both serve many tasks, which therefore need the same user.
+        let is_shared = plan.spec().fork_server.is_some() || plan.spec().python_environment.is_some();
+        let room = self.users.as_mut().map(|users| users.room(&task.job.owner, is_shared, &directory)).transpose();
         let user = room.as_ref().ok().and_then(Option::as_ref).map_or(0, TaskUser::user);
         let memo = Memo { resources: Some(task.resources), index: task.index, user, ..Memo::default() };
         let memo = Memo { checkpoint: plan.spec().checkpoint.clone(), requeue_exit: plan.spec().requeue_exit, ..memo };
@@ -65,7 +66,7 @@ impl Agent {
         let has_image = image.is_some();
         let quick = plan.spec().files.len() <= QUICK_FILES && !has_image;
         let lookup = plan.spec().wants_reuse().then(|| self.lookup(&task, image.clone()));
-        let events = self.events.clone();
+        let (events, environments) = (self.events.clone(), Arc::clone(&self.environments));
         let fetch = async move {
             let server = made.as_ref().ok().and_then(|ready| ready.launch.fork_server.as_ref());
             let server = server.map(|server| (server, state_dir.as_path()));
@@ -81,6 +82,7 @@ impl Agent {
                     let credentials = opened.registry.as_deref();
                     ready.image = Some(image.prepare(plan.spec(), credentials, &mut ready.launch).await?);
                 }
+                prepare::environment(&task, &plan, &places, &stage, &blobs, &environments, &mut ready).await?;
                 Ok(ready)
             };
             let ready = ready.await;
@@ -138,7 +140,7 @@ impl Agent {
     }
 
     pub(super) fn keep_ready(&mut self, key: Key, result: Result<Ready, Failure>) -> Result<(), Failure> {
-        let Ready { launch, image, outputs, former, reuse_key, .. } = result?;
+        let Ready { launch, image, environment, outputs, former, reuse_key, .. } = result?;
         if image.is_some() && !self.keeper_knows_images {
             let why = std::io::Error::other("its keeper is of an earlier release; drain the worker and restart both");
             return Err(prepare::system("run an image", &why));
@@ -149,6 +151,8 @@ impl Agent {
             record.memo.reuse_key = reuse_key;
             record.scratch = launch.resources.scratch_gib > 0;
             record.launch = Some(launch);
+            record.memo.environment = environment.as_ref().map(|built| built.name().to_owned()).unwrap_or_default();
+            record.environment = environment;
             if let Some(image) = image {
                 record.memo.image_digest = image.digest.0.to_vec().into();
                 record.memo.image_root.clone_from(&image.root.name);

@@ -115,7 +115,7 @@ pub fn adapt(
     // Staged files lie in the attempt's directory, and commands name them by relative paths.
     let stages =
         !(spec.inputs.is_empty() && spec.files.is_empty() && spec.outputs.is_empty() && spec.checkpoint.is_none());
-    if spec.chdir.is_empty() && !stages && !config.directory().is_empty() {
+    if spec.chdir.is_empty() && !stages && spec.archives.is_empty() && !config.directory().is_empty() {
         launch.directory = format!("/{}", config.directory());
     }
     Ok(())

@@ -16,6 +16,7 @@ use crate::{
         fork_server, task_proxy,
     },
     config::Config,
+    environment,
     isolation::{
         task_user,
         users::{HOMES, Range, TaskUsers, homes},
@@ -98,6 +99,7 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
     let servers = config.state_dir.join(fork_server::FOLDER);
     // The folder must exist for roots to get a mount point of its kind.
     std::fs::create_dir_all(&servers)?;
+    let environments = config.state_dir.join(environment::FOLDER);
     let homes = (config.task_users != TaskUsers::Worker).then(|| config.state_dir.join(HOMES));
     let shared = protocol::Network::Shared.into();
     let mut sandbox = protocol::Sandbox {
@@ -107,7 +109,13 @@ pub fn for_images(config: &Config, plain: Option<&protocol::Sandbox>) -> io::Res
             .chain(&wanted.writable)
             .map(text)
             .collect(),
-        readable: wanted.readable.iter().chain([&grid, &servers]).map(text).chain(RESOLVER.map(text)).collect(),
+        readable: wanted
+            .readable
+            .iter()
+            .chain([&grid, &servers, &environments])
+            .map(text)
+            .chain(RESOLVER.map(text))
+            .collect(),
         max_processes: wanted.processes,
         ..plain.cloned().unwrap_or(protocol::Sandbox { network: shared, ..Default::default() })
     };
@@ -137,7 +145,7 @@ pub fn shows(sandbox: &protocol::Sandbox, path: &Path) -> bool {
 fn describe(config: &Config, users: Range) -> protocol::Sandbox {
     let (wanted, state) = (&config.sandbox, |name| config.state_dir.join(name));
     let writable = [state("tasks"), state(HOMES), config.scratch.clone()];
-    let readable = [state(task_proxy::FOLDER), state(fork_server::FOLDER)];
+    let readable = [state(task_proxy::FOLDER), state(fork_server::FOLDER), state(environment::FOLDER)];
     let hidden = [&config.state_dir, &config.secrets_dir].into_iter().flat_map(std::fs::canonicalize);
     let network = match wanted.network {
         None | Some(Network::NoMetadata) => protocol::Network::NoMetadata,

@@ -133,7 +133,7 @@ pub fn around(user: u32, sandbox: Option<&protocol::Sandbox>) -> Option<protocol
 }
 
 /// Recursively gives a folder to a user, except hard-linked files. No other process may have access meanwhile.
-fn give(folder: &Path, user: u32) -> io::Result<()> {
+pub fn give(folder: &Path, user: u32) -> io::Result<()> {
     for entry in WalkDir::new(folder).contents_first(true) {
         let entry = entry?;
         let facts = entry.metadata()?;

@@ -33,7 +33,7 @@ pub struct Works {
 #[derive(Debug)]
 struct Work {
     key: Key,
-    activity: &'static str,
+    activity: Mutex<&'static str>,
     since: Instant,
     limit: Arc<Limit>,
     trouble: Mutex<Trouble>,
@@ -68,7 +68,7 @@ impl Works {
         let limit = Limit::new(self.outage_timeout);
         let entry = Arc::new(Work {
             key,
-            activity,
+            activity: Mutex::new(activity),
             since: Instant::now(),
             limit: Arc::clone(&limit),
             trouble: Mutex::default(),
@@ -102,11 +102,12 @@ impl Works {
 impl Work {
     fn tell(&self) -> v1::Staging {
         let seconds = self.since.elapsed().as_secs();
+        let activity = *lock(&self.activity);
         let mut trouble = lock(&self.trouble);
         if let Some(why) = trouble.message()
             && trouble.logged.is_none_or(|at| at.elapsed() >= LOG_INTERVAL)
         {
-            tracing::warn!(attempt = %self.key, seconds, activity = self.activity, "staging is delayed: {why}");
+            tracing::warn!(attempt = %self.key, seconds, activity, "staging is delayed: {why}");
             trouble.logged = Some(Instant::now());
         }
         let [arrived, expected] = [&self.arrived, &self.expected].map(|bytes| bytes.load(Ordering::Relaxed) >> 20);
@@ -114,11 +115,19 @@ impl Work {
             if expected == 0 { String::new() } else { format!(" ({} of {expected} MiB)", arrived.min(expected)) };
         v1::Staging {
             attempt: Some(self.key.into()),
-            activity: format!("{}{amount}", self.activity),
+            activity: format!("{activity}{amount}"),
             seconds,
             trouble: trouble.message().unwrap_or_default().to_owned(),
         }
     }
+}
+
+/// Begins another activity of the current work, with no bytes transferred yet.
+pub fn doing(activity: &'static str) {
+    let _ = WORK.try_with(|work| {
+        *lock(&work.activity) = activity;
+        [&work.expected, &work.arrived].iter().for_each(|bytes| bytes.store(0, Ordering::Relaxed));
+    });
 }
 
 /// Records the last request's error, if any, for the current work. Does nothing outside [`Works::follow`].

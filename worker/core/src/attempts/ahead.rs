@@ -80,6 +80,8 @@ impl Attempt {
                 // Whether the attempt was started must never be in doubt.
                 spec.inputs.is_empty()
                     && spec.files.is_empty()
+                    && spec.archives.is_empty()
+                    && spec.python_environment.is_none()
                     && spec.image.is_none()
                     && spec.checkpoint.is_none()
                     && !spec.at_most_once

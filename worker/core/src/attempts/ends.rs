@@ -117,6 +117,15 @@ impl Core {
         }
     }
 
+    pub(crate) fn build_failed(&mut self, key: Key, failure: Failure, logs: Exit) {
+        if self.attempts.all.get(&key).is_some_and(|attempt| matches!(attempt.stage, AttemptState::Preparing { .. })) {
+            let Exit { stderr_bytes, log_bundle, log_proof, .. } = logs;
+            let ended = Ended { stderr_bytes, log_bundle, log_proof, ..unstarted(failure, self.wall_ms) };
+            let ended = self.disks.blamed(ended);
+            self.report(key, Item::Ended(ended));
+        }
+    }
+
     /// The keeper has lost the process, or never got it.
     pub(crate) fn process_lost(&mut self, key: Key) {
         let Some(attempt) = self.attempts.all.get_mut(&key) else { return };

@@ -1,0 +1,250 @@
+//! Python environments, which uv builds once per worker, owner and [`definition`] (`docs/design/shipping.md`).
+//!
+//! A [`build`] is a process of the keeper, with the user and the sandbox of the attempt that first needs the environment.
+//! Afterwards its [`editable`] packages are pointed at each task's own copy of the project, and the agent [seals](seal) it
+//! and adds it to the [`store`].
+
+mod build;
+mod definition;
+mod editable;
+mod seal;
+mod store;
+
+use std::{
+    collections::HashMap,
+    io,
+    path::PathBuf,
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use proto::v1::{Cause, JobSpec, PythonEnvironment};
+use tokio::sync::{Mutex as AsyncMutex, mpsc};
+use worker_core::{Failure, Task};
+use worker_keeper::protocol::{Room, Sandbox};
+
+pub use self::{build::Step, store::Environment};
+use self::{
+    build::{Build, BuildError},
+    store::Store,
+};
+use crate::{
+    attempt::{
+        cleanup::STDERR,
+        launch::Launch,
+        prepare::{self, AttemptPaths},
+    },
+    config::Config,
+    files,
+    image::Pulled,
+    isolation::task_user::TaskUser,
+    session::blobs::Blobs,
+    stage::{Stage, progress},
+};
+
+/// Below the state directory: a directory for each environment.
+pub const FOLDER: &str = "environments";
+/// The variable that names a task's copy of its project.
+pub const PROJECT_VARIABLE: &str = "MILLGRID_PROJECT";
+
+/// A failed build is reported for this long to the other tasks of its job, instead of being repeated.
+const JOB_FAILURE: Duration = Duration::from_secs(600);
+/// The same for other jobs, which may have been submitted after the cause was removed.
+const OTHER_FAILURE: Duration = Duration::from_secs(15);
+/// The requests whose results are remembered. Beyond this, those that no task waits for are forgotten.
+const MAX_REQUESTS: usize = 256;
+
+/// The environments of this worker.
+pub struct Environments {
+    store: Store,
+    state_dir: PathBuf,
+    /// The sandbox of tasks without an image.
+    sandbox: Option<Sandbox>,
+    steps: mpsc::UnboundedSender<Step>,
+    /// The last result of each request. Tasks with the same request take turns at its lock.
+    requests: Mutex<HashMap<blake3::Hash, Arc<AsyncMutex<LastResult>>>>,
+    /// A lock for each definition that is being built; different projects may have the same.
+    building: Mutex<HashMap<blake3::Hash, Weak<AsyncMutex<()>>>>,
+}
+
+/// An attempt that needs an environment.
+pub struct Request<'a> {
+    /// The attempt.
+    pub task: &'a Task,
+    /// The spec of its job.
+    pub spec: &'a JobSpec,
+    /// The environment that the spec asks for.
+    pub wanted: &'a PythonEnvironment,
+    /// The attempt's files and user.
+    pub places: &'a AttemptPaths,
+    /// The attempt's image, if its job has one.
+    pub image: Option<&'a Pulled>,
+    /// The source of the project.
+    pub stage: &'a Stage,
+    /// The source of the job's small files.
+    pub blobs: &'a Blobs,
+}
+
+impl Request<'_> {
+    /// The owner's user; 0: the worker's own.
+    fn user(&self) -> u32 {
+        self.places.room.as_ref().map_or(0, TaskUser::user)
+    }
+
+    /// The digest of the image; empty without one.
+    fn image_digest(&self) -> &[u8] {
+        self.image.map_or(&[][..], |image| &image.digest.0[..])
+    }
+}
+
+#[derive(Default)]
+enum LastResult {
+    #[default]
+    None,
+    Built(Weak<Environment>),
+    Failed {
+        job: u64,
+        attempt: u32,
+        at: Instant,
+        summary: String,
+        output: Vec<u8>,
+    },
+}
+
+impl Environments {
+    /// Takes over the environments of earlier agents, and labels the worker as one that supports archives and
+    /// environments. The receiver gets the processes that builds need.
+    pub fn open(config: &mut Config, sandbox: Option<Sandbox>) -> io::Result<(Self, mpsc::UnboundedReceiver<Step>)> {
+        config.labels.insert(proto::archives::LABEL.to_owned(), "on".to_owned());
+        let (steps, received) = mpsc::unbounded_channel();
+        let (store, state_dir) = (Store::open(config.state_dir.join(FOLDER))?, config.state_dir.clone());
+        let (requests, building) = Default::default();
+        Ok((Self { store, state_dir, sandbox, steps, requests, building }, received))
+    }
+
+    /// The environment of a task that an earlier agent has started.
+    pub fn adopt(&self, name: &str) -> Option<Arc<Environment>> {
+        self.store.find(name)
+    }
+
+    /// Deletes an environment that no task uses, if one is due.
+    pub fn evict(&self) {
+        self.store.evict();
+    }
+
+    /// Finds or builds the environment, and changes `launch` to run in it. If the build fails, uv's output becomes the
+    /// attempt's standard error.
+    pub async fn provide(&self, request: Request<'_>, launch: &mut Launch) -> Result<Arc<Environment>, Failure> {
+        progress::doing("waits for the build of its Python environment");
+        let (key, settings) = (request.task.key, definition::of_settings(&request, launch));
+        let last = self.last_result(definition::of_request(&request, settings));
+        let mut last = last.lock().await;
+        let environment = match &*last {
+            LastResult::Built(built) => built.upgrade().and_then(|built| self.store.find(built.name())),
+            // A later attempt is a retry, which builds again.
+            LastResult::Failed { job, attempt, at, summary, output }
+                if key.attempt <= *attempt
+                    && at.elapsed() < if *job == key.job { JOB_FAILURE } else { OTHER_FAILURE } =>
+            {
+                return Err(failed(&request, summary, output));
+            }
+            LastResult::None | LastResult::Failed { .. } => None,
+        };
+        let environment = match environment {
+            Some(environment) => environment,
+            None => match self.find_or_build(&request, settings, launch).await {
+                Ok(environment) => environment,
+                Err(BuildError::Worker(failure)) => return Err(failure),
+                Err(BuildError::Job { summary, output }) => {
+                    let failure = failed(&request, &summary, &output);
+                    *last =
+                        LastResult::Failed { job: key.job, attempt: key.attempt, at: Instant::now(), summary, output };
+                    return Err(failure);
+                }
+            },
+        };
+        *last = LastResult::Built(Arc::downgrade(&environment));
+        enter(&environment, launch);
+        Ok(environment)
+    }
+
+    async fn find_or_build(
+        &self,
+        request: &Request<'_>,
+        settings: blake3::Hash,
+        launch: &Launch,
+    ) -> Result<Arc<Environment>, BuildError> {
+        let build = Build::unpack(self, request).await?;
+        let (project, requirements) = (build.project(), request.wanted.requirements.clone());
+        let definition = blocking(move || definition::of_project(settings, &project, &requirements)).await;
+        let definition = definition.map_err(|error| prepare::system("read the project", &error))?;
+        let turn = self.turn_to_build(definition);
+        let _turn = turn.lock().await;
+        // An environment with a copy of the project's code serves only this version of the project.
+        let names = [definition, definition::of_request(request, settings)].map(|hash| hash.to_hex().to_string());
+        if let Some(found) = names.iter().find_map(|name| self.store.find(name)) {
+            return Ok(found);
+        }
+        progress::doing("builds its Python environment");
+        let started = Instant::now();
+        let (draft, packages) = build.run(launch).await?;
+        let [shared, own] = names;
+        let name = if packages == editable::LocalPackages::Copied { own } else { shared };
+        let kept = self.store.keep(draft, name, packages == editable::LocalPackages::Editable);
+        let (owner, seconds) = (&request.task.job.owner, started.elapsed().as_secs());
+        tracing::info!(attempt = %request.task.key, owner, seconds, "built a Python environment");
+        Ok(kept.map_err(|error| prepare::system("keep the Python environment", &error))?)
+    }
+
+    fn last_result(&self, request: blake3::Hash) -> Arc<AsyncMutex<LastResult>> {
+        let mut requests = lock(&self.requests);
+        if requests.len() > MAX_REQUESTS {
+            requests.retain(|_, last| Arc::strong_count(last) > 1);
+        }
+        Arc::clone(requests.entry(request).or_default())
+    }
+
+    fn turn_to_build(&self, definition: blake3::Hash) -> Arc<AsyncMutex<()>> {
+        let mut building = lock(&self.building);
+        building.retain(|_, turn| turn.strong_count() > 0);
+        let turn = building.get(&definition).and_then(Weak::upgrade).unwrap_or_default();
+        building.insert(definition, Arc::downgrade(&turn));
+        turn
+    }
+}
+
+/// Activates the environment, as its `activate` script would. `uv run` in a task then uses it as it is.
+fn enter(environment: &Environment, launch: &mut Launch) {
+    let venv = environment.venv();
+    let (venv, path) = (venv.display(), launch.variable("PATH").unwrap_or(b"/usr/local/bin:/usr/bin:/bin"));
+    let variables: Vec<Bytes> = vec![
+        [format!("PATH={venv}/bin:").as_bytes(), path].concat().into(),
+        format!("VIRTUAL_ENV={venv}").into(),
+        format!("UV_PROJECT_ENVIRONMENT={venv}").into(),
+        Bytes::from_static(b"UV_NO_SYNC=1"),
+    ];
+    // A server would look for editable packages at its start, before it has a task with a project.
+    launch.fork_server.take_if(|_| environment.has_editables());
+    if let Some(server) = &mut launch.fork_server {
+        server.adapt(|_| true, &variables);
+        server.move_into(&Room::default());
+    }
+    launch.add(variables);
+}
+
+fn failed(request: &Request<'_>, summary: &str, output: &[u8]) -> Failure {
+    if let Err(error) = files::write(&request.places.directory.join(STDERR), output, 0o600) {
+        tracing::warn!(attempt = %request.task.key, "can't keep the output of a failed build: {error}");
+    }
+    let detail = format!("can't build the Python environment: {summary}");
+    Failure { cause: Cause::StageIn, detail, retryable: false }
+}
+
+async fn blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+    tokio::task::spawn_blocking(work).await?
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,207 @@
+//! The environments on the worker's disk.
+//!
+//! ```text
+//! environments/RANDOM    the worker's, open to the group of the owner's user; no path is used twice
+//!   record.json          written last: without it the directory is a leftover
+//!   stdout, stderr       the build's output
+//!   build                the user's during the build, and read-only afterwards
+//!     venv, project
+//! ```
+//!
+//! Nothing here is synced to the disk, so an environment counts only until the machine is rebooted.
+
+use std::{
+    collections::HashMap,
+    fs::{self, DirBuilder, Permissions},
+    io,
+    os::unix::fs::{DirBuilderExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex},
+    thread,
+    time::{Duration, Instant},
+};
+
+use serde::{Deserialize, Serialize};
+use walkdir::WalkDir;
+
+use super::lock;
+use crate::{attempt::removal::remove_tree, files};
+
+pub(super) const BUILD: &str = "build";
+pub(super) const VENV: &str = "venv";
+const RECORD: &str = "record.json";
+
+/// An environment that no task has used for this long is deleted.
+const MAX_IDLE: Duration = Duration::from_secs(7 * 86_400);
+/// The same while there are more than [`MAX_ENVIRONMENTS`], or the disk is short of space.
+const MAX_IDLE_IF_CROWDED: Duration = Duration::from_secs(300);
+const MAX_ENVIRONMENTS: usize = 64;
+/// The disk is short of space when less than its size divided by this is free.
+const FREE_SHARE: u64 = 8;
+
+pub(super) struct Store {
+    folder: PathBuf,
+    boot: String,
+    /// The environments by name, each with the last time at which it was in use.
+    environments: Mutex<HashMap<String, (Arc<Environment>, Instant)>>,
+}
+
+/// A finished environment. It stays on the disk while a task holds it.
+#[derive(Debug)]
+pub struct Environment {
+    folder: PathBuf,
+    record: Record,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+struct Record {
+    name: String,
+    boot: String,
+    has_editables: bool,
+}
+
+/// The directory of a build; removed when it is dropped unfinished.
+pub(super) struct Draft {
+    pub folder: PathBuf,
+    is_kept: bool,
+}
+
+impl Store {
+    /// Takes over the finished environments of earlier agents, and removes the rest.
+    pub fn open(folder: PathBuf) -> io::Result<Self> {
+        fs::create_dir_all(&folder)?;
+        fs::set_permissions(&folder, Permissions::from_mode(0o711))?;
+        let (boot, mut environments) = (fs::read_to_string("/proc/sys/kernel/random/boot_id")?, HashMap::new());
+        for entry in fs::read_dir(&folder)? {
+            let folder = entry?.path();
+            let record = files::read(&folder.join(RECORD)).ok().and_then(|text| serde_json::from_slice(&text).ok());
+            match record.filter(|record: &Record| record.boot == boot && !environments.contains_key(&record.name)) {
+                Some(record) => {
+                    environments
+                        .insert(record.name.clone(), (Arc::new(Environment { folder, record }), Instant::now()));
+                }
+                None => remove(folder),
+            }
+        }
+        Ok(Self { folder, boot, environments: Mutex::new(environments) })
+    }
+
+    /// An environment, which counts as used now.
+    pub fn find(&self, name: &str) -> Option<Arc<Environment>> {
+        let mut environments = lock(&self.environments);
+        let (environment, used) = environments.get_mut(name)?;
+        *used = Instant::now();
+        Some(Arc::clone(environment))
+    }
+
+    /// Makes the directory of a build, closed to other users.
+    pub fn begin(&self) -> io::Result<Draft> {
+        let folder = self.folder.join(format!("{:016x}", getrandom::u64().map_err(io::Error::other)?));
+        DirBuilder::new().mode(0o700).create(&folder)?;
+        Ok(Draft { folder, is_kept: false })
+    }
+
+    /// Adds a finished build.
+    pub fn keep(&self, mut draft: Draft, name: String, has_editables: bool) -> io::Result<Arc<Environment>> {
+        let record = Record { name: name.clone(), boot: self.boot.clone(), has_editables };
+        files::replace(&draft.folder.join(RECORD), &serde_json::to_vec(&record)?)?;
+        draft.is_kept = true;
+        let environment = Arc::new(Environment { folder: draft.folder.clone(), record });
+        lock(&self.environments).insert(name, (Arc::clone(&environment), Instant::now()));
+        Ok(environment)
+    }
+
+    /// Deletes the least recently used environment, if it is due. Call it every few seconds.
+    pub fn evict(&self) {
+        let is_short = |disk: rustix::fs::StatVfs| disk.f_bavail < disk.f_blocks / FREE_SHARE;
+        self.evict_at(Instant::now(), rustix::fs::statvfs(&self.folder).is_ok_and(is_short));
+    }
+
+    fn evict_at(&self, now: Instant, is_disk_short: bool) {
+        let mut environments = lock(&self.environments);
+        for (_, used) in environments.values_mut().filter(|(environment, _)| Arc::strong_count(environment) > 1) {
+            *used = now;
+        }
+        let is_crowded = is_disk_short || environments.len() > MAX_ENVIRONMENTS;
+        let max_idle = if is_crowded { MAX_IDLE_IF_CROWDED } else { MAX_IDLE };
+        let oldest = environments.values().min_by_key(|(_, used)| *used).filter(|(_, used)| now - *used > max_idle);
+        if let Some(environment) = oldest.map(|(environment, _)| Arc::clone(environment)) {
+            environments.remove(environment.name());
+            remove(environment.folder.clone());
+        }
+    }
+}
+
+impl Environment {
+    /// The environment's key in the store.
+    pub fn name(&self) -> &str {
+        &self.record.name
+    }
+
+    /// The virtual environment.
+    pub(super) fn venv(&self) -> PathBuf {
+        self.folder.join(BUILD).join(VENV)
+    }
+
+    /// Whether some packages are imported from each task's copy of the project.
+    pub(super) fn has_editables(&self) -> bool {
+        self.record.has_editables
+    }
+}
+
+impl Drop for Draft {
+    fn drop(&mut self) {
+        if !self.is_kept {
+            remove(self.folder.clone());
+        }
+    }
+}
+
+/// Removes a directory in the background. The record goes first, so that a crash leaves no half that looks whole.
+fn remove(folder: PathBuf) {
+    let _ = fs::remove_file(folder.join(RECORD));
+    let removal = thread::Builder::new().name("environments".to_owned()).spawn(move || {
+        unseal(&folder);
+        // A build that was just stopped may still have been writing.
+        if let Err(error) = remove_tree(&folder).or_else(|_| remove_tree(&folder)) {
+            tracing::warn!("can't remove `{}`: {error}", folder.display());
+        }
+    });
+    if let Err(error) = removal {
+        tracing::warn!("can't remove a Python environment: {error}");
+    }
+}
+
+/// Makes directories writable again, which only root doesn't need.
+fn unseal(folder: &Path) {
+    if !rustix::process::geteuid().is_root() {
+        for entry in WalkDir::new(folder).into_iter().flatten().filter(|entry| entry.file_type().is_dir()) {
+            let _ = fs::set_permissions(entry.path(), Permissions::from_mode(0o700));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #![allow(clippy::unwrap_used)]
+    use super::*;
+
+    #[test]
+    fn an_environment_outlives_its_agent_and_goes_when_it_has_been_unused() {
+        let root = tempfile::tempdir().unwrap();
+        let open = || Store::open(root.path().to_owned()).unwrap();
+        let first = open();
+        for name in ["held", "idle"] {
+            first.keep(first.begin().unwrap(), name.to_owned(), false).unwrap();
+        }
+        let (store, start) = (open(), Instant::now());
+        let _held = store.find("held").unwrap();
+        let count = |after: Duration, is_disk_short| {
+            store.evict_at(start + after, is_disk_short);
+            lock(&store.environments).len()
+        };
+        assert_eq!((count(MAX_IDLE_IF_CROWDED / 2, true), count(MAX_IDLE / 2, false)), (2, 2));
+        assert_eq!((count(MAX_IDLE / 2, true), count(MAX_IDLE * 2, true)), (1, 1));
+        assert!(open().find("idle").is_none() && open().find("held").is_some());
+    }
+}
