@@ -170,9 +170,15 @@ pub async fn run(verb: Verb, context: &Context) -> Result<(), Failure> {
             return context.output.row(&pool, || pool.screen());
         }
         Verb::Delete { name } => {
+            let pool = context.grid()?.workers().pool(GetPoolRequest { name: name.clone() }).await;
             let request = DeletePoolRequest { request_id: String::new(), name: name.clone() };
             context.grid()?.workers().delete_pool(request).await?;
             context.note(&format!("pool {name} was deleted"));
+            if pool.is_ok_and(|pool| pool.declared) {
+                context.note(
+                    "it returns with its declared settings unless you remove its declaration, e.g. from Terraform",
+                );
+            }
             return Ok(());
         }
         Verb::Create(change) => (change, true),

@@ -33,6 +33,7 @@ pub struct Pool {
     labels: BTreeMap<String, String>,
     mode: &'static str,
     auto_idle: bool,
+    declared: bool,
 }
 
 /// Machines of one kind.
@@ -95,6 +96,7 @@ impl From<&v1::Pool> for Pool {
             labels: pool.labels.clone(),
             mode: if pool.metrics { METRICS } else { "direct" },
             auto_idle: pool.auto_idle,
+            declared: pool.declared,
         }
     }
 }
@@ -103,7 +105,10 @@ impl Pool {
     fn machine(&self) -> String {
         let each = |group: &Group| match group.cpu_milli {
             0 => "not known yet".to_owned(),
-            cpu_milli => format!("{} cpus, {}", cpus(cpu_milli), memory(group.memory_mib)),
+            cpu_milli => {
+                let gpus = if group.gpus > 0 { format!(", {} gpus", group.gpus) } else { String::new() };
+                format!("{} cpus, {}{gpus}", cpus(cpu_milli), memory(group.memory_mib))
+            }
         };
         self.groups.iter().map(each).collect::<Vec<_>>().join("; ")
     }
@@ -128,6 +133,9 @@ impl Pool {
         }
         if self.mode == METRICS {
             lines.push("  metrics mode: the scaling policy of its group starts the machines".to_owned());
+        }
+        if self.declared {
+            lines.push("  declared in the coordinators' `declared_pools`, e.g. by Terraform".to_owned());
         }
         lines.extend(self.labels.iter().map(|(name, value)| format!("  label {name}={value}")));
         for Decision { time, from, to, reason } in self.decisions.iter().rev() {

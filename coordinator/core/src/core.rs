@@ -229,6 +229,7 @@ impl Core {
             }
             Input::Reported(report) => self.reported(&report),
             Input::Fleet(done) => self.pools.done(&mut self.context, done),
+            Input::PoolsDeclared(declarations) => self.pools.declare(declarations),
             Input::Tick => {}
         }
         self.forget_ended();
@@ -465,7 +466,7 @@ impl Core {
         self.context.take_office(term);
         self.sessions = Sessions::of_new_leader(self.context.state(), self.context.now_ms(), self.context.settings());
         self.planning.begin_anew();
-        self.pools = Pools::default();
+        self.pools.take_office(term);
         self.tick_flying = false;
         self.marks.take_office();
         self.history.take_office();

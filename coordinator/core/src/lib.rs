@@ -24,7 +24,10 @@ mod settings;
 mod watches;
 mod workers;
 
-pub use crate::pools::fleet::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, PoolMetrics};
+pub use crate::pools::{
+    declared::PoolDeclarations,
+    fleet::{FLEET_CALL_MS, FleetDone, FleetHint, FleetOrder, FleetTask, PoolMetrics},
+};
 pub use crate::raft::replay::replay;
 pub use auth::folders;
 pub use calls::share;

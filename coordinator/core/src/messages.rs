@@ -9,7 +9,10 @@ use proto::{
 };
 use scheduler::{Archive, Backlog, Segment, Segments, State};
 
-use crate::pools::fleet::{FleetDone, FleetOrder};
+use crate::pools::{
+    declared::PoolDeclarations,
+    fleet::{FleetDone, FleetOrder},
+};
 
 /// One call of a client or worker, unary or streaming, wherever it entered the grid. Its server draws the number; no
 /// number is used twice in the life of a process.
@@ -61,8 +64,10 @@ pub enum Input {
     SegmentsHeld { first: u32, last: u32 },
     /// The segments for [`Effect::ReadHistory`], in order; `None` if no member can supply one of them now.
     HistoryRead { ticket: u64, archives: Option<Vec<Arc<Archive>>> },
-    /// The result of [`Effect::Fleet`].
-    Fleet(FleetDone),
+    /// The results of one [`Effect::Fleet`].
+    Fleet(Vec<FleetDone>),
+    /// The pools that are declared outside the grid.
+    PoolsDeclared(PoolDeclarations),
     /// Another member's status report; the server has authenticated the sender.
     Reported(Box<MemberReport>),
     /// Time has passed; at least every 50 ms.
@@ -95,8 +100,10 @@ pub enum Effect {
     ReadHistory { ticket: u64, segments: Vec<(u32, Segment)> },
     /// Send this report to every other member. The next report makes up for a late or lost one.
     Report(MemberReport),
-    /// Start or stop a machine of a pool. Orders may be repeated and must be idempotent.
-    Fleet(FleetOrder),
+    /// Make one call of the fleet: these orders differ only in their machines. They may be repeated and must be idempotent.
+    Fleet(Vec<FleetOrder>),
+    /// The rules refuse a pool's declaration: a human must look.
+    DeclarationRefused { pool: String, reason: String },
     /// Append these records to the audit trail.
     Audit(Vec<Audited>),
     /// The replicas differ after this index and nobody has a majority: a human must look. Absent: they agree again.

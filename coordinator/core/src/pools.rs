@@ -9,9 +9,16 @@ use std::collections::BTreeSet;
 
 use proto::internal::{Tick, command::Command};
 
-use self::{fleet::FleetDone, orders::Orders, status::Look};
+use self::{
+    declared::{Declared, PoolDeclarations},
+    fleet::FleetDone,
+    orders::Orders,
+    status::Look,
+};
 use crate::{core::context::Context, raft::proposals::Waiter};
 
+mod batches;
+pub(crate) mod declared;
 mod demand;
 mod explain;
 pub(crate) mod fleet;
@@ -33,6 +40,9 @@ const HEARING_MS: u64 = 10_000;
 /// The leader's unreplicated state of pools.
 #[derive(Debug, Default)]
 pub(crate) struct Pools {
+    /// The term in which this member leads.
+    term: u64,
+    declared: Declared,
     orders: Orders,
     needs: Needs,
     looked_ms: u64,
@@ -45,8 +55,19 @@ pub(crate) struct Pools {
 }
 
 impl Pools {
+    /// Forgets everything but the declarations, which may have been read since the election.
+    pub(crate) fn take_office(&mut self, term: u64) {
+        *self = Self { term, declared: std::mem::take(&mut self.declared), ..Self::default() };
+    }
+
+    /// Takes a reading of the declared pools, for the leader's next tick.
+    pub(crate) fn declare(&mut self, declarations: PoolDeclarations) {
+        self.declared.pending = Some(declarations);
+    }
+
     /// Looks whether each pool has the machines that it should. `has_granted`: grants leave with the end of this batch.
     pub(crate) fn tick(&mut self, context: &mut Context, heard: &BTreeSet<u64>, has_granted: bool) {
+        self.declared.tick(context, self.term);
         if !context.state().has_pools() || !self.is_due(context, has_granted) {
             return;
         }
@@ -101,8 +122,8 @@ impl Pools {
         }
     }
 
-    /// Handles the result of a fleet order.
-    pub(crate) fn done(&mut self, context: &mut Context, done: FleetDone) {
+    /// Handles the results of one call of the fleet.
+    pub(crate) fn done(&mut self, context: &mut Context, done: Vec<FleetDone>) {
         self.orders.done(context, &mut self.needs, done);
     }
 

@@ -19,6 +19,8 @@ pub struct Settings {
     pub leaving: Vec<u64>,
     /// The largest workers that could ever be launched; jobs that fit none are refused. Empty: nothing is refused.
     pub pools: Vec<Pool>,
+    /// The most machines that the fleet starts or stops in one call.
+    pub fleet_batch: usize,
     /// Bucket and prefix of the grid's own objects, e.g. `s3://dev/.millgrid/`.
     pub grid_prefix: String,
     /// The folders of S3 that jobs may use.
@@ -58,6 +60,7 @@ impl Settings {
             members: Vec::new(),
             leaving: Vec::new(),
             pools: Vec::new(),
+            fleet_batch: 1,
             grid_prefix: String::new(),
             folders: Patterns::default(),
             disk: String::new(),

@@ -27,7 +27,7 @@ pub(crate) enum Told {
     /// A call is over, and why if it was refused.
     Finished(CallId, Option<String>),
     /// A machine is to be started or stopped.
-    Fleet(FleetOrder),
+    Fleet(Vec<FleetOrder>),
 }
 
 /// A leader, its log and its clock.
@@ -120,7 +120,7 @@ impl Leader {
             Effect::Propose { data, .. } => self.commit(data),
             Effect::Read { context } => self.step(Input::ReadReady { context, index: self.index }),
             Effect::StoreSegment { number, .. } => self.stored.push_back(number),
-            Effect::Fleet(order) => return Some(Told::Fleet(order)),
+            Effect::Fleet(orders) => return Some(Told::Fleet(orders)),
             Effect::Finish { call, result } => {
                 return Some(Told::Finished(call, result.err().map(|refusal| refusal.message)));
             }
@@ -131,6 +131,7 @@ impl Leader {
             | Effect::Digest { .. }
             | Effect::KeepSegments { .. }
             | Effect::ReadHistory { .. }
+            | Effect::DeclarationRefused { .. }
             | Effect::Audit(_)
             | Effect::Report(_)
             | Effect::Split { .. } => {}

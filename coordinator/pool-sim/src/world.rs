@@ -306,7 +306,7 @@ impl<'t> World<'t> {
             }
             Event::Lose(number) => self.lose(number),
             Event::Carry(order, term) => self.carry_out(order, term),
-            Event::Done(done, term) if term == self.leader.term() => self.leader.step(Input::Fleet(done)),
+            Event::Done(done, term) if term == self.leader.term() => self.leader.step(Input::Fleet(vec![done])),
             Event::Done(..) => {}
             Event::Minute => self.track(),
             Event::Elect => self.elect(),

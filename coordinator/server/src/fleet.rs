@@ -11,15 +11,18 @@
 //! `MILLGRID_MACHINE_WORKER`; after `list POOL` those of all machines that the group has.
 //!
 //! For pools in metrics mode `publish POOL` finds the figures in `MILLGRID_POOL_NEEDED`, `_PRESENT` and `_QUEUED`.
+//!
+//! With `fleet_batch`, a call may name several machines; `docs/operate/autoscaling.md` has the lines that it prints then.
 
 use std::{
+    path::Path,
     pin::pin,
     process::{ExitStatus, Stdio},
     sync::Arc,
     time::Duration,
 };
 
-use coordinator_core::{FLEET_CALL_MS, FleetDone, FleetOrder, FleetTask, Input};
+use coordinator_core::{FLEET_CALL_MS, FleetDone, FleetHint, FleetOrder, FleetTask, Input};
 use tokio::{
     io::{AsyncRead, AsyncReadExt},
     process::{Child, Command},
@@ -31,7 +34,7 @@ use tokio::{
 };
 use tracing::{info, warn};
 
-use crate::threads::inbox::Inbox;
+use crate::{config::Config, threads::inbox::Inbox};
 
 /// Commands that run concurrently.
 const AT_ONCE: usize = 8;
@@ -40,7 +43,9 @@ const PATIENCE: Duration = Duration::from_millis(FLEET_CALL_MS);
 /// The time for which a command's output is still read after it exits.
 const LAST_WORDS: Duration = Duration::from_secs(1);
 /// Bytes that are kept of a failed command's last line on standard error.
-const WHY_BYTES: usize = 300;
+const WHY_BYTES: usize = 600;
+/// The batch size of `millgrid-machine fleet`: the most instances that AWS launches in one call.
+const BUILT_IN_BATCH: usize = 100;
 /// Bytes that are read of a command's output: enough for the names of 10,000 machines.
 const MOST_BYTES: u64 = 1 << 20;
 
@@ -53,41 +58,108 @@ pub struct Fleet {
     pub cluster_id: String,
 }
 
+/// What a command has printed, and why it has failed, if it has.
+#[derive(Debug, Default)]
+struct Answer {
+    output: String,
+    error: Option<String>,
+}
+
+/// The most machines in one call. An operator's own command gets one at a time, unless `fleet_batch` is set.
+pub fn batch_size(config: &Config) -> usize {
+    config.fleet_batch.unwrap_or(if config.fleet_command.as_deref().is_some_and(is_built_in) {
+        BUILT_IN_BATCH
+    } else {
+        1
+    })
+}
+
+fn is_built_in(command: &str) -> bool {
+    matches!(command.split_whitespace().collect::<Vec<_>>()[..], [program, "fleet"] if Path::new(program).ends_with("millgrid-machine"))
+}
+
 /// Carries out the core's orders, and reports their results to it.
-pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<FleetOrder> {
-    let (sender, mut orders) = unbounded_channel();
+pub fn start(fleet: Fleet, core: Arc<Inbox>) -> UnboundedSender<Vec<FleetOrder>> {
+    let (sender, mut calls) = unbounded_channel();
     let fleet = Arc::new(fleet);
     tokio::spawn(async move {
         let places = Arc::new(Semaphore::new(AT_ONCE));
-        while let Some(order) = orders.recv().await {
+        while let Some(orders) = calls.recv().await {
             let (fleet, core, places) = (Arc::clone(&fleet), Arc::clone(&core), Arc::clone(&places));
-            tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, order).await)) });
+            tokio::spawn(async move { core.push(Input::Fleet(carry_out(&fleet, &places, orders).await)) });
         }
     });
     sender
 }
 
-async fn carry_out(fleet: &Fleet, places: &Semaphore, order: FleetOrder) -> FleetDone {
-    let place = match order.task {
+/// Makes one call for orders that differ only in their machines.
+async fn carry_out(fleet: &Fleet, places: &Semaphore, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
+    let FleetOrder { task, pool, group, .. } = orders[0].clone();
+    let place = match task {
         // Metrics are worthless when they are late.
         FleetTask::Publish(_) => None,
         FleetTask::Start | FleetTask::Stop | FleetTask::List => Some(timeout(PATIENCE, places.acquire()).await),
     };
-    let result = match &fleet.command {
+    let answer = match &fleet.command {
         _ if matches!(place, Some(Err(_))) => Err(format!("`fleet_command` was busy for {} s", PATIENCE.as_secs())),
-        Some(command) => run(command_of(command, &order).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await,
+        Some(command) => run(command_of(command, &orders).env("MILLGRID_CLUSTER_ID", &fleet.cluster_id)).await,
         None => Err("this coordinator's configuration has no `fleet_command`".to_owned()),
     };
-    let FleetOrder { task, pool, group, machine, .. } = &order;
-    match &result {
-        Ok(_) if matches!(task, FleetTask::List | FleetTask::Publish(_)) => {}
-        Ok(workers) => info!(?task, pool, group, machine, ?workers, "machine started or stopped"),
-        Err(error) => warn!(?task, pool, group, machine, error, "`fleet_command` failed"),
+    let answer = answer.unwrap_or_else(|error| Answer { error: Some(error), ..Answer::default() });
+    if let Some(error) = &answer.error {
+        warn!(?task, pool, group, machine = joined(&orders, |order| &order.machine), error, "`fleet_command` failed");
     }
-    FleetDone { order, result }
+    let results = answer.results(orders);
+    for FleetDone { order, result, .. } in results.iter().filter(|done| !done.order.machine.is_empty()) {
+        if let Ok(workers) = result {
+            info!(?task, pool, group, machine = order.machine, ?workers, "machine started or stopped");
+        }
+    }
+    results
 }
 
-fn command_of(command: &str, order: &FleetOrder) -> Command {
+impl Answer {
+    /// The rest of each line that begins with this word.
+    fn lines(&self, word: &'static str) -> impl Iterator<Item = &str> {
+        self.output.lines().filter_map(move |line| line.strip_prefix(word)?.strip_prefix(' ')).map(str::trim)
+    }
+
+    fn results(&self, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
+        let hint = match self.error {
+            Some(_) => self.output.lines().any(|line| line == "retry").then_some(FleetHint::Retry),
+            None => self.lines("trouble").last().map(|why| FleetHint::Trouble(shortened(why))),
+        };
+        let is_batch = orders.len() > 1;
+        let result_of = |machine: &str| {
+            let mut named = self.lines("machine").map(str::split_whitespace);
+            let own =
+                named.find_map(|mut words| (words.next() == Some(machine)).then(|| words.map(str::to_owned).collect()));
+            match (own, &self.error) {
+                (Some(workers), _) if is_batch => Ok(workers),
+                (_, Some(error)) => Err(error.clone()),
+                (_, None) if is_batch => Ok(Vec::new()),
+                (_, None) => Ok(self.lines("worker").filter(|name| !name.is_empty()).map(str::to_owned).collect()),
+            }
+        };
+        orders
+            .into_iter()
+            .map(|order| FleetDone { result: result_of(&order.machine), hint: hint.clone(), order })
+            .collect()
+    }
+}
+
+/// One field of all orders, separated by spaces. In a batch, `-` stands for an empty one.
+fn joined(orders: &[FleetOrder], field: fn(&FleetOrder) -> &str) -> String {
+    let words = orders.iter().map(field).map(|word| if word.is_empty() && orders.len() > 1 { "-" } else { word });
+    words.collect::<Vec<_>>().join(" ")
+}
+
+fn shortened(reason: &str) -> String {
+    reason[..reason.floor_char_boundary(WHY_BYTES)].to_owned()
+}
+
+fn command_of(command: &str, orders: &[FleetOrder]) -> Command {
+    let order = &orders[0];
     let verb = match order.task {
         FleetTask::Start => "start",
         FleetTask::Stop => "stop",
@@ -99,9 +171,9 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
     let mut process = Command::new("/bin/sh");
     process
         .args(["-c", &format!("{command} \"$@\""), "sh", verb, &order.pool])
-        .args(Some(&order.machine).filter(|machine| !machine.is_empty()))
+        .args(orders.iter().map(|order| &order.machine).filter(|machine| !machine.is_empty()))
         .env("MILLGRID_MACHINE_GROUP", &order.group)
-        .env("MILLGRID_MACHINE_WORKER", &order.worker)
+        .env("MILLGRID_MACHINE_WORKER", joined(orders, |order| &order.worker))
         .env("MILLGRID_MACHINE_CPUS", cpus.trim_end_matches('0').trim_end_matches('.'))
         .env("MILLGRID_MACHINE_MEMORY_MIB", has.memory_mib.to_string())
         .env("MILLGRID_MACHINE_GPUS", has.gpus.to_string())
@@ -119,8 +191,8 @@ fn command_of(command: &str, order: &FleetOrder) -> Command {
     process
 }
 
-/// Runs the command. Returns the workers that it printed or, on failure, its last line on standard error.
-async fn run(command: &mut Command) -> Result<Vec<String>, String> {
+/// Runs the command to its end. The reason for an exit code other than 0 is its last line on standard error.
+async fn run(command: &mut Command) -> Result<Answer, String> {
     let (mut guard, mut process) =
         spawn_guarded(command).map_err(|error| format!("`fleet_command` can't be run: {error}"))?;
     let Ok(ended) = timeout(PATIENCE, hear_out(&mut process)).await else {
@@ -128,14 +200,11 @@ async fn run(command: &mut Command) -> Result<Vec<String>, String> {
     };
     // Processes that a finished command leaves running, such as a local worker, are meant to stay.
     let _ = guard.kill().await;
-    let (status, said, complained) = ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
-    if status.success() {
-        let workers = said.lines().filter_map(|line| line.strip_prefix("worker "));
-        return Ok(workers.map(|name| name.trim().to_owned()).filter(|name| !name.is_empty()).collect());
-    }
-    let last = complained.lines().rev().find(|line| !line.trim().is_empty()).unwrap_or_default();
-    let last = &last[..last.floor_char_boundary(WHY_BYTES)];
-    Err(if last.is_empty() { format!("`fleet_command` ended with {status}") } else { last.to_owned() })
+    let (status, output, complained) =
+        ended.map_err(|error| format!("`fleet_command` can't be waited for: {error}"))?;
+    let last = complained.lines().rev().find(|line| !line.trim().is_empty());
+    let reason = || last.map_or_else(|| format!("`fleet_command` ended with {status}"), shortened);
+    Ok(Answer { output, error: (!status.success()).then(reason) })
 }
 
 /// Starts a guard, and the command in the guard's process group. The guard kills that group when its standard input closes:
@@ -179,7 +248,36 @@ mod tests {
     use super::*;
 
     async fn run(command: &str, order: &FleetOrder) -> Result<Vec<String>, String> {
-        super::run(&mut command_of(command, order)).await
+        call(command, vec![order.clone()]).await.remove(0).result
+    }
+
+    async fn call(command: &str, orders: Vec<FleetOrder>) -> Vec<FleetDone> {
+        let fleet = Fleet { command: Some(command.to_owned()), cluster_id: String::new() };
+        carry_out(&fleet, &Semaphore::new(1), orders).await
+    }
+
+    #[test]
+    fn only_the_built_in_command_gets_batches_unasked() {
+        assert!(is_built_in("millgrid-machine fleet") && is_built_in("/usr/local/bin/millgrid-machine  fleet"));
+        assert!(!is_built_in("my-millgrid-machine fleet") && !is_built_in("wrapper millgrid-machine fleet"));
+    }
+
+    #[tokio::test]
+    async fn a_batch_may_succeed_in_part() {
+        let order = |(machine, worker): (&str, &str)| FleetOrder {
+            task: FleetTask::Start,
+            pool: "cpu".to_owned(),
+            group: String::new(),
+            machine: machine.to_owned(),
+            worker: worker.to_owned(),
+            capacity: proto::v1::Capacity::default(),
+        };
+        let orders = [("cpu-1", ""), ("cpu-10", "i-9")].map(order).to_vec();
+        let command = "f() { echo machine $4 i-1; echo retry; echo \"$* $MILLGRID_MACHINE_WORKER\" >&2; exit 1; }; f";
+        let done = call(command, orders.clone()).await;
+        assert_eq!(done[0].result, Err("start cpu cpu-1 cpu-10 - i-9".to_owned()));
+        assert_eq!((&done[0].hint, &done[1].result), (&Some(FleetHint::Retry), &Ok(vec!["i-1".to_owned()])));
+        assert!(call("true", orders).await.iter().all(|done| done.result == Ok(Vec::new())));
     }
 
     #[tokio::test]

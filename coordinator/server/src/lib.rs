@@ -23,6 +23,7 @@ mod backup;
 mod bucket;
 mod checkpoints;
 mod clock;
+mod declared_pools;
 mod disk;
 mod fleet;
 mod history;

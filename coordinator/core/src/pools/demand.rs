@@ -71,6 +71,10 @@ struct Known {
     stuck: Stuck,
     /// In metrics mode: the reason why the last metrics will bring no machines.
     trouble: Option<String>,
+    /// By group: the reason why its starts are being repeated.
+    retried: BTreeMap<String, String>,
+    /// By group: the reason why its instances fail after their start.
+    failing: BTreeMap<String, String>,
 }
 
 /// A pass over all groups, the cheapest first. It takes several looks where plans are large or groups are many.
@@ -258,7 +262,7 @@ impl Needs {
         let needed = if known.lacking > 0 { present + known.lacking } else { look.taken() };
         let needed = needed.clamp(look.terms.min, look.terms.max);
         let (queued, _) = context.state().work_for_a_machine(&look.name, &group.name, context.log_ms());
-        tell(context, look, FleetTask::Publish(PoolMetrics { needed, present, queued }), &group.name, None);
+        tell(context, look, FleetTask::Publish(PoolMetrics { needed, present, queued }), &group.name);
     }
 
     /// The fleet has published a pool's metrics. `trouble`: why they will bring no machines.
@@ -273,6 +277,7 @@ impl Needs {
     /// Begins a group's back-off after a failed start.
     pub(super) fn rest(&mut self, pool: &str, group: &str, now_ms: u64, why: &str) {
         let known = self.by_name.entry(pool.to_owned()).or_default();
+        known.retried.remove(group);
         let rest_ms = known.rested_ms.entry(group.to_owned()).or_default();
         // Starts that were ordered together are one try.
         let factor = if known.rests.contains_key(group) { 1 } else { 2 };
@@ -284,7 +289,30 @@ impl Needs {
     pub(super) fn started(&mut self, pool: &str, group: &str) {
         if let Some(known) = self.by_name.get_mut(pool) {
             known.rested_ms.remove(group);
+            known.retried.remove(group);
         }
+    }
+
+    /// Notes that a group's starts are repeated without a back-off.
+    pub(super) fn retry(&mut self, context: &Context, look: &Look, group: &str, why: &str) {
+        let reason = format!("machines can't be started yet: {why}");
+        self.decide(context, &look.name, (look.count(), look.count()), reason);
+        self.by_name.entry(look.name.clone()).or_default().retried.insert(group.to_owned(), why.to_owned());
+    }
+
+    /// Notes why a group's instances fail after their start, or that they don't.
+    pub(super) fn listed(&mut self, context: &Context, look: &Look, group: &str, trouble: Option<String>) {
+        let failing = &mut self.by_name.entry(look.name.clone()).or_default().failing;
+        let Some(why) = trouble else { return drop(failing.remove(group)) };
+        if failing.insert(group.to_owned(), why.clone()).as_ref() != Some(&why) {
+            self.decide(context, &look.name, (look.count(), look.count()), format!("launches fail: {why}"));
+        }
+    }
+
+    /// The reason why machines that a pool is starting may not come.
+    pub(super) fn delay(&self, pool: &v1::Pool) -> Option<&String> {
+        let Known { retried, failing, .. } = self.by_name.get(&pool.name)?;
+        pool.groups.iter().find_map(|group| retried.get(&group.name).or(failing.get(&group.name)))
     }
 
     /// Retires an unusable machine; a replacement is requested if it is needed.
@@ -346,7 +374,7 @@ impl Needs {
     }
 }
 
-fn retire(context: &mut Context, machine: &str, reason: &str) {
+pub(super) fn retire(context: &mut Context, machine: &str, reason: &str) {
     let retire = RetireMachine { machine: machine.to_owned(), reason: reason.to_owned() };
     context.propose_urgent(Command::RetireMachine(retire), Waiter::Nobody);
 }

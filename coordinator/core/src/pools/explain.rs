@@ -20,7 +20,10 @@ pub(crate) fn explain(context: &Context, needs: &Needs, explanation: &mut Explan
         let Some(pool) = pool else { continue };
         let boot_s = pool.boot.map_or(0, |boot| boot.seconds);
         let (reason, detail, advice) = if pool.starting > 0 {
-            let detail = format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting);
+            let detail = match needs.delay(&pool) {
+                Some(why) => format!("pool `{name}` is trying to start {} machines: {why}", pool.starting),
+                None => format!("pool `{name}` starts {} machines, which takes about {boot_s} s", pool.starting),
+            };
             (R::ScalingUp, detail, String::new())
         } else if let Some(why) = needs.obstacle(&pool) {
             let detail = format!("pool `{name}` can't start a machine now: {why}");

@@ -53,4 +53,15 @@ pub struct FleetDone {
     pub order: FleetOrder,
     /// The names of workers, or why it wasn't carried out.
     pub result: Result<Vec<String>, String>,
+    /// What else the fleet has said.
+    pub hint: Option<FleetHint>,
+}
+
+/// A fleet's remark on a result.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FleetHint {
+    /// A start has failed for a reason that says nothing about capacity, such as throttling, and is to be repeated.
+    Retry,
+    /// With a list: the reason why the group's instances fail after their start was accepted.
+    Trouble(String),
 }

@@ -6,18 +6,19 @@ use proto::internal::{ForgetMachine, NameMachine, command::Command};
 use scheduler::MachineView;
 
 use super::{
-    demand::Needs,
-    status::{Look, tell},
+    batches::batches,
+    demand::{Needs, retire},
+    status::{Look, tell, tell_batch},
 };
 use crate::{
     core::context::Context,
-    pools::fleet::{FleetDone, FleetTask},
+    pools::fleet::{FleetDone, FleetHint, FleetOrder, FleetTask},
     raft::proposals::Waiter,
 };
 
-/// Starts and stops that the fleet hasn't answered; more would only grow old in its queue.
+/// Calls to start or stop that the fleet hasn't answered; more would only grow old in its queue.
 const UNANSWERED: usize = 16;
-/// A machine that couldn't be stopped is stopped again after so long.
+/// A failed stop, and a start that the fleet wants retried, are repeated after so long.
 const AGAIN_MS: u64 = 5_000;
 /// A machine may take three times its boot time, plus this margin, to join.
 const LATE_MS: u64 = 30_000;
@@ -33,8 +34,6 @@ const FOUND_AT_ONCE: usize = 500;
 pub(super) struct Orders {
     /// The current order of each machine.
     by_machine: BTreeMap<String, Order>,
-    /// Orders in [`OrderState::Asked`], counted anew for each pool at each look.
-    unanswered: usize,
     /// The local time since which each machine's worker has been gone.
     lost_since_ms: BTreeMap<String, u64>,
     /// The local time and log time at which each pool's groups were last listed.
@@ -49,7 +48,10 @@ struct Order {
 
 #[derive(Debug, Clone)]
 enum OrderState {
-    Asked,
+    /// The fleet hasn't answered. The first machine of a batch stands for its call.
+    Asked {
+        is_first: bool,
+    },
     /// The order succeeded; the value is the worker's name, if the fleet knows it.
     Done(Option<String>),
     Failed {
@@ -69,23 +71,25 @@ impl Orders {
     }
 
     fn is_starting(&self, machine: &str) -> bool {
-        self.by_machine.get(machine).is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked))
+        self.by_machine
+            .get(machine)
+            .is_some_and(|order| order.starts && matches!(order.stage, OrderState::Asked { .. }))
     }
 
     /// Orders the starts and stops that the replicated state requires for a pool's machines.
     pub fn carry_out(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, heard: &BTreeSet<u64>) {
-        self.unanswered = self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked)).count();
+        let mut due = Vec::new();
         for machine in &look.machines {
             // A hook holds an instance for a while after its stop. If it were forgotten meanwhile, its worker would open
             // another session, as a worker that nobody has retired, and get tasks.
             let lingers = !machine.group.is_empty() && machine.session.is_some_and(|session| heard.contains(&session));
-            if !(lingers && self.is_stopped(&machine.name)) {
-                self.look_after(context, needs, look, machine, false);
+            let is_settled = lingers && self.is_stopped(&machine.name);
+            if !is_settled && self.look_after(context, needs, look, machine, false) {
+                due.push(machine);
             }
         }
-        for machine in &look.stopped {
-            self.look_after(context, needs, look, machine, true);
-        }
+        due.extend(look.stopped.iter().filter(|machine| self.look_after(context, needs, look, machine, true)));
+        self.order(context, look, due);
         let asked_ms = self.compared.get(&look.name).map_or(0, |(asked_ms, _)| *asked_ms);
         let is_due = asked_ms == 0 || context.now_ms() >= asked_ms + COMPARE_MS;
         // A machine that is being started may or may not be in its group's list yet.
@@ -94,11 +98,26 @@ impl Orders {
         }
         for group in look.terms.groups.iter().filter(|group| !group.name.is_empty()) {
             self.compared.insert(look.name.clone(), (context.now_ms(), context.log_ms()));
-            tell(context, look, FleetTask::List, &group.name, None);
+            tell(context, look, FleetTask::List, &group.name);
         }
     }
 
-    /// `confirms`: the machine was stopped before, and this stop is its last.
+    /// Orders the machines' starts and stops, as far as the fleet has room for more calls.
+    fn order(&mut self, context: &mut Context, look: &Look, due: Vec<&MachineView>) {
+        let calls =
+            self.by_machine.values().filter(|order| matches!(order.stage, OrderState::Asked { is_first: true }));
+        let room = UNANSWERED.saturating_sub(calls.count());
+        for batch in batches(due, context.settings().fleet_batch).into_iter().take(room) {
+            for (position, machine) in batch.iter().enumerate() {
+                let order = Order { starts: !machine.retired, stage: OrderState::Asked { is_first: position == 0 } };
+                self.by_machine.insert(machine.name.clone(), order);
+            }
+            tell_batch(context, look, &batch);
+        }
+    }
+
+    /// Takes a machine's next step, and returns whether that is an order to the fleet. `confirms`: the machine was stopped
+    /// before, and this stop is its last.
     fn look_after(
         &mut self,
         context: &mut Context,
@@ -106,13 +125,13 @@ impl Orders {
         look: &Look,
         machine: &MachineView,
         confirms: bool,
-    ) {
+    ) -> bool {
         let (name, starts, count) = (&machine.name, !machine.retired, look.machines.len() as u32);
         let (pool, boot_ms) = (look.name.as_str(), look.terms.boot_ms);
         if starts && machine.session.is_some() {
             self.by_machine.remove(name);
             self.lost_since_ms.remove(name);
-            return;
+            return false;
         }
         if starts && machine.joined {
             // The cause may be a network outage, so the worker gets one boot time to come back.
@@ -120,18 +139,20 @@ impl Orders {
             if context.now_ms() >= since_ms.saturating_add(boot_ms) {
                 needs.replace(context, (pool, count), name, "its worker is gone");
             }
-            return;
+            return false;
         }
         let patience_ms = boot_ms.saturating_mul(3).saturating_add(LATE_MS);
         if starts && context.log_ms() > machine.since_ms.saturating_add(patience_ms) {
             if machine.group.is_empty() && context.state().has_strangers(pool) {
                 let why = "a worker of this pool doesn't say on which machine it is; give it the label `machine`";
-                return needs.decide(context, pool, (count, count), why.to_owned());
+                needs.decide(context, pool, (count, count), why.to_owned());
+            } else {
+                needs.replace(context, (pool, count), name, "its worker never joined");
             }
-            return needs.replace(context, (pool, count), name, "its worker never joined");
+            return false;
         }
         match self.by_machine.get(name).filter(|order| order.starts == starts).map(|order| &order.stage) {
-            Some(OrderState::Asked) => {}
+            Some(OrderState::Asked { .. }) => {}
             Some(OrderState::Done(worker)) if starts => {
                 // The worker's name is proposed again until it is in the log.
                 if let Some(worker) = worker.clone().filter(|_| machine.worker.is_none()) {
@@ -145,49 +166,59 @@ impl Orders {
             Some(OrderState::Failed { again_ms }) if context.now_ms() < *again_ms => {}
             // The fleet has named the machine's worker, so the start is under way.
             None if starts && machine.worker.is_some() => {}
-            Some(OrderState::Failed { .. }) | None if self.unanswered >= UNANSWERED => {}
-            Some(OrderState::Failed { .. }) | None => {
-                self.unanswered += 1;
-                self.by_machine.insert(name.clone(), Order { starts, stage: OrderState::Asked });
-                let task = if starts { FleetTask::Start } else { FleetTask::Stop };
-                tell(context, look, task, &machine.group, Some(machine));
+            Some(OrderState::Failed { .. }) | None => return true,
+        }
+        false
+    }
+
+    /// Handles the results of one call of the fleet.
+    pub fn done(&mut self, context: &mut Context, needs: &mut Needs, mut results: Vec<FleetDone>) {
+        let Some(FleetOrder { task, pool, group, .. }) = results.first().map(|done| done.order.clone()) else { return };
+        let Some(look) = Look::at(context, pool) else { return };
+        match task {
+            FleetTask::Publish(_) => needs.published(context, &look, results.remove(0).result.err()),
+            FleetTask::List => self.listed(context, needs, &look, results.remove(0)),
+            FleetTask::Start => {
+                let results = self.record(context.now_ms(), results);
+                started(context, needs, &look, &group, &results);
+            }
+            FleetTask::Stop => {
+                if let Some(why) = self.record(context.now_ms(), results).into_iter().find_map(|done| done.result.err())
+                {
+                    let reason = format!("a machine can't be stopped yet: {why}");
+                    needs.decide(context, &look.name, (look.count(), look.count()), reason);
+                }
             }
         }
     }
 
-    /// Handles the result of a fleet order.
-    pub fn done(&mut self, context: &mut Context, needs: &mut Needs, done: FleetDone) {
-        let FleetDone { order, result } = done;
-        let Some(look) = Look::at(context, order.pool.clone()) else { return };
-        let unchanged = (look.count(), look.count());
-        if let FleetTask::Publish(_) = order.task {
-            return needs.published(context, &look, result.err());
-        }
-        if order.task == FleetTask::List {
-            return match result {
-                Ok(workers) => self.compare(context, needs, &look, &order.group, &workers),
-                Err(why) => needs.decide(context, &look.name, unchanged, format!("a group can't be listed: {why}")),
+    /// Records the results of starts or stops, and returns those that are still of interest.
+    fn record(&mut self, now_ms: u64, mut results: Vec<FleetDone>) -> Vec<FleetDone> {
+        results.retain(|FleetDone { order, result, .. }| {
+            let starts = order.task == FleetTask::Start;
+            let known = self.by_machine.get_mut(&order.machine).filter(|known| known.starts == starts);
+            let Some(known) = known else { return false };
+            known.stage = match result {
+                Ok(workers) => OrderState::Done(workers.first().cloned()),
+                Err(_) => OrderState::Failed { again_ms: now_ms + AGAIN_MS },
             };
-        }
-        let (name, starts, now_ms) = (&order.machine, order.task == FleetTask::Start, context.now_ms());
-        let known = self.by_machine.get_mut(name).filter(|known| known.starts == starts);
-        let Some(known) = known else { return };
-        let why = match result {
+            true
+        });
+        results
+    }
+
+    fn listed(&mut self, context: &mut Context, needs: &mut Needs, look: &Look, done: FleetDone) {
+        let FleetDone { order, result, hint } = done;
+        match result {
             Ok(workers) => {
-                known.stage = OrderState::Done(workers.into_iter().next());
-                if starts {
-                    needs.started(&look.name, &order.group);
-                }
-                return;
+                let trouble = if let Some(FleetHint::Trouble(why)) = hint { Some(why) } else { None };
+                needs.listed(context, look, &order.group, trouble);
+                self.compare(context, needs, look, &order.group, &workers);
             }
-            Err(why) => why,
-        };
-        known.stage = OrderState::Failed { again_ms: now_ms + AGAIN_MS };
-        if starts {
-            needs.rest(&look.name, &order.group, now_ms, &why);
-            needs.replace(context, (&look.name, look.count()), name, &format!("it couldn't be started: {why}"));
-        } else {
-            needs.decide(context, &look.name, unchanged, format!("a machine can't be stopped yet: {why}"));
+            Err(why) => {
+                let reason = format!("a group can't be listed: {why}");
+                needs.decide(context, &look.name, (look.count(), look.count()), reason);
+            }
         }
     }
 
@@ -211,6 +242,32 @@ impl Orders {
             needs.replace(context, (&look.name, look.count()), &machine.name, "its instance is gone");
         }
     }
+}
+
+/// Acts on the results of one call that started machines of a group.
+fn started(context: &mut Context, needs: &mut Needs, look: &Look, group: &str, results: &[FleetDone]) {
+    let (succeeded, failed): (Vec<&FleetDone>, Vec<&FleetDone>) = results.iter().partition(|done| done.result.is_ok());
+    if !succeeded.is_empty() {
+        needs.started(&look.name, group);
+    }
+    let Some(FleetDone { order: first, result: Err(why), hint }) = failed.first().copied() else { return };
+    // The names enter the log together with the failures. Otherwise the next leader would start the rest as a new batch.
+    for FleetDone { order, result, .. } in succeeded {
+        if let Some(worker) = result.iter().flatten().next() {
+            name_machine(context, look, group, &order.machine, worker.clone());
+        }
+    }
+    if *hint == Some(FleetHint::Retry) {
+        return needs.retry(context, look, group, why);
+    }
+    needs.rest(&look.name, group, context.now_ms(), why);
+    let reason = format!("it couldn't be started: {why}");
+    let decision = match failed.len() {
+        1 => format!("{}: {reason}", first.machine),
+        count => format!("{count} machines couldn't be started: {why}"),
+    };
+    needs.decide(context, &look.name, (look.count(), look.count().saturating_sub(failed.len() as u32)), decision);
+    failed.iter().for_each(|done| retire(context, &done.order.machine, &reason));
 }
 
 /// Proposes to link a machine to its worker. An empty `machine` adds a new machine.

@@ -50,16 +50,29 @@ impl Look {
     }
 }
 
-/// Gives the fleet an order about a group of the pool, or about one of its machines.
-pub(super) fn tell(context: &mut Context, look: &Look, task: FleetTask, group: &str, machine: Option<&MachineView>) {
+/// Gives the fleet an order about a group of the pool.
+pub(super) fn tell(context: &mut Context, look: &Look, task: FleetTask, group: &str) {
+    context.emit(Effect::Fleet(vec![order(look, task, group)]));
+}
+
+/// Orders the fleet to start a batch of machines, or to stop them if they are retired.
+pub(super) fn tell_batch(context: &mut Context, look: &Look, batch: &[&MachineView]) {
+    let orders = batch.iter().map(|machine| FleetOrder {
+        machine: machine.name.clone(),
+        worker: machine.worker.clone().unwrap_or_default(),
+        ..order(look, if machine.retired { FleetTask::Stop } else { FleetTask::Start }, &machine.group)
+    });
+    context.emit(Effect::Fleet(orders.collect()));
+}
+
+fn order(look: &Look, task: FleetTask, group: &str) -> FleetOrder {
     let known = look.terms.groups.iter().find(|one| one.name == group);
-    let (name, worker) = machine.map_or((None, None), |machine| (Some(&machine.name), machine.worker.as_ref()));
-    context.emit(Effect::Fleet(FleetOrder {
+    FleetOrder {
         task,
         pool: look.name.clone(),
         group: group.to_owned(),
-        machine: name.cloned().unwrap_or_default(),
-        worker: worker.cloned().unwrap_or_default(),
+        machine: String::new(),
+        worker: String::new(),
         capacity: known.and_then(|group| group.machine).unwrap_or_default(),
-    }));
+    }
 }

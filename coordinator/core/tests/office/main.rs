@@ -4,7 +4,9 @@
 
 mod access;
 mod bounds;
+mod declared_pools;
 mod disk;
+mod fleet_batches;
 mod followers;
 mod grid;
 mod history;

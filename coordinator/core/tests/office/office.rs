@@ -23,7 +23,7 @@ pub struct Office {
     /// The finished calls that were refused.
     pub refused: Vec<(CallId, Refusal)>,
     /// Machines that were to be started or stopped.
-    pub fleet: Vec<FleetOrder>,
+    pub fleet: Vec<Vec<FleetOrder>>,
     /// Every committed entry.
     pub log: Vec<Bytes>,
     /// Entries wait in `proposed`, and the newest round of reads in `round`, until the test lets them through.
@@ -96,7 +96,7 @@ impl Office {
                 self.finished.push(call);
                 self.refused.extend(result.err().map(|refusal| (call, refusal)));
             }
-            Effect::Fleet(order) => self.fleet.push(order),
+            Effect::Fleet(orders) => self.fleet.push(orders),
             Effect::Halt { reason } => panic!("{reason}"),
             Effect::Applied { .. } | Effect::KeepSegments { .. } | Effect::Report(_) => {}
             other => self.others.push(other),

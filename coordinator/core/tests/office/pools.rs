@@ -9,7 +9,7 @@ use proto::v1::{
 
 use crate::{office::Office, sample};
 
-const MACHINE: Capacity = Capacity { cpu_milli: 1_000, memory_mib: 0, gpus: 0, scratch_gib: 0 };
+pub const MACHINE: Capacity = Capacity { cpu_milli: 1_000, memory_mib: 0, gpus: 0, scratch_gib: 0 };
 
 /// A leader with a pool of up to three machines, which start in 5 s and are stopped after 10 s of idling.
 fn office() -> Office {
@@ -24,7 +24,7 @@ fn office_with(settings: PoolSettings) -> Office {
     office
 }
 
-fn submit(office: &mut Office, tasks: u64) {
+pub fn submit(office: &mut Office, tasks: u64) {
     let ranges = vec![IndexRange { first: 1, last: tasks, step: 1 }];
     let array = Some(TaskArray { ranges, rows: None });
     office.submit(2, JobSpec { array, ..sample::job() });
@@ -50,9 +50,9 @@ fn done(office: &mut Office, machine: &str, starts: bool, error: Option<&str>) {
     answer(office, order, error.map_or(Ok(&[]), Err));
 }
 
-fn answer(office: &mut Office, order: FleetOrder, result: Result<&[&str], &str>) {
+pub fn answer(office: &mut Office, order: FleetOrder, result: Result<&[&str], &str>) {
     let result = result.map(strings).map_err(str::to_owned);
-    office.step(Input::Fleet(FleetDone { order, result }));
+    office.step(Input::Fleet(vec![FleetDone { order, result, hint: None }]));
 }
 
 fn join(office: &mut Office, call: u64, machine: &str) {
@@ -68,7 +68,7 @@ fn reasons(office: &mut Office, call: u64) -> Vec<WaitReason> {
     }
 }
 
-fn strings(names: &[&str]) -> Vec<String> {
+pub fn strings(names: &[&str]) -> Vec<String> {
     names.iter().map(ToString::to_string).collect()
 }
 
@@ -125,11 +125,11 @@ fn the_next_leader_asks_for_the_same_machines() {
 }
 
 /// Lets time pass, and returns the fleet's orders since the last call.
-fn orders(office: &mut Office, milliseconds: u64) -> Vec<FleetOrder> {
+pub fn orders(office: &mut Office, milliseconds: u64) -> Vec<FleetOrder> {
     for _ in 0..milliseconds.div_ceil(500) {
         office.pass(500);
     }
-    office.fleet.drain(..).collect()
+    office.fleet.drain(..).flatten().collect()
 }
 
 fn machines(office: &Office) -> Vec<(String, Option<String>, bool)> {
@@ -182,7 +182,7 @@ fn a_group_and_the_log_are_compared() {
     assert_eq!(machines(&office), []);
 }
 
-fn set(office: &mut Office, name: &str, settings: PoolSettings) {
+pub fn set(office: &mut Office, name: &str, settings: PoolSettings) {
     let create = office.core.state().pool(name).is_none();
     let request =
         SetPoolRequest { name: name.to_owned(), settings: Some(settings), create, ..SetPoolRequest::default() };

@@ -51,7 +51,7 @@ impl World<'_> {
                     self.refused = self.refused.take().or(refused);
                 }
             }
-            Told::Fleet(order) => self.ordered(order),
+            Told::Fleet(orders) => orders.into_iter().for_each(|order| self.ordered(order)),
         }
     }
 

@@ -11,7 +11,7 @@ use std::{
     time::SystemTime,
 };
 
-use proto::v1;
+use proto::{internal::Grant, v1};
 use replication::DataDirectory;
 use scheduler::Revocations;
 use tokio::{
@@ -36,6 +36,7 @@ use crate::{
     clock,
     cluster::active_lease::ActiveLease,
     config::{Config, Invalid},
+    declared_pools::{self, DeclaredPools},
     exit::Ending,
     telemetry::metrics::Metrics,
 };
@@ -50,6 +51,8 @@ pub struct Member {
     pub providers: Option<Providers>,
     /// The verifier of AWS identities, if configured.
     pub sts: Option<Sts>,
+    /// The pools that are declared in Parameter Store, if configured.
+    pub(crate) declared_pools: Option<Arc<DeclaredPools>>,
     /// The revocations, as far as this member has applied them.
     pub(crate) revoked: Arc<watch::Sender<Revocations>>,
     identity: replication::Identity,
@@ -86,6 +89,7 @@ impl Member {
         let member = Arc::new(Self {
             providers: Providers::new(&config.oidc),
             sts: config.aws.clone().map(Sts::new),
+            declared_pools: DeclaredPools::open(&config),
             lease: Arc::new(ActiveLease::new(&config)),
             backed_up_cluster: watch::Sender::new(None),
             config,
@@ -105,7 +109,14 @@ impl Member {
             leaves: watch::Sender::new(false),
         });
         member.run(&*member.directory.lock().await)?;
+        tokio::spawn(declared_pools::follow(Arc::clone(&member)));
         Ok(member)
+    }
+
+    /// Whether a configured or declared IAM role gives workers this grant's pool and labels.
+    pub fn has_role_for(&self, grant: &Grant) -> bool {
+        self.config.aws.as_ref().is_some_and(|aws| aws.gives(grant))
+            || self.declared_pools.as_ref().is_some_and(|declared| declared.gives(grant))
     }
 
     /// The running member, or a `NOT_BOOTSTRAPPED` refusal until the members are known.

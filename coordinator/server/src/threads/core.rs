@@ -70,7 +70,7 @@ pub struct Parts {
     /// The audit thread.
     pub audit: SyncSender<Vec<Audited>>,
     /// The task that starts and stops machines.
-    pub fleet: UnboundedSender<FleetOrder>,
+    pub fleet: UnboundedSender<Vec<FleetOrder>>,
     /// The threads of the history.
     pub history: History,
     /// The newest status report for the other members.
@@ -238,7 +238,8 @@ impl Thread {
                 Effect::StoreSegment { number, data } => self.parts.history.store(number, data),
                 Effect::KeepSegments { segments } => self.parts.history.keep(segments),
                 Effect::ReadHistory { ticket, segments } => self.parts.history.read(ticket, segments),
-                Effect::Fleet(order) => drop(self.parts.fleet.send(order)),
+                Effect::Fleet(orders) => drop(self.parts.fleet.send(orders)),
+                Effect::DeclarationRefused { pool, reason } => error!(pool, reason, "a pool's declaration is refused"),
                 // The records are dropped if the disk is too slow; the other members have them.
                 Effect::Audit(audited) => drop(self.parts.audit.try_send(audited)),
                 Effect::Split { index: Some(index) } => error!(

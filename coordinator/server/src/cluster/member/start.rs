@@ -106,6 +106,7 @@ pub(super) fn start(
     core_settings.members.clone_from(&members.voters);
     core_settings.leaving.clone_from(&members.voters_outgoing);
     core_settings.pools = config.pools.clone();
+    core_settings.fleet_batch = fleet::batch_size(config);
     core_settings.snapshot_commands = config.snapshot_commands;
     core_settings.snapshot_bytes = config.snapshot_bytes;
     core_settings.newest_rules = config.newest_rules;

@@ -1,0 +1,53 @@
+//! Brings the pools in line with their declarations, which the server reads from outside the grid.
+
+use std::collections::BTreeMap;
+
+use proto::internal::{DeclarePool, PoolDeclaration, command::Command};
+
+use crate::{core::context::Context, messages::Effect, raft::proposals::Waiter};
+
+/// A complete reading of the declarations. A declared pool that is missing from it is drained and deleted.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PoolDeclarations {
+    /// The term in which this member led for the whole time of the reading. An older reading could undo what another
+    /// leader has applied since.
+    pub term: u64,
+    /// By the pool's name; `None` for an invalid declaration, which leaves its pool as it is.
+    pub pools: BTreeMap<String, Option<PoolDeclaration>>,
+}
+
+/// The leader's work on the declarations.
+#[derive(Debug, Default)]
+pub(super) struct Declared {
+    /// The newest reading, until it is proposed.
+    pub pending: Option<PoolDeclarations>,
+    /// The refusals of the last reading, by pool, so that each is reported once.
+    refusals: BTreeMap<String, String>,
+}
+
+impl Declared {
+    /// Proposes what has changed. A step that has to wait for another one follows with the next reading.
+    pub fn tick(&mut self, context: &mut Context, term: u64) {
+        // The rules of a new or upgraded grid are raised a moment later.
+        let is_known = || context.state().admit_kind(&Command::DeclarePool(DeclarePool::default())).is_ok();
+        let Some(reading) = self.pending.take_if(|_| is_known()).filter(|reading| reading.term == term) else { return };
+        let missing = context.state().pool_names().into_iter().filter(|name| !reading.pools.contains_key(name));
+        let mut all: Vec<DeclarePool> = missing.map(|name| DeclarePool { name, declaration: None }).collect();
+        let valid = reading.pools.into_iter().filter(|(_, declaration)| declaration.is_some());
+        all.extend(valid.map(|(name, declaration)| DeclarePool { name, declaration }));
+        all.retain(|declare| context.state().is_declaration_new(declare));
+        let reported = std::mem::take(&mut self.refusals);
+        for declare in all {
+            let (pool, command) = (declare.name.clone(), Command::DeclarePool(declare));
+            let Err(rejection) = context.state().admit(&command) else {
+                context.propose_urgent(command, Waiter::Nobody);
+                continue;
+            };
+            let reason = rejection.message;
+            if reported.get(&pool) != Some(&reason) {
+                context.emit(Effect::DeclarationRefused { pool: pool.clone(), reason: reason.clone() });
+            }
+            self.refusals.insert(pool, reason);
+        }
+    }
+}
