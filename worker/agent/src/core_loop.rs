@@ -117,6 +117,7 @@ struct Agent {
     builds: builds::Builds,
     /// Whether the keeper supports images; earlier releases don't.
     keeper_knows_images: bool,
+    keeper_knows_mounts: bool,
     old_keeper: contact::OldKeeper,
     /// Fork servers that this keeper knows.
     servers_told: HashSet<Bytes>,
@@ -218,6 +219,7 @@ pub async fn run(
         environments: Arc::new(environments),
         builds: HashMap::new(),
         keeper_knows_images: false,
+        keeper_knows_mounts: false,
         old_keeper: contact::OldKeeper::None,
         servers_told: HashSet::new(),
         spools: Spools::new(tasks.clone()),

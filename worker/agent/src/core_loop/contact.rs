@@ -179,6 +179,7 @@ impl Agent {
         // This may be a new keeper, which knows no fork servers.
         self.servers_told.clear();
         self.keeper_knows_images = welcome.images;
+        self.keeper_knows_mounts = welcome.mounts;
         match (keeper::is_outdated(&welcome), self.old_keeper) {
             (false, _) => self.old_keeper = OldKeeper::None,
             (true, OldKeeper::None) => self.old_keeper = OldKeeper::InUse,
