@@ -1,10 +1,9 @@
-"""Whole grids: the root and the examples are applied and destroyed, with made-up answers in place of AWS's."""
+"""Whole grids: the root and the examples are applied and destroyed by the real provider, on the emulated account."""
 
 from __future__ import annotations
 
 import base64
 import json
-import os
 import re
 import subprocess
 import sys
@@ -15,14 +14,16 @@ from typing import Any
 
 import pytest
 
-from conftest import ROOT, Terraform
+from emulator import ZONES, inventory
+from emulator.cloud import Cloud
+from emulator.permissions import listed
+from terraform_cli import ROOT, Root, Terraform
 
 if sys.version_info >= (3, 11):
     import tomllib
 else:
     import tomli as tomllib
 
-AUTHORITY = "-----BEGIN CERTIFICATE-----\nMIIB\n-----END CERTIFICATE-----\n"
 # EC2's own bound of user data.
 MOST_BYTES = 16 << 10
 BUS = "arn:aws:events:eu-central-1:123456789012:event-bus/default"
@@ -32,37 +33,34 @@ GRIDS: dict[str, dict[str, Any]] = {
     "examples/production": {"emails": ["ops@example.org"], "event_bus_arn": BUS},
     "examples/several-pools": {"image_arm64": "ami-0123456789abcdef1"},
 }
-# These have little that the others haven't: a plan is enough.
-PLANNED: dict[str, dict[str, Any]] = {
-    "examples/minimal": {},
-    "examples/existing-vpc": {
-        "vpc_id": "vpc-0123456789abcdef0",
-        "subnets": {"eu-central-1a": "subnet-01", "eu-central-1b": "subnet-02"},
-        "zone_id": "Z0123456789",
-    },
-}
 
 
 class Grid:
-    """A grid, with a state and inputs of its own."""
+    """What a grid showed while it was applied, planned again and destroyed. A process has one account at a time."""
 
     def __init__(self, terraform: Terraform, name: str, home: Path) -> None:
-        self.folder, self.state, self.plan = ROOT / name, home / "state.json", home / "plan.json"
-        self.terraform = terraform
-        (home / "ca.pem").write_text(AUTHORITY)
-        inputs = {"image": "ami-0123456789abcdef0", "authority_file": str(home / "ca.pem"), **(GRIDS | PLANNED)[name]}
-        values = home / "inputs.tfvars.json"
-        values.write_text(json.dumps(inputs))
-        self.given = ["-no-color", "-input=false", f"-state={self.state}", f"-var-file={values}"]
-        terraform(self.folder, "init", "-backend=false", "-no-color")
-
-    def apply(self) -> Grid:
-        self.terraform(self.folder, "apply", "-auto-approve", *self.given)
-        return self
+        root = Root(terraform, name, home, GRIDS[name])
+        with Cloud() as aws:
+            aws.groups.skips_hooks = True
+            # The quotas of GPU instances start at zero.
+            aws.quotas.values = dict.fromkeys(aws.quotas.values, 1000)
+            empty = inventory.take(aws)
+            root.run("apply")
+            self.state = root.read_state()
+            # What the grid does by itself: a pool grows, and a coordinator creates its volume.
+            pool = next(group for group in aws.groups.by_name.values() if group.desired == 0)
+            aws.launch(pool.name, 2)
+            slot = pool.name.partition("-")[0] + "/c1"
+            tags = [{"ResourceType": "volume", "Tags": [{"Key": "millgrid:slot", "Value": slot}]}]
+            aws.client("ec2").create_volume(AvailabilityZone=ZONES[0], Size=1, TagSpecifications=tags)
+            self.replanned, self.plan = root.run("plan", f"-out={home}/plan"), home / "plan.json"
+            self.plan.write_text(terraform(root.folder, "show", "-json", f"{home}/plan"))
+            self.destroyed = root.run("destroy", succeeds=name != "examples/production")
+            self.kept = {one["type"] for one in root.read_state() if one["mode"] == "managed" and one["instances"]}
+            self.left = {kind for kind, _ in inventory.take(aws) - empty}
 
     def resources(self, kind: str) -> list[dict[str, Any]]:
-        found = json.loads(self.state.read_text())["resources"]
-        return [one["attributes"] for each in found if each["type"] == kind for one in each["instances"]]
+        return [one["attributes"] for each in self.state if each["type"] == kind for one in each["instances"]]
 
     def told(self) -> Iterator[dict[str, Any]]:
         """What machines are told."""
@@ -74,18 +72,12 @@ class Grid:
 
 @pytest.fixture(scope="module")
 def grids(terraform: Terraform, tmp_path_factory: pytest.TempPathFactory) -> dict[str, Grid]:
-    return {name: Grid(terraform, name, tmp_path_factory.mktemp("grid")).apply() for name in GRIDS}
+    return {name: Grid(terraform, name, tmp_path_factory.mktemp("grid")) for name in GRIDS}
 
 
 @pytest.fixture(params=GRIDS)
 def grid(request: pytest.FixtureRequest, grids: dict[str, Grid]) -> Grid:
     return grids[request.param]
-
-
-@pytest.mark.parametrize("name", PLANNED)
-def test_the_example_can_be_planned(terraform: Terraform, name: str, tmp_path: Path) -> None:
-    grid = Grid(terraform, name, tmp_path)
-    assert "0 to change, 0 to destroy" in terraform(grid.folder, "plan", *grid.given)
 
 
 def keys_of(program: str) -> set[str]:
@@ -127,7 +119,7 @@ def test_coordinators_send_events_where_a_bus_is_named(grids: dict[str, Grid], n
     assert [told["config"].get("event_bus") for told in grids[name].told()].count(BUS) == count
     policies = [json.loads(one["policy"])["Statement"] for one in grids[name].resources("aws_iam_role_policy")]
     rights = [one["Resource"] for policy in policies for one in policy if "events:PutEvents" in one["Action"]]
-    assert rights == [[BUS]] * count
+    assert rights == [BUS] * count
 
 
 @pytest.mark.parametrize("name, is_asked", [(".", False), ("examples/production", True)])
@@ -154,26 +146,15 @@ def test_with_folders_of_owners_no_worker_reaches_data_by_its_own_role(grids: di
     policies = {one["name"]: json.loads(one["policy"])["Statement"] for one in grid.resources("aws_iam_role_policy")}
 
     def reached(policy: str, action: str) -> list[str]:
-        return [resource for one in policies[policy] if action in one["Action"] for resource in one["Resource"]]
+        return [each for one in policies[policy] if action in listed(one["Action"]) for each in listed(one["Resource"])]
 
     assert reached("coordinator", "sts:AssumeRole") == [config["data_role"]]
     assert {"/grid/" in one for one in reached("worker", "s3:GetObject")} == {True}
     assert {"/grid/" in one for one in reached("data", "s3:GetObject")} == {False}
 
 
-def test_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:
-    state = json.loads(grid.state.read_text())
-    pools = 0
-    for resource in state["resources"]:
-        for instance in resource["instances"]:
-            if resource["type"] == "aws_autoscaling_group" and instance["attributes"]["min_size"] == 0:
-                instance["attributes"]["desired_capacity"] = 7
-                pools += 1
-    assert pools
-    grid.state.write_text(json.dumps(state))
-    planned = grid.plan.with_suffix(".plan")
-    assert "No changes" in grid.terraform(grid.folder, "plan", f"-out={planned}", *grid.given)
-    grid.plan.write_text(grid.terraform(grid.folder, "show", "-json", str(planned)))
+def test_nothing_drifts_and_the_size_of_pools_is_the_grids_to_say(grid: Grid) -> None:
+    assert "No changes" in grid.replanned, grid.replanned
 
 
 def test_checkov_finds_nothing(grids: dict[str, Grid]) -> None:
@@ -198,16 +179,9 @@ DATA |= {f"aws_s3_bucket_{part}" for part in ["lifecycle_configuration", "owners
 DATA |= {f"aws_s3_bucket_{part}" for part in ["public_access_block", "server_side_encryption_configuration"]}
 
 
-@pytest.mark.parametrize("name, left", [(".", set()), ("examples/production", DATA)])
-def test_nothing_is_left_but_what_is_to_stay(grids: dict[str, Grid], name: str, left: set[str], tmp_path: Path) -> None:
-    calls, command = tmp_path / "calls", tmp_path / "aws"
-    calls.touch()
-    command.write_text(f'#!/bin/sh\necho "$@" >> {calls}\n[ "$2" != describe-volumes ] || echo vol-1 vol-2\n')
-    command.chmod(0o755)
-    grid = grids[name]
-    path = f"{tmp_path}:{os.environ['PATH']}"
-    said = grid.terraform(grid.folder, "destroy", "-auto-approve", *grid.given, succeeds=not left, PATH=path)
-    found = json.loads(grid.state.read_text())["resources"]
-    assert {one["type"] for one in found if one["mode"] == "managed" and one["instances"]} == left, said
-    assert ("these stay, since keep_data is set" in said) == bool(left)
-    assert calls.read_text().count("delete-volume") == (0 if left else 2)
+@pytest.mark.parametrize("name", GRIDS)
+def test_nothing_is_left_but_what_is_to_stay(grids: dict[str, Grid], name: str) -> None:
+    grid, keeps = grids[name], name == "examples/production"
+    assert grid.kept == (DATA if keeps else set()), grid.destroyed
+    assert grid.left == ({"bucket", "file system", "key", "volume"} if keeps else set())
+    assert ("these stay, since keep_data is set" in grid.destroyed) == keeps

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from conftest import ROOT, Terraform
+from terraform_cli import ROOT, Terraform
 
 FOLDERS = [".", *sorted(f"{kind}/{path.name}" for kind in ["examples", "modules"] for path in (ROOT / kind).iterdir())]
 

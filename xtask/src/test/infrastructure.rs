@@ -1,4 +1,4 @@
-//! Terraform's configurations and the machine image, without AWS: with stand-ins that `tests/emulated-aws/offline` and `packer/tests` have.
+//! Terraform, the machine image and `millgrid aws` on the emulated AWS of `tests/emulated-aws`.
 
 use std::{
     env, fs,
@@ -7,11 +7,11 @@ use std::{
     thread,
 };
 
-use anyhow::{Context, bail};
+use anyhow::{Context, bail, ensure};
 
 use super::{
     Tally, leftovers, python,
-    steps::{NPM, Surroundings, logged, plain, show},
+    steps::{Surroundings, logged, plain, show},
 };
 use crate::{
     process::{self, Ended},
@@ -21,59 +21,94 @@ use crate::{
 
 /// The folder of the installed tools, below the target folder.
 const HOME: &str = "xtask/infrastructure";
-const BINDINGS_FOLDER: &str = "bindings-25.7.0";
+/// The emulator and its tests, below the repository.
+const SOURCES: &str = "tests/emulated-aws";
+const PROVIDER_VERSION: &str = "6.46.0";
 
-/// Bindings of the AWS provider, which its schema is read from.
-const BINDINGS: &str = "npm pack --silent @cdktn/provider-aws@25.7.0
-tar -xzf *.tgz --wildcards 'package/lib/*/index.js'
-rm *.tgz";
+/// Version `$1` of Terraform's AWS provider. The package's `plugins` directory is a filesystem mirror.
+const PROVIDER: &str = r#"micromamba create --quiet --yes --no-deps --prefix "$PWD/env" --channel conda-forge \
+    "terraform-provider-aws=$1"
+mv env/plugins .
+rm -r env"#;
+
+/// The Python package in `$3`, installed by the uv of `$1` for the Python of the root `$2`, which workers have too.
+const CLIENT: &str = r#""$1" -m uv venv --quiet --relocatable --python "$2/usr/bin/python3" .
+"$1" -m uv pip install --quiet --native-tls --python bin/python "$3""#;
 
 /// A minimal Debian, by the tools in `$1`. Other tests share it, so it is copied and never changed.
 pub const DEBIAN_ROOT: &str = r#"export DEBOOTSTRAP_DIR="$1/usr/share/debootstrap"
 unshare --mount --pid --kill-child "$1/usr/sbin/debootstrap" --variant=minbase bookworm "$PWD" >&2"#;
 
-/// The root that packer bakes, by the script `$1` from the Debian in `$2`.
+/// The root that stands for Amazon Linux, by the script `$1` from the Debian in `$2`.
 const BUILDER: &str = r#"unshare --mount --pid --kill-child bash "$1" "$2" >&2"#;
 
-/// Installs what the tests need below the target folder, and runs them.
+/// Installs what the tests need below the target folder, and runs those for CI.
 pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
     if on_path("terraform").is_none() {
         return Ok(Tally::skip("`terraform` is not installed, and Debian has no package of it"));
     }
-    if let Err(error) = tools::apt(&[NPM], surroundings.interrupt) {
-        return Tally::skip_outside_ci(error);
+    let mut tests = pytest(surroundings)?;
+    // The tests with machines begin first, since they take longest.
+    tests.args(["-n", "3", "--dist", "loadfile", "--no-loadscope-reorder", "--max-worker-restart=0"]);
+    tests.args(["stories", "offline"].map(|name| surroundings.workspace.root.join(SOURCES).join(name)));
+    counted(surroundings, tests)
+}
+
+/// Runs the tests that are marked `soak`, one at a time. A filter that matches none of them gives an empty tally.
+pub fn soak(surroundings: &Surroundings) -> anyhow::Result<Tally> {
+    if on_path("terraform").is_none() {
+        return Ok(Tally::skip("`terraform` is not installed, and Debian has no package of it"));
     }
-    let (workspace, interrupt) = (surroundings.workspace, surroundings.interrupt);
+    let (workspace, mut tests) = (surroundings.workspace, pytest(surroundings)?);
     let home = workspace.target.join(HOME);
-    let environment = Environment::open(&home.join("python"), interrupt)?;
-    let sources = workspace.root.join("tests/emulated-aws/offline");
-    // The downloads run in parallel, since each waits for a different server.
-    let (installed, bindings, packer) = thread::scope(|scope| {
-        let bindings = scope.spawn(|| made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[]));
-        let packer = scope.spawn(|| packer(surroundings, &home));
-        (install(surroundings, &environment, &sources), bindings.join(), packer.join())
-    });
-    let installed = installed?;
-    if installed.failed > 0 {
-        return Ok(installed);
+    let (client, builder) = (home.join("client"), home.join("builder"));
+    if builder.exists() {
+        if client.exists() {
+            fs::remove_dir_all(&client).with_context(|| format!("can't remove {}", client.display()))?;
+        }
+        let arguments: [&Path; 3] = [&home.join("python/bin/python"), &builder, &workspace.root.join("python")];
+        tests.env("MILLGRID_CLIENT_PYTHON", made(surroundings, &client, CLIENT, &arguments)?.join("bin/python"));
     }
-    let bindings = bindings.ok().context("the provider's bindings can't be unpacked")??;
-    let mut tests = environment.command(["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]);
-    // A test that hangs ends the run with the stacks of all threads. The limit has room for baking an image without a cache.
-    tests.args([
-        "-o",
-        "faulthandler_timeout=1200",
-        "-o",
-        "faulthandler_exit_on_timeout=true",
-        "--max-worker-restart=0",
-    ]);
-    // The image's tests begin first, since they mostly wait for machines.
-    tests
-        .args(["-n", "3", "--dist", "loadfile", "--no-loadscope-reorder"])
-        .args(surroundings.filter.map(|filter| format!("-k={filter}")));
-    tests.arg(workspace.root.join("packer/tests")).arg(&sources);
-    tests
-        .env("MILLGRID_AWS_BINDINGS", bindings.join("package/lib"))
+    tests.args(["-m", "soak"]).arg(workspace.root.join(SOURCES));
+    counted(surroundings, tests)
+}
+
+/// Installs what the emulated day needs, and gives this process over to it.
+pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> {
+    let mut day = emulator(surroundings)?;
+    day.args(["-m", "day", "--tasks", &tasks.to_string(), "--logs"]).arg(surroundings.logs.join("day"));
+    day.env("PYTHONPATH", surroundings.workspace.root.join(SOURCES));
+    process::replace(day)
+}
+
+fn pytest(surroundings: &Surroundings) -> anyhow::Result<Command> {
+    let mut tests = emulator(surroundings)?;
+    tests.args(["-m", "pytest", "-p", "no:cacheprovider", "-q", "-rs"]);
+    // A test that hangs ends the run with the stacks of all threads.
+    tests.args(["-o", "faulthandler_timeout=1800", "-o", "faulthandler_exit_on_timeout=true"]);
+    tests.args(surroundings.filter.map(|filter| format!("-k={filter}")));
+    Ok(tests)
+}
+
+/// Installs the emulator's tools, and returns its Python with the variables that name them.
+fn emulator(surroundings: &Surroundings) -> anyhow::Result<Command> {
+    let workspace = surroundings.workspace;
+    let home = workspace.target.join(HOME);
+    if let Err(error) = tools::apt(&[("ip", "iproute2")], surroundings.interrupt) {
+        println!("   no machine boots: {}", last_line(&error));
+    }
+    let environment = Environment::open(&home.join("python"), surroundings.interrupt)?;
+    // The downloads run in parallel, since each waits for a different server.
+    let (installed, provider, packer) = thread::scope(|scope| {
+        let provider = scope.spawn(|| provider(surroundings, &home));
+        let packer = scope.spawn(|| packer(surroundings, &home));
+        (install(surroundings, &environment, &workspace.root.join(SOURCES)), provider.join(), packer.join())
+    });
+    if installed?.failed > 0 {
+        bail!("the emulator's Python packages can't be installed");
+    }
+    let mut python = environment.command([]);
+    python
         .env("MILLGRID_PROGRAMS", workspace.programs())
         .env("PYTHONPYCACHEPREFIX", home.join("bytecode"))
         // Without bytecode each call of the AWS command line takes seconds.
@@ -81,10 +116,24 @@ pub fn run(surroundings: &Surroundings) -> anyhow::Result<Tally> {
         .env_remove("PYTHONPATH");
     if let Some(path) = environment.python.parent() {
         let others = env::var_os("PATH").unwrap_or_default();
-        tests.env("PATH", env::join_paths([path.to_owned()].into_iter().chain(env::split_paths(&others)))?);
+        python.env("PATH", env::join_paths([path.to_owned()].into_iter().chain(env::split_paths(&others)))?);
     }
-    tests.envs(packer.ok().context("packer can't be unpacked")?);
-    counted(surroundings, tests)
+    python.envs(provider.ok().context("the AWS provider can't be installed")??);
+    python.envs(packer.ok().context("packer can't be unpacked")?);
+    Ok(python)
+}
+
+/// Gets the AWS provider, and returns the variable that names its mirror. Outside CI, it may be missing.
+fn provider(surroundings: &Surroundings, home: &Path) -> anyhow::Result<Option<(&'static str, PathBuf)>> {
+    let folder = home.join(format!("provider-{PROVIDER_VERSION}"));
+    if !folder.exists() && on_path("micromamba").is_none() {
+        let missing = "Terraform's AWS provider comes from conda-forge; install `micromamba`";
+        ensure!(env::var_os("CI").is_none(), "{missing}");
+        println!("   {missing}");
+        return Ok(None);
+    }
+    let folder = made(surroundings, &folder, PROVIDER, &[Path::new(PROVIDER_VERSION)])?;
+    Ok(Some(("MILLGRID_TERRAFORM_MIRROR", folder.join("plugins"))))
 }
 
 /// Gets packer and the root that it bakes; the variables that name as much of the two as can be had.
@@ -97,30 +146,13 @@ fn packer(surroundings: &Surroundings, home: &Path) -> Vec<(&'static str, PathBu
     });
     match builder {
         Ok(builder) => variables.push(("MILLGRID_BUILDER", builder)),
-        Err(error) => println!("   no image is baked, which needs root and Debian's packages: {}", last_line(&error)),
+        Err(error) => println!("   no machine boots, which needs root and Debian's packages: {}", last_line(&error)),
     }
     variables
 }
 
 fn last_line(error: &anyhow::Error) -> String {
     format!("{error:#}").lines().last().unwrap_or_default().to_owned()
-}
-
-/// Installs what the emulated day needs, and gives this process over to it.
-pub fn day(surroundings: &Surroundings, tasks: u32) -> anyhow::Result<ExitCode> {
-    let workspace = surroundings.workspace;
-    let (home, sources) = (workspace.target.join(HOME), workspace.root.join("tests/emulated-aws/offline"));
-    let environment = Environment::open(&home.join("python"), surroundings.interrupt)?;
-    if install(surroundings, &environment, &sources)?.failed > 0 {
-        bail!("the emulator can't be installed");
-    }
-    let bindings = made(surroundings, &home.join(BINDINGS_FOLDER), BINDINGS, &[])?;
-    let mut day = environment.command([]);
-    day.arg(workspace.root.join("tests/emulated-aws/day")).args(["--tasks", &tasks.to_string()]);
-    day.arg("--programs").arg(workspace.programs()).arg("--logs").arg(surroundings.logs.join("day"));
-    day.arg("--bindings").arg(bindings.join("package/lib"));
-    day.env("PYTHONPATH", sources).env("PYTHONPYCACHEPREFIX", home.join("bytecode"));
-    process::replace(day)
 }
 
 /// The tests' packages. Three hundred megabytes take pip minutes, and uv seconds.
@@ -144,6 +176,9 @@ fn counted(surroundings: &Surroundings, mut tests: Command) -> anyhow::Result<Ta
     tally.failed += left.len() as u64;
     left.iter().for_each(|process| println!("   left behind, and killed: {process}"));
     output.lines().filter(|line| line.starts_with("SKIPPED")).for_each(|line| println!("   {line}"));
+    if surroundings.filter.is_some() && tally == Tally::default() && output.contains(" deselected in ") {
+        return Ok(tally);
+    }
     if ended != Ended::Success || tally.passed == 0 {
         tally.failed = tally.failed.max(1);
         show(surroundings, "infrastructure", ended, &output);

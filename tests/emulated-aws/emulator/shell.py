@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import subprocess
+import sys
 import threading
 import time
 import traceback
@@ -39,16 +40,17 @@ def until(what: str, condition: Callable[[], T], seconds: float = 240) -> T:
     raise Failed(f"not within {seconds} s: {what}{last}")
 
 
-def repeat(work: Callable[[], object], pause: float) -> None:
-    """Calls `work` again and again on a thread of its own. An exception ends the day: it is a fault of the emulator."""
+def repeat(work: Callable[[], object], pause: float, stop: threading.Event | None = None) -> None:
+    """Calls `work` on a thread until `stop` is set. An exception is a bug in the emulator, and ends the process."""
+    stop = stop or threading.Event()
 
     def loop() -> None:
         try:
-            while True:
+            while not stop.is_set():
                 work()
-                time.sleep(pause)
+                stop.wait(pause)
         except Exception:
-            traceback.print_exc()
+            traceback.print_exc(file=sys.__stderr__)
             os._exit(3)
 
     threading.Thread(target=loop, daemon=True).start()

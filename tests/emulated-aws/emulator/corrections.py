@@ -1,0 +1,60 @@
+"""Corrections to moto, where it differs from AWS so that Terraform would see drift or couldn't destroy."""
+
+from __future__ import annotations
+
+import functools
+from collections.abc import Callable
+from typing import Any
+
+import xmltodict
+from moto.ec2.models.instances import Instance
+from moto.ec2.models.launch_templates import LaunchTemplateBackend
+from moto.ec2.models.security_groups import SecurityGroupRule
+from moto.route53.responses import Route53
+from moto.s3.responses import S3Response
+
+
+def wraps(owner: type, name: str) -> Callable[[Callable[..., Any]], None]:
+    """Replaces a method with a function that gets the original as its first argument."""
+
+    def replace(wrapper: Callable[..., Any]) -> None:
+        original = getattr(owner, name)
+        setattr(owner, name, functools.wraps(original)(lambda *given, **named: wrapper(original, *given, **named)))
+
+    return replace
+
+
+@wraps(Instance, "terminate")
+def release_interfaces(terminate: Callable[..., Any], instance: Any) -> Any:
+    state = terminate(instance)
+    for interface in list(instance.nics.values()):
+        instance.detach_eni(interface)
+    return state
+
+
+@wraps(LaunchTemplateBackend, "create_launch_template")
+def keep_own_tags_out_of_the_data(create: Callable[..., Any], *arguments: Any) -> Any:
+    template = create(*arguments)
+    data = template.default_version().data
+    tags = data.get("TagSpecifications", [])
+    data["TagSpecifications"] = [one for one in tags if one["ResourceType"] != "launch-template"]
+    return template
+
+
+@wraps(Route53, "create_hosted_zone")
+def make_a_zone_with_a_vpc_private(create: Callable[..., Any], response: Any) -> Any:
+    if "VPC" in response.params:
+        response.params.setdefault("HostedZoneConfig", {})["PrivateZone"] = True
+    return create(response)
+
+
+@wraps(S3Response, "_bucket_response_put")
+def tag_a_new_bucket(create: Callable[..., Any], response: Any, *arguments: Any) -> Any:
+    answer = create(response, *arguments)
+    if b"<CreateBucketConfiguration" in response.raw_body and b"<Tag>" in response.raw_body:
+        tags = xmltodict.parse(response.raw_body, force_list=["Tag"])["CreateBucketConfiguration"]["Tags"]
+        response.backend.put_bucket_tagging(response.bucket_name, {one["Key"]: one["Value"] for one in tags["Tag"]})
+    return answer
+
+
+SecurityGroupRule.description = property(lambda rule: (rule.ip_range or rule.source_group).get("Description"))

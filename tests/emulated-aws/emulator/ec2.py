@@ -1,0 +1,55 @@
+"""What moto's EC2 lacks: the account's default EBS key, and the link from volumes to machines."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from . import ACCOUNT, Values
+from .wire import Call, Response
+
+if TYPE_CHECKING:
+    from .cloud import Cloud
+
+#: What EBS asks of KMS on behalf of the creator of a volume.
+KEY_OPERATIONS = {"CreateGrant", "Decrypt", "GenerateDataKeyWithoutPlaintext"}
+
+
+class Ec2:
+    def __init__(self, cloud: Cloud) -> None:
+        self._cloud, self._client = cloud, cloud.backend.client
+        #: The ARN of the default EBS key, if it is a customer-managed one.
+        self.ebs_key: str | None = None
+
+    def may_use_ebs_key(self, role_arn: str) -> bool:
+        """A customer-managed key has the default key policy, so a role needs a grant or an IAM policy."""
+        if self.ebs_key is None:
+            return True
+        grants = self._client("kms").list_grants(KeyId=self.ebs_key)["Grants"]
+        if any(one["GranteePrincipal"] == role_arn and KEY_OPERATIONS <= set(one["Operations"]) for one in grants):
+            return True
+        role, allows = role_arn.rpartition("/")[2], self._cloud.permissions.role_allows
+        return "/aws-service-role/" not in role_arn and all(
+            allows(role, f"kms:{operation}", self.ebs_key, {}) for operation in KEY_OPERATIONS
+        )
+
+    def ModifyEbsDefaultKmsKeyId(self, call: Call) -> Values:
+        self.ebs_key = self._client("kms").describe_key(KeyId=call.params["KmsKeyId"])["KeyMetadata"]["Arn"]
+        return {"KmsKeyId": self.ebs_key}
+
+    def GetEbsDefaultKmsKeyId(self, call: Call) -> Values:
+        return {"KmsKeyId": self.ebs_key or "alias/aws/ebs"}
+
+    def CreateVolume(self, call: Call) -> Response:
+        """Without access to the key, EC2 accepts the call and then deletes the volume."""
+        response = self._cloud.backend.answer(call)
+        if call.instance and not self.may_use_ebs_key(f"arn:aws:iam::{ACCOUNT}:role/{call.instance.role}"):
+            self._cloud.permissions.denied.add(f"{call.instance.role}: the use of {self.ebs_key}")
+            volume = response.body.decode().partition("<volumeId>")[2].partition("<")[0]
+            self._client("ec2").delete_volume(VolumeId=volume)
+        return response
+
+    def AttachVolume(self, call: Call) -> Response:
+        response = self._cloud.backend.answer(call)
+        if response.status == 200 and (instance := self._cloud.instances.get(call.params["InstanceId"])):
+            instance.on_attach(call.params["VolumeId"])
+        return response

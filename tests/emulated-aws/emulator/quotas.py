@@ -1,0 +1,71 @@
+"""Service Quotas, and the vCPU quotas that make launches fail."""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import TYPE_CHECKING
+
+from . import Values
+from .wire import ApiError, Call
+
+if TYPE_CHECKING:
+    from .cloud import Cloud
+
+STANDARD = "Standard (A, C, D, H, I, M, R, T, Z)"
+#: The service, the name and the initial value, by quota code.
+QUOTAS = {
+    "L-1216C47A": ("ec2", f"Running On-Demand {STANDARD} instances", 1152),
+    "L-34B43A08": ("ec2", f"All {STANDARD} Spot Instance Requests", 1152),
+    "L-DB2E81BA": ("ec2", "Running On-Demand G and VT instances", 0),
+    "L-3819A6DF": ("ec2", "All G and VT Spot Instance Requests", 0),
+    "L-417A185B": ("ec2", "Running On-Demand P instances", 0),
+    "L-7212CCBC": ("ec2", "All P Spot Instance Requests", 0),
+    "L-0263D0A3": ("ec2", "EC2-VPC Elastic IPs", 5),
+    "L-F678F1CE": ("vpc", "VPCs per Region", 5),
+    "L-FE5A380F": ("vpc", "NAT gateways per Availability Zone", 5),
+}
+#: The codes for On-Demand and for Spot, by instance family.
+FAMILIES = {"g|vt": ("L-DB2E81BA", "L-3819A6DF"), "p": ("L-417A185B", "L-7212CCBC"), "": ("L-1216C47A", "L-34B43A08")}
+
+
+class Quotas:
+    def __init__(self, cloud: Cloud) -> None:
+        self._cloud = cloud
+        self._vcpus = functools.cache(self._describe_vcpus)
+        self.values = {code: value for code, (_, _, value) in QUOTAS.items()}
+
+    def set_vcpus(self, count: int) -> None:
+        """Sets the quotas of standard instances. A new account has 5."""
+        self.values |= dict.fromkeys(FAMILIES[""], count)
+
+    def admit(self, instance_type: str, is_spot: bool) -> None:
+        code = quota_code(instance_type, is_spot)
+        running = [one.type for one in self._cloud.instances.values() if quota_code(one.type, one.is_spot) == code]
+        if sum(map(self._vcpus, [*running, instance_type])) <= self.values[code]:
+            return
+        if is_spot:
+            raise ApiError("MaxSpotInstanceCountExceeded", "Max spot instance count exceeded.")
+        raise ApiError(
+            "VcpuLimitExceeded",
+            f"You have requested more vCPU capacity than your current vCPU limit of {self.values[code]} allows for the "
+            "instance bucket that the specified instance type belongs to.",
+        )
+
+    def GetServiceQuota(self, call: Call) -> Values:
+        code = call.params["QuotaCode"]
+        if code not in QUOTAS or QUOTAS[code][0] != call.params["ServiceCode"]:
+            raise ApiError("NoSuchResourceException", "The request failed because the specified quota does not exist.")
+        return {"Quota": {**call.params, "QuotaName": QUOTAS[code][1], "Value": float(self.values[code])}}
+
+    GetAWSDefaultServiceQuota = GetServiceQuota
+
+    def _describe_vcpus(self, instance_type: str) -> int:
+        (found,) = self._cloud.backend.client("ec2").describe_instance_types(InstanceTypes=[instance_type])[
+            "InstanceTypes"
+        ]
+        return int(found["VCpuInfo"]["DefaultVCpus"])
+
+
+def quota_code(instance_type: str, is_spot: bool) -> str:
+    return next(codes[is_spot] for family, codes in FAMILIES.items() if re.match(family, instance_type))
