@@ -86,10 +86,11 @@ impl Member {
     pub async fn open(config: Config, tls: Tls, ending: Ending, peer_runtime: Handle) -> Result<Arc<Self>, NotStarted> {
         let directory = start::open_directory(&config)?;
         let bucket = Bucket::new(&config, Patience::Background);
+        let declared_pools = DeclaredPools::open(&config);
         let member = Arc::new(Self {
             providers: Providers::new(&config.oidc),
-            sts: config.aws.clone().map(Sts::new),
-            declared_pools: DeclaredPools::open(&config),
+            sts: config.aws.clone().map(|aws| Sts::new(aws).following(declared_pools.clone())),
+            declared_pools,
             lease: Arc::new(ActiveLease::new(&config)),
             backed_up_cluster: watch::Sender::new(None),
             config,

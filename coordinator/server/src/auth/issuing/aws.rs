@@ -11,6 +11,7 @@ mod used;
 
 use std::{
     net::IpAddr,
+    sync::Arc,
     time::{Duration, SystemTime},
 };
 
@@ -21,8 +22,13 @@ use millgrid_aws::caller::{StsEndpoint, sts_endpoint};
 use proto::{internal::Grant, v1::issue_certificate_request::AwsProof};
 use tokio::sync::OnceCell;
 
-use self::{callers::Callers, service::Service, used::Used};
+use self::{
+    callers::Callers,
+    service::{Caller, Service},
+    used::Used,
+};
 use super::proven::{Proven, Refused, refused};
+use crate::declared_pools::DeclaredPools;
 
 /// Timeout of a request to AWS STS, including name lookup and connecting.
 const PATIENCE: Duration = Duration::from_secs(5);
@@ -106,6 +112,7 @@ fn is_safe(uri: &Uri) -> bool {
 pub struct Sts {
     region: String,
     callers: Callers,
+    declared: Option<Arc<DeclaredPools>>,
     /// The region's standard host, and the URL that is asked unless the AWS configuration names another.
     standard: (String, Uri),
     has_endpoint: bool,
@@ -126,6 +133,7 @@ impl Sts {
         Self {
             region: settings.region,
             callers,
+            declared: None,
             standard,
             has_endpoint,
             service: OnceCell::new(),
@@ -158,11 +166,30 @@ impl Sts {
         })
     }
 
+    /// Admits the workers of declared pools too.
+    pub(crate) fn following(self, declared: Option<Arc<DeclaredPools>>) -> Self {
+        Self { declared, ..self }
+    }
+
+    async fn identify(&self, caller: &Caller) -> Result<Proven, Refused> {
+        let Some(declared) = &self.declared else { return self.callers.find(caller) };
+        let known = || self.callers.with_roles(declared.roles().unwrap_or_default());
+        // A worker of a new pool would otherwise get a client's certificate, and keep it.
+        if known().is_unknown_instance(caller) {
+            declared.catch_up().await;
+            if declared.roles().is_none() {
+                let refusal = refused("this coordinator can't read `declared_pools` yet", "its log says why");
+                return Err(Refused { passing: true, ..refusal });
+            }
+        }
+        known().find(caller)
+    }
+
     /// The identity that `proof` establishes. The proof must be signed for `binding`, which is hexadecimal.
     pub async fn verify(&self, proof: &AwsProof, binding: &str) -> Result<Proven, Refused> {
         let signed = Signed::read(proof, &self.region, SystemTime::now())?;
         let caller = self.service().await?.who_signed(&signed, &proof.host, binding).await?;
-        let proven = self.callers.find(&caller)?;
+        let proven = self.identify(&caller).await?;
         // AWS already enforces this, since the binding is signed; a substitute endpoint may be less strict.
         if !self.used.claim(&signed.signature, binding, SystemTime::now()) {
             return Err(refused("the AWS proof was used for another key", "sign a new one for each key"));

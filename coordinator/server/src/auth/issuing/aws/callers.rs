@@ -7,6 +7,7 @@ use proto::v1::Role;
 use super::{AwsRole, Proven, Refused, Settings, Unusable, refused, service::Caller};
 
 /// Roles and accounts that are let in.
+#[derive(Clone)]
 pub struct Callers {
     /// Each role that makes workers, by account and name. Partitions don't matter: the STS of one knows
     /// nobody of another.
@@ -28,6 +29,23 @@ impl Callers {
             return Err(Unusable::Account(account.clone()));
         }
         Ok(Self { workers, accounts: settings.accounts.iter().cloned().collect() })
+    }
+
+    /// These callers and the workers of declared pools, whose roles yield to configured ones.
+    pub fn with_roles(&self, roles: Vec<AwsRole>) -> Self {
+        let mut all = self.clone();
+        for role in roles {
+            if let Some(key) = role_of(&role.arn).map(|(account, name)| key(account, name)) {
+                all.workers.entry(key).or_insert(role);
+            }
+        }
+        all
+    }
+
+    /// Whether the caller is an instance whose role is not among those of workers.
+    pub fn is_unknown_instance(&self, caller: &Caller) -> bool {
+        let Some(Somebody::Role { name, session }) = parse(caller) else { return false };
+        is_instance(session) && !self.workers.contains_key(&key(&caller.account, name))
     }
 
     /// The grid's identity for `caller`, if its role or account is admitted.
