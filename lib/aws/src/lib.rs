@@ -11,6 +11,8 @@ mod client;
 mod error;
 mod network;
 mod role;
+#[cfg(test)]
+mod tests;
 mod trouble;
 
 pub use absent::is_absent;

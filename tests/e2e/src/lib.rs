@@ -31,7 +31,7 @@ pub use command_line::{COORDINATORS, CommandLine};
 pub use document::{check_fields, text, whole};
 pub use event_bridge::{EventBridge, Received};
 pub use grid::{Grid, Options, Test};
-pub use http::serve;
+pub use http::{Reply, serve, serve_bytes};
 pub use machine::Machine;
 pub use network::Network;
 pub use outage::{Outage, S3Relay};

@@ -1,6 +1,7 @@
 //! `--image`: tasks in OCI images from layouts and from a registry.
 
 pub mod making;
+mod services;
 
 use std::{fs, os::unix::fs::PermissionsExt, path::PathBuf, process::Stdio};
 
@@ -100,6 +101,43 @@ fn a_tag_is_reused_without_its_layers_until_it_moves() {
     fs::remove_file(layout.blob(&two)).unwrap();
     grid.dev("restart", &["worker-1"]).ok();
     check(tag, "two", Some(second));
+}
+
+#[test]
+fn tasks_share_their_calls_to_ssm_ecr_and_the_registry() {
+    services::check_calls(12);
+}
+
+#[test]
+fn tags_cost_a_head_request_mirrors_come_first_and_the_role_serves_only_its_queue() {
+    let Some(grid) = Grid::start_sandboxed(Options { workers: 0, ..Options::default() }) else { return };
+    let services = services::Services::start(&grid);
+    let (host, layout) = (services.host.as_str(), &services.layout);
+    // Both names lead to the same stand-in.
+    let mirrored = host.replace("127.0.0.1", "localhost");
+    let extra =
+        format!("image_mirrors = ['{mirrored}=http://{host}/copy']\necr_repositories = ['{host}/private/*=queue:ml']");
+    let _machine = services.start_worker(&grid, "own", &extra);
+    let (programs, image) = (layout.layer(PROGRAMS), format!("{mirrored}/tool:v1"));
+    for mark in ["one", "two"] {
+        services.tag(&layout.image(&[&programs, &layout.layer(&format!("echo {mark} > mark"))], json!({})));
+        for _ in 0..2 {
+            assert_eq!(run(&grid, &image, &[], "cat /mark").ok().stdout.trim(), mark);
+        }
+    }
+    let requests = ["GET /v2/copy/tool/manifests/", "HEAD /v2/copy/tool/manifests/", " /v2/tool/"];
+    assert_eq!(requests.map(|request| services.count(request)), [2, 3, 0]);
+    run(&grid, &format!("{mirrored}/uncopied:v1"), &[], ":").ok();
+    assert_eq!(
+        ["GET /v2/copy/uncopied/", "GET /v2/uncopied/manifests/"].map(|request| services.count(request)),
+        [1, 1]
+    );
+
+    grid.millgrid(["queue", "create", "ml"]).ok();
+    let manifest = layout.image(&[&programs, &layout.layer("touch private")], json!({}));
+    let private = format!("{host}/private/tool@{}", text(&manifest, "digest"));
+    run(&grid, &private, &["--queue", "ml"], "test -e /private").ok();
+    run(&grid, &private, &[], ":").exits(125).complains(&["denies access"]);
 }
 
 #[test]

@@ -1,4 +1,5 @@
 //! End-to-end tests that are too slow or heavy for CI. Run them with `cargo xtask soak [FILTER]`.
 #![allow(clippy::unwrap_used)]
 
+mod images;
 mod outages;

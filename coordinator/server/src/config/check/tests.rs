@@ -75,6 +75,23 @@ fn events_go_to_the_region_of_their_bus_and_never_in_the_clear() {
 }
 
 #[test]
+fn further_identity_providers_come_after_that_of_the_keys() {
+    let table = "[[oidc_provider]]\nalias = 'ci'\nissuer = 'http://127.0.0.1:2'\naudience = 'lab'\n";
+    let text = format!("oidc_issuer = 'http://127.0.0.1:1'\noidc_client_id = 'cli'\n{GOOD}{table}");
+    let config =
+        check(&format!("oidc_redirect_ports = [8250, 8251]\n{text}"), &["--oidc-client-secret", "s3cr3t"]).unwrap();
+    let found: Vec<_> = config.oidc.iter().map(|one| (&*one.settings.alias, one.prefixes_groups)).collect();
+    assert_eq!(found, [("sso", false), ("ci", true)]);
+    assert_eq!((&*config.oidc[0].redirect_ports, config.oidc[0].client_secret.as_str()), (&[8250, 8251][..], "s3cr3t"));
+    assert!(!format!("{config:?}").contains("s3cr3t"));
+    refused(&text, &["--oidc-redirect-ports", "80"], &["oidc_redirect_ports", "1024"]);
+    refused(&text, &["--oidc-alias", "ci"], &["oidc_provider", "same alias or issuer"]);
+    refused(&text.replace(":2'", ":1'"), &[], &["oidc_provider", "same alias or issuer"]);
+    refused(&format!("{text}client_secret = 'a'"), &[], &["`ci`", "client_secret", "client id"]);
+    refused(&text.replace("audience", "audiences"), &[], &["unknown key", "audiences"]);
+}
+
+#[test]
 fn an_unknown_key_is_named_with_its_line() {
     refused(&GOOD.replace("ca =", "caa ="), &[], &["caa", "c1.toml:6: unknown key"]);
     refused(&GOOD.replace("cpu_milli", "cpus"), &[], &["c1.toml:12: unknown key `pool.cpus`"]);

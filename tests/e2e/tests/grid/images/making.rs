@@ -4,12 +4,11 @@ use std::{
     fs::{self, File},
     path::{Path, PathBuf},
     process::Command,
+    time::Duration,
 };
 
 use e2e::{Running, eventually};
 use serde_json::{Value, json};
-
-use crate::SOON;
 
 /// Fills a layer with a few of this machine's programs, and their libraries.
 pub const PROGRAMS: &str = "programs='/bin/sh /bin/cat /bin/sleep /usr/bin/id'
@@ -106,7 +105,7 @@ impl Registry {
         let file = File::create(&log).unwrap();
         let mut serve = Command::new(program);
         let process = Running::start(serve.arg("serve").arg(config).stdout(file.try_clone().unwrap()).stderr(file));
-        let host = eventually("the registry listens", SOON, || {
+        let host = eventually("the registry listens", Duration::from_secs(30), || {
             let said = fs::read_to_string(&log).ok()?;
             Some(said.split_once("listening on ")?.1.split_once(['"', ','])?.0.to_owned())
         });

@@ -131,6 +131,23 @@ async fn a_proof_is_good_for_one_key() {
 }
 
 #[tokio::test]
+async fn a_proof_is_signed_for_the_standard_host_or_for_the_coordinators_fips_host() {
+    let (key, fips) = (key(WORKER), "sts-fips.eu-central-1.amazonaws.com");
+    let settings = settings(fake::start(key.clone()).await);
+    let (host, uri) = settings.place().unwrap();
+    let mut sts = Sts::new(settings);
+    sts.service = OnceCell::from(Ok(Service::new(host, uri, PATIENCE).with_variant(fips.to_owned())));
+    assert_eq!(sts.variant_host().await, fips);
+    for (host, is_accepted) in [("", true), (fips, true), ("sts.example", false)] {
+        let credentials = Credentials::new(key.id, key.secret, Some(key.token.to_owned()), None, "test");
+        let millgrid_aws::CallerProof { date, authorization, session_token, host } =
+            sign_caller(credentials, REGION, host, BINDING, SystemTime::now()).unwrap();
+        let proof = AwsProof { date, authorization, session_token, host };
+        assert_eq!(sts.verify(&proof, BINDING).await.is_ok(), is_accepted, "{}", proof.host);
+    }
+}
+
+#[tokio::test]
 async fn nothing_but_an_identity_lets_anybody_in() {
     let check = async |url: String, expected: &str| {
         let settings = settings(url);

@@ -82,6 +82,36 @@ async fn who_shows_a_good_token_is_known_by_provider_and_subject() {
 }
 
 #[tokio::test]
+async fn each_of_several_issuers_speaks_only_for_its_own_names_and_groups() {
+    let (company_key, ci_key) = (Key::new("k1"), Key::new("k1"));
+    let (company, ci) = (Stand::start(&[&company_key]).await, Stand::start(&[&ci_key]).await);
+    let trusted = |settings, prefixes_groups| Trusted {
+        settings,
+        client_secret: Secret(String::new()),
+        redirect_ports: Vec::new(),
+        prefixes_groups,
+    };
+    let of_ci = Settings { alias: "ci".to_owned(), client_id: String::new(), ..settings(&ci) };
+    let providers = Providers::new(&[trusted(of_ci, true), trusted(settings(&company), false)]).unwrap();
+    assert_eq!(providers.default_login(), (company.issuer.clone(), "millgrid".to_owned()));
+    assert_eq!(providers.for_people().len(), 1);
+
+    let ada = providers.verify(&company_key.sign(&person(&company.issuer, json!({}))), BINDING).await.unwrap();
+    assert_eq!((ada.name.as_str(), ada.groups), ("oidc:corp/ada", vec!["staff".to_owned()]));
+    let claims = machine(&ci.issuer, json!({ "sub": "ada", "groups": ["staff"] }));
+    let job = providers.verify(&ci_key.sign(&claims), BINDING).await.unwrap();
+    assert_eq!((job.name.as_str(), job.groups), ("oidc:ci/ada", vec!["ci/staff".to_owned()]));
+    for (token, expected) in [
+        (ci_key.sign(&person(&company.issuer, json!({}))), "isn't signed by"),
+        (ci_key.sign(&machine("https://example.org", json!({}))), "issued by `https://example.org`"),
+        ("a.b.c".to_owned(), "can't be read"),
+    ] {
+        let refused = providers.verify(&token, BINDING).await.unwrap_err();
+        assert!(refused.message.contains(expected), "{refused}");
+    }
+}
+
+#[tokio::test]
 async fn each_claim_that_is_wrong_is_refused_by_its_name() {
     let (key, stand, provider) = trusted().await;
     let people = [
