@@ -3,8 +3,10 @@
 
 #![deny(missing_docs)]
 
+pub mod buckets;
 pub mod caller;
 pub mod direct;
+pub mod objects;
 
 mod absent;
 mod client;
